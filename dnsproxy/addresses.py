@@ -17,9 +17,10 @@ from ipaddress import (
     ip_address,
     ip_network,
 )
-from typing import TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 Network: TypeAlias = IPv4Network | IPv6Network
+NOBODY = b"\0"  # in place of a MAC address
 DNS_PORT = 53
 _N = TypeVar("_N", IPv4Network, IPv6Network)
 
@@ -143,3 +144,18 @@ def with_port(host: str, port: int) -> str:
 
 def _parsed(address: bytes) -> IPv4Address | IPv6Address:
     return IPv4Address(address) if len(address) == 4 else IPv6Address(address)
+
+
+class ServerAddress(NamedTuple):
+    """Where an upstream server is. With a `certificate`, it is asked over TLS and must be this name."""
+
+    address: str
+    port: int = 53
+    certificate: str = ""
+
+    def __str__(self) -> str:
+        """Return it as settings have it: `192.0.2.1:53` or `tls://192.0.2.1:853#dns.example.com`."""
+        text = with_port(self.address, self.port)
+        if not self.certificate:
+            return text
+        return f"tls://{text}" if self.certificate == self.address else f"tls://{text}#{self.certificate}"

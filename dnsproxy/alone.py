@@ -8,26 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import structlog
 
-from dnsproxy import files, host, logs, loops, parts
+from dnsproxy import files, host, logs, loops
 from dnsproxy.admin.records import serve_records
 from dnsproxy.admin.server import read_token
-from dnsproxy.cache.store import Store
 from dnsproxy.companions import Companions
-from dnsproxy.domains import LOST, Domains, make_sync
-from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.domains import Domains, make_sync
+from dnsproxy.errors import DocumentError
+from dnsproxy.sources.files import load_domains
+from dnsproxy.state.storage import open_storage
 from dnsproxy.systemd import notify, reassure_watchdog
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from pathlib import Path
-
     from dnsproxy.config import Config
 
 log = structlog.get_logger("dnsproxy")
@@ -44,7 +41,7 @@ def run(config: Config) -> int:
 
 
 async def _run(config: Config) -> None:
-    seen, found = files.signature([config.policy.directory]), parts.load_domains(config)
+    seen, found = files.signature([config.policy.directory]), load_domains(config)
     storage = open_storage(config.state.directory) if config.state.directory else None
     domains = Domains(lambda: make_sync(config, storage))
     domains.update(found)
@@ -79,7 +76,7 @@ async def _reload(config: Config, domains: Domains, reload: asyncio.Event) -> No
         await reload.wait()
         reload.clear()
         try:
-            found = await asyncio.to_thread(parts.load_domains, config)
+            found = await asyncio.to_thread(load_domains, config)
         except DocumentError as error:
             log.error("the documents cannot be read; the former ones stay in force", error=str(error))  # noqa: TRY400
         else:
@@ -99,42 +96,3 @@ async def _administer(config: Config, domains: Domains) -> None:
     where = {"path": config.admin.socket, "listen": config.admin.listen, "metrics": config.metrics.listen}
     async with serve_records(lambda: domains.sync, token=token, **where):
         await asyncio.Event().wait()
-
-
-def open_storage(folder: Path) -> OwnStorage:
-    """Return the storage in a folder; DnsproxyError if another instance uses it, or if it cannot be used."""
-    store = Store(folder)
-    if not store.acquire():
-        raise DnsproxyError(
-            f"another instance is running with the state in {folder}, and keeps the records; "
-            "`dnsproxy domains` asks it. Stop it, or set state.directory to another"
-        )
-    return OwnStorage(store)
-
-
-class OwnStorage:
-    """Stores the states of records if no proxy runs: in the same file, without touching the other rows."""
-
-    def __init__(self, store: Store) -> None:
-        self._store = store
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="state")
-
-    async def load(self) -> Mapping[str, bytes]:
-        """Return all rows by key; DnsproxyError if they were lost."""
-        state = await self._call(self._store.load)
-        if state.notes:
-            raise DnsproxyError(LOST)
-        return state.memo  # type: ignore[no-any-return]
-
-    async def remember(self, key: str, value: bytes | None) -> None:
-        """Store a row; it is on disk when this returns. None deletes it."""
-        await self._call(self._store.remember, key, value)
-
-    async def close(self) -> None:
-        """Close the file."""
-        await self._call(self._store.close)
-        self._thread.shutdown()
-
-    async def _call(self, call: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401 - what it returns
-        running = asyncio.get_running_loop().run_in_executor(self._thread, call, *arguments)
-        return await asyncio.shield(running)

@@ -24,19 +24,18 @@ keys, so that this takes no memory for each of them.
 from __future__ import annotations
 
 from collections import deque
+from functools import lru_cache
 from math import inf
 from struct import Struct
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 from zlib import crc32
 
 from dnsproxy import message
 from dnsproxy.names import end_of
-from dnsproxy.queries import Replies, packet_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
-    from dnsproxy.queries import Packet, Query
 
 OPT: Final = 11  # octets of an OPT record without options; the packet cache has no queries with others
 LIFE: Final = 5.0  # seconds for which a reply is sent unchanged at least
@@ -51,6 +50,52 @@ RETRY: Final = 0.8  # seconds between two questions for such a name
 
 _WITHOUT_EDNS: Final = 10  # a key without a part for EDNS is so much shorter than header and question
 _ENTRY = Struct("=dIB")  # when the answer came, its TTL, its share
+
+
+Packet: TypeAlias = tuple[Any, ...]
+"""A reply that is ready to send, as one tuple, because there is one for each name.
+
+Four times the reply without its ID, in one or several orders of its addresses; when it needs another TTL;
+when the answer ends; and the events of the query and its response, if events are recorded.
+"""
+
+
+def packet_of(replies: Sequence[bytes], renew_at: float, expiry: float, events: tuple[Any, ...]) -> Packet:
+    """Return the packet for up to four replies, which have their IDs."""
+    return (*([each[2:] for each in replies] * 4)[:4], _second(int(renew_at)), expiry, events)
+
+
+@lru_cache(1_024)
+def _second(whole: int) -> float:
+    """Return one object for all packets of a second. It stays in the processor's cache: 4 % of a query."""
+    return float(whole)
+
+
+def _size(packet: Packet) -> int:
+    """Return how many usual packets take as much memory."""
+    return 1 + sum(map(len, {*packet[:4]})) // 1_024
+
+
+class Replies(dict[bytes, Packet]):
+    """The packet cache of one endpoint. `size` counts a large packet as several."""
+
+    __slots__ = ("size",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.size = 0
+
+    def enter(self, query: bytes, packet: Packet) -> int:
+        """Enter the packet for a query without its ID. Return its size."""
+        size = _size(packet)
+        self.size += size - (_size(self[query]) if query in self else 0)
+        self[query] = packet
+        return size
+
+    def clear(self) -> None:
+        """Drop all replies."""
+        super().clear()
+        self.size = 0
 
 
 class Packets:
@@ -100,6 +145,18 @@ def renewed(packet: Packet, query: bytes, now: float) -> Packet | None:
     return packet_of(replies[:orders], now + life, expiry, events)
 
 
+class Asked(Protocol):
+    """What the answer cache needs of a query."""
+
+    key: bytes
+    end: int
+    started: float
+
+    @property
+    def endpoint_key(self) -> str:
+        """The endpoint that has asked; empty if there is none."""
+
+
 class Known(NamedTuple):
     """An answer in the cache: its octets (`message.keepable`), and how long it is still fresh."""
 
@@ -146,7 +203,7 @@ class Answers:
         late = left < max(ttl / 10, min(LAST, ttl / 4))
         return Known(entry[_ENTRY.size :], left, late and key not in self._refreshed)
 
-    def keep(self, query: Query, answer: bytes, now: float) -> None:
+    def keep(self, query: Asked, answer: bytes, now: float) -> None:
         """Keep a server's answer to a query, if a cache may keep it and these servers still count.
 
         If a cache may not keep it, the former answer ends, also as a stale one.
@@ -161,8 +218,7 @@ class Answers:
             return
         self._refreshed.discard(key)
         if former is None:
-            view = query.client.view
-            number = crc32(view.endpoint.key.encode()) % SHARES if view is not None else 0
+            number = crc32(query.endpoint_key.encode()) % SHARES
             self._shares[number].keys.append(key)
             self._count(number, len(key))
         else:

@@ -26,11 +26,13 @@ from dnsproxy.admin.state import State as Shown
 from dnsproxy.cache import journal
 from dnsproxy.cache.gc import Collector
 from dnsproxy.companions import Companions
-from dnsproxy.domains import Domains, SharedStorage, make_sync
+from dnsproxy.domains import Domains, make_sync
 from dnsproxy.reach import reach
 from dnsproxy.refused import RefusedConnections
 from dnsproxy.reload import Reloader
 from dnsproxy.rulebook import Rulebook
+from dnsproxy.sources.files import load_documents
+from dnsproxy.state.storage import SharedStorage
 from dnsproxy.succession import Succession
 from dnsproxy.systemd import notify, reassure_watchdog
 from dnsproxy.warmup import WarmUp, targets
@@ -48,8 +50,9 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.nft import NftSets
     from dnsproxy.namemanager.writer import Sets
-    from dnsproxy.parts import Loaded, UpstreamSource
+    from dnsproxy.parts import UpstreamSource
     from dnsproxy.servers import Routes, Server
+    from dnsproxy.sources.files import Loaded
 
     Companion: TypeAlias = tuple[str, Callable[[], Awaitable[None]]]
 
@@ -75,7 +78,7 @@ def run(config: Config, *, config_path: Path, take_over: bool = False) -> int:
 async def _serve(config: Config, path: Path, *, take_over: bool) -> None:
     async with AsyncExitStack() as stack:
         seen = {"policies": files.signature([config.policy.directory])}
-        loaded = await asyncio.to_thread(parts.load_documents, config)
+        loaded = await asyncio.to_thread(load_documents, config)
         local = await asyncio.to_thread(host.read)
         settings.check_loops(config, local)
         token = read_token(config.admin.token_file) if config.admin.token_file else b""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dnsproxy.queries import Client, Replies
+from dnsproxy.answers import Replies
+from dnsproxy.queries import Client
 
 if TYPE_CHECKING:
     from dnsproxy.answers import Packets

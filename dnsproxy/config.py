@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, Self, TypeVar
 from pydantic import Field, PlainValidator, PrivateAttr, field_validator, model_validator
 
 from dnsproxy import addresses, names, yamldoc
-from dnsproxy.addresses import DNS_PORT
+from dnsproxy.addresses import DNS_PORT, ServerAddress
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.servers import ServerAddress
 from dnsproxy.yamldoc import FaultError
 
 if TYPE_CHECKING:

@@ -13,19 +13,16 @@ import structlog
 
 from dnsproxy import times
 from dnsproxy.dyndns.documents import Documents
-from dnsproxy.errors import DnsproxyError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
-    from dnsproxy.cache.keeper import Keeper
     from dnsproxy.config import Config
     from dnsproxy.dyndns.calls import Publisher
     from dnsproxy.dyndns.states import Storage
     from dnsproxy.dyndns.sync import Sync
 
 RESTART_DELAY: Final = 60.0  # seconds after a fault of ours
-LOST: Final = "the state on disk was lost, so the first updates wait for five minutes"
 
 log = structlog.get_logger("dnsproxy")
 
@@ -106,21 +103,3 @@ def make_sync(config: Config, storage: Storage | None, publisher: Publisher | No
         heartbeat=heartbeat,
         clocks=Clocks(boot=times.boot()),
     )
-
-
-class SharedStorage:
-    """Stores the states of records in the proxy's own state."""
-
-    def __init__(self, keeper: Keeper) -> None:
-        self._keeper = keeper
-
-    async def load(self) -> Mapping[str, bytes]:
-        """Return all rows by key; DnsproxyError if they were lost."""
-        state = await self._keeper.load()
-        if self._keeper.lost:
-            raise DnsproxyError(LOST)
-        return state.memo
-
-    async def remember(self, key: str, value: bytes | None) -> None:
-        """Store a row; it is on disk when this returns. None deletes it."""
-        await self._keeper.remember(key, value)

@@ -13,6 +13,8 @@ from ipaddress import ip_network
 from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from dnsproxy.addresses import NOBODY
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
@@ -20,7 +22,6 @@ if TYPE_CHECKING:
 
 HOST_LABEL = "reserved:host"
 HOST_KEY = "default/host"
-NOBODY = b"\0"  # in place of a MAC address
 Claim: TypeAlias = "str | Network | bytes"  # the key of an endpoint, a prefix, or a MAC address
 LOOPBACK: tuple[Network, ...] = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
 

@@ -39,19 +39,19 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from dnsproxy import message
 from dnsproxy.aliases import Alias, Aliases, zones_above
-from dnsproxy.answers import LAST, OPT, RETRY, STALE_TTL, Answers, life_of, renewed
+from dnsproxy.answers import LAST, OPT, RETRY, STALE_TTL, Answers, life_of, packet_of, renewed
 from dnsproxy.clients import Clients
 from dnsproxy.errors import FormError
 from dnsproxy.flights import OwnQueryError
 from dnsproxy.histogram import Histogram
 from dnsproxy.message import NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL
 from dnsproxy.namemanager.waiting import Hold
-from dnsproxy.queries import Answer, Client, Query, packet_of
+from dnsproxy.queries import Answer, Client, Query
 from dnsproxy.queryevents import new_event, request, response
 from dnsproxy.reader import Reader
 from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.seen import Seen
-from dnsproxy.servers import EACH, LATER
+from dnsproxy.wire.actions import EACH, LATER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -63,7 +63,8 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.queries import Datagram
     from dnsproxy.rules.policy import View
-    from dnsproxy.servers import Action, Channel, Sink
+    from dnsproxy.servers import Channel
+    from dnsproxy.wire.actions import Action, Sink
 
 UPSTREAM_SECONDS: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
 PATIENCE: Final = 1.8  # seconds that a query waits for a server if there is a stale answer (RFC 8767)

@@ -32,13 +32,14 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from dnsproxy.queries import Places
-from dnsproxy.servers import LATER
+from dnsproxy.wire.actions import LATER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from dnsproxy.queries import Answer, Query
-    from dnsproxy.servers import Action, Channel, Routes, Server
+    from dnsproxy.servers import Channel, Routes, Server
+    from dnsproxy.wire.actions import Action
 
 _NAME: Final = 12  # where the name starts in a query
 _HEADER: Final = b"\x01\x00\x00\x01" + bytes(6)  # of a query, behind the ID

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
     from pathlib import Path
 
+    from dnsproxy.cache.store import Store
+
 SOCKET_NAME: Final = "handover.sock"
 PREPARE, TAKE, CONFIRM = b"P", b"T", b"C"
 CONNECT_TIMEOUT: Final = 5.0  # seconds; an instance that has just started does not listen yet
@@ -231,3 +233,11 @@ def _network_errors() -> Iterator[None]:
         raise NetworkError(f"the other instance does not answer within {ANSWER_TIMEOUT:g} s") from error
     except OSError as error:
         raise NetworkError(f"the other instance does not hand over: {error.strerror or error}") from error
+
+
+def acquired(store: Store) -> bool:
+    """Take the lock of a store that another process is letting go of; blocking, for a second at most."""
+    until = time.monotonic() + 1.0
+    while not (taken := store.acquire()) and time.monotonic() < until:
+        time.sleep(0.01)
+    return taken

@@ -26,7 +26,8 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy import addresses
-from dnsproxy.namemanager import netlink
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import DONE, DUMP, ERROR, Request, error_number, messages
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Iterator
@@ -146,14 +147,14 @@ def _readable(timeout: float, *sockets: socket.socket) -> bool:
 
 def dump(reader: socket.socket, kind: int, octets: int) -> Iterator[tuple[bytes, dict[int, bytes]]]:
     """Ask the kernel for a whole table of rtnetlink(7); yield each entry as head and attributes."""
-    reader.send(netlink.message(netlink.Request(kind, netlink.DUMP, 0, bytes(octets - 4)), 1))
+    reader.send(framing.message(Request(kind, DUMP, 0, bytes(octets - 4)), 1))
     while True:
-        for message in netlink.messages(reader.recv(_DATAGRAM)):
-            if message.kind in (netlink.DONE, netlink.ERROR):
-                if number := netlink.error_number(message):
+        for message in messages(reader.recv(_DATAGRAM)):
+            if message.kind in (DONE, ERROR):
+                if number := error_number(message):
                     raise OSError(number, os.strerror(number))
                 return
-            yield message.body[:octets], netlink.attributes(message.body, octets)
+            yield message.body[:octets], framing.attributes(message.body, octets)
 
 
 def entries(reader: socket.socket) -> Iterator[tuple[bytes, dict[int, bytes]]]:
@@ -189,11 +190,11 @@ def link_of(address: bytes) -> str:
     body = bytes(8) + struct.pack("=HH", 4 + len(address), _DESTINATION) + address
     try:
         with open_netlink() as reader:
-            reader.send(netlink.message(netlink.Request(_GET_ROUTE, 0, family, body), 1))
-            route = next(netlink.messages(reader.recv(_DATAGRAM)))
+            reader.send(framing.message(Request(_GET_ROUTE, 0, family, body), 1))
+            route = next(messages(reader.recv(_DATAGRAM)))
         if route.kind != _NEW_ROUTE or route.body[7] != _UNICAST or ip_address(address).is_link_local:
             return ""
-        found = netlink.attributes(route.body, 12)
+        found = framing.attributes(route.body, 12)
         link = int.from_bytes(found[_OUT_INTERFACE], sys.byteorder)
         return socket.if_indextoname(link) if _GATEWAY not in found and asks_for_machines(link) else ""
     except OSError:

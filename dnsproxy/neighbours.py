@@ -19,8 +19,9 @@ from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from dnsproxy import addresses, host
-from dnsproxy.endpoints import NOBODY
-from dnsproxy.namemanager import netlink
+from dnsproxy.addresses import NOBODY
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import CREATE, DUMP, Message, Request, attributes, messages
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -62,7 +63,7 @@ class Neighbours:
         """Read the table and follow its changes; OSError if this process may not."""
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER)
         self._socket.bind((0, _EVENTS))
-        self._send(_GET, netlink.DUMP, ndmsg())
+        self._send(_GET, DUMP, ndmsg())
         self._read()
         asyncio.get_running_loop().add_reader(self._socket, self._read)
 
@@ -94,8 +95,8 @@ class Neighbours:
         """Send a request and return its number."""
         self._sequence = self._sequence % 0xFFFF_FFFF + 1
         message.encode()
-        request = netlink.Request(kind, flags, message["family"] or 0, bytes(message.data[20:]))
-        self._socket.send(netlink.message(request, self._sequence))
+        request = Request(kind, flags, message["family"] or 0, bytes(message.data[20:]))
+        self._socket.send(framing.message(request, self._sequence))
         return self._sequence
 
     def _read(self) -> None:
@@ -107,17 +108,17 @@ class Neighbours:
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
                     raise
-                self._send(_GET, netlink.DUMP, ndmsg())  # events were lost
+                self._send(_GET, DUMP, ndmsg())  # events were lost
                 continue
-            for message in netlink.messages(datagram):
+            for message in messages(datagram):
                 if message.kind in (_NEW, _DELETE):
                     self._take(message)
                 elif address := self._routes.pop(message.sequence, None):
                     self._resolve(address, message)
 
-    def _take(self, message: netlink.Message) -> None:
+    def _take(self, message: Message) -> None:
         """Learn one entry of the table. An entry without a MAC address is being resolved, or failed."""
-        found = netlink.attributes(message.body, 12)
+        found = attributes(message.body, 12)
         address = found.get(_DESTINATION, b"")
         state = int.from_bytes(message.body[8:10], sys.byteorder)
         mac = found.get(_LINK_ADDRESS) if message.kind == _NEW else None
@@ -136,10 +137,10 @@ class Neighbours:
             self.macs[address] = mac
         self._changed(address)
 
-    def _resolve(self, address: bytes, route: netlink.Message) -> None:
+    def _resolve(self, address: bytes, route: Message) -> None:
         """Have a neighbour's MAC address found. This host, and addresses behind a gateway, have none."""
         outside = route.kind == _NEW_ROUTE and route.body[7] == _UNICAST
-        found = netlink.attributes(route.body, 12) if outside else {}
+        found = attributes(route.body, 12) if outside else {}
         link = int.from_bytes(found.get(_OUT_INTERFACE, b""), sys.byteorder)
         if not link or _GATEWAY in found or not host.asks_for_machines(link):
             self._answer(address, near=False)
@@ -148,7 +149,7 @@ class Neighbours:
         entry["family"], entry["flags"] = _family(address), _USE
         entry["ifindex"] = link
         entry["attrs"] = [("NDA_DST", addresses.to_text(address))]
-        self._send(_NEW, netlink.CREATE, entry)
+        self._send(_NEW, CREATE, entry)
 
     def _answer(self, address: bytes, *, near: bool = True) -> None:
         """Tell those who asked for an address that its entry is final; `near` says that it is on a link."""

@@ -13,23 +13,24 @@ from typing import TYPE_CHECKING
 
 import yaml
 
-from dnsproxy import logs, loops, parts
+from dnsproxy import logs, loops
 from dnsproxy.addresses import to_text
-from dnsproxy.alone import open_storage
 from dnsproxy.domains import make_sync
 from dnsproxy.dyndns.documents import load
 from dnsproxy.dyndns.models import GROUP, VERSION
 from dnsproxy.dyndns.outcomes import Code, Known, Reply, Unavailable
 from dnsproxy.errors import DocumentError, RightsError
+from dnsproxy.sources.files import load_domains
+from dnsproxy.state.storage import open_storage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from dnsproxy.alone import OwnStorage
     from dnsproxy.config import Config
     from dnsproxy.dyndns.documents import Documents
     from dnsproxy.dyndns.outcomes import Request
     from dnsproxy.dyndns.status import DomainStatus, RecordView
+    from dnsproxy.state.storage import OwnStorage
 
 
 @dataclass
@@ -55,7 +56,7 @@ class DryRun:
 def run(config: Config, fqdn: str | None, password_file: Path | None, *, dry_run: bool) -> int:
     """Update one host, or all documents without `fqdn`. Return 0 only if every record is right."""
     logs.configure("error", config.log.format)
-    found = parts.load_domains(config) if fqdn is None else described(fqdn, password_file)
+    found = load_domains(config) if fqdn is None else described(fqdn, password_file)
     for fault in found.faults:
         print(f"left out: {fault}")
     if not found.domains and not found.faults:

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from functools import partial
 from socket import AF_NETLINK, AF_UNIX, SOCK_DGRAM, SOCK_STREAM
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import structlog
 
 from dnsproxy import config as settings
 from dnsproxy import files, names
+from dnsproxy.addresses import ServerAddress
 from dnsproxy.answers import Answers
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.journal import Journal
 from dnsproxy.cache.keeper import Keeper
 from dnsproxy.cache.store import Store
-from dnsproxy.dyndns import documents
 from dnsproxy.endpoints import HOST_KEY
 from dnsproxy.errors import DocumentError, KernelError, NetworkError, RightsError
 from dnsproxy.events import EventWriter, Fan, Ring
@@ -31,8 +30,7 @@ from dnsproxy.namemanager.plan import Plan
 from dnsproxy.namemanager.show import ShowSets
 from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.namemanager.waiting import Waiting
-from dnsproxy.rules.policy import load
-from dnsproxy.servers import Routes, Server, ServerAddress
+from dnsproxy.servers import Routes, Server
 from dnsproxy.systemd import passed_sockets
 from dnsproxy.transport.listeners import Listeners
 from dnsproxy.transport.sockets import bound
@@ -47,46 +45,13 @@ if TYPE_CHECKING:
     from dnsproxy.cache.gc import Collector
     from dnsproxy.config import Config
     from dnsproxy.endpoints import Endpoint, EndpointTable
-    from dnsproxy.errors import Problem
     from dnsproxy.exchange import AskMachine, Events
     from dnsproxy.force import InForce
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.nft import NftSets
     from dnsproxy.namemanager.writer import Sets
-    from dnsproxy.rules.policy import Policy
 
 log = structlog.get_logger("dnsproxy")
-
-
-class Loaded(NamedTuple):
-    """The checked documents: for the proxy, and for DynDNS."""
-
-    endpoints: EndpointTable
-    policy: Policy
-    records: documents.Documents
-    notes: tuple[Problem, ...]
-
-
-def load_documents(config: Config) -> Loaded:
-    """Read and check all documents; DocumentError names every fault in the policies.
-
-    A fault in a document of DynDNS is no reason against a policy: it stands in `records.faults`.
-    """
-    texts = files.read_policies(config.policy.directory)
-    records = documents.load(texts)
-    policies = [(file, text) for file, text in texts if file not in records.broken]
-    endpoints, policy = load(
-        policies,
-        enforcement=config.policy.enforcement,
-        inside=bool(config.firewall.inside),
-        host=config.firewall.host,
-    )
-    return Loaded(endpoints, policy, records, (*policy.notes, *records.notes))
-
-
-def load_domains(config: Config) -> documents.Documents:
-    """Read and check the documents of DynDNS alone."""
-    return documents.load(files.read_policies(config.policy.directory))
 
 
 async def open_store(
@@ -299,14 +264,6 @@ def make_listeners(config: Config, exchange: Exchange, owner: Callable[[bytes], 
         owner=owner,
     )
     return Listeners(exchange, asyncio.get_running_loop(), streams)
-
-
-def acquired(store: Store) -> bool:
-    """Take the lock of a store that another process is letting go of; blocking, for a second at most."""
-    until = time.monotonic() + 1.0
-    while not (taken := store.acquire()) and time.monotonic() < until:
-        time.sleep(0.01)
-    return taken
 
 
 class UpstreamSource:

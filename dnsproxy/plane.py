@@ -18,6 +18,7 @@ from dnsproxy.namemanager.interfaces import numbers, problems
 from dnsproxy.namemanager.nft import NftSets
 from dnsproxy.namemanager.nftfirewall import NftFirewall
 from dnsproxy.rules.policy import load
+from dnsproxy.sources.files import load_documents
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -121,7 +122,7 @@ def _control_group() -> str:
 
 def text(config: Config) -> str:
     """Return the firewall that settings and documents ask for, as nft writes it."""
-    loaded = parts.load_documents(config)
+    loaded = load_documents(config)
     force = InForce(loaded.policy, loaded.endpoints)
     return firewall.text(firewall.wanted(force, settings_of(config, cgroup=SERVICE)))
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from functools import lru_cache
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+from dnsproxy.answers import Replies
 
+if TYPE_CHECKING:
     from dnsproxy.force import InForce
     from dnsproxy.rules.policy import Verdict, View
-    from dnsproxy.servers import Server, Sink
+    from dnsproxy.servers import Server
+    from dnsproxy.wire.actions import Sink
 
 
 @dataclass(slots=True, eq=False, weakref_slot=True)
@@ -22,52 +22,7 @@ class Places:
     taken: int = 0
 
 
-Packet: TypeAlias = tuple[Any, ...]
-"""A reply that is ready to send, as one tuple, because there is one for each name.
-
-Four times the reply without its ID, in one or several orders of its addresses; when it needs another TTL;
-when the answer ends; and the events of the query and its response, if events are recorded.
-"""
-
 Datagram: TypeAlias = tuple[bytes, bytes, Any]  # a query over UDP, the address of its client, and its peer
-
-
-def packet_of(replies: Sequence[bytes], renew_at: float, expiry: float, events: tuple[Any, ...]) -> Packet:
-    """Return the packet for up to four replies, which have their IDs."""
-    return (*([each[2:] for each in replies] * 4)[:4], _second(int(renew_at)), expiry, events)
-
-
-@lru_cache(1_024)
-def _second(whole: int) -> float:
-    """Return one object for all packets of a second. It stays in the processor's cache: 4 % of a query."""
-    return float(whole)
-
-
-def _size(packet: Packet) -> int:
-    """Return how many usual packets take as much memory."""
-    return 1 + sum(map(len, {*packet[:4]})) // 1_024
-
-
-class Replies(dict[bytes, Packet]):
-    """The packet cache of one endpoint, see answers.py. `size` counts a large packet as several."""
-
-    __slots__ = ("size",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.size = 0
-
-    def enter(self, query: bytes, packet: Packet) -> int:
-        """Enter the packet for a query without its ID. Return its size."""
-        size = _size(packet)
-        self.size += size - (_size(self[query]) if query in self else 0)
-        self[query] = packet
-        return size
-
-    def clear(self) -> None:
-        """Drop all replies."""
-        super().clear()
-        self.size = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -98,6 +53,12 @@ class Query:
     started: float
     key: bytes = b""  # of its answer in the cache; empty if no cache may answer it
     deadline: float = 0.0  # when it has waited too long; the flights set it if nobody else has
+
+    @property
+    def endpoint_key(self) -> str:
+        """The endpoint that has asked; empty if there is none."""
+        view = self.client.view
+        return "" if view is None else view.endpoint.key
 
 
 class Answer(NamedTuple):

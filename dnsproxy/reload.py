@@ -23,7 +23,7 @@ import structlog
 from dnsproxy import config as settings
 from dnsproxy import files
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.parts import load_documents
+from dnsproxy.sources.files import load_documents
 from dnsproxy.systemd import notify
 
 if TYPE_CHECKING:
@@ -32,8 +32,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config, PolicySection
     from dnsproxy.endpoints import Endpoint, EndpointTable
-    from dnsproxy.parts import Loaded, UpstreamSource
+    from dnsproxy.parts import UpstreamSource
     from dnsproxy.servers import Routes
+    from dnsproxy.sources.files import Loaded
 
 READ_AGAIN = {
     "policy": ("directory", "enforcement", "deny", "deny_ttl", "private", "strip_private"),

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from dnsproxy.exchange import Exchange
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.neighbours import Neighbours
-    from dnsproxy.parts import Loaded
+    from dnsproxy.sources.files import Loaded
 
 log = structlog.get_logger("dnsproxy")
 

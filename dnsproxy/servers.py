@@ -14,59 +14,19 @@ time, and no endpoint waits for the slow names of another.
 from __future__ import annotations
 
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any
 
-from dnsproxy.addresses import with_port
+from dnsproxy.addresses import ServerAddress
 from dnsproxy.names import ROOT
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
+
+    from dnsproxy.wire.actions import Sink
 
 FAILURES = 4  # a query and two questions of ours without an answer, and the next one is sent
 FIRST_PAUSE = 0.3  # seconds between two questions of ours
 LONGEST_PAUSE = 16.0
-
-
-class Sink(Protocol):
-    """Takes messages and sends them: a listener, a client's connection, an upstream socket.
-
-    `send` never blocks and never raises; it may queue and flush at the end of the loop's turn.
-    """
-
-    def send(self, wire: bytes, peer: Any) -> None:  # noqa: ANN401 - the sink alone knows its peers
-        """Take one message for `peer`."""
-
-
-Action: TypeAlias = tuple[Sink, bytes, Any]  # give these bytes to this sink, for this peer of it
-
-
-class Each:
-    """A sink for several actions at once."""
-
-    def send(self, wire: bytes, peer: Iterable[Action]) -> None:
-        """Carry out the actions."""
-        del wire
-        for sink, each, to in peer:
-            sink.send(each, to)
-
-
-EACH: Final = Each()
-LATER: Final[Action] = (EACH, b"", ())  # nothing now
-
-
-class ServerAddress(NamedTuple):
-    """Where an upstream server is. With a `certificate`, it is asked over TLS and must be this name."""
-
-    address: str
-    port: int = 53
-    certificate: str = ""
-
-    def __str__(self) -> str:
-        """Return it as settings have it: `192.0.2.1:53` or `tls://192.0.2.1:853#dns.example.com`."""
-        text = with_port(self.address, self.port)
-        if not self.certificate:
-            return text
-        return f"tls://{text}" if self.certificate == self.address else f"tls://{text}#{self.certificate}"
 
 
 class Server:

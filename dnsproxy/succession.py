@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from dnsproxy import handover, parts
+from dnsproxy import handover
 from dnsproxy.errors import DnsproxyError, NetworkError
+from dnsproxy.handover import acquired
 
 if TYPE_CHECKING:
     import socket
@@ -64,7 +65,7 @@ class Succession:
         """Have the former instance stop reading the sockets, and take the state on disk over from it."""
         self._alone = False
         await asyncio.to_thread(former.take)
-        if not await asyncio.to_thread(parts.acquired, self._store):
+        if not await asyncio.to_thread(acquired, self._store):
             raise NetworkError("the former instance did not wait for this one any longer; it goes on")
 
     async def outlive(self, former: Handover) -> None:

@@ -7,7 +7,7 @@ import socket
 import struct
 from contextlib import suppress
 
-from dnsproxy.namemanager.netlink import attribute
+from dnsproxy.linux.netlink import attribute
 
 SYN_SENT, ESTABLISHED, FIN_WAIT, TIME_WAIT, CLOSE = 1, 3, 4, 7, 8
 _NESTED = 0x8000

@@ -9,12 +9,13 @@ from pathlib import Path
 
 import uvloop
 
-from dnsproxy import app, config, parts, plane
+from dnsproxy import app, config, plane
 from dnsproxy.admin import connections
 from dnsproxy.dyndns import detect, hook, strato, sync
+from dnsproxy.sources.files import load_documents
 
 SAMPLE = Path(__file__).parent.parent / "config" / "dnsproxy.yaml"
 
-parts.load_documents(config.read(SAMPLE.read_text(), str(SAMPLE)))
+load_documents(config.read(SAMPLE.read_text(), str(SAMPLE)))
 
 __all__ = ["app", "connections", "detect", "hook", "plane", "strato", "sync", "uvloop"]

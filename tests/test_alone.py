@@ -11,9 +11,9 @@ from patience import PATIENCE, wait_for
 from program import Program
 from sites import ask_admin
 
-from dnsproxy.alone import OwnStorage
 from dnsproxy.cache.store import Store
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.state.storage import OwnStorage
 
 pytestmark = pytest.mark.network
 

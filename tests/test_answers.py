@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsproxy.addresses import from_text as packed
-from dnsproxy.answers import Answers, Packets, renewed
+from dnsproxy.answers import Answers, Packets, packet_of, renewed
 from dnsproxy.names import from_text
-from dnsproxy.queries import Client, Query, packet_of
+from dnsproxy.queries import Client, Query
 
 NAME = "www.example.com"
 SOA = ("example.com.", 300, "IN", "SOA", "ns.example.com. host.example.com. 1 2 3 4 60")

@@ -19,9 +19,9 @@ from patience import PATIENCE, wait_for
 from program import Program, free_port, run
 from sites import ask_admin
 
-from dnsproxy import parts
 from dnsproxy.config import read
 from dnsproxy.handover import Handover
+from dnsproxy.sources.files import load_documents
 
 pytestmark = pytest.mark.network
 
@@ -453,7 +453,7 @@ def test_records_are_kept_beside_the_proxy_as_documents_come_and_go(daemon):
 def test_a_fault_in_a_document_of_dyndns_is_no_reason_against_a_policy(tmp_path, broken):
     (tmp_path / "policy.yaml").write_text(POLICY)
     (tmp_path / "domain.yaml").write_text(broken)
-    loaded = parts.load_documents(read(f"policy: {{directory: {tmp_path}}}", "dnsproxy.yaml"))
+    loaded = load_documents(read(f"policy: {{directory: {tmp_path}}}", "dnsproxy.yaml"))
     assert loaded.policy.selectors
     assert "domain.yaml" in str(loaded.records.faults[0])
 

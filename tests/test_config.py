@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from pydantic import BaseModel
 
 from dnsproxy import addresses
+from dnsproxy.addresses import ServerAddress
 from dnsproxy.config import (
     REMOVED,
     Config,
@@ -27,7 +28,6 @@ from dnsproxy.config import (
     upstreams_of,
 )
 from dnsproxy.errors import DocumentError
-from dnsproxy.servers import ServerAddress
 
 TREE = Path(__file__).parent.parent
 SAMPLE = TREE / "config" / "dnsproxy.yaml"

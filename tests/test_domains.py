@@ -12,10 +12,11 @@ from dnsproxy.cache.journal import Journal
 from dnsproxy.cache.keeper import Keeper
 from dnsproxy.cache.store import Store
 from dnsproxy.config import read
-from dnsproxy.domains import Domains, SharedStorage, make_sync
+from dnsproxy.domains import Domains, make_sync
 from dnsproxy.dyndns import documents
 from dnsproxy.dyndns.documents import Documents
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.state.storage import SharedStorage
 
 DOMAIN = """
 apiVersion: dyndns.contrib.strato.com/v1alpha1

@@ -22,7 +22,7 @@ from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.names import from_text
 from dnsproxy.queryevents import RequestEvent, ResponseEvent
 from dnsproxy.rules.policy import load
-from dnsproxy.servers import EACH
+from dnsproxy.wire.actions import EACH
 
 
 def test_an_allowed_query_goes_upstream_under_an_id_and_letters_of_our_own_and_nothing_else_changes():

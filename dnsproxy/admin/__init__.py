@@ -1,1 +1,1 @@
-"""The admin API, metrics and health of the running proxy."""
+"""The HTTP API, the metrics and the page of the running proxy. Read `api.py` first."""

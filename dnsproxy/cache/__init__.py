@@ -1,1 +1,1 @@
-"""Learned addresses: which name gave which address, and until when."""
+"""Which name gave which address and until when, and the cached answers. Read `lookups.py` first."""

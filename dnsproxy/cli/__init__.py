@@ -1,4 +1,4 @@
-"""The command line: arguments -> one call. It starts at `main`."""
+"""The command line: arguments -> one call. Read `root.py` first."""
 
 from dnsproxy.cli.root import main
 

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
+    from dnsproxy.addresses import ServerAddress
     from dnsproxy.cli.client import Admin
     from dnsproxy.config import Config, SocketAddress
     from dnsproxy.endpoints import EndpointTable
     from dnsproxy.errors import Problem
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.servers import ServerAddress
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 NOBODY = "203.0.113.1"  # an address that no machine has, RFC 5737
@@ -269,13 +269,13 @@ def _host_is_free(case: Case) -> bool:
 
 def _is_us(case: Case, server: str) -> bool:
     """Tell whether a nameserver line leads to a listener of ours; a client's own loopback does not."""
-    from dnsproxy import config, host, servers
+    from dnsproxy import config, host
 
     try:
         address = addresses.unmapped(addresses.from_text(server.partition("%")[0]))
     except ValueError:
         return False
-    asked = servers.ServerAddress(addresses.to_text(address), DNS_PORT)
+    asked = addresses.ServerAddress(addresses.to_text(address), DNS_PORT)
     if case.client and (asked.address.startswith("127.") or asked.address == "::1"):
         return False
     return bool(case.settings and config.is_listener(asked, case.settings.listen, host.read()))
@@ -287,7 +287,7 @@ def _redirected(case: Case) -> bool:
     Some networks answer for every server. So the reply has to be a refusal of ours, or the daemon has to have
     counted a query meanwhile.
     """
-    from dnsproxy.servers import ServerAddress
+    from dnsproxy.addresses import ServerAddress
 
     before = _queries(case)
     reply = probes.ask(ServerAddress(NOBODY), ".", stream=False, net=_net(case))

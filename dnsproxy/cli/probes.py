@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from dns.message import Message
 
-    from dnsproxy.servers import ServerAddress
+    from dnsproxy.addresses import ServerAddress
 
 CAPABILITIES = {"CAP_NET_BIND_SERVICE": 10, "CAP_NET_ADMIN": 12}  # linux/capability.h
 TRANSPORTS = {False: "UDP", True: "TCP"}  # by `stream`

@@ -1,1 +1,1 @@
-"""A network in a box: private namespaces, a tiny name server, and a walk through the product."""
+"""`dnsproxy demo`: private namespaces, a zone server, a walk through the product. Read `walk.py` first."""

@@ -1,1 +1,1 @@
-"""STRATO DynDNS: the host's records follow its public address, and the provider has no reason to block it."""
+"""Keeps STRATO DynDNS records equal to the public address, without getting blocked. Read `sync.py` first."""

@@ -1,1 +1,1 @@
-"""Learned addresses as elements of nftables sets, and the answers that wait for them."""
+"""Which elements the sets need, when they are written, the answers that wait. Read `manager.py` first."""

@@ -20,6 +20,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, TypeVar
 
 from dnsproxy.errors import KernelError, RightsError
+from dnsproxy.linux.netlink import DONE, ERROR, error_number, message, messages
 from dnsproxy.namemanager import netlink
 
 if TYPE_CHECKING:
@@ -27,8 +28,7 @@ if TYPE_CHECKING:
     from io import BufferedRandom
     from pathlib import Path
 
-    from dnsproxy.namemanager.elements import SetSpec
-    from dnsproxy.namemanager.netlink import Message, Request
+    from dnsproxy.linux.netlink import Message, Request
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
@@ -53,7 +53,7 @@ NO_NF_TABLES = "this kernel has no nf_tables: load it with `modprobe nf_tables`,
 class Refusal(Exception):  # noqa: N818 -- an answer of the kernel, which the callers turn into an error
     """The kernel's errno, and the set or the words for the refused request; "": all of a transaction."""
 
-    def __init__(self, number: int, about: SetSpec | str = "") -> None:
+    def __init__(self, number: int, about: object = "") -> None:
         super().__init__(number, about)
         self.number = number
         self.about = about
@@ -113,8 +113,7 @@ class Connection:
         with self._alone():
             self.socket.send(packet)
             answers = {
-                answer.sequence - first & 0xFFFFFFFF: netlink.error_number(answer)
-                for answer in self._answers()
+                answer.sequence - first & 0xFFFFFFFF: error_number(answer) for answer in self._answers()
             }
         for position, number in answers.items():
             if number:
@@ -129,14 +128,14 @@ class Connection:
         the middle, close the generator.
         """
         with self._alone():
-            self.socket.send(netlink.message(request, self._numbers(1)))
+            self.socket.send(message(request, self._numbers(1)))
             answers, refused = self._answers(), 0
             try:
                 for answer in answers:
-                    if answer.kind not in (netlink.ERROR, netlink.DONE):
+                    if answer.kind not in (ERROR, DONE):
                         yield answer.body
                     else:
-                        refused = netlink.error_number(answer)
+                        refused = error_number(answer)
             finally:
                 for _ in answers:
                     pass
@@ -169,9 +168,9 @@ class Connection:
             for at in range(0, len(requests), _FINDS):
                 some = requests[at : at + _FINDS]
                 first = self._numbers(len(some))
-                self.socket.send(b"".join(map(netlink.message, some, range(first, first + len(some)))))
+                self.socket.send(b"".join(map(message, some, range(first, first + len(some)))))
                 for answer in self._answers():
-                    if answer.kind != netlink.ERROR:
+                    if answer.kind != ERROR:
                         found.update(read(answer.body))
         return found
 
@@ -194,7 +193,7 @@ class Connection:
                     raise
                 lost = True
                 continue
-            yield from netlink.messages(datagram)
+            yield from messages(datagram)
         if lost:
             raise Refusal(errno.ENOBUFS)
 

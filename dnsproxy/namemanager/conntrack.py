@@ -44,12 +44,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.addresses import unmapped
 from dnsproxy.errors import KernelError, RightsError
-from dnsproxy.namemanager.netlink import DONE, DUMP, ERROR, REQUEST, error_number, messages
+from dnsproxy.linux.netlink import DONE, DUMP, ERROR, REQUEST, error_number, messages
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from dnsproxy.namemanager.netlink import Message
+    from dnsproxy.linux.netlink import Message
 
     Owner: TypeAlias = Callable[[bytes], str | None]
     Connect: TypeAlias = Callable[[], socket.socket]

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy import addresses
 from dnsproxy.errors import KernelError
+from dnsproxy.linux.netlink import attributes, nested
 from dnsproxy.namemanager import declared
 from dnsproxy.namemanager.chains import Limit, Log, Lookup, Mark, Match, Redirect, Verdict
 from dnsproxy.namemanager.declared import expression
 from dnsproxy.namemanager.elements import comment
-from dnsproxy.namemanager.netlink import attributes, nested
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -12,7 +12,8 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy import host
-from dnsproxy.namemanager import netlink
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import text_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -71,7 +72,7 @@ def _links() -> list[Link]:
 
 
 def _link(head: bytes, attributes: dict[int, bytes]) -> Link:
-    info = netlink.attributes(attributes.get(_INFO, b""), 0)
-    bridged = netlink.text_of(info.get(_MASTER_KIND, b"")) == "bridge"
+    info = framing.attributes(attributes.get(_INFO, b""), 0)
+    bridged = text_of(info.get(_MASTER_KIND, b"")) == "bridge"
     master = int.from_bytes(attributes[_MASTER], sys.byteorder) if bridged else 0
-    return Link(netlink.text_of(attributes[_NAME]), int.from_bytes(head[4:8], sys.byteorder), master)
+    return Link(text_of(attributes[_NAME]), int.from_bytes(head[4:8], sys.byteorder), master)

@@ -1,10 +1,6 @@
 """nf_tables messages as bytes: frames for requests, and answers. No socket in here.
 
-A netlink message is a header (length, type, flags, sequence number, port ID of the sender), for nf_tables
-followed by four octets (family, version, resource ID) and attributes. An attribute is length, type and
-value, padded to four octets; a nested one has attributes as its value. Headers are in the order of the
-machine, numbers inside attributes in network order. `packing.py` has the requests. Answers are read here, 80
-times as fast as by pyroute2's decoder.
+`packing.py` has the requests. Answers are read here, 80 times as fast as by pyroute2's decoder.
 
 A *batch* is one transaction: BEGIN, requests, END. The kernel applies all of it or nothing. Every error is
 answered with the sequence number of the request that caused it, or of BEGIN where the transaction is refused
@@ -18,9 +14,17 @@ of its messages bears the generation of the ruleset, in the place of the resourc
 from __future__ import annotations
 
 from dataclasses import dataclass
-from struct import Struct
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
+from dnsproxy.linux.netlink import (
+    ACK,
+    Message,
+    Request,
+    attributes,
+    message,
+    nested,
+    text_of,
+)
 from dnsproxy.namemanager.elements import key_types
 
 if TYPE_CHECKING:
@@ -28,8 +32,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.namemanager.elements import SetSpec
 
-ERROR, DONE = 2, 3  # types of control messages
-REQUEST, ACK, DUMP, CREATE = 0x1, 0x4, 0x300, 0x400  # flags of requests
 
 BATCH_BEGIN, BATCH_END = 0x10, 0x11
 _NF_TABLES = 10  # the nfnetlink subsystem
@@ -57,31 +59,6 @@ _TYPE_NAMES = {5: "string", 9: "ether_addr", 19: "mark", 41: "ifname"} | {
 
 RULE_EXPRESSIONS = 4  # NFTA_RULE_EXPRESSIONS
 ELEMENT_LIST = 3  # NFTA_SET_ELEM_LIST_ELEMENTS
-
-_HEADER = Struct("=IHHIIBBH")  # with nf_tables' four octets; the last number is in network order
-_HEAD = Struct("=IHHII")
-_ATTRIBUTE = Struct("=HH")
-_ERROR = Struct("=i")
-_PADDING = (b"", b"\0\0\0", b"\0\0", b"\0")
-
-
-class Request(NamedTuple):
-    """One request. `about` is the set, or the words for anything else, that an error message names."""
-
-    kind: int
-    flags: int
-    family: int
-    body: bytes
-    about: SetSpec | str = ""
-
-
-class Message(NamedTuple):
-    """One message of the kernel; `body` begins after the 16 octets of the header."""
-
-    kind: int
-    flags: int
-    sequence: int
-    body: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,29 +90,14 @@ class Shape:
 # --- To the kernel ---
 
 
-def message(request: Request, sequence: int, resource: int = 0) -> bytes:
-    """Return a request on its own, such as one for a dump."""
-    return _message(request.kind, request.flags | REQUEST, sequence, request.family, request.body, resource)
-
-
 def batch(requests: Sequence[Request], sequence: int) -> bytes:
     """Return one transaction; its requests have the numbers after `sequence`, which is that of BEGIN."""
-    parts = [_message(BATCH_BEGIN, REQUEST, sequence, 0, b"", _NF_TABLES)]
+    parts = [message(Request(BATCH_BEGIN, 0, 0, b""), sequence, _NF_TABLES)]
     parts += [message(request, sequence + number) for number, request in enumerate(requests[:-1], 1)]
     last = requests[-1]
     parts.append(message(last._replace(flags=last.flags | ACK), sequence + len(requests)))
-    parts.append(_message(BATCH_END, REQUEST, sequence + len(requests) + 1, 0, b"", _NF_TABLES))
+    parts.append(message(Request(BATCH_END, 0, 0, b""), sequence + len(requests) + 1, _NF_TABLES))
     return b"".join(parts)
-
-
-def _message(kind: int, flags: int, sequence: int, family: int, body: bytes, resource: int = 0) -> bytes:
-    resource = resource << 8 | resource >> 8  # network order, whatever the machine's
-    return _HEADER.pack(20 + len(body), kind, flags, sequence & 0xFFFFFFFF, 0, family, 0, resource) + body
-
-
-def attribute(kind: int, value: bytes) -> bytes:
-    """Return an attribute with a packed value."""
-    return _ATTRIBUTE.pack(4 + len(value), kind) + value + _PADDING[len(value) & 3]
 
 
 def key_shape(spec: SetSpec) -> tuple[int, int]:
@@ -148,40 +110,6 @@ def key_shape(spec: SetSpec) -> tuple[int, int]:
 
 
 # --- From the kernel, which is trusted to send well-formed messages ---
-
-
-def messages(datagram: bytes) -> Iterator[Message]:
-    """Yield the messages of one datagram."""
-    at = 0
-    while at < len(datagram):
-        length, kind, flags, sequence, _ = _HEAD.unpack_from(datagram, at)
-        yield Message(kind, flags, sequence, datagram[at + 16 : at + length])
-        at += length + 3 & ~3
-
-
-def attributes(body: bytes, at: int = 4) -> dict[int, bytes]:
-    """Return the attributes in a body from `at` on; without `at`, after the four octets of nf_tables."""
-    found = {}
-    while at < len(body):
-        length, kind = _ATTRIBUTE.unpack_from(body, at)
-        found[kind & 0x3FFF] = body[at + 4 : at + length]  # without the marks "nested" and "network order"
-        at += length + 3 & ~3
-    return found
-
-
-def nested(values: bytes) -> Iterator[bytes]:
-    """Yield the values of a list of attributes."""
-    at = 0
-    while at < len(values):
-        length, _ = _ATTRIBUTE.unpack_from(values, at)
-        yield values[at + 4 : at + length]
-        at += length + 3 & ~3
-
-
-def error_number(message: Message) -> int:
-    """Return the errno of an ERROR or DONE message, 0 for an acknowledgement."""
-    (number,) = _ERROR.unpack_from(message.body)
-    return -int(number)
 
 
 def changed(event: Message) -> tuple[int, str, str] | None:
@@ -238,11 +166,6 @@ def _read_comment(userdata: bytes) -> str:
             return text_of(userdata[at + 2 : at + 2 + length])
         at += 2 + length
     return ""
-
-
-def text_of(value: bytes) -> str:
-    """Return a text without the NUL at its end."""
-    return value.rstrip(b"\0").decode("utf-8", "replace")
 
 
 def _whole(value: bytes) -> int:

@@ -20,6 +20,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, RightsError, SetError
+from dnsproxy.linux.netlink import DUMP, Request, messages
 from dnsproxy.namemanager import commands, netlink, packing
 from dnsproxy.namemanager.connection import (
     DATAGRAM,
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.namemanager.elements import Element, SetSpec, TableId
-    from dnsproxy.namemanager.netlink import Request, Shape
+    from dnsproxy.namemanager.netlink import Shape
 
 _T = TypeVar("_T")
 
@@ -198,7 +199,7 @@ class NftSets:
                 self._firewall_changed = True
                 self._changed.set()
                 return
-            for place in self._watched.intersection(map(netlink.changed, netlink.messages(datagram))):
+            for place in self._watched.intersection(map(netlink.changed, messages(datagram))):
                 self._firewall_changed |= not place[2]  # a set has a name, a chain or a rule has none
                 self._changed.set()
 
@@ -289,7 +290,7 @@ class NftSets:
 
     def _count_rules(self) -> int:
         found = 0
-        for body in self.connection.dump(netlink.Request(netlink.GET_RULES, netlink.DUMP, 0, b"")):
+        for body in self.connection.dump(Request(netlink.GET_RULES, DUMP, 0, b"")):
             table, names = netlink.sets_in_rule(body)
             found += any((body[0], table, name) in self._watched for name in names)
         return found

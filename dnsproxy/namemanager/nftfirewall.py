@@ -17,6 +17,7 @@ from itertools import chain as chained
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from dnsproxy.errors import FirewallError
+from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.namemanager import expressions, firewall, netlink, packing
 from dnsproxy.namemanager.chains import Chain, Hook
 from dnsproxy.namemanager.connection import Refusal
@@ -30,19 +31,16 @@ from dnsproxy.namemanager.netlink import (
     GET_RULES,
     GET_SETS,
     GET_TABLES,
-    attributes,
-    nested,
-    text_of,
 )
 from dnsproxy.rules.peers import SetKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+    from dnsproxy.linux.netlink import Request
     from dnsproxy.namemanager.connection import Connection
     from dnsproxy.namemanager.elements import TableId
     from dnsproxy.namemanager.firewall import Change, Key
-    from dnsproxy.namemanager.netlink import Request
     from dnsproxy.namemanager.nft import NftSets
 
 _K = TypeVar("_K")

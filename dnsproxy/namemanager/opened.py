@@ -19,7 +19,7 @@ from dnsproxy.answers import Packets
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from dnsproxy.queries import Replies
+    from dnsproxy.answers import Replies
     from dnsproxy.rules.policy import Grants
 
 OPEN_ADDRESSES: Final = 500_000  # in all of Grants.open, 75 MB: those of ten full endpoints

@@ -20,18 +20,17 @@ from functools import lru_cache
 from struct import Struct
 from typing import TYPE_CHECKING
 
+from dnsproxy.linux.netlink import CREATE, DUMP, Request, attribute
 from dnsproxy.namemanager import declared, expressions, firewall
 from dnsproxy.namemanager.elements import comment
 from dnsproxy.namemanager.firewall import MACS, MAPS
 from dnsproxy.namemanager.netlink import (
-    CREATE,
     DELETE_CHAIN,
     DELETE_ELEMENTS,
     DELETE_RULE,
     DELETE_SET,
     DELETE_TABLE,
     DESTROY_ELEMENTS,
-    DUMP,
     ELEMENT_LIST,
     FAMILIES,
     GET_CHAINS,
@@ -45,8 +44,6 @@ from dnsproxy.namemanager.netlink import (
     NEW_SET,
     NEW_TABLE,
     RULE_EXPRESSIONS,
-    Request,
-    attribute,
     key_shape,
 )
 

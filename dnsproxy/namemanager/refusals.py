@@ -13,7 +13,18 @@ import socket
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import FirewallError
-from dnsproxy.namemanager import netlink
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import (
+    ACK,
+    DONE,
+    ERROR,
+    Request,
+    attribute,
+    attributes,
+    error_number,
+    messages,
+    text_of,
+)
 from dnsproxy.namemanager.firewall import LOG_GROUP
 
 if TYPE_CHECKING:
@@ -24,9 +35,9 @@ _CONFIGURE = 0x0401  # NFULNL_MSG_CONFIG; linux/netfilter/nfnetlink_log.h
 _BIND, _COPY, _AT_ONCE = 1, 2, 5  # NFULA_CFG_CMD, NFULA_CFG_MODE, NFULA_CFG_QTHRESH
 _MAC, _PACKET, _PREFIX = 8, 9, 10  # NFULA_HWADDR, NFULA_PAYLOAD, NFULA_PREFIX
 _WISHES = (
-    netlink.attribute(_BIND, b"\1"),
-    netlink.attribute(_COPY, bytes((0, 0, 0, 64, 2, 0))),  # 64 octets of each packet
-    netlink.attribute(_AT_ONCE, bytes((0, 0, 0, 1))),  # else reports wait for others, up to a second
+    attribute(_BIND, b"\1"),
+    attribute(_COPY, bytes((0, 0, 0, 64, 2, 0))),  # 64 octets of each packet
+    attribute(_AT_ONCE, bytes((0, 0, 0, 1))),  # else reports wait for others, up to a second
 )
 _FIND_IT = "the second column of /proc/net/netfilter/nfnetlink_log is its process; have it use another group"
 _PORTS = (6, 17, 132)  # protocols that begin with two port numbers: TCP, UDP, SCTP
@@ -61,8 +72,8 @@ async def follow(tell: Callable[[Refused, float], None], listening: socket.socke
                 if error.errno != errno.ENOBUFS:  # some were dropped, the next ones can be read
                     raise
                 continue
-            for message in netlink.messages(datagram):
-                if message.kind != netlink.DONE:  # it ends a datagram with several packets
+            for message in messages(datagram):
+                if message.kind != DONE:  # it ends a datagram with several packets
                     tell(read(message.body), loop.time())
             await asyncio.sleep(0)  # queries have their turn between two reports
 
@@ -71,7 +82,7 @@ def _listening() -> socket.socket:
     """Return a socket that gets the packets of the log group."""
     made = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER)
     for wish in _WISHES:
-        made.send(netlink.message(netlink.Request(_CONFIGURE, netlink.ACK, 0, wish), 1, LOG_GROUP))
+        made.send(framing.message(Request(_CONFIGURE, ACK, 0, wish), 1, LOG_GROUP))
         if number := _answer(made):
             made.close()
             busy = number in (errno.EPERM, errno.EBUSY)
@@ -83,14 +94,14 @@ def _listening() -> socket.socket:
 def _answer(made: socket.socket) -> int:
     """Return the errno of the answer to a request; packets may have come before it."""
     while True:
-        for message in netlink.messages(made.recv(1 << 16)):
-            if message.kind == netlink.ERROR:
-                return netlink.error_number(message)
+        for message in messages(made.recv(1 << 16)):
+            if message.kind == ERROR:
+                return error_number(message)
 
 
 def read(body: bytes) -> Refused:
     """Return the refused packet in a message of the log group. The rules let only IPv4 and IPv6 come here."""
-    found = netlink.attributes(body)
+    found = attributes(body)
     packet, hardware = found[_PACKET], found.get(_MAC, b"")
     mac = hardware[4 : 4 + int.from_bytes(hardware[:2])]
     if packet[0] >> 4 == 4:
@@ -98,4 +109,4 @@ def read(body: bytes) -> Refused:
     else:
         protocol, source, target, at = packet[6], packet[8:24], packet[24:40], 40
     port = int.from_bytes(packet[at + 2 : at + 4]) if protocol in _PORTS else 0
-    return Refused(netlink.text_of(found[_PREFIX]), mac, source, target, protocol, port)
+    return Refused(text_of(found[_PREFIX]), mac, source, target, protocol, port)

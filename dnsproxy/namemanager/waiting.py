@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.namemanager.elements import Element, SetSpec
     from dnsproxy.namemanager.plan import Plan
-    from dnsproxy.servers import Sink
+    from dnsproxy.wire.actions import Sink
 
 ANSWERS: Final = 16_384  # that wait at the same time; as many queries may be in flight
 QUEUED: Final = 100_000  # elements that all of them wait for

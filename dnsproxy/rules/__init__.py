@@ -1,1 +1,1 @@
-"""The policy: documents and their patterns, and the decision for each endpoint and name."""
+"""Documents, endpoints and patterns, and the verdict for each name. Read `policy.py` first."""

@@ -1,1 +1,1 @@
-"""The world of packets: datagrams, streams and upstream servers."""
+"""UDP, TCP and TLS sockets, to clients and to upstream servers. Read `listeners.py` first."""

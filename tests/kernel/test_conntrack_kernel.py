@@ -22,8 +22,8 @@ from sites import open_connection, site, unprivileged
 
 from dnsproxy.addresses import from_text as address
 from dnsproxy.errors import KernelError
+from dnsproxy.linux.netlink import error_number, messages
 from dnsproxy.namemanager import conntrack
-from dnsproxy.namemanager.netlink import error_number, messages
 
 pytestmark = pytest.mark.kernel
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 import pytest
 from netns import network_namespace
 
+from dnsproxy.addresses import NOBODY
 from dnsproxy.addresses import from_text as address
-from dnsproxy.endpoints import NOBODY
 from dnsproxy.neighbours import Neighbours
 
 pytestmark = pytest.mark.kernel

@@ -17,7 +17,8 @@ from netns import network_namespace
 
 from dnsproxy import names
 from dnsproxy.errors import Cause, RightsError, SetError
-from dnsproxy.namemanager import commands, netlink, packing
+from dnsproxy.linux.netlink import attribute
+from dnsproxy.namemanager import commands, packing
 from dnsproxy.namemanager.connection import Connection
 from dnsproxy.namemanager.elements import Element, SetSpec, comment, endpoint_set, key_of
 from dnsproxy.namemanager.nft import NftSets
@@ -295,7 +296,7 @@ async def test_a_set_of_the_users_may_lose_its_timeouts(sets):
 async def test_a_table_that_belongs_to_another_program_is_named(sets):
     owner = Connection()
     owned = packing.new_table(USERS[:2])
-    body = owned.body.replace(netlink.attribute(2, bytes(4)), netlink.attribute(2, b"\0\0\0\2"))
+    body = owned.body.replace(attribute(2, bytes(4)), attribute(2, b"\0\0\0\2"))
     owner.transact([owned._replace(body=body), packing.new_set(USERS)])
     await sets.ensure([USERS])
     error = await refusal(sets.commit([], [four(1, spec=USERS)]))

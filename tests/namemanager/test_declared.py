@@ -10,22 +10,24 @@ import pytest
 from pyroute2.netlink.nfnetlink.nftsocket import nft_rule_msg, nft_set_elem_list_msg
 from pyroute2.nftables.expressions import genex
 
-from dnsproxy.namemanager import declared, netlink
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import nested
+from dnsproxy.namemanager import declared
 
 
 def expression(message, name, data):
     """Return the attributes of an expression as the kernel would read them."""
     packed = declared.packed(message, [("NFTA_RULE_EXPRESSIONS", [genex(name, data)])])
-    ((_, expressions),) = netlink.attributes(packed, 0).items()
-    (found,) = netlink.nested(expressions)
-    return netlink.attributes(netlink.attributes(found, 0)[2], 0)
+    ((_, expressions),) = framing.attributes(packed, 0).items()
+    (found,) = nested(expressions)
+    return framing.attributes(framing.attributes(found, 0)[2], 0)
 
 
 def elements(message, *attributes):
     packed = declared.packed(
         message, [("NFTA_SET_ELEM_LIST_ELEMENTS", [{"attrs": [each]} for each in attributes])]
     )
-    return netlink.attributes(packed, 0)[3]
+    return framing.attributes(packed, 0)[3]
 
 
 END = ("NFTA_SET_ELEM_FLAGS", ("NFT_SET_ELEM_INTERVAL_END",))
@@ -33,8 +35,8 @@ END = ("NFTA_SET_ELEM_FLAGS", ("NFT_SET_ELEM_INTERVAL_END",))
 
 @pytest.mark.parametrize(("message", "flag"), [(nft_set_elem_list_msg, 0), (declared.Elements, 1)])
 def test_the_end_of_an_interval_is_packed_as_no_flag_at_all(message, flag):
-    (element,) = netlink.nested(elements(message, END))
-    assert netlink.attributes(element, 0)[3] == flag.to_bytes(4, "big")
+    (element,) = nested(elements(message, END))
+    assert framing.attributes(element, 0)[3] == flag.to_bytes(4, "big")
 
 
 @pytest.mark.parametrize(("message", "second"), [(nft_set_elem_list_msg, 2), (declared.Elements, 1)])

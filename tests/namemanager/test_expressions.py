@@ -3,7 +3,9 @@ from __future__ import annotations
 import pytest
 
 from dnsproxy.errors import KernelError
-from dnsproxy.namemanager import expressions, netlink
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import attribute, nested, text_of
+from dnsproxy.namemanager import expressions
 from dnsproxy.namemanager.chains import ACCEPT, Limit, Log, Lookup, Match
 from dnsproxy.namemanager.firewall import endpoint_rules
 from dnsproxy.rules.peers import Connections
@@ -14,7 +16,7 @@ from dnsproxy.rules.peers import Connections
 def names(rule):
     """Return the names of the expressions of a rule."""
     (packed,) = expressions.packed((rule,), "default.ci")
-    return [netlink.text_of(netlink.attributes(each, 0)[1]) for each in netlink.nested(packed)]
+    return [text_of(framing.attributes(each, 0)[1]) for each in nested(packed)]
 
 
 def test_a_field_that_only_some_packets_have_is_loaded_behind_a_comparison():
@@ -36,12 +38,12 @@ def test_a_rule_from_a_sample_is_what_packing_it_would_give(name):
 
 def test_rules_are_the_same_whatever_the_order_of_their_attributes_and_with_more_of_them():
     (wanted,) = expressions.packed(((Limit(5), Log("x", 7)),), "")
-    expression = [netlink.attributes(each, 0) for each in netlink.nested(wanted)]
+    expression = [framing.attributes(each, 0) for each in nested(wanted)]
 
     def listed(change):
-        parts = [list(netlink.attributes(each[2], 0).items()) for each in expression]
+        parts = [list(framing.attributes(each[2], 0).items()) for each in expression]
         return b"".join(
-            netlink.attribute(1, netlink.attribute(1, each[1]) + netlink.attribute(2, _joined(change(part))))
+            attribute(1, attribute(1, each[1]) + attribute(2, _joined(change(part))))
             for each, part in zip(expression, parts, strict=True)
         )
 
@@ -54,7 +56,7 @@ def test_rules_are_the_same_whatever_the_order_of_their_attributes_and_with_more
 
 
 def _joined(attributes):
-    return b"".join(netlink.attribute(kind, value) for kind, value in attributes)
+    return b"".join(attribute(kind, value) for kind, value in attributes)
 
 
 def test_fields_of_a_key_lie_in_registers_one_after_the_other():

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dnsproxy.linux.netlink import ERROR, Message, attribute, error_number, messages
 from dnsproxy.namemanager import netlink, packing
 from dnsproxy.namemanager.elements import Element, SetSpec, comment
 
@@ -41,12 +42,12 @@ few = settings(max_examples=200)  # in the deep profile too: there are few shape
 @pytest.mark.parametrize("value", [b"", b"a", b"ab", b"abc", b"abcd"])
 def test_an_attribute_is_padded_to_four_octets_which_its_length_does_not_count(value):
     padding = bytes(-len(value) % 4)
-    assert netlink.attribute(5, value) == struct.pack("=HH", 4 + len(value), 5) + value + padding
+    assert attribute(5, value) == struct.pack("=HH", 4 + len(value), 5) + value + padding
 
 
 def test_a_batch_is_framed_numbered_and_acknowledged_at_its_last_request_only():
     requests = [packing.new_table(FOUR[:2]), packing.new_set(FOUR), packing.new_set(FOUR_PORTS)]
-    sent = list(netlink.messages(netlink.batch(requests, 40)))
+    sent = list(messages(netlink.batch(requests, 40)))
     assert [message.kind for message in sent] == [0x10, 0x0A00, 0x0A09, 0x0A09, 0x11]
     assert [message.sequence for message in sent] == [40, 41, 42, 43, 44]
     assert [message.flags for message in sent] == [0x1, 0x401, 0x401, 0x405, 0x1]
@@ -55,7 +56,7 @@ def test_a_batch_is_framed_numbered_and_acknowledged_at_its_last_request_only():
 
 
 def test_sequence_numbers_wrap():
-    sent = list(netlink.messages(netlink.batch([packing.new_table(FOUR[:2])], 0xFFFFFFFF)))
+    sent = list(messages(netlink.batch([packing.new_table(FOUR[:2])], 0xFFFFFFFF)))
     assert [message.sequence for message in sent] == [0xFFFFFFFF, 0, 1]
 
 
@@ -73,40 +74,38 @@ def test_elements_are_read_back_with_their_comments(elements):
 def listed(*items: bytes) -> bytes:
     """Return the body of a dump's message as the kernel writes it, lists and elements marked as nested."""
     nested = 0x8000
-    return bytes(4) + netlink.attribute(
-        3 | nested, b"".join(netlink.attribute(1 | nested, item) for item in items)
-    )
+    return bytes(4) + attribute(3 | nested, b"".join(attribute(1 | nested, item) for item in items))
 
 
 def keyed(key: bytes) -> bytes:
-    return netlink.attribute(1 | 0x8000, netlink.attribute(1, key))
+    return attribute(1 | 0x8000, attribute(1, key))
 
 
 def test_an_element_that_will_time_out_is_not_one_to_count_on():
-    timed = keyed(b"\1\1\1\1") + netlink.attribute(4, bytes(8)) + netlink.attribute(5, bytes(8))
-    never = keyed(b"\2\2\2\2") + netlink.attribute(4, bytes(8))
+    timed = keyed(b"\1\1\1\1") + attribute(4, bytes(8)) + attribute(5, bytes(8))
+    never = keyed(b"\2\2\2\2") + attribute(4, bytes(8))
     assert list(netlink.read_elements(listed(timed, never))) == [(b"\2\2\2\2", "")]
 
 
 def test_a_catch_all_element_is_passed_over():
-    catch_all = netlink.attribute(3, bytes((0, 0, 0, 2)))
+    catch_all = attribute(3, bytes((0, 0, 0, 2)))
     assert list(netlink.read_elements(listed(catch_all, keyed(KEY)))) == [(KEY, "")]
 
 
 def test_a_comment_is_found_behind_other_notes():
     notes = b"\1\4\0\0\0\0" + b"\0\3hi\0"
-    assert list(netlink.read_elements(listed(keyed(KEY) + netlink.attribute(6, notes)))) == [(KEY, "hi")]
+    assert list(netlink.read_elements(listed(keyed(KEY) + attribute(6, notes)))) == [(KEY, "hi")]
 
 
 def test_an_empty_set_has_no_elements():
-    assert list(netlink.read_elements(bytes(4) + netlink.attribute(1, b"t\0"))) == []
+    assert list(netlink.read_elements(bytes(4) + attribute(1, b"t\0"))) == []
 
 
 def described(spec: SetSpec, flags: int = 0, size: int = 0) -> netlink.Shape:
     body = bytes(4) + packing.new_set(spec).body
-    body = body.replace(netlink.attribute(3, bytes(4)), netlink.attribute(3, flags.to_bytes(4, "big")))
+    body = body.replace(attribute(3, bytes(4)), attribute(3, flags.to_bytes(4, "big")))
     if size:
-        body += netlink.attribute(9 | 0x8000, netlink.attribute(1, size.to_bytes(4, "big")))
+        body += attribute(9 | 0x8000, attribute(1, size.to_bytes(4, "big")))
     ((name, shape),) = netlink.read_sets(body)
     assert name == spec.name
     return shape
@@ -161,20 +160,20 @@ def test_the_limit_and_the_timeouts_of_a_set_are_read():
     ],
 )
 def test_an_event_tells_which_set_or_table_it_is_about(kind, place):
-    body = b"\1\0\0\0" + netlink.attribute(1, b"dnsproxy\0") + netlink.attribute(2, b"github4\0")
-    assert netlink.changed(netlink.Message(kind, 0, 0, body)) == place
+    body = b"\1\0\0\0" + attribute(1, b"dnsproxy\0") + attribute(2, b"github4\0")
+    assert netlink.changed(Message(kind, 0, 0, body)) == place
 
 
 def test_a_datagram_is_taken_apart_at_the_padded_lengths():
     one = struct.pack("=IHHII", 18, 2, 0, 5, 9) + b"ab" + bytes(2)
     two = struct.pack("=IHHII", 20, 3, 2, 6, 9) + b"wxyz"
-    assert list(netlink.messages(one + two)) == [
-        netlink.Message(2, 0, 5, b"ab"),
-        netlink.Message(3, 2, 6, b"wxyz"),
+    assert list(messages(one + two)) == [
+        Message(2, 0, 5, b"ab"),
+        Message(3, 2, 6, b"wxyz"),
     ]
 
 
 @pytest.mark.parametrize(("raw", "number"), [(0, 0), (-2, 2), (-23, 23)])
 def test_an_error_is_the_negative_errno_at_the_head_of_the_body(raw, number):
-    message = netlink.Message(netlink.ERROR, 0, 1, struct.pack("=i", raw) + bytes(16))
-    assert netlink.error_number(message) == number
+    message = Message(ERROR, 0, 1, struct.pack("=i", raw) + bytes(16))
+    assert error_number(message) == number

@@ -4,6 +4,7 @@ import errno
 
 from firewall_world import endpoint, force
 
+from dnsproxy.linux.netlink import attribute, attributes
 from dnsproxy.namemanager import expressions, netlink, nftfirewall
 from dnsproxy.namemanager.connection import Refusal
 from dnsproxy.namemanager.firewall import Firewall, Settings, changes, endpoint_rules, sets_of, wanted
@@ -52,9 +53,7 @@ def test_a_policy_that_comes_or_goes_replaces_the_rules_and_the_sets():
 
 def test_rules_that_nobody_knows_are_no_rules_of_ours():
     goal = wanted(force(CI), SETTINGS)
-    found = nftfirewall._recognised(
-        "ep.default/ci", None, [netlink.attribute(1, netlink.attribute(1, b"queue\0"))], goal
-    )
+    found = nftfirewall._recognised("ep.default/ci", None, [attribute(1, attribute(1, b"queue\0"))], goal)
     assert found != goal.chains["ep.default/ci"]
     assert Firewall(goal.table, {"ep.default/ci": found}) != goal
 
@@ -86,7 +85,7 @@ class OldKernel:
         return {}
 
     def transact(self, requests):
-        flags = netlink.attributes(bytes(4) + requests[0].body)[2]
+        flags = attributes(bytes(4) + requests[0].body)[2]
         if any(flags):
             raise Refusal(errno.EOPNOTSUPP, "table")
         self.taken.append([each.kind for each in requests])

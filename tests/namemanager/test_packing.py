@@ -7,6 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyroute2.netlink.nfnetlink.nftsocket import nft_set_elem_list_msg
 
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import message, nested
 from dnsproxy.namemanager import expressions, netlink, packing
 from dnsproxy.namemanager.elements import Element, SetSpec, comment, key_of
 from dnsproxy.namemanager.firewall import CLIENTS, MACS, Firewall
@@ -72,7 +74,7 @@ def as_attributes(element: Element, *, named: bool, timeout: int | None = None) 
 def test_adding_is_encoded_byte_for_byte_as_by_pyroute2(element, timeout):
     (request,) = packing.add_elements(element.spec, [element], timeout=timeout)
     expected = as_pyroute2(element.spec, 0x0A0C, 0x401, [as_attributes(element, named=True, timeout=timeout)])
-    assert netlink.message(request, 7).hex(" ", 4) == expected.hex(" ", 4)
+    assert message(request, 7).hex(" ", 4) == expected.hex(" ", 4)
 
 
 @few
@@ -80,16 +82,14 @@ def test_adding_is_encoded_byte_for_byte_as_by_pyroute2(element, timeout):
 def test_deleting_is_encoded_byte_for_byte_as_by_pyroute2(element):
     (request,) = packing.delete_elements(element.spec, [element], destroy=True, timeout=None)
     expected = as_pyroute2(element.spec, 0x0A1E, 0x1, [as_attributes(element, named=False)])
-    assert netlink.message(request, 7).hex(" ", 4) == expected.hex(" ", 4)
+    assert message(request, 7).hex(" ", 4) == expected.hex(" ", 4)
 
 
 def test_without_destroy_elements_are_added_then_deleted():
     elements = [Element(FOUR, KEY, "a.example.")]
     add, delete = packing.delete_elements(FOUR, elements, destroy=False, timeout=0)
     assert [add] == packing.add_elements(FOUR, elements, timeout=0)
-    assert netlink.message(delete, 7) == as_pyroute2(
-        FOUR, 0x0A0E, 0x1, [as_attributes(elements[0], named=False)]
-    )
+    assert message(delete, 7) == as_pyroute2(FOUR, 0x0A0E, 0x1, [as_attributes(elements[0], named=False)])
 
 
 def test_more_elements_than_an_attribute_holds_go_out_as_several_requests():
@@ -97,7 +97,7 @@ def test_more_elements_than_an_attribute_holds_go_out_as_several_requests():
     requests = packing.add_elements(SIX_PORTS, elements, timeout=0)
     assert len(requests) > 1
     bodies = [bytes(4) + request.body for request in requests]
-    assert all(len(netlink.attributes(body)[3]) + 4 <= 0xFFFF for body in bodies)
+    assert all(len(framing.attributes(body)[3]) + 4 <= 0xFFFF for body in bodies)
     found = [key for body in bodies for key, _ in netlink.read_elements(body)]
     assert found == [element.key for element in elements]
 
@@ -113,7 +113,7 @@ def test_no_elements_make_no_request():
 )
 def test_a_set_is_declared_with_the_numbers_that_nft_uses(spec, key_type, key_length, order):
     request = packing.new_set(spec)
-    assert netlink.attributes(bytes(4) + request.body) == {
+    assert framing.attributes(bytes(4) + request.body) == {
         1: spec.table.encode() + b"\0",
         2: spec.name.encode() + b"\0",
         3: bytes(4),
@@ -147,8 +147,6 @@ def test_an_interval_has_an_element_at_its_end_unless_nothing_comes_after_it():
     (request,) = packing.map_elements(
         netlink.NEW_ELEMENTS, firewall, [(CLIENTS[4], first), (CLIENTS[4], last)]
     )
-    items = [
-        netlink.attributes(item, 0) for item in netlink.nested(netlink.attributes(bytes(4) + request.body)[3])
-    ]
+    items = [framing.attributes(item, 0) for item in nested(framing.attributes(bytes(4) + request.body)[3])]
     assert [3 in item for item in items] == [False, True, False]
     assert items[1][3] == bytes((0, 0, 0, 1))

@@ -6,7 +6,9 @@ import socket
 import pytest
 
 from dnsproxy import addresses
-from dnsproxy.namemanager import netlink, refusals
+from dnsproxy.linux import netlink as framing
+from dnsproxy.linux.netlink import DONE, Request, attribute
+from dnsproxy.namemanager import refusals
 from dnsproxy.namemanager.refusals import Refused
 
 # That the kernel sends such messages is tested in tests/kernel/test_firewall_kernel.py.
@@ -15,10 +17,8 @@ MAC = bytes.fromhex("020000000010")
 
 
 def message(packet, *, mac=MAC):
-    hardware = (
-        netlink.attribute(8, len(mac).to_bytes(2, "big") + bytes(2) + mac.ljust(8, b"\0")) if mac else b""
-    )
-    return bytes(4) + hardware + netlink.attribute(9, packet) + netlink.attribute(10, b"default.tv\0")
+    hardware = attribute(8, len(mac).to_bytes(2, "big") + bytes(2) + mac.ljust(8, b"\0")) if mac else b""
+    return bytes(4) + hardware + attribute(9, packet) + attribute(10, b"default.tv\0")
 
 
 @pytest.mark.parametrize(("options", "protocol", "port"), [(0, 6, 443), (4, 17, 443), (0, 1, 0)])
@@ -46,8 +46,8 @@ def test_a_packet_of_ipv6_from_an_interface_without_mac_addresses_is_read():
 async def test_several_packets_that_come_together_are_all_told():
     """Until the group is told to report at once, the kernel gathers packets, and ends them with a message."""
     packet = message(b"\x45" + bytes(8) + b"\x01" + bytes(10))
-    kinds = ((0x0400, packet), (0x0400, packet), (netlink.DONE, bytes(4)))
-    datagram = b"".join(netlink.message(netlink.Request(kind, 0, 0, body[4:]), 1) for kind, body in kinds)
+    kinds = ((0x0400, packet), (0x0400, packet), (DONE, bytes(4)))
+    datagram = b"".join(framing.message(Request(kind, 0, 0, body[4:]), 1) for kind, body in kinds)
     ours, kernel = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     ours.setblocking(False)
     told = asyncio.Queue()

@@ -1,0 +1,1 @@
+"""Linux apart from nftables: addresses, neighbours, conntrack, systemd. Read `netlink.py` first."""

@@ -1,0 +1,1 @@
+"""What happened, and why: query log, refused connections, `why`, `learn`. Read `causes.py` first."""

@@ -1,0 +1,1 @@
+"""The database on disk, which carries caches and sources over a restart. Read `keeper.py` first."""

@@ -1,0 +1,76 @@
+"""Where DynDNS keeps the states of its records: in the proxy's state, or alone in the same file."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any, Final
+
+from dnsproxy.cache.store import Store
+from dnsproxy.errors import DnsproxyError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from pathlib import Path
+
+    from dnsproxy.cache.keeper import Keeper
+
+
+LOST: Final = "the state on disk was lost, so the first updates wait for five minutes"
+
+
+class SharedStorage:
+    """Stores the states of records in the proxy's own state."""
+
+    def __init__(self, keeper: Keeper) -> None:
+        self._keeper = keeper
+
+    async def load(self) -> Mapping[str, bytes]:
+        """Return all rows by key; DnsproxyError if they were lost."""
+        state = await self._keeper.load()
+        if self._keeper.lost:
+            raise DnsproxyError(LOST)
+        return state.memo
+
+    async def remember(self, key: str, value: bytes | None) -> None:
+        """Store a row; it is on disk when this returns. None deletes it."""
+        await self._keeper.remember(key, value)
+
+
+def open_storage(folder: Path) -> OwnStorage:
+    """Return the storage in a folder; DnsproxyError if another instance uses it, or if it cannot be used."""
+    store = Store(folder)
+    if not store.acquire():
+        raise DnsproxyError(
+            f"another instance is running with the state in {folder}, and keeps the records; "
+            "`dnsproxy domains` asks it. Stop it, or set state.directory to another"
+        )
+    return OwnStorage(store)
+
+
+class OwnStorage:
+    """Stores the states of records if no proxy runs: in the same file, without touching the other rows."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="state")
+
+    async def load(self) -> Mapping[str, bytes]:
+        """Return all rows by key; DnsproxyError if they were lost."""
+        state = await self._call(self._store.load)
+        if state.notes:
+            raise DnsproxyError(LOST)
+        return state.memo  # type: ignore[no-any-return]
+
+    async def remember(self, key: str, value: bytes | None) -> None:
+        """Store a row; it is on disk when this returns. None deletes it."""
+        await self._call(self._store.remember, key, value)
+
+    async def close(self) -> None:
+        """Close the file."""
+        await self._call(self._store.close)
+        self._thread.shutdown()
+
+    async def _call(self, call: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401 - what it returns
+        running = asyncio.get_running_loop().run_in_executor(self._thread, call, *arguments)
+        return await asyncio.shield(running)
