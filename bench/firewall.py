@@ -24,12 +24,12 @@ import yaml
 
 from dnsproxy.cli.client import Admin
 from dnsproxy.demo.lab import wait_for
-from dnsproxy.endpoints import EndpointTable
-from dnsproxy.force import InForce
-from dnsproxy.namemanager.firewall import Settings, wanted
-from dnsproxy.namemanager.nft import NftSets
-from dnsproxy.namemanager.nftfirewall import NftFirewall
+from dnsproxy.firewall.ruleset import Settings, wanted
+from dnsproxy.nftables.ruleset import NftFirewall
+from dnsproxy.nftables.sets import NftSets
+from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.policy import load
+from dnsproxy.rules.snapshot import InForce
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -16,7 +16,7 @@ import socket
 import sys
 from typing import TYPE_CHECKING
 
-from dnsproxy import loops
+from dnsproxy.daemon import eventloop
 from dnsproxy.transport.mmsg import CONNECTED, LARGEST_DATAGRAM, Receiver, Sender, layout_of
 from dnsproxy.transport.udp import Datagrams
 
@@ -89,4 +89,4 @@ async def serve(port: int, upstream: int) -> int:
 
 
 if __name__ == "__main__":
-    loops.run(serve(int(sys.argv[1]), int(sys.argv[2])))
+    eventloop.run(serve(int(sys.argv[1]), int(sys.argv[2])))

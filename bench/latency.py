@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from world import CLIENTS
 
-from dnsproxy import names
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

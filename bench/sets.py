@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 import uvloop
 from pyroute2.nftables.main import NFTables, NFTSet, NFTSetElem
 
-from dnsproxy.namemanager import netlink, packing
-from dnsproxy.namemanager.elements import Element, SetSpec, key_text
-from dnsproxy.namemanager.nft import NftSets
+from dnsproxy.firewall.elements import Element, SetSpec, key_text
+from dnsproxy.nftables import messages, packing
+from dnsproxy.nftables.sets import NftSets
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -119,7 +119,7 @@ def encoding() -> None:
     body = bytes(4) + requests[0].body
     begin = time.perf_counter()
     for _ in range(50):
-        dict(netlink.read_elements(body))
+        dict(messages.read_elements(body))
     read = time.perf_counter() - begin
     notes.append(f"encoding {made / 50 * 1e3:.1f} us an element, reading {read / 50 * 1e3:.1f} us")
 

@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, Self, TypeVar
 
 from pydantic import Field, PlainValidator, PrivateAttr, field_validator, model_validator
 
-from dnsproxy import addresses, names, yamldoc
-from dnsproxy.addresses import DNS_PORT, ServerAddress
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.yamldoc import FaultError
+from dnsproxy.util import yamldoc
+from dnsproxy.util.yamldoc import FaultError
+from dnsproxy.wire import addresses, names
+from dnsproxy.wire.addresses import DNS_PORT, ServerAddress
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator

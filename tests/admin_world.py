@@ -13,18 +13,18 @@ from core import Core, Sent
 from fakes import FakeSets
 from patience import soon
 
-from dnsproxy import addresses, names
-from dnsproxy.added import AddedEndpoints
 from dnsproxy.admin.state import Row, State
 from dnsproxy.dyndns import documents, plan
 from dnsproxy.dyndns.status import Event, RecordView, status
 from dnsproxy.errors import RightsError
-from dnsproxy.events import Fan, Ring
-from dnsproxy.grants import TimedGrants
-from dnsproxy.histogram import Histogram
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.tracker import Tracker
-from dnsproxy.servers import Server
+from dnsproxy.observe.querylog import Fan, Ring
+from dnsproxy.proxy.servers import Server
+from dnsproxy.sources.api import AddedEndpoints
+from dnsproxy.sources.grants import TimedGrants
+from dnsproxy.util.histogram import Histogram
+from dnsproxy.wire import addresses, names
 
 AHEAD = 1_000_000_000.0
 POLICY = """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dnsproxy.names import from_labels
+from dnsproxy.wire.names import from_labels
 
 NAME, PATTERN = "matchName", "matchPattern"
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.gc import Collector
 from dnsproxy.cache.zombies import ZombieRecord
-from dnsproxy.exchange import Exchange
-from dnsproxy.flights import Flights
-from dnsproxy.force import InForce
 from dnsproxy.namemanager.plan import Plan, _elements
-from dnsproxy.names import from_text
+from dnsproxy.proxy.exchange import Exchange
+from dnsproxy.proxy.flights import Flights
+from dnsproxy.proxy.servers import Routes
 from dnsproxy.rules.policy import load
-from dnsproxy.servers import Routes
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.wire.names import from_text
 
 BOUNDS = {
     "minimum_ttl": 3600, "addresses_per_name": 1000, "names_per_endpoint": 100_000,

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 
 from fakes import VirtualLoop
 
-from dnsproxy import addresses
 from dnsproxy.dyndns import documents
 from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Reply, Unavailable, Why
 from dnsproxy.dyndns.plan import RULES, Kind
 from dnsproxy.dyndns.states import Clocks
 from dnsproxy.dyndns.sync import Sync
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

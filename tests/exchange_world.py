@@ -10,8 +10,8 @@ import dns.rdatatype
 import dns.rrset
 from core import Core, Held, Sent
 
-from dnsproxy.addresses import from_text as address
-from dnsproxy.servers import Channel, Server
+from dnsproxy.proxy.servers import Channel, Server
+from dnsproxy.wire.addresses import from_text as address
 
 DOCUMENTS = """
 apiVersion: dnsproxy/v1

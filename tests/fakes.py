@@ -18,12 +18,12 @@ from dnsproxy.errors import Cause, RightsError, SetError
 from dnsproxy.namemanager.agenda import Agenda
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.waiting import Hold, Waiting
-from dnsproxy.names import from_text
+from dnsproxy.wire.names import from_text
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Sequence
 
-    from dnsproxy.namemanager.elements import Element, SetSpec
+    from dnsproxy.firewall.elements import Element, SetSpec
 
 T = TypeVar("T")
 

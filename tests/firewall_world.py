@@ -19,9 +19,9 @@ from contextlib import contextmanager
 from ipaddress import ip_network
 
 from dnsproxy.demo.lab import Lab
-from dnsproxy.endpoints import Endpoint, EndpointTable, built_in_host
-from dnsproxy.force import InForce
+from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.peers import EVERY_KIND, Connections
+from dnsproxy.rules.snapshot import InForce
 
 SERVER = {4: "198.51.100.10", 6: "2001:db8::10"}
 OTHER = {4: "198.51.100.11", 6: "2001:db8::11"}

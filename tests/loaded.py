@@ -9,8 +9,9 @@ from pathlib import Path
 
 import uvloop
 
-from dnsproxy import app, config, plane
+from dnsproxy import config
 from dnsproxy.admin import connections
+from dnsproxy.daemon import app
 from dnsproxy.dyndns import detect, hook, strato, sync
 from dnsproxy.sources.files import load_documents
 

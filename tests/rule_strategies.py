@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from dnsproxy.names import from_labels
+from dnsproxy.wire.names import from_labels
 
 _PIECES = st.sampled_from(["a", "b", "ab", "A", "-", "_", "*", "**", "***"])
 _LABELS = st.lists(_PIECES, min_size=1, max_size=3).map("".join)

@@ -13,8 +13,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
-from dnsproxy import addresses
-from dnsproxy.addresses import ServerAddress
 from dnsproxy.config import (
     REMOVED,
     Config,
@@ -28,6 +26,8 @@ from dnsproxy.config import (
     upstreams_of,
 )
 from dnsproxy.errors import DocumentError
+from dnsproxy.wire import addresses
+from dnsproxy.wire.addresses import ServerAddress
 
 TREE = Path(__file__).parent.parent
 SAMPLE = TREE / "config" / "dnsproxy.yaml"

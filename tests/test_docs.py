@@ -23,9 +23,10 @@ from typing import NamedTuple
 import pytest
 from patience import PATIENCE
 
-from dnsproxy import config, events
+from dnsproxy import config
 from dnsproxy.errors import DnsproxyError, DocumentError
-from dnsproxy.queryevents import RequestEvent, ResponseEvent
+from dnsproxy.observe import querylog
+from dnsproxy.proxy.events import RequestEvent, ResponseEvent
 from dnsproxy.rules.policy import load
 
 TREE = Path(__file__).parent.parent
@@ -238,7 +239,7 @@ def test_fields_of_events_in_the_manual_are_those_of_the_code():
         "response": ResponseEvent(0.0, "", client, False, None, 1, 0, (), (), None, 0.0, 0.0, "", "", ()),
     }.items():
         row = next(line for line in manual.splitlines() if line.startswith(f"| `{kind}` |"))
-        written = re.findall(r'"(\w+)":', events.render(sample, 0.0))
+        written = re.findall(r'"(\w+)":', querylog.render(sample, 0.0))
         assert re.findall(r"`(\w+)`", row.partition("|")[2].partition("|")[2]) == written[2:]
 
 

@@ -280,7 +280,7 @@ import ctypes, errno, sys
 libc = ctypes.CDLL(None, use_errno=True)
 if libc.prctl(65, 1, 0, 0, 0):   # PR_SET_MDWE, PR_MDWE_REFUSE_EXEC_GAIN; Linux 6.3
     sys.exit(77 if ctypes.get_errno() == errno.EINVAL else 1)
-import dnsproxy.app
+import dnsproxy.daemon.app
 """
     environment = {**os.environ, "PYTHONPATH": str(TREE)}
     done = subprocess.run(

@@ -25,7 +25,7 @@ import structlog
 from aiohttp import web
 from pydantic import ValidationError
 
-from dnsproxy import __version__, names
+from dnsproxy import __version__
 from dnsproxy.admin import domains, drafts, grants
 from dnsproxy.admin.endpoints import EndpointDetail, EndpointRow, endpoint, endpoints, row
 from dnsproxy.admin.lookups import Filter, LookupRow, ZombieRow, lookups, zombies
@@ -57,10 +57,11 @@ from dnsproxy.admin.status import (
     status,
 )
 from dnsproxy.admin.why import WhyRow, why
-from dnsproxy.causes import read_client, read_target
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
-from dnsproxy.events import render, render_lost
-from dnsproxy.queryevents import ConnectionEvent
+from dnsproxy.observe.causes import read_client, read_target
+from dnsproxy.observe.querylog import render, render_lost
+from dnsproxy.proxy.events import ConnectionEvent
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -69,9 +70,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.admin.parameters import Parameters
     from dnsproxy.admin.state import State, Steps
-    from dnsproxy.endpoints import Endpoint
-    from dnsproxy.namemanager.elements import SetSpec
-    from dnsproxy.queryevents import Event
+    from dnsproxy.firewall.elements import SetSpec
+    from dnsproxy.proxy.events import Event
+    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.pattern import Pattern
 
 READERS: Final = 16  # that may follow the events at the same time

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from dnsproxy import addresses
 from dnsproxy.admin import page
 from dnsproxy.admin.api import HEALTH, LINK, OPERATIONS, application, refusal
 from dnsproxy.admin.metrics import registry_of
 from dnsproxy.admin.page import Logins
+from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

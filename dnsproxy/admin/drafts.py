@@ -7,16 +7,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dnsproxy import addresses, learn, names
 from dnsproxy.admin.state import Row
-from dnsproxy.causes import freedom
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.namemanager.elements import port_text
+from dnsproxy.firewall.elements import port_text
+from dnsproxy.observe import learn
+from dnsproxy.observe.causes import freedom
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from dnsproxy.admin.state import State
-    from dnsproxy.causes import Target
-    from dnsproxy.endpoints import Endpoint
+    from dnsproxy.observe.causes import Target
+    from dnsproxy.rules.endpoints import Endpoint
 
 
 @dataclass

@@ -12,7 +12,7 @@ from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, in_steps
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from dnsproxy.endpoints import Endpoint
+    from dnsproxy.rules.endpoints import Endpoint
 
 
 @dataclass

@@ -5,17 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dnsproxy import names, times
-from dnsproxy.addresses import DNS_PORT
 from dnsproxy.admin.state import Row, Time
 from dnsproxy.rules.statements import covered
+from dnsproxy.util import times
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from dnsproxy.admin.state import State
-    from dnsproxy.endpoints import Endpoint
-    from dnsproxy.grants import TimedGrant
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.sources.grants import TimedGrant
 
 
 @dataclass

@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
-from dnsproxy import addresses, names
 from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from dnsproxy.addresses import Network
     from dnsproxy.cache.leases import Record
     from dnsproxy.cache.zombies import Zombie, Zombies
     from dnsproxy.rules.pattern import Pattern
+    from dnsproxy.wire.addresses import Network
 
 Source: TypeAlias = Literal["lookup", "connection", "global"]
 Connection: TypeAlias = Literal["idle", "new", "recent", "live", "unobserved"]

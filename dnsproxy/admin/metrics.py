@@ -25,8 +25,8 @@ from prometheus_client.registry import Collector as Source
 
 from dnsproxy import __version__
 from dnsproxy.admin.status import SOUND, ready, sets_status
-from dnsproxy.namemanager.firewall import EVENTS
-from dnsproxy.refused import REASONS
+from dnsproxy.firewall.ruleset import EVENTS
+from dnsproxy.observe.refused import REASONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.admin.state import State
     from dnsproxy.dyndns.sync import Sync
-    from dnsproxy.histogram import Histogram
+    from dnsproxy.util.histogram import Histogram
 
 PREFIX: Final = "dnsproxy_"
 STATES: Final = ("starting", "not enforcing", *SOUND)

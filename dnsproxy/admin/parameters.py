@@ -10,7 +10,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainValidat
 from dnsproxy.rules.pattern import match_pattern, no_name, split_address
 
 if TYPE_CHECKING:
-    from dnsproxy.addresses import Network
+    from dnsproxy.wire.addresses import Network
 
 _LABEL = "[-A-Za-z0-9_*]+"
 LONGEST = 86_400  # seconds of a grant; a name that is needed for longer belongs in a policy, for all to see

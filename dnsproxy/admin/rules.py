@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Literal
 
 from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, in_steps
-from dnsproxy.namemanager.elements import port_text, ports_text
+from dnsproxy.firewall.elements import port_text, ports_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

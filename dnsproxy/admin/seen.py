@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
-from dnsproxy import addresses, names
 from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
-from dnsproxy.namemanager.elements import PROTOCOLS
+from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from dnsproxy.seen import SeenConnection, SeenName
+    from dnsproxy.proxy.seen import SeenConnection, SeenName
 
 Outcome: TypeAlias = Literal["denied", "audited"]
 

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal
 
 from dnsproxy.admin.state import Row, State, Steps
-from dnsproxy.namemanager.elements import key_text
+from dnsproxy.firewall.elements import key_text
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator, Mapping
 
-    from dnsproxy.namemanager.elements import SetSpec
-    from dnsproxy.namemanager.kernel import Content
+    from dnsproxy.firewall.elements import SetSpec
+    from dnsproxy.namemanager.applied import Content
 
 PIECE: Final = 4_000  # elements compared in one step, less than a millisecond
 EXAMPLES: Final = 10  # elements that a comparison names

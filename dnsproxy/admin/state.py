@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, TypeAlias
 
 from pydantic import WithJsonSchema
 
-from dnsproxy import names, times
+from dnsproxy.util import times
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
@@ -26,15 +27,15 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.gc import Collector
     from dnsproxy.dyndns.sync import Sync
-    from dnsproxy.endpoints import Endpoint, EndpointTable
-    from dnsproxy.events import Fan
-    from dnsproxy.exchange import Exchange
-    from dnsproxy.grants import TimedGrants
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.namemanager.tracker import Tracker
     from dnsproxy.namemanager.writer import Sets
-    from dnsproxy.servers import Server
+    from dnsproxy.observe.querylog import Fan
+    from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.servers import Server
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.sources.grants import TimedGrants
 
 BUDGET: Final = 500  # units of work in one step, about a millisecond
 TEXT_COST: Final = 10  # units for a name or an address in a row; an entry that is skipped costs 1

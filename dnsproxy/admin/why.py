@@ -12,11 +12,13 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from dnsproxy import addresses, asking, names
 from dnsproxy.admin.rules import accesses
 from dnsproxy.admin.state import Row, State
 from dnsproxy.admin.status import SETS_ONLY, SOUND, sets_status
-from dnsproxy.causes import (
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.firewall.elements import VERSIONS, Element, key_suffix, key_text, name_in, port_text
+from dnsproxy.observe import probe
+from dnsproxy.observe.causes import (
     Facts,
     Finding,
     Target,
@@ -28,21 +30,20 @@ from dnsproxy.causes import (
     read_client,
     read_target,
 )
-from dnsproxy.errors import DnsproxyError
-from dnsproxy.namemanager.elements import VERSIONS, Element, key_suffix, key_text, name_in, port_text
+from dnsproxy.proxy.seen import SeenConnection, SeenName
+from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.policy import Grants
 from dnsproxy.rules.statements import covered
-from dnsproxy.seen import SeenConnection, SeenName
-from dnsproxy.times import relative
-from dnsproxy.warmup import address_of
+from dnsproxy.util.times import relative
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Container, Iterable, Iterator, Sequence
 
-    from dnsproxy.causes import Reply
-    from dnsproxy.endpoints import Endpoint
     from dnsproxy.namemanager.plan import Place
-    from dnsproxy.queries import Client
+    from dnsproxy.observe.causes import Reply
+    from dnsproxy.proxy.queries import Client
+    from dnsproxy.rules.endpoints import Endpoint
 
 Refusal: TypeAlias = SeenName | SeenConnection
 
@@ -243,7 +244,7 @@ class Case:
         known = [client.source for client in islice(state.exchange.clients.of(endpoint), SHOWN)]
         source, *_ = sources = known or table.neighbours_of(endpoint) or [address_of(endpoint, table) or b""]
         if self._target.name and source and not facts["denied"]:
-            self._reply = await asking.Client(state.exchange, source, state.clock).ask(self._name)
+            self._reply = await probe.Client(state.exchange, source, state.clock).ask(self._name)
         found = self._reply.addresses if self._reply else (self._address,) if self._address else self._before
         self._tried = tried = self._last_attempt(found)
         self._address = self._address or (tried.address if tried else (*found, b"")[0])

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
     from dnsproxy.cli.inputs import Texts
     from dnsproxy.config import Config
-    from dnsproxy.endpoints import EndpointTable
     from dnsproxy.errors import Problem
+    from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.yamldoc import Document
+    from dnsproxy.util.yamldoc import Document
 
 
 @click.command()
@@ -39,7 +39,7 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     Exit 0: no fault, 3: faults. They are printed on standard error as FILE:LINE:COLUMN: PATH: MESSAGE. A note
     names an entry of a document that is not enforced here, or that has another effect than it seems.
     """
-    from dnsproxy.yamldoc import flat, parse
+    from dnsproxy.util.yamldoc import flat, parse
 
     settings = None if paths else inputs.settings(config)
     faults, notes = checked_settings(settings) if settings else ([], [])
@@ -103,8 +103,8 @@ def _check_loops(settings: Config) -> None:
 
 def _check_zone(settings: Config) -> None:
     if settings.upstream.zone is not None:
-        from dnsproxy import files
         from dnsproxy.demo import zone
+        from dnsproxy.util import files
 
         zone.read(files.read_text(settings.upstream.zone), str(settings.upstream.zone))
 
@@ -113,16 +113,16 @@ def _check_resolv_conf(settings: Config) -> list[Problem]:
     path = settings.upstream.resolv_conf
     if settings.upstream.zone is not None or settings.upstream.servers or path is None:
         return []
-    from dnsproxy import files
     from dnsproxy.config import upstreams_of
+    from dnsproxy.util import files
 
     _, notes = upstreams_of(settings, files.read_text(path), str(path), inputs.local_addresses(settings))
     return notes
 
 
 def _check_events(settings: Config) -> None:
-    from dnsproxy import files
     from dnsproxy.config import STDOUT
+    from dnsproxy.util import files
 
     if settings.events.file not in (None, STDOUT):
         files.check_writable(settings.events.file)

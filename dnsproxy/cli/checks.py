@@ -11,22 +11,22 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dnsproxy import addresses
-from dnsproxy.addresses import DNS_PORT
 from dnsproxy.cli import check, inputs, probes, status
 from dnsproxy.cli.output import counted
 from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.wire import addresses
+from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
-    from dnsproxy.addresses import ServerAddress
     from dnsproxy.cli.client import Admin
     from dnsproxy.config import Config, SocketAddress
-    from dnsproxy.endpoints import EndpointTable
     from dnsproxy.errors import Problem
+    from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.wire.addresses import ServerAddress
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 NOBODY = "203.0.113.1"  # an address that no machine has, RFC 5737
@@ -94,7 +94,7 @@ def firewall(case: Case) -> Iterator[Finding]:
     Without a daemon, only the interfaces of the clients can be checked.
     """
     if case.status is None:
-        from dnsproxy.namemanager import interfaces
+        from dnsproxy.linux import interfaces
 
         inside = case.settings.firewall.inside if case.settings else ()
         yield from (Finding(FAIL, problem) for problem in (interfaces.problems(inside) if inside else ()))
@@ -212,7 +212,7 @@ def conntrack(case: Case) -> Iterator[Finding]:
         return
     import asyncio
 
-    from dnsproxy.namemanager.conntrack import read
+    from dnsproxy.linux.conntrack import read
 
     hint = "without them an address is kept for an hour after its lease, and no longer"
     try:
@@ -269,7 +269,8 @@ def _host_is_free(case: Case) -> bool:
 
 def _is_us(case: Case, server: str) -> bool:
     """Tell whether a nameserver line leads to a listener of ours; a client's own loopback does not."""
-    from dnsproxy import config, host
+    from dnsproxy import config
+    from dnsproxy.linux import host
 
     try:
         address = addresses.unmapped(addresses.from_text(server.partition("%")[0]))
@@ -287,7 +288,7 @@ def _redirected(case: Case) -> bool:
     Some networks answer for every server. So the reply has to be a refusal of ours, or the daemon has to have
     counted a query meanwhile.
     """
-    from dnsproxy.addresses import ServerAddress
+    from dnsproxy.wire.addresses import ServerAddress
 
     before = _queries(case)
     reply = probes.ask(ServerAddress(NOBODY), ".", stream=False, net=_net(case))
@@ -371,8 +372,8 @@ def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Find
 
 
 def _upstreams(given: Config) -> list[ServerAddress]:
-    from dnsproxy import files
     from dnsproxy.config import upstreams_of
+    from dnsproxy.util import files
 
     if given.upstream.zone is not None:
         return []

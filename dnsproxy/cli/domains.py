@@ -119,11 +119,11 @@ def dyndns(config: Path, fqdn: str | None, password_file: Path | None, *, once: 
     if not once and (fqdn or password_file or dry_run):
         raise click.UsageError("--fqdn, --password-file and --dry-run go with --once")
     if once:
-        from dnsproxy import once as single
         from dnsproxy.config import read
+        from dnsproxy.daemon import dyndns_once as single
 
         settings = read("", str(config)) if fqdn and not config.exists() else inputs.settings(config)
         return single.run(settings, fqdn, password_file, dry_run=dry_run)
-    from dnsproxy import alone
+    from dnsproxy.daemon import dyndns as alone
 
     return alone.run(inputs.settings(config))

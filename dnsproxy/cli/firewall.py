@@ -32,7 +32,7 @@ def show(config: Path) -> None:
 
     The sets are empty here: `nft list table inet dnsproxy` has the addresses that clients have learned.
     """
-    from dnsproxy import plane
+    from dnsproxy.daemon import firewall as plane
 
     print(plane.text(inputs.settings(config)) or NONE, end="")
 
@@ -41,7 +41,7 @@ def show(config: Path) -> None:
 @options.config
 def off(config: Path) -> None:
     """Remove the table of the daemon, with all rules and sets. Every client can then reach everything."""
-    from dnsproxy import plane
+    from dnsproxy.daemon import firewall as plane
 
     settings = inputs.settings(config)
     found = plane.remove(settings)
@@ -57,7 +57,7 @@ def close(config: Path) -> None:
 
     For the unit dnsproxy-boot.service, which runs before the network is there.
     """
-    from dnsproxy import plane
+    from dnsproxy.daemon import firewall as plane
 
     settings = inputs.settings(config)
     if settings.firewall.closed_at_boot and settings.firewall.inside:

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from dnsproxy.config import Config
-    from dnsproxy.endpoints import EndpointTable
+    from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Policy
 
 DEFAULT_CONFIG = Path("/etc/dnsproxy/dnsproxy.yaml")
@@ -19,21 +19,22 @@ Texts: TypeAlias = list[tuple[str, str]]  # (file, text)
 
 def settings(path: Path) -> Config:
     """Return the settings of a file; DocumentError names every fault."""
-    from dnsproxy import config, files
+    from dnsproxy import config
+    from dnsproxy.util import files
 
     return config.read(files.read_text(path), str(path))
 
 
 def policies(given: Config) -> Texts:
     """Return the policy files of the settings, read as `run` reads them: an empty folder is a fault."""
-    from dnsproxy import files
+    from dnsproxy.util import files
 
     return files.read_policies(given.policy.directory)
 
 
 def texts(paths: Iterable[Path]) -> Texts:
     """Return the policy files among the paths and in the folders among them."""
-    from dnsproxy import files
+    from dnsproxy.util import files
 
     return files.read_paths(paths)
 
@@ -52,6 +53,6 @@ def local_addresses(given: Config) -> frozenset[bytes]:
     """Return this host's addresses where they matter, which is for listeners on every address."""
     if not any(listener.is_wildcard for listener in given.listen):
         return frozenset()
-    from dnsproxy import host
+    from dnsproxy.linux import host
 
     return host.read()

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.cli.client import Admin
-    from dnsproxy.endpoints import Endpoint, EndpointTable
-    from dnsproxy.learn import Need
+    from dnsproxy.observe.learn import Need
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 
 SHOWN = 3  # names that are shown of those with the same reason
 DENIED = "refused before, too; only names and connections of the audit mode are learned"
@@ -37,10 +37,10 @@ def learn(endpoint: str, socket: Path | None, config: Path, *, apply: bool) -> N
 
     Each line has its reason beside it. The end tells what would still be refused.
     """
-    from dnsproxy import learn
     from dnsproxy.cli import client
-    from dnsproxy.endpoints import HOST_KEY
-    from dnsproxy.seen import ENTRIES
+    from dnsproxy.observe import learn
+    from dnsproxy.proxy.seen import ENTRIES
+    from dnsproxy.rules.endpoints import HOST_KEY
 
     admin = client.connect(socket, config)
     rows = admin.get("/v1/seen", endpoint=endpoint)
@@ -84,7 +84,7 @@ def learn(endpoint: str, socket: Path | None, config: Path, *, apply: bool) -> N
 
 def _endpoint(admin: Admin, table: EndpointTable, key: str) -> Endpoint:
     """Return an endpoint of the documents, or one that was added to the daemon."""
-    from dnsproxy.endpoints import Endpoint
+    from dnsproxy.rules.endpoints import Endpoint
 
     found = next((each for each in table.endpoints if each.key == key), None)
     if found is not None:

@@ -17,16 +17,16 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from dnsproxy import tls
 from dnsproxy.demo.lab import inside
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.util import tls
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from dns.message import Message
 
-    from dnsproxy.addresses import ServerAddress
+    from dnsproxy.wire.addresses import ServerAddress
 
 CAPABILITIES = {"CAP_NET_BIND_SERVICE": 10, "CAP_NET_ADMIN": 12}  # linux/capability.h
 TRANSPORTS = {False: "UDP", True: "TCP"}  # by `stream`

@@ -137,7 +137,7 @@ def run(config: Path, *, take_over: bool) -> int:
     """
     gc.disable()  # until the start has ended: it would find nothing, in a fifth of the time of the start
     settings = inputs.settings(config)  # before the long import, so that a fault is told at once
-    from dnsproxy import app
+    from dnsproxy.daemon import app
 
     return app.run(settings, config_path=config, take_over=take_over)
 

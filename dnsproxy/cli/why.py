@@ -78,8 +78,8 @@ def _without_daemon(error: NetworkError, target: str, endpoint: str | None, conf
 
 def _judged(target: str, endpoint: str | None, config: Path) -> Row:
     """Judge a name by the files."""
-    from dnsproxy import causes
     from dnsproxy.cli import inputs
+    from dnsproxy.observe import causes
 
     settings = inputs.settings(config)
     table, policy = inputs.load(inputs.policies(settings), settings)

@@ -22,13 +22,13 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from dnsproxy.addresses import inside, is_public, to_text
 from dnsproxy.dyndns.outcomes import Finding, Known, NotManaged, Unavailable, Wanted, Why
+from dnsproxy.wire.addresses import inside, is_public, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from dnsproxy.addresses import Network
+    from dnsproxy.wire.addresses import Network
 
 BEHIND: Final = 1800.0  # seconds
 FAMILIES: Final = {4: "IPv4", 16: "IPv6"}  # by the length of an address

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from dnsproxy.dyndns.documents import Missing
 from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Password, Reply, Unavailable, Why
-from dnsproxy.histogram import Histogram
+from dnsproxy.util.histogram import Histogram
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import aiohttp
 from yarl import URL
 
-from dnsproxy import __version__, tls
+from dnsproxy import __version__
+from dnsproxy.util import tls
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -24,7 +24,7 @@ from dnsproxy.dyndns.models import (
 )
 from dnsproxy.dyndns.outcomes import Known, Password, Search, Wanted
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.yamldoc import Document, check, flat, parse
+from dnsproxy.util.yamldoc import Document, check, flat, parse
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

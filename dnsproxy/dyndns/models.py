@@ -17,10 +17,10 @@ from urllib.parse import urlsplit
 import idna
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
-from dnsproxy.addresses import Network, from_text
 from dnsproxy.dyndns.agreement import is_publishable
 from dnsproxy.dyndns.outcomes import SOURCE, Password
-from dnsproxy.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName
+from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName
+from dnsproxy.wire.addresses import Network, from_text
 
 GROUP: Final = "dyndns.contrib.strato.com"
 VERSION: Final = "v1alpha1"

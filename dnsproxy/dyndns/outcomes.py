@@ -16,12 +16,12 @@ from hashlib import scrypt
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from dnsproxy.addresses import to_text
+from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from dnsproxy.addresses import Network
+    from dnsproxy.wire.addresses import Network
 
 TEXT_KEPT: Final = 200  # characters of foreign text in status, events and logs
 

@@ -30,8 +30,8 @@ from dataclasses import asdict, dataclass, field, replace
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-from dnsproxy.addresses import from_text, to_text
 from dnsproxy.dyndns.outcomes import Code, Found, Known, Password, Reply, Request, Unavailable, Why, printable
+from dnsproxy.wire.addresses import from_text, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple, Ty
 
 from pydantic import ConfigDict, Field
 
-from dnsproxy import times
 from dnsproxy.dyndns.outcomes import Code, Found, Known, Unavailable
 from dnsproxy.dyndns.plan import RULES, Kind, Phase
-from dnsproxy.yamldoc import CamelModel
+from dnsproxy.util import times
+from dnsproxy.util.yamldoc import CamelModel
 
 if TYPE_CHECKING:
     from dnsproxy.dyndns.documents import Domain

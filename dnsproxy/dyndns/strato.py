@@ -22,9 +22,9 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, quote_plus
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.client import Failure, Limits, Question, Response, Trouble, fetch
 from dnsproxy.dyndns.outcomes import Code, Reply, Request, printable
+from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ import structlog
 from dnsproxy.errors import FirewallError
 
 if TYPE_CHECKING:
-    from dnsproxy.force import InForce
+    from dnsproxy.rules.snapshot import InForce
 
 SHOWN: Final = 5  # parts of the firewall that a message names
 

@@ -47,25 +47,25 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import structlog
 
-from dnsproxy import addresses, names
 from dnsproxy.errors import DnsproxyError, SetError
 from dnsproxy.namemanager.agenda import LONGEST_PAUSE, PAUSE, Agenda
 from dnsproxy.namemanager.governor import Governor
 from dnsproxy.namemanager.requests import Requests
 from dnsproxy.namemanager.waiting import STOPPED, Waiting
 from dnsproxy.namemanager.writer import CALL_TIMEOUT, MISSING, SetWriter
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.cache.gc import Collector
     from dnsproxy.cache.zombies import Gone
-    from dnsproxy.force import InForce
-    from dnsproxy.namemanager.elements import SetSpec
+    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.plan import Plan, Transaction
     from dnsproxy.namemanager.waiting import Hold
     from dnsproxy.namemanager.writer import Sets
+    from dnsproxy.rules.snapshot import InForce
 
     K = TypeVar("K")
     T = TypeVar("T")

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.answers import Packets
+from dnsproxy.cache.answers import Packets
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from dnsproxy.answers import Replies
+    from dnsproxy.cache.answers import Replies
     from dnsproxy.rules.policy import Grants
 
 OPEN_ADDRESSES: Final = 500_000  # in all of Grants.open, 75 MB: those of ten full endpoints

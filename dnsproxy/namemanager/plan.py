@@ -27,9 +27,8 @@ from collections import OrderedDict
 from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from dnsproxy import addresses as ip
 from dnsproxy.cache.caches import ADDRESSES
-from dnsproxy.namemanager.elements import (
+from dnsproxy.firewall.elements import (
     VERSIONS,
     Element,
     SetSpec,
@@ -41,20 +40,21 @@ from dnsproxy.namemanager.elements import (
     name_in,
     named_set,
 )
-from dnsproxy.namemanager.kernel import Content, Kernel
+from dnsproxy.namemanager.applied import Content, Kernel
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.rules.peers import EVERY_KIND, SetKind
+from dnsproxy.wire import addresses as ip
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 
-    from dnsproxy.addresses import Network
     from dnsproxy.cache.caches import Caches
     from dnsproxy.cache.lookups import LookupCache
     from dnsproxy.cache.zombies import Gone, Zombies
-    from dnsproxy.endpoints import Endpoint
-    from dnsproxy.force import InForce
+    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Grant, Grants, View
+    from dnsproxy.rules.snapshot import InForce
+    from dnsproxy.wire.addresses import Network
 
 STEP: Final = 200  # elements looked at in one step of a walk, two milliseconds
 ANSWER_ELEMENTS: Final = 4_096  # that one answer may open, three milliseconds

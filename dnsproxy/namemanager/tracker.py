@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from dnsproxy.cache.caches import Caches
-    from dnsproxy.endpoints import EndpointTable
+    from dnsproxy.rules.endpoints import EndpointTable
 
 POLL: Final = 1.0  # seconds between two looks for the first zombie, and for a limit that waits
 COUNTED: Final = 1000  # zombies per turn of the loop

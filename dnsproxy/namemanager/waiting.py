@@ -23,12 +23,12 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
-from dnsproxy.histogram import Histogram
+from dnsproxy.util.histogram import Histogram
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
 
-    from dnsproxy.namemanager.elements import Element, SetSpec
+    from dnsproxy.firewall.elements import Element, SetSpec
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.wire.actions import Sink
 

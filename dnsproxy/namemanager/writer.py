@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
     from pathlib import Path
 
-    from dnsproxy.namemanager.elements import Element, SetSpec
-    from dnsproxy.namemanager.kernel import Kernel
+    from dnsproxy.firewall.elements import Element, SetSpec
+    from dnsproxy.namemanager.applied import Kernel
 
 CALL_TIMEOUT: Final = 5.0  # seconds until a call to the kernel counts as failed
 LARGEST: Final = 50_000  # elements in one of our sets, which the kernel lists in 0.2 seconds

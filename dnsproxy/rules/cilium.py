@@ -23,12 +23,12 @@ from dnsproxy.rules.fields import (
     Selector,
     decimal,
 )
-from dnsproxy.yamldoc import CamelModel, FaultError
+from dnsproxy.util.yamldoc import CamelModel, FaultError
 
 if TYPE_CHECKING:
-    from dnsproxy.addresses import Network
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.yamldoc import Path
+    from dnsproxy.util.yamldoc import Path
+    from dnsproxy.wire.addresses import Network
 
 MAX_PORTS = 40  # ports of one toPorts entry, Cilium's limit
 OTHER_PROTOCOLS = ("ICMP", "ICMPV6", "IGMP", "VRRP")  # legal, but without ports to open

@@ -24,7 +24,7 @@ from dnsproxy.rules.fields import (
     SetNames,
 )
 from dnsproxy.rules.pattern import no_name, split_address
-from dnsproxy.yamldoc import CamelModel, Document, FaultError, check, empty, flat
+from dnsproxy.util.yamldoc import CamelModel, Document, FaultError, check, empty, flat
 
 if TYPE_CHECKING:
     from dnsproxy.rules.pattern import Pattern

@@ -11,10 +11,10 @@ from typing import Annotated, Literal, NamedTuple, Self, TypeAlias
 
 from pydantic import PlainValidator, model_validator
 
-from dnsproxy import addresses
-from dnsproxy.addresses import Network
 from dnsproxy.rules.pattern import Pattern, match_name, match_pattern
-from dnsproxy.yamldoc import CamelModel, FaultError, KubernetesObject, Metadata
+from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Metadata
+from dnsproxy.wire import addresses
+from dnsproxy.wire.addresses import Network
 
 CNAME_ANNOTATION, MODE_ANNOTATION = "dnsproxy/cname-targets", "dnsproxy/mode"
 ANNOTATIONS = {CNAME_ANNOTATION: ("true", "false"), MODE_ANNOTATION: ("audit", "enforce")}

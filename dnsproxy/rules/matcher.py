@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
-from dnsproxy.names import labels
 from dnsproxy.rules.pattern import fits, plain
+from dnsproxy.wire.names import labels
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -20,7 +20,7 @@ from functools import cached_property
 from ipaddress import ip_network
 from typing import TypeAlias
 
-from dnsproxy.names import check_lengths, labels
+from dnsproxy.wire.names import check_lengths, labels
 
 MAX_PATTERN = 255  # characters; Cilium's limit, and that of a name on the wire
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.addresses import Network, inside
 from dnsproxy.rules.fields import EVERY_PORT, PortRange
+from dnsproxy.wire.addresses import Network, inside
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

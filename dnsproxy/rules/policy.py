@@ -22,9 +22,9 @@ from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
-from dnsproxy import names
-from dnsproxy.addresses import DNS_PORT
-from dnsproxy.endpoints import (
+from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules.documents import EndpointDocument, Object, read
+from dnsproxy.rules.endpoints import (
     HOST_KEY,
     HOST_LABEL,
     Conflict,
@@ -33,14 +33,14 @@ from dnsproxy.endpoints import (
     built_in_host,
     conflicts,
 )
-from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.rules.documents import EndpointDocument, Object, read
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import Connections, Rule, SetKind, merged
 from dnsproxy.rules.statements import DnsRules, Grant, Reach, Statement, covered, labels_of, statements
-from dnsproxy.yamldoc import parse
+from dnsproxy.util.yamldoc import parse
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -20,13 +20,13 @@ from functools import lru_cache
 from itertools import chain
 from typing import TYPE_CHECKING, TypeAlias
 
-from dnsproxy.addresses import DNS_PORT, Network
-from dnsproxy.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.rules.cilium import CiliumNetworkPolicy, DefaultDeny
 from dnsproxy.rules.documents import Allow, EgressPolicy
+from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, PortRange, Selector
 from dnsproxy.rules.peers import ANYONE, ENTITIES, NOBODY, UNKNOWN, Access, Peers, Rule
-from dnsproxy.yamldoc import path_text
+from dnsproxy.util.yamldoc import path_text
+from dnsproxy.wire.addresses import DNS_PORT, Network
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.documents import Object
     from dnsproxy.rules.fields import Requirement
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.yamldoc import Path
+    from dnsproxy.util.yamldoc import Path
 
 NAMESPACE_LABEL = "io.kubernetes.pod.namespace"
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy import files
 from dnsproxy.dyndns import documents
 from dnsproxy.rules.policy import load
+from dnsproxy.util import files
 
 if TYPE_CHECKING:
     from dnsproxy.config import Config
-    from dnsproxy.endpoints import EndpointTable
     from dnsproxy.errors import Problem
+    from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Policy
 
 

@@ -6,14 +6,14 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
-from dnsproxy.cache.store import Store
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.state.store import Store
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from dnsproxy.cache.keeper import Keeper
+    from dnsproxy.state.keeper import Keeper
 
 
 LOST: Final = "the state on disk was lost, so the first updates wait for five minutes"

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Iterable
 
-    from dnsproxy.exchange import Exchange
+    from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.transport.tcp import Streams
 
 

@@ -7,8 +7,8 @@ import socket
 from contextlib import suppress
 from typing import Any, Final
 
-from dnsproxy.addresses import with_port
 from dnsproxy.errors import DnsproxyError, NetworkError, RightsError
+from dnsproxy.wire.addresses import with_port
 
 # From asm-generic/socket.h. They need CAP_NET_ADMIN and may exceed the limits in net.core.
 SO_SNDBUFFORCE: Final = 32

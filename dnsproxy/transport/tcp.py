@@ -30,17 +30,17 @@ import os
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, cast
 
-from dnsproxy import addresses
 from dnsproxy.errors import FormError
-from dnsproxy.message import MAX_MESSAGE
 from dnsproxy.transport.complaints import Complaints
 from dnsproxy.transport.sockets import LARGEST_QUERY
+from dnsproxy.wire import addresses
+from dnsproxy.wire.message import MAX_MESSAGE
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Coroutine
 
-    from dnsproxy.exchange import Exchange
+    from dnsproxy.proxy.exchange import Exchange
 
 BACKLOG: Final = 1_024
 ACCEPTS: Final = 64  # connections accepted in one turn; the socket is still readable if there are more

@@ -15,16 +15,16 @@ import socket
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.addresses import unmapped, with_port
 from dnsproxy.transport.complaints import Complaints
 from dnsproxy.transport.mmsg import BATCH, Receiver, Sender, layout_of
 from dnsproxy.transport.sockets import LARGEST_QUERY, enlarge
+from dnsproxy.wire.addresses import unmapped, with_port
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Sequence
 
-    from dnsproxy.exchange import Exchange
+    from dnsproxy.proxy.exchange import Exchange
 
 ROUNDS: Final = 4  # batches per turn, then others get theirs; the socket is still readable if more is there
 QUEUE: Final = 8_192  # datagrams that wait for one socket to be writable

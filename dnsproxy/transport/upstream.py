@@ -24,20 +24,20 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
-from dnsproxy import tls
 from dnsproxy.errors import FormError, NetworkError
-from dnsproxy.servers import Channel
+from dnsproxy.proxy.servers import Channel
 from dnsproxy.transport.complaints import Complaints
 from dnsproxy.transport.mmsg import CONNECTED, LARGEST_DATAGRAM, Receiver, Sender
 from dnsproxy.transport.sockets import enlarge, resolve
 from dnsproxy.transport.tcp import Frames, framed
 from dnsproxy.transport.udp import Datagrams
+from dnsproxy.util import tls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Sequence
 
-    from dnsproxy.exchange import Exchange
-    from dnsproxy.servers import Server
+    from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.servers import Server
 
 MAINTAIN: Final = 1.0  # seconds between two calls of `maintain`
 ROTATE: Final = 10.0

@@ -14,14 +14,14 @@ from program import free_port
 from pydantic import TypeAdapter
 from structlog.testing import capture_logs
 
-from dnsproxy import names
 from dnsproxy.admin import api, server
 from dnsproxy.admin.parameters import OfAdded, OfClean, OfDraft, OfGrant
 from dnsproxy.admin.state import BUDGET, TEXT_COST
 from dnsproxy.errors import Cause, KernelError, SetError
-from dnsproxy.events import READER
-from dnsproxy.queryevents import EVENT, ConnectionEvent, RequestEvent, ResponseEvent
+from dnsproxy.observe.querylog import READER
+from dnsproxy.proxy.events import EVENT, ConnectionEvent, RequestEvent, ResponseEvent
 from dnsproxy.rules.pattern import match_pattern
+from dnsproxy.wire import names
 
 pytestmark = pytest.mark.network
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from admin_world import CI, POLICY, WEB, World
 
-from dnsproxy import names
 from dnsproxy.admin import drafts
-from dnsproxy.causes import read_target
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.observe.causes import read_target
+from dnsproxy.wire import names
 
 ENDPOINTS = POLICY[: POLICY.index("---\napiVersion: dnsproxy/v1\nkind: EgressPolicy")]
 

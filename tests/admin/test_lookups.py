@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from admin_world import CI, HOST, WEB, World, rows
 
-from dnsproxy import addresses, names
 from dnsproxy.admin.lookups import Filter, lookups, zombies
 from dnsproxy.admin.parameters import OfLookups
 from dnsproxy.admin.state import BUDGET, SHORT, TEXT_COST
 from dnsproxy.rules.pattern import match_pattern
+from dnsproxy.wire import addresses, names
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from admin_world import CI, World, rows
 
-from dnsproxy import names
-from dnsproxy.addresses import from_text
 from dnsproxy.admin.seen import seen
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import from_text
 
 
 def test_refused_names_come_with_their_times_and_reason_then_connections_with_their_names():

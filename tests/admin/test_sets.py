@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from admin_world import CI, WEB, World, plain, rows
 
-from dnsproxy import addresses
 from dnsproxy.admin.sets import EXAMPLES, Difference, sets, sets_with_owner, verified
-from dnsproxy.namemanager.elements import endpoint_set, key_of
+from dnsproxy.firewall.elements import endpoint_set, key_of
+from dnsproxy.wire import addresses
 
 TABLE = ("inet", "dnsproxy")
 

@@ -7,8 +7,8 @@ from admin_world import CI, World, plain, rows
 
 from dnsproxy.admin.sets import sets
 from dnsproxy.admin.status import MEANINGS, PartRow, ready, status
-from dnsproxy.namemanager.elements import endpoint_set
-from dnsproxy.servers import FAILURES
+from dnsproxy.firewall.elements import endpoint_set
+from dnsproxy.proxy.servers import FAILURES
 
 
 @pytest.fixture

@@ -10,11 +10,11 @@ import dns.rrset
 import pytest
 from admin_world import CI, HOST, POLICY, WEB, World
 
-from dnsproxy import addresses, names
 from dnsproxy.admin.why import why
 from dnsproxy.cache import zombies
 from dnsproxy.namemanager.plan import UNLEARNED
-from dnsproxy.servers import Channel
+from dnsproxy.proxy.servers import Channel
+from dnsproxy.wire import addresses, names
 
 WWW, GIT, ADDRESS = "www.example.com", "git.example.net", "93.184.216.34"
 PACKED = addresses.from_text(ADDRESS)

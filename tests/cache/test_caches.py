@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dnsproxy.cache.caches import Caches
-from dnsproxy.names import from_text
+from dnsproxy.wire.names import from_text
 
 A, B = map(from_text, ("a.example", "b.example"))
 ONE, TWO = b"\xc0\x00\x02\x01", b"\xc0\x00\x02\x02"

@@ -11,7 +11,7 @@ from core import leases
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.gc import STEP_BUDGET, Collector
 from dnsproxy.cache.zombies import Gone
-from dnsproxy.names import from_text
+from dnsproxy.wire.names import from_text
 
 DEEP = bool(os.environ.get("DNSPROXY_DEEP"))
 A, B, C = map(from_text, ("a.example", "b.example", "c.example"))

@@ -19,7 +19,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.gc import Collector
-from dnsproxy.names import from_text
+from dnsproxy.wire.names import from_text
 
 DEEP = bool(os.environ.get("DNSPROXY_DEEP"))
 A, B, C, D = map(from_text, ("a.example", "b.example", "c.example", "d.example"))

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from dnsproxy.cache.leases import Lookup, Record
 from dnsproxy.cache.lookups import PAIRS_PER_NAME, UNLIMITED, LookupCache
 from dnsproxy.cache.schedule import MAX_WAIT
-from dnsproxy.names import from_text
+from dnsproxy.wire.names import from_text
 
 DEEP = bool(os.environ.get("DNSPROXY_DEEP"))
 A, B, C = map(from_text, ("a.example", "b.example", "c.example"))

@@ -20,7 +20,7 @@ from dnsproxy.cache.zombies import (
     ZombieRecord,
     Zombies,
 )
-from dnsproxy.names import from_text
+from dnsproxy.wire.names import from_text
 
 A, B, C = map(from_text, ("a.example", "b.example", "c.example"))
 ONE, TWO, THREE, SIX = b"\xc0\x00\x02\x01", b"\xc0\x00\x02\x02", b"\xc0\x00\x02\x03", bytes(15) + b"\x06"

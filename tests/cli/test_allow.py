@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from dnsproxy import times
+from dnsproxy.util import times
 
 
 @pytest.fixture

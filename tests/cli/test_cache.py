@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from dnsproxy import times
+from dnsproxy.util import times
 
 LONG_AGO = times.to_text(time.time() - 864_000)
 LOOKUP = {

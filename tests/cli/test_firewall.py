@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dnsproxy import plane
 from dnsproxy.config import read
+from dnsproxy.daemon import firewall
 from dnsproxy.errors import FirewallError
 
 SETTINGS = """
@@ -38,4 +38,4 @@ def test_nothing_is_closed_at_boot_unless_the_settings_ask_for_it(dnsproxy, fold
 def test_the_host_needs_a_control_group_for_the_proxy_alone():
     config = read("firewall: {host: true}", "dnsproxy.yaml")
     with pytest.raises(FirewallError, match="start it as a systemd service"):
-        plane.settings_of(config, cgroup="/")
+        firewall.settings_of(config, cgroup="/")

@@ -9,9 +9,9 @@ import threading
 import pytest
 from dnslib import EDNS0, DNSRecord, EDNSOption
 
-from dnsproxy.addresses import ServerAddress
 from dnsproxy.cli import probes
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.wire.addresses import ServerAddress
 
 
 @pytest.fixture

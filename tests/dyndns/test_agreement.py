@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.agreement import (
     BEHIND,
     Fault,
@@ -23,6 +22,7 @@ from dnsproxy.dyndns.agreement import (
     merged,
 )
 from dnsproxy.dyndns.outcomes import Known, NotManaged, Unavailable, Wanted, Why
+from dnsproxy.wire.addresses import from_text
 
 A, B, C = (from_text(text) for text in ("93.184.216.34", "8.8.8.8", "5.6.7.8"))
 SIX = from_text("2a01:238:1:2:3:4:5:6")

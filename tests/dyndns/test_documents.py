@@ -6,11 +6,11 @@ import pytest
 from dyndns_world import document as domain
 from dyndns_world import faults
 
-from dnsproxy import addresses
 from dnsproxy.dyndns.documents import Missing, PasswordPlace, load
 from dnsproxy.dyndns.models import ENDPOINT
 from dnsproxy.dyndns.outcomes import Password
-from dnsproxy.files import read_policies
+from dnsproxy.util.files import read_policies
+from dnsproxy.wire import addresses
 
 # The original's own sample, and a Secret as its README has it.
 SAMPLE = """\

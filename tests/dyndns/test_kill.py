@@ -13,12 +13,12 @@ import pytest
 from dyndns_world import Home, domain
 from fakes import until
 
-from dnsproxy.cache.store import Store
 from dnsproxy.dyndns.documents import Documents
 from dnsproxy.dyndns.outcomes import Code, Reply
 from dnsproxy.dyndns.plan import Phase
 from dnsproxy.dyndns.states import Clocks
 from dnsproxy.dyndns.sync import Sync
+from dnsproxy.state.store import Store
 
 pytestmark = pytest.mark.network
 

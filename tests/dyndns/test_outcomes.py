@@ -5,8 +5,8 @@ import pickle
 
 import pytest
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.outcomes import SOURCE, TEXT_KEPT, Password, Request, printable
+from dnsproxy.wire.addresses import from_text
 
 
 def test_a_password_shows_itself_to_nobody_but_the_request():

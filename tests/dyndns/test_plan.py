@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns import plan
 from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Reply, Unavailable, Why
 from dnsproxy.dyndns.plan import (
@@ -22,6 +21,7 @@ from dnsproxy.dyndns.plan import (
     Target,
     UpdateHold,
 )
+from dnsproxy.wire.addresses import from_text
 
 A, B, V6 = "93.184.216.34", "93.184.216.35", "2a01:238:1::1"
 HOUR, DAY = 3600.0, 86_400.0

@@ -22,7 +22,7 @@ from patience import wait_for
 from sites import open_connection, site
 from web_server import authority
 
-from dnsproxy import names
+from dnsproxy.wire import names
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -12,8 +12,8 @@ import pytest
 from patience import PATIENCE, wait_for
 from sites import open_connection, site
 
-from dnsproxy.handover import Handover
-from dnsproxy.namemanager import refusals
+from dnsproxy.daemon.handover import Handover
+from dnsproxy.nftables import nflog
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -81,7 +81,7 @@ def test_a_refused_connection_is_told_with_its_endpoint_and_the_names_of_its_add
 
 
 def test_another_listener_is_said_once_and_dns_and_firewall_go_on(gateway):
-    with gateway.router.call(refusals._listening):
+    with gateway.router.call(nflog._listening):
         gateway.start()
         fault = wait_for(lambda: gateway.admin("GET", "/v1/status")["broken"].get(PART), "the fault")
         assert "another program listens there" in fault
@@ -111,7 +111,7 @@ def test_reports_come_again_after_a_newer_instance_gave_up(gateway):
     for sock in former.prepare():
         sock.close()
     former.take()
-    with gateway.router.call(refusals._listening):
+    with gateway.router.call(nflog._listening):
         former.close()
         gateway.await_log("serving again")
         gateway.await_log("a part beside DNS failed")

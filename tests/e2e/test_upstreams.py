@@ -28,7 +28,7 @@ import trustme
 from patience import PATIENCE, wait_for
 from sites import numbered, site
 
-from dnsproxy.servers import LONGEST_PAUSE
+from dnsproxy.proxy.servers import LONGEST_PAUSE
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

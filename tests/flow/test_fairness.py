@@ -13,8 +13,8 @@ import dns.message
 import dns.rrset
 from exchange_world import CI, STRICT, World
 
-from dnsproxy.addresses import from_text as address
 from dnsproxy.transport.upstream import SILENT
+from dnsproxy.wire.addresses import from_text as address
 
 STEP = 0.01  # seconds
 STEPS = 2_000 if os.environ.get("DNSPROXY_DEEP") else 250

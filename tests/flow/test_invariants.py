@@ -22,14 +22,14 @@ from fakes import CallSink, FakeSets, Writer, run_virtual
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from dnsproxy.addresses import from_text as address
-from dnsproxy.answers import Answers
-from dnsproxy.endpoints import EndpointTable
+from dnsproxy.cache.answers import Answers
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.force import InForce
-from dnsproxy.namemanager.elements import SetSpec, address_of, endpoint_set, key_of
-from dnsproxy.names import from_text
-from dnsproxy.servers import Channel, Server
+from dnsproxy.firewall.elements import SetSpec, address_of, endpoint_set, key_of
+from dnsproxy.proxy.servers import Channel, Server
+from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.wire.addresses import from_text as address
+from dnsproxy.wire.names import from_text
 
 pytestmark = [pytest.mark.virtual, pytest.mark.fuzz]
 

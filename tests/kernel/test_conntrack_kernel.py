@@ -20,10 +20,10 @@ from netns import network_namespace
 from patience import PATIENCE, wait_for
 from sites import open_connection, site, unprivileged
 
-from dnsproxy.addresses import from_text as address
 from dnsproxy.errors import KernelError
+from dnsproxy.linux import conntrack
 from dnsproxy.linux.netlink import error_number, messages
-from dnsproxy.namemanager import conntrack
+from dnsproxy.wire.addresses import from_text as address
 
 pytestmark = pytest.mark.kernel
 

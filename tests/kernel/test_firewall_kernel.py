@@ -34,20 +34,21 @@ from firewall_world import (
 )
 from netns import network_namespace
 
-from dnsproxy import addresses
 from dnsproxy.demo.lab import wait_for
 from dnsproxy.errors import FirewallError
-from dnsproxy.force import InForce
-from dnsproxy.namemanager import firewall, refusals
-from dnsproxy.namemanager.connection import Connection
-from dnsproxy.namemanager.elements import Element, endpoint_set, key_of
-from dnsproxy.namemanager.firewall import Settings, wanted
-from dnsproxy.namemanager.nft import NftSets
-from dnsproxy.namemanager.nftfirewall import NftFirewall
-from dnsproxy.namemanager.refusals import Refused
+from dnsproxy.firewall import ruleset
+from dnsproxy.firewall.elements import Element, endpoint_set, key_of
+from dnsproxy.firewall.ruleset import Settings, wanted
+from dnsproxy.nftables import nflog
+from dnsproxy.nftables.connection import Connection
+from dnsproxy.nftables.nflog import Refused
+from dnsproxy.nftables.ruleset import NftFirewall
+from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.fields import EVERY_PORT, PortRange
 from dnsproxy.rules.peers import ENTITIES, Access, Peers
 from dnsproxy.rules.policy import load
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.wire import addresses
 
 pytestmark = pytest.mark.kernel
 
@@ -197,10 +198,8 @@ async def test_other_networks_take_the_place_of_the_former_ones(net, daemon):
 async def reported(net):
     """A queue of the refused packets that the kernel reports."""
     reports: asyncio.Queue[Refused] = asyncio.Queue()
-    listening = net.router.call(refusals._listening)
-    following = asyncio.ensure_future(
-        refusals.follow(lambda packet, now: reports.put_nowait(packet), listening)
-    )
+    listening = net.router.call(nflog._listening)
+    following = asyncio.ensure_future(nflog.follow(lambda packet, now: reports.put_nowait(packet), listening))
     try:
         yield reports
     finally:
@@ -754,7 +753,7 @@ async def test_the_text_is_what_nft_lists_and_both_can_be_loaded(net, daemon, gr
     taken = re.compile(r"flags owner|socket cgroupv2 level 1 \S+")
     listed = taken.sub("", net.router.run("nft", "list", "ruleset").stdout)
     with network_namespace():
-        for text in (listed, taken.sub("", firewall.text(daemon.wanted))):
+        for text in (listed, taken.sub("", ruleset.text(daemon.wanted))):
             nft("-f", "-", text=text)
             assert lines(nft("list", "ruleset")) == lines(listed)
             nft("flush", "ruleset")
@@ -766,7 +765,7 @@ async def test_refused_packets_are_reported_with_the_name_of_their_endpoint(net,
     await daemon.enforce(THE_TV, THE_CI, restricted=["tv", "ci"])
     async with reported(net) as reports:
         with pytest.raises(FirewallError, match="another program listens"):
-            net.router.call(refusals._listening)
+            net.router.call(nflog._listening)
         for _ in range(20):
             ask(net.ci, SERVER[version], kind)
         ask(net.tv, OTHER[version], kind, source=TV[version])

@@ -11,8 +11,8 @@ import pytest
 from fakes import Writer
 from netns import network_namespace
 
-from dnsproxy.namemanager.nft import NftSets
 from dnsproxy.namemanager.writer import LARGEST
+from dnsproxy.nftables.sets import NftSets
 
 pytestmark = pytest.mark.kernel
 

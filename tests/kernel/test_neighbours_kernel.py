@@ -9,9 +9,9 @@ from contextlib import contextmanager
 import pytest
 from netns import network_namespace
 
-from dnsproxy.addresses import NOBODY
-from dnsproxy.addresses import from_text as address
-from dnsproxy.neighbours import Neighbours
+from dnsproxy.linux.neighbours import Neighbours
+from dnsproxy.wire.addresses import NOBODY
+from dnsproxy.wire.addresses import from_text as address
 
 pytestmark = pytest.mark.kernel
 

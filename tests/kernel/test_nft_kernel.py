@@ -15,13 +15,14 @@ import time
 import pytest
 from netns import network_namespace
 
-from dnsproxy import names
 from dnsproxy.errors import Cause, RightsError, SetError
+from dnsproxy.firewall import commands
+from dnsproxy.firewall.elements import Element, SetSpec, comment, endpoint_set, key_of
 from dnsproxy.linux.netlink import attribute
-from dnsproxy.namemanager import commands, packing
-from dnsproxy.namemanager.connection import Connection
-from dnsproxy.namemanager.elements import Element, SetSpec, comment, endpoint_set, key_of
-from dnsproxy.namemanager.nft import NftSets
+from dnsproxy.nftables import packing
+from dnsproxy.nftables.connection import Connection
+from dnsproxy.nftables.sets import NftSets
+from dnsproxy.wire import names
 
 pytestmark = pytest.mark.kernel
 

@@ -12,20 +12,20 @@ import pytest
 from fakes import FakeSets, Writer, until
 from structlog.testing import capture_logs
 
-from dnsproxy.addresses import from_text as address
 from dnsproxy.cache.zombies import Gone
-from dnsproxy.endpoints import Endpoint
 from dnsproxy.errors import Cause, FirewallError, KernelError, RightsError, SetError
-from dnsproxy.force import InForce
+from dnsproxy.firewall.elements import SetSpec, key_of
 from dnsproxy.namemanager.agenda import SHORTEST_REST
-from dnsproxy.namemanager.elements import SetSpec, key_of
 from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, TRANSACTION
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
 from dnsproxy.namemanager.writer import CALL_TIMEOUT, LARGEST
-from dnsproxy.names import from_text
+from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grant
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.wire.addresses import from_text as address
+from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual
 

@@ -14,16 +14,16 @@ from core import Core, leases
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.addresses import from_text as address
 from dnsproxy.cache.gc import Collector
-from dnsproxy.endpoints import Endpoint
-from dnsproxy.force import InForce
+from dnsproxy.firewall.elements import SetSpec, comment, endpoint_set, key_of, key_text
 from dnsproxy.namemanager import plan as plan_module
-from dnsproxy.namemanager.elements import SetSpec, comment, endpoint_set, key_of, key_text
-from dnsproxy.names import from_labels, from_text
+from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grant, Grants
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.wire.addresses import from_text as address
+from dnsproxy.wire.names import from_labels, from_text
 
 ENDPOINTS = """
 apiVersion: dnsproxy/v1

@@ -10,14 +10,14 @@ from ipaddress import ip_network
 import pytest
 from structlog.testing import capture_logs
 
-from dnsproxy.addresses import from_text as address
 from dnsproxy.cache import zombies as zombies_module
 from dnsproxy.cache.caches import Caches
-from dnsproxy.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.errors import KernelError, RightsError
 from dnsproxy.namemanager import tracker as tracker_module
 from dnsproxy.namemanager.tracker import POLL, Tracker, adapted
-from dnsproxy.names import from_text
+from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
+from dnsproxy.wire.addresses import from_text as address
+from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual
 

@@ -10,8 +10,8 @@ from fakes import FakeHold
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.namemanager.elements import Element, SetSpec
-from dnsproxy.namemanager.kernel import Kernel
+from dnsproxy.firewall.elements import Element, SetSpec
+from dnsproxy.namemanager.applied import Kernel
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.namemanager.waiting import LOOKS, Waiting
 

@@ -10,8 +10,8 @@ from fakes import FakeSets
 from structlog.testing import capture_logs
 
 from dnsproxy.errors import Cause, KernelError, SetError
-from dnsproxy.namemanager.elements import Element, SetSpec
-from dnsproxy.namemanager.kernel import Kernel
+from dnsproxy.firewall.elements import Element, SetSpec
+from dnsproxy.namemanager.applied import Kernel
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.namemanager.writer import CALL_TIMEOUT, READ, SetWriter
 

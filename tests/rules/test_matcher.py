@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rule_strategies import odd_names, pattern_texts, plain_names
 
-from dnsproxy.names import from_labels, from_text, to_text
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import match_name, match_pattern
+from dnsproxy.wire.names import from_labels, from_text, to_text
 
 
 def texts_matching(texts, name):

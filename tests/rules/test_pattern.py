@@ -6,8 +6,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from rule_strategies import odd_names, pattern_texts, plain_names
 
-from dnsproxy.names import from_labels, from_text, to_text
 from dnsproxy.rules.pattern import MAX_PATTERN, Pattern, fits, is_sayable, match_name, match_pattern
+from dnsproxy.wire.names import from_labels, from_text, to_text
 
 PARSERS = {NAME: match_name, "matchPattern": match_pattern}
 

@@ -4,9 +4,9 @@ from ipaddress import ip_network
 
 import pytest
 
-from dnsproxy.addresses import from_text as address
 from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.peers import ANYONE, NOBODY, UNKNOWN, Access, Peers, merged
+from dnsproxy.wire.addresses import from_text as address
 
 # What the firewall makes of them is tested in tests/kernel/test_firewall_kernel.py.
 

@@ -12,13 +12,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rule_strategies import pattern_texts, plain_names
 
-from dnsproxy.addresses import from_text as address
-from dnsproxy.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.errors import DocumentError
-from dnsproxy.names import from_labels, from_text
+from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule, SetKind
 from dnsproxy.rules.policy import BoundedMemo, Grant, load
+from dnsproxy.wire.addresses import from_text as address
+from dnsproxy.wire.names import from_labels, from_text
 
 TCP, UDP = 6, 17
 DST1, DST2, DST3, DST4 = "192.0.2.1", "192.0.2.2", "2001:db8::3", "192.0.2.4"

@@ -9,11 +9,11 @@ import pytest
 from cilium_vectors import wire
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.names import from_text
 from dnsproxy.rules.documents import KINDS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import match_name, match_pattern
 from dnsproxy.rules.policy import load
+from dnsproxy.wire.names import from_text
 
 TEXT = (Path(__file__).parents[2] / "docs/policy.md").read_text()
 BLOCK = re.compile(r"^```yaml\n(.*?)^```\n(.*?)(?=^```yaml|\Z)", re.DOTALL | re.MULTILINE)

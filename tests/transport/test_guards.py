@@ -18,7 +18,7 @@ from core import Core
 from patience import PATIENCE
 from transport_fakes import one_port
 
-from dnsproxy.servers import Server
+from dnsproxy.proxy.servers import Server
 from dnsproxy.transport.sockets import bound
 from dnsproxy.transport.udp import UdpListener
 from dnsproxy.transport.upstream import Upstreams

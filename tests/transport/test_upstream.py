@@ -13,12 +13,12 @@ import trustme
 from patience import soon, until
 from transport_fakes import Echo, Forwarder, Inbox, TcpClient, ask, message, one_port, reply_to, udp_client
 
-from dnsproxy import tls
-from dnsproxy.servers import Server
+from dnsproxy.proxy.servers import Server
 from dnsproxy.transport import upstream
 from dnsproxy.transport.tcp import Streams, TcpListener, framed
 from dnsproxy.transport.udp import UdpListener
 from dnsproxy.transport.upstream import DRAIN, DRAINING, IDLE, ROTATE, SILENT, STRAYS, UNSENT, Upstreams
+from dnsproxy.util import tls
 
 pytestmark = [pytest.mark.loops, pytest.mark.network]
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dnsproxy import addresses
 from dnsproxy.dyndns.outcomes import printable
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.wire import addresses
 
 
 class SourceError(DnsproxyError):

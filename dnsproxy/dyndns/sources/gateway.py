@@ -12,9 +12,9 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.addresses import from_text, is_public, to_text
 from dnsproxy.dyndns.agreement import is_carriers
 from dnsproxy.dyndns.sources import SourceError, router
+from dnsproxy.wire.addresses import from_text, is_public, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

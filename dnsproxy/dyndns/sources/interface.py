@@ -14,9 +14,9 @@ import sys
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy import host
-from dnsproxy.addresses import is_public
 from dnsproxy.dyndns.sources import SourceError
+from dnsproxy.linux import host
+from dnsproxy.wire.addresses import is_public
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

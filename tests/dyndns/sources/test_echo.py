@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from web_server import HANG_UP, SILENCE, reply, serving
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.client import Limits
 from dnsproxy.dyndns.sources import SourceError, echo
+from dnsproxy.wire.addresses import from_text
 
 pytestmark = pytest.mark.network
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dnsproxy.addresses import from_text, to_text
 from dnsproxy.dyndns.client import Limits
 from dnsproxy.dyndns.sources import SourceError, gateway
+from dnsproxy.wire.addresses import from_text, to_text
 
 LIMITS = Limits(0.2, 0.2)
 HEAD = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n"

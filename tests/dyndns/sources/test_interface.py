@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from netns import network_namespace
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.sources import SourceError, interface
 from dnsproxy.dyndns.sources.interface import DEPRECATED, FOREVER, TEMPORARY, Entry, choose
+from dnsproxy.wire.addresses import from_text
 
 
 def entry(text, flags=0, bits=64, preferred=3600, created=0):

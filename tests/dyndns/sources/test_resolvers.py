@@ -11,8 +11,8 @@ import dns.rcode
 import dns.rrset
 import pytest
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.sources import SourceError, resolvers
+from dnsproxy.wire.addresses import from_text
 
 pytestmark = pytest.mark.network
 

@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 import pytest
 from web_server import HANG_UP, SILENCE, reply, serving
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.agreement import Prefix
 from dnsproxy.dyndns.client import Limits
 from dnsproxy.dyndns.sources import SourceError, router
+from dnsproxy.wire.addresses import from_text
 
 pytestmark = pytest.mark.network
 

@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from dnsproxy.addresses import from_text
 from dnsproxy.dyndns.sources import SourceError, textfile
+from dnsproxy.wire.addresses import from_text
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,316 @@
+"""The settings -> the objects that the proxy is made of, one function for each."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from functools import partial
+from socket import AF_NETLINK, AF_UNIX, SOCK_DGRAM, SOCK_STREAM
+from typing import TYPE_CHECKING, Protocol
+
+import structlog
+
+from dnsproxy import config as settings
+from dnsproxy.cache.answers import Answers
+from dnsproxy.cache.caches import Caches
+from dnsproxy.daemon.handover import Handover
+from dnsproxy.errors import DocumentError, KernelError, NetworkError, RightsError
+from dnsproxy.linux import conntrack
+from dnsproxy.linux.systemd import passed_sockets
+from dnsproxy.namemanager.manager import NameManager
+from dnsproxy.namemanager.plan import Plan
+from dnsproxy.namemanager.tracker import Tracker
+from dnsproxy.namemanager.waiting import Waiting
+from dnsproxy.nftables.show import ShowSets
+from dnsproxy.observe.querylog import EventWriter, Fan, Ring
+from dnsproxy.proxy.exchange import Exchange
+from dnsproxy.proxy.flights import Flights
+from dnsproxy.proxy.servers import Routes, Server
+from dnsproxy.rules.endpoints import HOST_KEY
+from dnsproxy.state.journal import Journal
+from dnsproxy.state.keeper import Keeper
+from dnsproxy.state.store import Store
+from dnsproxy.transport.listeners import Listeners
+from dnsproxy.transport.sockets import bound
+from dnsproxy.transport.tcp import Streams
+from dnsproxy.transport.upstream import Upstreams
+from dnsproxy.util import files
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import ServerAddress
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from contextlib import AsyncExitStack
+    from pathlib import Path
+
+    from dnsproxy.cache.gc import Collector
+    from dnsproxy.config import Config
+    from dnsproxy.namemanager.governor import FirewallBackend
+    from dnsproxy.namemanager.writer import Sets
+    from dnsproxy.nftables.sets import NftSets
+    from dnsproxy.proxy.exchange import AskMachine, Events
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.snapshot import InForce
+
+log = structlog.get_logger("dnsproxy")
+
+
+async def open_store(
+    config: Config, stack: AsyncExitStack, *, take_over: bool
+) -> tuple[Store | None, Handover | None]:
+    """Return the state on disk, and the other side of a handover if another instance has it still."""
+    folder = config.state.directory
+    if folder is None:
+        if take_over:
+            message = "is null: an instance is found, and takes over, by way of this folder"
+            raise DocumentError([config.problem(("state", "directory"), message)])
+        return None, None
+    store = Store(folder)
+    if store.acquire():
+        return store, None
+    if not take_over:
+        raise NetworkError(
+            f"another instance is running with the state in {folder}: `dnsproxy run --take-over` replaces it "
+            "without losing a query; to run beside it, set state.directory to another"
+        )
+    former = await asyncio.to_thread(Handover, folder)
+    stack.callback(former.close)
+    return store, former
+
+
+def addresses_of(sockets: Iterable[socket.socket]) -> list[settings.SocketAddress]:
+    """Return the addresses that sockets are bound to, each once."""
+    return list(dict.fromkeys(settings.SocketAddress(*sock.getsockname()[:2]) for sock in sockets))
+
+
+def open_listeners(
+    config: Config, handed: Sequence[socket.socket], stack: AsyncExitStack
+) -> list[socket.socket]:
+    """Return bound sockets, a datagram and a stream one for each address.
+
+    They come from systemd, or from the instance that this one replaces as far as it has them.
+    """
+    for sock in handed:
+        stack.callback(sock.close)
+    if sockets := passed_sockets():
+        served = addresses_of(sockets)
+        everywhere = {each.port for each in served if each.is_wildcard}
+        missing = [each for each in config.listen if each not in served and each.port not in everywhere]
+        if missing:
+            log.warning(
+                "nobody listens at these addresses of `listen`: systemd has others, in dnsproxy.socket",
+                addresses=[str(each) for each in missing],
+            )
+        return sockets
+    former = {(sock.type, *sock.getsockname()[:2]): sock for sock in handed}
+    for address, port in config.listen:
+        for kind in (SOCK_DGRAM, SOCK_STREAM):
+            if (taken := former.get((kind, address, port))) is not None:
+                sockets.append(taken)
+            else:
+                sockets.append(bound(address, port, kind))
+                stack.callback(sockets[-1].close)
+    return sockets
+
+
+def lock_table(config: Config, handed: Sequence[socket.socket]) -> socket.socket:
+    """Return the lock on our table, an abstract unix socket: each network namespace has its own (unix(7)).
+
+    Two instances that fill one table would delete each other's elements. NetworkError if another one does.
+    """
+    for lock in handed:
+        if lock.family == AF_UNIX:
+            return lock
+    lock = socket.socket(AF_UNIX)
+    try:
+        lock.bind(f"\0dnsproxy {config.sets.table}")
+    except OSError:
+        lock.close()
+        raise NetworkError(
+            f"another instance fills the table {config.sets.table}: stop it, or give this one a table of its "
+            "own (sets.table)"
+        ) from None
+    return lock
+
+
+async def open_sets(config: Config, handed: Sequence[socket.socket]) -> Sets:
+    """Return the backend; with `auto`, the one that the rights allow."""
+    if config.sets.backend != "show":
+        try:
+            return await _kernel_sets(config, handed)
+        except (RightsError, KernelError) as error:
+            if config.sets.backend == "nft" or config.firewall.governs:
+                raise
+            log.warning("set changes are shown, not made", reason=str(error))
+    return ShowSets(partial(print, flush=True))
+
+
+async def _kernel_sets(config: Config, handed: Sequence[socket.socket]) -> NftSets:
+    """Return the kernel's sets, with the right to change them proven.
+
+    The table may belong to the netlink socket of the instance that this one replaces: then both share it.
+    """
+    from dnsproxy.nftables.connection import Connection  # noqa: PLC0415 - it loads pyroute2
+    from dnsproxy.nftables.sets import NftSets  # noqa: PLC0415
+
+    given = next((each for each in handed if each.family == AF_NETLINK), None)
+    sets = NftSets(Connection(given))
+    try:
+        if given is not None:
+            await sets.share(config.state.directory)
+        await sets.ensure(())
+    except (RightsError, KernelError):
+        await sets.close()
+        raise
+    return sets
+
+
+def make_caches(config: Config) -> Caches:
+    """Return empty caches."""
+    return Caches(
+        minimum_ttl=config.cache.minimum_ttl,
+        addresses_per_name=config.cache.addresses_per_name,
+        names_per_endpoint=config.cache.names_per_endpoint,
+        zombies_per_endpoint=config.zombies.per_endpoint,
+        grace=config.zombies.grace,
+    )
+
+
+def make_plan(config: Config, force: InForce, caches: Caches) -> Plan:
+    """Return the plan of the sets, which turns caches and policy into elements."""
+    firewall = config.firewall
+
+    def governs(endpoint: Endpoint) -> bool:
+        return firewall.host if endpoint.key == HOST_KEY else bool(firewall.inside)
+
+    return Plan(force, caches=caches, table=config.sets.table, governs=governs)
+
+
+def make_manager(
+    config: Config, plan: Plan, sets: Sets, collector: Collector, firewall: FirewallBackend | None
+) -> NameManager:
+    """Return the single writer of `sets` and, if the daemon keeps one, of the firewall."""
+    waiting = Waiting(plan, release=config.sets.on_timeout == "release")
+    return NameManager(plan, sets, collector, waiting=waiting, firewall=firewall)
+
+
+def make_tracker(caches: Caches, endpoints: Callable[[], EndpointTable]) -> Tracker:
+    """Return what looks for the connections of zombies."""
+    return Tracker(conntrack.read, caches, endpoints)
+
+
+def make_exchange(
+    config: Config, plan: Plan, manager: NameManager, force: InForce, ask_machine: AskMachine, routes: Routes
+) -> Exchange:
+    """Return the exchange; `manager` keeps the answers that wait for the kernel."""
+    return Exchange(
+        force=force,
+        ask_machine=ask_machine,
+        flights=Flights(routes, timeout=config.upstream.timeout, attempt=config.upstream.attempt),
+        plan=plan,
+        holds=manager,
+        hold=config.sets.hold,
+        queries=config.limits.queries,
+        alias_ttl=config.cache.minimum_ttl,
+        maximum_ttl=config.cache.maximum_ttl,
+        answers=Answers(config.cache.answers, stale=config.cache.stale),
+    )
+
+
+def make_upstreams(config: Config, routes: Routes, exchange: Exchange) -> Upstreams:
+    """Return the sockets towards the upstream servers."""
+    return Upstreams(tuple(routes), exchange, asyncio.get_running_loop(), mark=config.upstream.mark)
+
+
+def make_keeper(store: Store, plan: Plan, exchange: Exchange) -> Keeper:
+    """Return what writes the state to disk."""
+    return Keeper(
+        Journal(
+            plan.caches,
+            aliases=lambda: exchange.aliases,
+            claims=plan.kernel.claims,
+            sets=plan.kernel.sets,
+            seen=exchange.seen,
+        ),
+        store,
+    )
+
+
+class EventSource(Protocol):
+    """Records events into something with `append`, or none at all."""
+
+    def set_events(self, events: Events | None) -> None:
+        """Record events from here on."""
+
+
+def make_events(config: Config, *sources: EventSource) -> tuple[EventWriter | None, Fan]:
+    """Return the query log, if there is one, and the object that hands out the events of all sources."""
+    file, ring = config.events.file, Ring()
+    writer = EventWriter(ring, file, rate=config.events.rate, say=log.warning) if file else None
+
+    def record(events: Events | None) -> None:
+        for source in sources:
+            source.set_events(events)
+
+    return writer, Fan(record, ring if file else None)
+
+
+def make_listeners(config: Config, exchange: Exchange, owner: Callable[[bytes], str | None]) -> Listeners:
+    """Return the listeners. They count the connections of each `owner`, the endpoint of an address."""
+    limits = config.limits
+    streams = Streams(
+        connections=limits.tcp_connections,
+        per_client=limits.tcp_connections_per_client,
+        idle=limits.tcp_idle,
+        owner=owner,
+    )
+    return Listeners(exchange, asyncio.get_running_loop(), streams)
+
+
+class UpstreamSource:
+    """Where the upstream servers are read from: the settings, a resolv.conf, or a zone served right here.
+
+    `local` are the packed addresses of this host, `current` the servers in force.
+    """
+
+    current: Routes
+
+    def __init__(self, local: frozenset[bytes]) -> None:
+        self.local = local
+        self._known: dict[ServerAddress, Server] = {}
+        self._zone: ServerAddress | None = None
+
+    async def start(self, config: Config, stack: AsyncExitStack) -> None:
+        """Start the built-in zone server, where the settings ask for one."""
+        path = config.upstream.zone
+        if path is not None:
+            from dnsproxy.demo import zone  # noqa: PLC0415 - few have a zone
+
+            port, server = await zone.serve(path, "127.0.0.1", 0, log.warning)
+            stack.callback(server.close)
+            self._zone = ServerAddress("127.0.0.1", port)
+
+    def watched(self, config: Config) -> list[Path]:
+        """Return the file that is followed, if one is."""
+        path = config.upstream.resolv_conf
+        return [path] if path is not None and self._zone is None and not config.upstream.servers else []
+
+    def routes(self, config: Config) -> Routes:
+        """Return the servers as the settings and files say now; DocumentError if there is none."""
+        default = [self._zone] if self._zone else list(config.upstream.servers) or self._from_file(config)
+        routes = {names.from_text(suffix): servers for suffix, servers in config.upstream.routes.items()}
+        wanted = dict.fromkeys([*default, *(server for servers in routes.values() for server in servers)])
+        self._known = {address: self._known.get(address) or Server(*address) for address in wanted}
+        return Routes(
+            [self._known[address] for address in default],
+            {suffix: [self._known[address] for address in servers] for suffix, servers in routes.items()},
+        )
+
+    def _from_file(self, config: Config) -> list[ServerAddress]:
+        path = config.upstream.resolv_conf
+        if path is None:
+            return []
+        servers, notes = settings.upstreams_of(config, files.read_text(path), str(path), self.local)
+        for note in notes:
+            log.warning("resolv.conf", note=str(note))
+        return servers

@@ -1,0 +1,100 @@
+"""`dnsproxy dyndns`: DynDNS without the proxy, and without any rights.
+
+It can be asked like the proxy: by the admin socket, metrics and health checks, as far as they concern the
+records. A fault in one of these parts does not end the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING
+
+import structlog
+
+from dnsproxy.admin.records import serve_records
+from dnsproxy.admin.server import read_token
+from dnsproxy.daemon import eventloop, logs
+from dnsproxy.daemon.tasks import Companions
+from dnsproxy.dyndns.service import Domains, make_sync
+from dnsproxy.errors import DocumentError
+from dnsproxy.linux import host
+from dnsproxy.linux.systemd import notify, reassure_watchdog
+from dnsproxy.sources.files import load_domains
+from dnsproxy.state.storage import open_storage
+from dnsproxy.util import files
+
+if TYPE_CHECKING:
+    from dnsproxy.config import Config
+
+log = structlog.get_logger("dnsproxy")
+
+
+def run(config: Config) -> int:
+    """Run DynDNS alone until a signal stops it; return the exit code."""
+    logs.configure(config.log.level, config.log.format)
+    for note in config.notes:
+        log.warning("a setting has no effect", note=str(note))
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_IGN)  # the default is to die
+    return eventloop.run(_run(config))
+
+
+async def _run(config: Config) -> None:
+    seen, found = files.signature([config.policy.directory]), load_domains(config)
+    storage = open_storage(config.state.directory) if config.state.directory else None
+    domains = Domains(lambda: make_sync(config, storage))
+    domains.update(found)
+    stop, reload, loop = asyncio.Event(), asyncio.Event(), asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGHUP, reload.set)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    async with Companions() as companions:
+        companions.start("domains", domains.run)
+        companions.start("documents", partial(_follow, config, seen, reload))
+        companions.start("reload", partial(_reload, config, domains, reload))
+        companions.start("addresses", partial(_follow_addresses, domains))
+        companions.start("administration", partial(_administer, config, domains))
+        companions.start("watchdog", reassure_watchdog)
+        log.info("ready", domains=len(found.domains))
+        notify("READY=1")
+        await stop.wait()
+        notify("STOPPING=1")
+    if storage is not None:
+        await storage.close()
+    log.info("stopped; the records stay as they are")
+
+
+async def _follow(config: Config, seen: files.Signature, reload: asyncio.Event) -> None:
+    async for _ in files.changes(lambda: [config.policy.directory], seen):
+        reload.set()
+
+
+async def _reload(config: Config, domains: Domains, reload: asyncio.Event) -> None:
+    """Read the documents again after each change and each SIGHUP."""
+    while True:
+        await reload.wait()
+        reload.clear()
+        try:
+            found = await asyncio.to_thread(load_domains, config)
+        except DocumentError as error:
+            log.error("the documents cannot be read; the former ones stay in force", error=str(error))  # noqa: TRY400
+        else:
+            domains.update(found)
+            log.info("documents in force", domains=len(found.domains))
+
+
+async def _follow_addresses(domains: Domains) -> None:
+    async with aclosing(host.changes(log.warning)) as found:
+        async for _ in found:
+            domains.look_again()
+
+
+async def _administer(config: Config, domains: Domains) -> None:
+    """Answer to the admin API, metrics and health checks until cancelled."""
+    token = read_token(config.admin.token_file) if config.admin.token_file else b""
+    where = {"path": config.admin.socket, "listen": config.admin.listen, "metrics": config.metrics.listen}
+    async with serve_records(lambda: domains.sync, token=token, **where):
+        await asyncio.Event().wait()

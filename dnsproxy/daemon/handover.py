@@ -1,0 +1,243 @@
+"""Pass the listening sockets to another instance of this program, so that an upgrade loses no query.
+
+The old instance listens on a unix socket in the folder of its state. The new instance connects there and
+sends one octet for each step. The old one answers the first two:
+
+    PREPARE   The old one stops deleting set elements, writes its state to disk, answers with its listening
+              sockets and the netlink socket that owns the firewall (SCM_RIGHTS, unix(7)), and still serves.
+              The new one reads the state and the sets.
+    TAKE      The old one stops reading the sockets, writes the rest of its state, releases the folder, and
+              answers. The new one reads the rest of the state, and serves.
+    CONFIRM   The old one finishes the queries in flight and ends, which closes the connection. Only then the
+              new one starts to delete elements.
+
+Both instances have the same sockets, each with one queue in the kernel, so no datagram and no connection is
+lost. With SO_REUSEPORT each instance would have a queue of its own, and lose it when it ends.
+
+If the new instance ends before CONFIRM, or takes too long, the old one continues, and reads the sockets
+again. If the old one ends, the new one has the sockets. The lock on the folder tells the new one which of the
+two happened.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import NetworkError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
+    from pathlib import Path
+
+    from dnsproxy.state.store import Store
+
+SOCKET_NAME: Final = "handover.sock"
+PREPARE, TAKE, CONFIRM = b"P", b"T", b"C"
+CONNECT_TIMEOUT: Final = 5.0  # seconds; an instance that has just started does not listen yet
+STEP_TIMEOUT: Final = 120.0  # seconds that the old instance waits for a step and deletes no elements
+ANSWER_TIMEOUT: Final = 30.0  # seconds that the new instance waits; a large state takes a while to write
+DESCRIPTORS: Final = 64  # in one message; the kernel takes 253
+
+
+async def offer(
+    folder: Path,
+    prepare: Callable[[], Awaitable[Sequence[socket.socket]]],
+    take: Callable[[], Awaitable[None]],
+    resume: Callable[[], Awaitable[None]],
+    done: Callable[[], None],
+    *,
+    limit: float = STEP_TIMEOUT,
+) -> None:
+    """Pass the sockets to a new instance, then wait to be cancelled; that closes the connection.
+
+    `prepare` returns the listening sockets. `take` stops reading them and releases the state. `resume` undoes
+    both if the new instance ends. `done` is called when the new one serves. The folder must be locked by this
+    process, so a socket in it is a leftover. OSError if no socket can be made there.
+    """
+    loop = asyncio.get_running_loop()
+    with _listening(folder) as listener:
+        while True:
+            await _readable(loop, listener)
+            with listener.accept()[0] as peer:
+                peer.setblocking(False)
+                if await _hand_over(loop, peer, prepare, take, limit):
+                    done()
+                    await loop.create_future()
+            await resume()
+
+
+async def _readable(loop: asyncio.AbstractEventLoop, listener: socket.socket) -> None:
+    """Wait for a connection. A cancelled `loop.sock_accept` can lose one."""
+    calls = asyncio.Event()
+    loop.add_reader(listener, calls.set)
+    try:
+        await calls.wait()
+    finally:
+        loop.remove_reader(listener)
+
+
+async def _hand_over(
+    loop: asyncio.AbstractEventLoop,
+    peer: socket.socket,
+    prepare: Callable[[], Awaitable[Sequence[socket.socket]]],
+    take: Callable[[], Awaitable[None]],
+    limit: float,
+) -> bool:
+    """Do the three steps; False if the new instance ends or is silent before the last one."""
+    with suppress(OSError):  # TimeoutError is one
+        if not await _says(loop, peer, PREPARE, limit):
+            return False
+        _give(peer, await prepare())
+        if not await _says(loop, peer, TAKE, limit):
+            return False
+        await take()
+        await loop.sock_sendall(peer, TAKE)
+        return await _says(loop, peer, CONFIRM, limit)
+    return False
+
+
+async def _says(loop: asyncio.AbstractEventLoop, peer: socket.socket, word: bytes, limit: float) -> bool:
+    async with asyncio.timeout(limit):
+        return await loop.sock_recv(peer, 1) == word
+
+
+@contextmanager
+def _listening(folder: Path) -> Iterator[socket.socket]:
+    with _address(folder) as address, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
+        with suppress(FileNotFoundError):
+            os.unlink(address)  # noqa: PTH108 - an address, by way of a descriptor
+        before = os.umask(0o177)
+        try:
+            listener.bind(address)
+        finally:
+            os.umask(before)
+        ours = os.stat(address).st_ino  # noqa: PTH116
+        listener.listen(1)
+        listener.setblocking(False)
+        try:
+            yield listener
+        finally:
+            with suppress(FileNotFoundError):
+                if os.stat(address).st_ino == ours:  # noqa: PTH116 - else it is our successor's by now
+                    os.unlink(address)  # noqa: PTH108
+
+
+@contextmanager
+def _address(folder: Path) -> Iterator[str]:
+    """Yield the address of the socket, through a descriptor of its folder: a longer path does not fit."""
+    descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
+    finally:
+        os.close(descriptor)
+
+
+def _give(peer: socket.socket, sockets: Sequence[socket.socket]) -> None:
+    """Send the number of sockets, and the sockets in several messages. All of them fit into the buffer."""
+    peer.send(len(sockets).to_bytes(2, "big"))
+    descriptors = [each.fileno() for each in sockets]
+    for at in range(0, len(descriptors), DESCRIPTORS):
+        socket.send_fds(peer, [PREPARE], descriptors[at : at + DESCRIPTORS])
+
+
+class Handover:
+    """The new instance's side. The methods block, so they need a thread, and raise NetworkError."""
+
+    def __init__(self, folder: Path, starting: float = CONNECT_TIMEOUT) -> None:
+        self._sockets: list[socket.socket] = []
+        until = time.monotonic() + starting
+        while True:
+            try:
+                self._peer = _connected(folder)
+            except OSError as error:
+                if time.monotonic() > until:
+                    message = f"the instance that uses {folder} does not hand over"
+                    raise NetworkError(f"{message} ({error.strerror}); stop it first") from error
+                time.sleep(0.02)
+            else:
+                return
+
+    def prepare(self) -> list[socket.socket]:
+        """Return the sockets of the old instance, which still uses them."""
+        sockets: list[socket.socket] = []
+        with _network_errors(), ExitStack() as undo:
+            self._peer.sendall(PREPARE)
+            count = int.from_bytes(_exactly(self._peer, 2), "big")
+            while len(sockets) < count:
+                data, descriptors, _, _ = socket.recv_fds(self._peer, 1, DESCRIPTORS)
+                found = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+                for each in found:
+                    undo.callback(each.close)
+                    each.setblocking(False)
+                    each.set_inheritable(False)
+                sockets += found
+                if not data:
+                    raise ConnectionError("it went away")
+            undo.pop_all()
+        self._sockets = sockets
+        return sockets
+
+    def take(self) -> None:
+        """Return when the old instance has stopped reading the sockets and released its state, or ended."""
+        with _network_errors(), suppress(ConnectionError):
+            self._peer.sendall(TAKE)
+            self._peer.recv(1)
+
+    def confirm(self, serving: Sequence[socket.socket]) -> None:
+        """Tell the old instance that this one serves; close the sockets that this one does not use."""
+        for sock in self._sockets:
+            if sock not in serving and sock.family in (socket.AF_INET, socket.AF_INET6):
+                sock.close()
+        with suppress(OSError):
+            self._peer.sendall(CONFIRM)
+
+    def wait(self) -> None:
+        """Return when the old instance has ended, after `ANSWER_TIMEOUT` at the latest."""
+        with suppress(OSError):
+            self._peer.recv(1)
+
+    def close(self) -> None:
+        """Close the connection. Without `confirm` the old instance continues."""
+        self._peer.close()
+
+
+def _connected(folder: Path) -> socket.socket:
+    peer = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    peer.settimeout(ANSWER_TIMEOUT)
+    try:
+        with _address(folder) as address:
+            peer.connect(address)
+    except OSError:
+        peer.close()
+        raise
+    return peer
+
+
+def _exactly(peer: socket.socket, size: int) -> bytes:
+    data = peer.recv(size, socket.MSG_WAITALL)
+    if len(data) < size:
+        raise ConnectionError("it went away")
+    return data
+
+
+@contextmanager
+def _network_errors() -> Iterator[None]:
+    try:
+        yield
+    except TimeoutError as error:
+        raise NetworkError(f"the other instance does not answer within {ANSWER_TIMEOUT:g} s") from error
+    except OSError as error:
+        raise NetworkError(f"the other instance does not hand over: {error.strerror or error}") from error
+
+
+def acquired(store: Store) -> bool:
+    """Take the lock of a store that another process is letting go of; blocking, for a second at most."""
+    until = time.monotonic() + 1.0
+    while not (taken := store.acquire()) and time.monotonic() < until:
+        time.sleep(0.01)
+    return taken

@@ -1,0 +1,208 @@
+"""Reading files again while the proxy runs: settings, policies, upstream servers.
+
+Three things start it: a signal or the admin API (everything), a policy file or folder that has changed, and a
+resolv.conf that has changed. All texts are read and checked, in a thread since a long list takes a second,
+before anything is swapped: all that is due comes into force, or nothing. With any fault what was in force
+stays in force; the log says so, and `faults` until it is mended.
+
+A half-written file may be valid: cut off between two documents, it only has fewer of them. So a changed
+file alone cannot take the last policy from an endpoint, which would open everything for it. Somebody has to
+ask for the reload, or remove the file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from functools import partial
+from time import CLOCK_MONOTONIC, clock_gettime_ns, monotonic
+from typing import TYPE_CHECKING
+
+import structlog
+
+from dnsproxy import config as settings
+from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.linux.systemd import notify
+from dnsproxy.sources.files import load_documents
+from dnsproxy.util import files
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+    from dnsproxy.config import Config, PolicySection
+    from dnsproxy.daemon.build import UpstreamSource
+    from dnsproxy.proxy.servers import Routes
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.sources.files import Loaded
+
+READ_AGAIN = {
+    "policy": ("directory", "enforcement", "deny", "deny_ttl", "private", "strip_private"),
+    "upstream": ("servers", "routes", "resolv_conf"),
+}
+
+log = structlog.get_logger("dnsproxy")
+
+
+class Reloader:
+    """The settings and documents in force, and how they are read again.
+
+    `enforce` and `ask` put a policy and upstream servers into force; they must not fail.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        path: Path,
+        loaded: Loaded,
+        upstream: UpstreamSource,
+        enforce: Callable[[PolicySection, Loaded], None],
+        ask: Callable[[Routes], None],
+    ) -> None:
+        self.config = config
+        self.faults: dict[str, str] = {}  # in files that are not in force, by what was read
+        self.succeeded = True  # the last one
+        self.ended_at = monotonic()  # the last one; the first was the start
+        self._path = path
+        self.loaded = loaded
+        self._upstream = upstream
+        self._enforce = enforce
+        self._ask = ask
+        self._due: set[str] = set()  # settings (with all they name), policies, upstreams
+        self._told = asyncio.Event()
+        self._one = asyncio.Lock()
+
+    def tell(self, kind: str) -> None:
+        """Have something read again soon: `settings`, `policies` or `upstreams`."""
+        self._due.add(kind)
+        self._told.set()
+
+    async def now(self) -> list[str]:
+        """Read everything again, and return the faults that this found; none means that it is in force."""
+        async with self._one:
+            await self._announced(["settings"])
+        return [text for kind, text in self.faults.items() if kind == "settings"]
+
+    async def run(self) -> None:
+        """Do one reload after the other, so that the last that was told is the last that is done."""
+        while True:
+            await self._told.wait()
+            self._told.clear()
+            due, self._due = self._due, set()
+            async with self._one:
+                await self._announced(["settings"] if "settings" in due else sorted(due))
+
+    async def follow(self, kind: str, seen: files.Signature) -> None:
+        """Have `policies` or `upstreams` read again whenever their files change from what was `seen`."""
+        async for _ in files.changes(partial(self._watched, kind), seen):
+            self.tell(kind)
+
+    def _watched(self, kind: str) -> list[Path]:
+        return [self.config.policy.directory] if kind == "policies" else self._upstream.watched(self.config)
+
+    async def _announced(self, kinds: list[str]) -> None:
+        notify("RELOADING=1", f"MONOTONIC_USEC={clock_gettime_ns(CLOCK_MONOTONIC) // 1000}")
+        for kind in kinds:
+            await self._reload(kind, asked=kind == "settings")
+        if "settings" in self.faults and "settings" not in kinds:
+            await self._reload("settings", asked=False)  # its fault may have been in a file that has changed
+        self.ended_at = monotonic()
+        notify("READY=1")
+
+    async def _reload(self, kind: str, *, asked: bool) -> None:
+        """Read and check all that is due; then swap all of it, or keep all as it is."""
+        try:
+            config = await asyncio.to_thread(self._reread) if kind == "settings" else self.config
+            loaded = await asyncio.to_thread(self._load, config, asked) if kind != "upstreams" else None
+            routes = await asyncio.to_thread(self._upstream.routes, config) if kind != "policies" else None
+        except DocumentError as error:
+            self._keep(kind, error)
+            return
+        self.faults = {} if kind == "settings" else {k: v for k, v in self.faults.items() if k != kind}
+        self.succeeded = True
+        self.config = config
+        if loaded is not None:
+            self.loaded = loaded
+            self._enforce(config.policy, loaded)
+        if routes is not None:
+            self._ask(routes)
+
+    def _load(self, config: Config, asked: bool) -> Loaded:
+        """Read and check all documents; only a reload that was asked for may open an endpoint."""
+        loaded = load_documents(config)
+        if not asked and (cut := opened(self.loaded, loaded)):
+            raise DocumentError(cut)
+        return loaded
+
+    def _keep(self, kind: str, error: DocumentError) -> None:
+        self.faults[kind] = str(error)
+        self.succeeded = False
+        log.error("files have faults; what was in force stays in force", faults=str(error))
+
+    def _reread(self) -> Config:
+        """Return the running settings with what may change while running; name what may not."""
+        wanted = settings.read(files.read_text(self._path), str(self._path))
+        settings.check_loops(wanted, self._upstream.local)
+        for note in wanted.notes:
+            log.warning("a setting has no effect", note=str(note))
+        merged = _merged(self.config, wanted)
+        if later := _differing(merged, wanted):
+            log.warning("these settings take effect at the next start", settings=later)
+        return merged
+
+
+def opened(before: Loaded, after: Loaded) -> list[Problem]:
+    """Return a fault for each restricted client that would be free though its file is still there.
+
+    Either no policy selects its endpoint any more, or a free endpoint has one of its addresses.
+    """
+    faults = []
+    for endpoint in filter(before.policy.restricts, before.endpoints.endpoints):
+        policies = [each.place.file for each in before.policy.selecting(endpoint) if each.default_deny]
+        for owner in _owners(endpoint, after.endpoints):
+            files = policies if owner.key == endpoint.key else [endpoint.file]
+            file = next(filter(os.path.exists, files), None)
+            if file and not after.policy.restricts(owner):
+                message = (
+                    f"restricts {endpoint.key} no more, which opens everything for it; the former policy "
+                    "stays in force, in case the file is half written. If it is meant so: dnsproxy reload"
+                )
+                faults.append(Problem(file, 0, 0, "", message))
+                break
+    return faults
+
+
+def _owners(endpoint: Endpoint, table: EndpointTable) -> Iterator[Endpoint]:
+    """Yield the endpoints that have the addresses of a former one; a machine may have any address."""
+    machines = {mac for each in table.endpoints for mac in each.macs}
+    for each in table.endpoints:
+        if each.key == endpoint.key or (each.prefixes and not machines.issuperset(endpoint.macs)):
+            yield each
+    for prefix in endpoint.prefixes:
+        owner = table.find(prefix.network_address.packed)
+        if owner is not None:
+            yield owner
+
+
+def _merged(running: Config, wanted: Config) -> Config:
+    """Return the running settings with those of the wanted ones that a reload puts into force."""
+    changes = {
+        section: getattr(running, section).model_copy(
+            update={key: getattr(getattr(wanted, section), key) for key in keys}
+        )
+        for section, keys in READ_AGAIN.items()
+    }
+    return running.model_copy(update=changes).placed_as(wanted)
+
+
+def _differing(one: Config, other: Config) -> list[str]:
+    """Name the keys, such as `limits.queries`, in which two settings differ."""
+    found = []
+    for section in type(one).model_fields:
+        left, right = getattr(one, section), getattr(other, section)
+        keys = getattr(type(left), "model_fields", None)
+        if keys is None:
+            found += [section] if left != right else []
+        else:
+            found += [f"{section}.{key}" for key in keys if getattr(left, key) != getattr(right, key)]
+    return found

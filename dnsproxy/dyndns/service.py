@@ -1,0 +1,105 @@
+"""DynDNS beside the proxy.
+
+A fault here never touches DNS: it is logged, and DynDNS starts again after a while. The libraries are
+imported with the first Domain document, because most users have none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import structlog
+
+from dnsproxy.dyndns.documents import Documents
+from dnsproxy.util import times
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dnsproxy.config import Config
+    from dnsproxy.dyndns.calls import Publisher
+    from dnsproxy.dyndns.states import Storage
+    from dnsproxy.dyndns.sync import Sync
+
+RESTART_DELAY: Final = 60.0  # seconds after a fault of ours
+
+log = structlog.get_logger("dnsproxy")
+
+
+class Domains:
+    """The DynDNS records of all documents. `sync` updates them; it is None before the first document."""
+
+    def __init__(self, make_sync: Callable[[], Sync], *, restart_delay: float = RESTART_DELAY) -> None:
+        self.sync: Sync | None = None
+        self._make_sync = make_sync
+        self._restart_delay = restart_delay
+        self._documents = Documents()
+        self._due = asyncio.Event()
+        self._allowed = asyncio.Event()
+        self._allowed.set()
+        self._keeping: asyncio.Task[None] | None = None
+
+    def update(self, found: Documents) -> None:
+        """Replace the list of records."""
+        self._documents = found
+        if found.domains or found.faults:
+            self._due.set()
+        if self.sync is not None:
+            self.sync.update(found)
+
+    def look_again(self) -> None:
+        """Search for our addresses now, because this host's own have changed."""
+        if self.sync is not None:
+            self.sync.look_again()
+
+    async def pause(self) -> None:
+        """Stop until `resume`, because another instance takes over. A request under way is given up."""
+        self._allowed.clear()
+        if self._keeping is not None:
+            self._keeping.cancel()
+            await asyncio.wait([self._keeping])
+
+    def resume(self) -> None:
+        """Go on after `pause`."""
+        self._allowed.set()
+
+    async def run(self) -> None:
+        """Keep the records up to date until cancelled. Faults are logged, not raised."""
+        await self._due.wait()
+        while True:
+            await self._allowed.wait()
+            async with asyncio.TaskGroup() as tasks:
+                self._keeping = tasks.create_task(self._keep(), name="records")
+
+    async def _keep(self) -> None:
+        self.sync = self._make_sync()
+        self.sync.update(self._documents)
+        try:
+            await self.sync.run()
+        except Exception as error:  # a fault of ours, which must not end the proxy
+            log.exception("DynDNS broke down and starts again", error=str(error))
+            await asyncio.sleep(self._restart_delay)
+
+
+def make_sync(config: Config, storage: Storage | None, publisher: Publisher | None = None) -> Sync:
+    """Return the records with their connections to the world. `publisher` replaces the providers."""
+    from dnsproxy.dyndns.detect import Detector  # noqa: PLC0415 - 10 MB that most do without
+    from dnsproxy.dyndns.hook import Heartbeat, Hook  # noqa: PLC0415
+    from dnsproxy.dyndns.passwords import Passwords  # noqa: PLC0415
+    from dnsproxy.dyndns.states import Clocks  # noqa: PLC0415
+    from dnsproxy.dyndns.strato import Provider  # noqa: PLC0415
+    from dnsproxy.dyndns.sync import Sync  # noqa: PLC0415
+
+    section = config.dyndns
+    hook = Hook(section.hook_command, section.hook_url) if section.hook_command or section.hook_url else None
+    heartbeat = Heartbeat(section.heartbeat_url) if section.heartbeat_url else None
+    return Sync(
+        Detector(),
+        publisher or Provider(),
+        Passwords().read,
+        storage,
+        hook=hook,
+        heartbeat=heartbeat,
+        clocks=Clocks(boot=times.boot()),
+    )

@@ -1,0 +1,152 @@
+"""nftables chains as data: a rule is a tuple of small statements, which print as nft writes them.
+
+A name in a rule may contain `{}`: the endpoint's name stands there. So all endpoints share the same few
+rules, and a chain is no more than a reference to them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+from dnsproxy.firewall.elements import comment
+from dnsproxy.wire.addresses import with_port
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from dnsproxy.rules.peers import SetKind
+
+
+@dataclass(frozen=True, slots=True)
+class Match:
+    """The packet's `field` has this value; with `differs`, any other value."""
+
+    field: str
+    value: str
+    differs: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.field} {'!= ' if self.differs else ''}{self.value}"
+
+
+@dataclass(frozen=True, slots=True)
+class Lookup:
+    """The packet's `fields` are in the set `name`; in a map (`verdicts`), the element found there decides."""
+
+    fields: tuple[str, ...]
+    name: str
+    verdicts: bool = False
+
+    def __str__(self) -> str:
+        return f"{' . '.join(self.fields)} {'vmap ' if self.verdicts else ''}@{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """At most so many packets a second go on to the next statement."""
+
+    rate: int
+
+    def __str__(self) -> str:
+        return f"limit rate {self.rate}/second burst {self.rate} packets"
+
+
+@dataclass(frozen=True, slots=True)
+class Log:
+    """Send the head of the packet to a log group, with a prefix."""
+
+    prefix: str
+    group: int
+    octets: int = 64  # IPv6 and the ports
+
+    def __str__(self) -> str:
+        return f'log prefix "{self.prefix}" group {self.group} snaplen {self.octets}'
+
+
+@dataclass(frozen=True, slots=True)
+class Redirect:
+    """Bring the packet to a port of this host: at the interface by which it came, or at an address."""
+
+    port: int
+    address: str = ""
+
+    def __str__(self) -> str:
+        if not self.address:
+            return f"redirect to :{self.port}"
+        return f"dnat {'ip6' if ':' in self.address else 'ip'} to {with_port(self.address, self.port)}"
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """Set a bit of the packet's mark, or go on only if it is set. The mark never leaves this host."""
+
+    bit: int
+    sets: bool = False
+
+    def __str__(self) -> str:
+        if self.sets:
+            return f"meta mark set meta mark | 0x{self.bit:08x}"
+        return f"meta mark & 0x{self.bit:08x} == 0x{self.bit:08x}"
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The end of a rule: `accept`, `drop`, `return`, a refusal that the sender hears of, or another chain."""
+
+    word: str
+    chain: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.word} {self.chain}".rstrip()
+
+
+Statement: TypeAlias = Match | Lookup | Limit | Log | Redirect | Mark | Verdict
+Rule: TypeAlias = tuple[Statement, ...]
+
+ACCEPT, DROP, RETURN = Verdict("accept"), Verdict("drop"), Verdict("return")
+RESET, PROHIBITED = Verdict("reject with tcp reset"), Verdict("reject with icmpx admin-prohibited")
+
+
+class Hook(NamedTuple):
+    """Where the kernel calls a chain, and in which order; every other chain needs a rule that leads to it."""
+
+    kind: str  # filter, nat
+    place: str  # prerouting, input, forward, output
+    priority: int
+
+    def __str__(self) -> str:
+        return f"type {self.kind} hook {self.place} priority {self.priority}; policy accept;"
+
+
+class Chain(NamedTuple):
+    """A chain: its rules, the name that `{}` in them stands for, and its hook if it has one.
+
+    The rules name sets of the endpoint's own; `kinds` are those.
+    """
+
+    rules: tuple[Rule, ...]
+    endpoint: str = ""
+    hook: Hook | None = None
+    kinds: tuple[SetKind, ...] = ()
+
+
+def rule_text(rule: Rule, endpoint: str = "") -> str:
+    """Return a rule as nft writes it. The kernel cuts a long prefix, so that has an end of its own."""
+    return " ".join(map(str, rule)).replace('"{}"', f'"{comment(endpoint)}"').replace("{}", endpoint)
+
+
+def chain_text(name: str, chain: Chain) -> list[str]:
+    """Return the lines of a chain's declaration."""
+    return block(
+        f"chain {name}",
+        [
+            *([str(chain.hook)] if chain.hook else []),
+            *(rule_text(rule, chain.endpoint) for rule in chain.rules),
+        ],
+    )
+
+
+def block(title: str, lines: Iterable[str]) -> list[str]:
+    """Return lines in braces, indented."""
+    return [f"{title} {{", *(f"\t{line}" for line in lines), "}"]

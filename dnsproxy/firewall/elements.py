@@ -1,0 +1,165 @@
+"""Sets and their elements: names, keys and comments.
+
+There are four kinds of sets, each for IPv4 and for IPv6:
+
+- Ours, for an endpoint: `ep.NAMESPACE.NAME.addr4` holds addresses, `ep.NAMESPACE.NAME.port4` holds address,
+  protocol and port.
+- Ours, for the grants of an endpoint that end in the same second: `ep.NAMESPACE.NAME.grant1234-port4`.
+- Ours, named by a rule: `set: github` means `github4` and `github6`.
+- The user's: `4#inet#fw4#github`. We never create such a set, and delete only elements that we have added.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from itertools import groupby
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}  # IANA protocol numbers, as nft names them
+VERSIONS = (4, 6)
+
+MAX_COMMENT = 127  # octets; nft's own limit is 128 with the final NUL
+_CUT = "..."  # never part of a name: a name has no empty label
+_HEAD = 32  # octets kept of the beginning of a long name; the end tells the owner of the domain
+
+TableId: TypeAlias = tuple[str, str]  # nftables family and name, such as ("inet", "dnsproxy")
+
+
+class SetSpec(NamedTuple):
+    """One nftables set.
+
+    `family` is the nftables family of the table (inet, ip, ip6). `version` is 4 or 6, for the addresses. With
+    `ports`, a key is address . inet_proto . inet_service, else an address alone. `ours`: we may create it.
+    The kernel deletes the elements at `until`, in seconds since the host was started; 0: they stay.
+    """
+
+    family: str
+    table: str
+    name: str
+    version: int
+    ports: bool
+    ours: bool
+    until: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.family} {self.table} {self.name}"
+
+
+class Element(NamedTuple):
+    """One key of one set, with the domain name that opens it (text, as `comment` makes it).
+
+    `key` is the kernel's own form: the packed address, and in sets with ports the protocol number and the
+    port, each padded to four octets: `c0000201 06000000 01bb0000`.
+    """
+
+    spec: SetSpec
+    key: bytes
+    name: str
+
+
+def endpoint_set(table: TableId, endpoint: str, version: int, *, ports: bool, until: int = 0) -> SetSpec:
+    """Return the set of one endpoint, given by its `namespace/name`."""
+    name = f"ep.{endpoint.replace('/', '.', 1)}.{kind_text(ports, version, until)}"
+    return SetSpec(*table, name, version, ports, ours=True, until=until)
+
+
+def kind_text(ports: bool, version: int, until: int = 0) -> str:
+    """Return the end of the name of an endpoint's set: `addr4`, `port6`, or `grant1234-port4`."""
+    return f"{f'grant{until}-' if until else ''}{'port' if ports else 'addr'}{version}"
+
+
+def named_set(table: TableId, text: str, version: int) -> SetSpec | None:
+    """Return the set that a rule names by `text`, for one family of addresses; None if it is for the other.
+
+    A set of the user's form that is in our own table is ours all the same.
+    """
+    if "#" not in text:
+        return SetSpec(*table, f"{text}{version}", version, ports=False, ours=True)
+    number, family, theirs, name = text.split("#")
+    if int(number) != version:
+        return None
+    return SetSpec(family, theirs, name, version, ports=False, ours=(family, theirs) == table)
+
+
+def key_types(spec: SetSpec) -> tuple[str, ...]:
+    """Return nft's data types of the key of a set, in order."""
+    address = f"ipv{spec.version}_addr"
+    return (address, "inet_proto", "inet_service") if spec.ports else (address,)
+
+
+def key_suffix(protocol: int, port: int) -> bytes:
+    """Return the second part of a key with ports: protocol and port."""
+    return bytes((protocol, 0, 0, 0)) + port.to_bytes(2, "big") + b"\x00\x00"
+
+
+def key_of(address: bytes, protocol: int, port: int) -> bytes:
+    """Return the key of address . protocol . port as nf_tables lays out a concatenation."""
+    return address + key_suffix(protocol, port)
+
+
+def address_of(key: bytes) -> bytes:
+    """Return the address in a key, with ports or without."""
+    return key[:4] if len(key) in (4, 12) else key[:16]
+
+
+def key_text(key: bytes) -> str:
+    """Return a key as `nft` prints it, such as `192.0.2.1 . tcp . 443`."""
+    address = address_of(key)
+    size = len(address)
+    if len(key) == size:
+        return to_text(address)
+    protocol, port = key[size], int.from_bytes(key[size + 4 : size + 6], "big")
+    return f"{to_text(address)} . {PROTOCOLS.get(protocol, protocol)} . {port}"
+
+
+def ports_text(ports: Iterable[tuple[int, int]]) -> list[str]:
+    """Return (protocol, port) as people write them, ports in a row as a range: `80-82/tcp`, `443/udp`."""
+    rows = groupby(enumerate(sorted(ports)), key=lambda each: (each[1][0], each[1][1] - each[0]))
+    runs = [[pair for _, pair in row] for _, row in rows]
+    return [port_text(protocol, first, last) for first, last, protocol in sorted(map(_run, runs))]
+
+
+def _run(pairs: list[tuple[int, int]]) -> tuple[int, int, int]:
+    """Return first port, last port, protocol."""
+    (protocol, first), (_, last) = pairs[0], pairs[-1]
+    return first, last, protocol
+
+
+def port_text(protocol: int, first: int, last: int) -> str:
+    """Return a range of ports, such as `80-82/tcp`, or one port, such as `443/tcp`."""
+    return f"{first}{'' if first == last else f'-{last}'}/{PROTOCOLS.get(protocol, protocol)}"
+
+
+def comment(name: str) -> str:
+    r"""Return the comment of an element that `name` opens: at most 127 ASCII octets.
+
+    A quotation mark (`\"` in the text of a name) becomes `\034`, which is the same name: nft knows no
+    escapes in a comment, so the mark would end it and a saved ruleset would read the rest as rules.
+    A longer name keeps its beginning and its end around `...`. A comment is its own comment.
+    """
+    if len(name) <= MAX_COMMENT and name.isascii() and '"' not in name:
+        return name
+    text = name.encode("ascii", "backslashreplace").decode("ascii")
+    text = text.replace('\\"', "\\034").replace('"', "\\034")
+    return text if len(text) <= MAX_COMMENT else text[:_HEAD] + _CUT + text[_HEAD + len(_CUT) - MAX_COMMENT :]
+
+
+def comment_of(name: bytes) -> str:
+    """Return the comment of an element that a wire name opens."""
+    return comment(names.to_text(name))
+
+
+@lru_cache(maxsize=1024)
+def name_in(text: str) -> bytes | None:
+    """Return the wire name in a comment; None if the name was cut, or if we did not write the comment."""
+    try:
+        name = names.from_text(text)
+    except ValueError:
+        return None
+    return name if comment_of(name) == text else None

@@ -1,0 +1,212 @@
+"""Addresses with live connections: one pass over the kernel's table of connections (conntrack).
+
+A netlink socket of our own reads the table, because a general decoder takes 90 times as long
+(docs/design/netlink.md). Layout and numbers are those of linux/netfilter/nfnetlink_conntrack.h. A request
+without a family lists the connections of all families. Each is a message of its own:
+
+    CTA_TUPLE_ORIG, CTA_TUPLE_REPLY    addresses and ports of the first packet, and of its answer
+      CTA_TUPLE_IP                     source (1: v4, 3: v6) and destination (2: v4, 4: v6)
+    CTA_PROTOINFO                      only if the protocol has a state
+      CTA_PROTOINFO_TCP                its state (1)
+
+*The owner.* A connection belongs to the endpoint that opened it: the source of the original tuple, before our
+host's masquerading. An endpoint that only accepted a connection does not own it. Else a server on the
+internet could keep its address in a set by connecting to us.
+
+*The address.* Rules see the destination of the original tuple or the source of the reply, depending on their
+hook. The second one is different if NAT sent the connection elsewhere. Both addresses count.
+
+*Live* is every entry, except TCP in TIME_WAIT and CLOSE. There both sides have said that nothing more comes,
+but the entry stays for up to two minutes. A connection that is only being opened (SYN_SENT) counts.
+
+*An empty table* proves nothing if the kernel does not track a family at all. It tracks one only if a rule in
+this network namespace needs it. So each pass first sends itself a datagram over loopback in both families. If
+the table then has no entry of a family, that family is not tracked.
+
+*The event loop* cannot run while this thread computes: the interpreter would make it wait for 5 ms each time.
+So the thread reads small datagrams, and sleeps after each one. Reading a socket alone is no such pause.
+
+*Changes during a pass* may be missed, but a connection that stays is seen. If the kernel had to skip
+something, it marks the dump as interrupted, and the dump is repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import socket
+import threading
+import time
+from contextlib import suppress
+from struct import Struct
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from dnsproxy.errors import KernelError, RightsError
+from dnsproxy.linux.netlink import DONE, DUMP, ERROR, REQUEST, error_number, messages
+from dnsproxy.wire.addresses import unmapped
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from dnsproxy.linux.netlink import Message
+
+    Owner: TypeAlias = Callable[[bytes], str | None]
+    Connect: TypeAlias = Callable[[], socket.socket]
+
+DATAGRAM: Final = 16_384  # octets, some sixty connections; the kernel fits its datagrams to the buffer
+SWITCH: Final = 0.0001  # seconds of sleep after each datagram
+DUMPS: Final = 3  # attempts to read a table that changes meanwhile
+
+_NETLINK_NETFILTER: Final = 12  # linux/netlink.h
+_INTERRUPTED: Final = 0x10  # NLM_F_DUMP_INTR
+_NEW, _GET = 0x100, 0x101  # subsystem NFNL_SUBSYS_CTNETLINK (1), IPCTNL_MSG_CT_*
+_ORIGINAL, _REPLY, _PROTOCOL = 1, 2, 4
+_TCP_CLOSED: Final = (b"\x07", b"\x08")  # TIME_WAIT, CLOSE
+
+_HEADER = Struct("=IHHIIBBH")
+_ATTRIBUTE = Struct("=HH")
+
+_NO_RIGHTS = (
+    "reading the kernel's connections needs CAP_NET_ADMIN: run as root, or under systemd with"
+    " AmbientCapabilities=CAP_NET_ADMIN"
+)
+_NO_CONNTRACK = (
+    "this kernel cannot list its connections: load the module with `modprobe nf_conntrack_netlink`,"
+    " or use a kernel that has it (CONFIG_NF_CT_NETLINK)"
+)
+_LOST = "the kernel could not hand over its whole list of connections"
+
+
+class Reading(NamedTuple):
+    """The result of one pass.
+
+    `live` maps the key of an endpoint to the packed destinations of its live connections. `entries` counts
+    all connections. `whole`: nothing was skipped. `untracked` are the address lengths (4, 16) of the families
+    that this host has and the kernel does not track.
+    """
+
+    live: dict[str, set[bytes]]
+    entries: int
+    whole: bool
+    untracked: frozenset[int]
+
+
+async def read(owner: Owner, connect: Connect | None = None) -> Reading:
+    """Pass over all connections of this network namespace, in a thread.
+
+    `owner` returns the endpoint of a packed address. It is called in that thread, once for each address.
+    `connect` opens another socket than the kernel's. Raises RightsError, KernelError.
+    """
+    abandoned = threading.Event()
+    try:
+        return await asyncio.to_thread(read_here, owner, abandoned, connect)
+    finally:
+        abandoned.set()
+
+
+def read_here(
+    owner: Owner,
+    abandoned: threading.Event,
+    connect: Connect | None = None,
+    families: frozenset[int] | None = None,
+) -> Reading:
+    """Pass over the table in this thread, until `abandoned` is set. Tests bring a socket and the families."""
+    expected = _show_ourselves() if families is None else families
+    live: dict[str, set[bytes]] = {}
+    for _ in range(DUMPS):
+        owners: dict[bytes, str | None] = {}
+        entries, whole = 0, True
+        for message in _dump(connect or open_socket, abandoned):
+            whole = whole and not message.flags & _INTERRUPTED
+            if message.kind != _NEW:
+                continue
+            entries += 1
+            source, destination = _addresses(message.body, _ORIGINAL)
+            if source not in owners:
+                owners[source] = owner(unmapped(source))
+            key = owners[source]
+            if key is not None and not _is_closed(message.body):
+                reached, _ = _addresses(message.body, _REPLY)
+                live.setdefault(key, set()).update((unmapped(destination), unmapped(reached)))
+        if whole:
+            break
+    return Reading(live, entries, whole, expected - set(map(len, owners)))
+
+
+def _show_ourselves() -> frozenset[int]:
+    """Send a datagram to ourselves in each family; return the address lengths of those that this host has."""
+    had = set()
+    for family, loopback in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.bind((loopback, 0))
+            had.add(len(socket.inet_pton(family, loopback)))
+            sock.sendto(b"", sock.getsockname())
+    return frozenset(had)
+
+
+def open_socket(protocol: int = _NETLINK_NETFILTER) -> socket.socket:
+    """Return a netlink socket. The kernel answers a request before `send` returns, so no call waits."""
+    try:
+        return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+    except OSError as error:
+        raise KernelError(f"{_NO_CONNTRACK} (netlink socket: {error.strerror})") from None
+
+
+def _dump(connect: Connect, abandoned: threading.Event) -> Iterator[Message]:
+    """Yield the messages of the list of all connections, with the last one."""
+    with connect() as sock:
+        sock.send(_HEADER.pack(20, _GET, REQUEST | DUMP, 0, 0, socket.AF_UNSPEC, 0, 0))
+        while True:
+            try:
+                datagram = sock.recv(DATAGRAM)
+            except OSError as error:  # ENOBUFS: no memory for the next part; EAGAIN: the list breaks off
+                raise KernelError(f"{_LOST} ({error.strerror})") from None
+            for message in messages(datagram):
+                if message.kind in (DONE, ERROR):
+                    _check(error_number(message))
+                yield message
+                if message.kind == DONE:
+                    return
+            time.sleep(SWITCH)
+            if abandoned.is_set():
+                raise KernelError("nobody waits for the list of connections any more")
+
+
+def _check(number: int) -> None:
+    """Raise the error for an errno of the list."""
+    if number == errno.EPERM:
+        raise RightsError(_NO_RIGHTS)
+    if number in (errno.EINVAL, errno.EOPNOTSUPP):  # the subsystem is unknown
+        raise KernelError(_NO_CONNTRACK)
+    if number:
+        raise KernelError(f"{_LOST} ({os.strerror(number)})")
+
+
+# --- One connection ---
+
+
+def _addresses(body: bytes, which: int) -> tuple[bytes, bytes]:
+    """Return source and destination of one of the two tuples of a connection."""
+    value = _find(_find(body, which, 4), 1)
+    source = _find(value, 1)
+    return (source, _find(value, 2)) if source else (_find(value, 3), _find(value, 4))
+
+
+def _is_closed(body: bytes) -> bool:
+    """Tell whether TCP has closed a connection."""
+    return _find(_find(_find(body, _PROTOCOL, 4), 1), 1) in _TCP_CLOSED
+
+
+def _find(value: bytes, kind: int, at: int = 0) -> bytes:
+    """Return an attribute of a value, from `at` on; nothing if it is not there.
+
+    The search ends where the attribute is found: the addresses stand at the beginning.
+    """
+    end = len(value)
+    while at < end:
+        length, found = _ATTRIBUTE.unpack_from(value, at)
+        if found & 0x3FFF == kind:  # without the marks "nested" and "network order"
+            return value[at + 4 : at + length]
+        at += length + 3 & ~3
+    return b""

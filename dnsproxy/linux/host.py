@@ -1,0 +1,209 @@
+"""The addresses of this host, and each change of them, from the kernel by netlink.
+
+A thread reads them, since a host may have thousands. Events that come together cause one reading. The
+addresses are also read once a minute, in case an event was lost.
+
+There is one request and one kind of answer (rtnetlink(7)), so there is no library for them: pyroute2 takes
+11 MB of every process that imports it.
+
+After an error, new sockets are opened and the addresses are read again: at once if events came faster than
+they were read (ENOBUFS), otherwise after a pause. An error is reported once, until a reading succeeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import select
+import socket
+import struct
+import sys
+import threading
+from contextlib import suppress
+from fcntl import ioctl
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from dnsproxy.linux import netlink
+from dnsproxy.linux.netlink import DONE, DUMP, ERROR, Request, error_number, messages
+from dnsproxy.wire import addresses
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Iterator
+
+Addresses: TypeAlias = frozenset[bytes]
+
+LOOPBACK: Final[Addresses] = frozenset(map(addresses.from_text, ("127.0.0.1", "::1")))
+BURST: Final = 0.1  # seconds after an event, in which further ones join the same reading
+RECHECK: Final = 60.0  # seconds until a reading without an event
+RETRY: Final = 10.0  # seconds until the next try after an error
+JOIN: Final = 2.0  # seconds that `changes` waits for the end of its thread
+EVENTS_BUFFER: Final = 1 << 20  # octets; the kernel allows less without CAP_NET_ADMIN
+
+_GET_ADDRESSES = 22  # RTM_GETADDR; linux/rtnetlink.h
+_GROUPS = 0x10 | 0x100  # the bit masks RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR
+_ADDRESS, _LOCAL = 1, 2  # IFA_ADDRESS, IFA_LOCAL; linux/if_addr.h
+_DATAGRAM = 1 << 16
+_NEW_ROUTE, _GET_ROUTE, _UNICAST = 24, 26, 1  # linux/rtnetlink.h; a unicast route leads away from this host
+_DESTINATION, _OUT_INTERFACE, _GATEWAY = 1, 4, 5  # of a route
+_GET_FLAGS, _NO_ARP = 0x8913, 0x80  # SIOCGIFFLAGS, IFF_NOARP
+
+
+async def changes(say: Callable[[str], None]) -> AsyncGenerator[Addresses, None]:
+    """Yield the packed addresses of this host, now and after each change, until closed.
+
+    If netlink is forbidden, `say` gets a message, and the loopback addresses are all until it is allowed.
+    """
+    home = asyncio.get_running_loop()
+    found: asyncio.Queue[Addresses | Exception] = asyncio.Queue()
+
+    def report(item: Addresses | Exception) -> None:
+        with suppress(RuntimeError):  # the caller's loop is closed
+            home.call_soon_threadsafe(found.put_nowait, item)
+
+    ours, stop = socket.socketpair()  # closing our end stops the thread
+    thread = threading.Thread(target=_keep_following, args=(stop, report), name="addresses", daemon=True)
+    thread.start()
+    known: Addresses | None = None
+    try:
+        while True:
+            item = await found.get()
+            if isinstance(item, Exception):
+                say(_forbidden(item, known))
+                item = known or LOOPBACK
+            if item != known:
+                known = item
+                yield item
+    finally:
+        ours.close()
+        thread.join(JOIN)
+
+
+def _forbidden(error: Exception, known: Addresses | None) -> str:
+    kept = (
+        "only loopback addresses count as this host" if known is None else "the last known ones stay in use"
+    )
+    return (
+        f"the addresses of this host cannot be read ({error}); {kept}. "
+        "Allow AF_NETLINK sockets, or give an Endpoint document with this host's addresses"
+    )
+
+
+def _follow(stop: socket.socket, buffer: int = EVENTS_BUFFER) -> Iterator[Addresses]:
+    """Yield the addresses now and after each change, until the other end of `stop` is closed."""
+    with open_netlink() as reader, open_netlink(_GROUPS) as events:
+        events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer)
+        while True:
+            yield _read(reader)
+            if _readable(RECHECK, stop, events) and _readable(BURST, stop):
+                return
+            with suppress(BlockingIOError):
+                while True:
+                    events.recv(_DATAGRAM, socket.MSG_DONTWAIT)
+
+
+def _keep_following(
+    stop: socket.socket,
+    report: Callable[[Addresses | Exception], None],
+    follow: Callable[[socket.socket], Iterator[Addresses]] = _follow,
+    retry: float = RETRY,
+) -> None:
+    """Report the addresses after each change, and errors, until the other end of `stop` is closed."""
+    failing = False
+    with stop:
+        while True:
+            pause = retry
+            try:
+                for found in follow(stop):
+                    failing = False
+                    report(found)
+            except Exception as error:  # a fault of ours must not end the thread either
+                if isinstance(error, OSError) and error.errno == errno.ENOBUFS:
+                    pause = BURST
+                elif not failing:
+                    failing = True
+                    report(error)
+            else:
+                return
+            if _readable(pause, stop):
+                return
+
+
+def open_netlink(groups: int = 0) -> socket.socket:
+    """Return a netlink socket for addresses; with `groups`, for events."""
+    opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+    opened.bind((0, groups))
+    return opened
+
+
+def _readable(timeout: float, *sockets: socket.socket) -> bool:
+    """Wait until one of the sockets can be read or was closed at its other end; False after `timeout`."""
+    poll = select.poll()  # select.select takes no descriptor above 1,023
+    for each in sockets:
+        poll.register(each, select.POLLIN)
+    return bool(poll.poll(timeout * 1000))
+
+
+def dump(reader: socket.socket, kind: int, octets: int) -> Iterator[tuple[bytes, dict[int, bytes]]]:
+    """Ask the kernel for a whole table of rtnetlink(7); yield each entry as head and attributes."""
+    reader.send(netlink.message(Request(kind, DUMP, 0, bytes(octets - 4)), 1))
+    while True:
+        for message in messages(reader.recv(_DATAGRAM)):
+            if message.kind in (DONE, ERROR):
+                if number := error_number(message):
+                    raise OSError(number, os.strerror(number))
+                return
+            yield message.body[:octets], netlink.attributes(message.body, octets)
+
+
+def entries(reader: socket.socket) -> Iterator[tuple[bytes, dict[int, bytes]]]:
+    """Yield the addresses of all interfaces, each as head (struct ifaddrmsg) and attributes."""
+    return dump(reader, _GET_ADDRESSES, 8)
+
+
+def own(attributes: dict[int, bytes]) -> bytes:
+    """Return the packed address in an entry. On a point-to-point link, IFA_ADDRESS is the other end."""
+    return addresses.unmapped(attributes.get(_LOCAL) or attributes[_ADDRESS])
+
+
+def _read(reader: socket.socket) -> Addresses:
+    return frozenset(own(attributes) for _, attributes in entries(reader))
+
+
+def read() -> Addresses:
+    """Return the packed addresses of this host once; those of loopback if netlink is forbidden."""
+    try:
+        with open_netlink() as reader:
+            return _read(reader)
+    except OSError:
+        return LOOPBACK
+
+
+def link_of(address: bytes) -> str:
+    """Return the interface on whose link a packed address is.
+
+    It is "" for this host itself, behind a router, in a tunnel, and for a link-local address, which may be on
+    any link.
+    """
+    family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
+    body = bytes(8) + struct.pack("=HH", 4 + len(address), _DESTINATION) + address
+    try:
+        with open_netlink() as reader:
+            reader.send(netlink.message(Request(_GET_ROUTE, 0, family, body), 1))
+            route = next(messages(reader.recv(_DATAGRAM)))
+        if route.kind != _NEW_ROUTE or route.body[7] != _UNICAST or ip_address(address).is_link_local:
+            return ""
+        found = netlink.attributes(route.body, 12)
+        link = int.from_bytes(found[_OUT_INTERFACE], sys.byteorder)
+        return socket.if_indextoname(link) if _GATEWAY not in found and asks_for_machines(link) else ""
+    except OSError:
+        return ""
+
+
+def asks_for_machines(link: int) -> bool:
+    """Tell whether machines on a link have MAC addresses; in a tunnel they have none (netdevice(7))."""
+    request = socket.if_indextoname(link).encode().ljust(40, b"\0")
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        flags = int.from_bytes(ioctl(sock, _GET_FLAGS, request)[16:18], sys.byteorder)
+    return not flags & _NO_ARP

@@ -1,0 +1,292 @@
+"""Rules as the kernel has them: a small program of loads, comparisons and verdicts. No socket in here.
+
+A register holds the value that the next expression looks at. Each field of a packet is one load; some
+fields exist only in some packets, so a comparison goes before them (`ip daddr` needs an IPv4 packet). The
+attributes stand in the order in which the kernel gives them back. So a rule that was read can be compared
+octet by octet with one that is wanted; `same` does that, and finds its way where a kernel has another order
+or more attributes.
+
+Endpoints share their rules, but for the name in them: the rules are packed once for each length of a name.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.errors import KernelError
+from dnsproxy.firewall.chains import Limit, Log, Lookup, Mark, Match, Redirect, Verdict
+from dnsproxy.firewall.elements import comment
+from dnsproxy.linux.netlink import attributes, nested
+from dnsproxy.nftables import declarations
+from dnsproxy.nftables.declarations import expression
+from dnsproxy.wire import addresses
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from dnsproxy.firewall.chains import Rule, Statement
+    from dnsproxy.nftables.declarations import Tree
+
+_WITH_ADDRESS, _WITH_PORT = "NF_NAT_RANGE_MAP_IPS", "NF_NAT_RANGE_PROTO_SPECIFIED"
+_VERDICTS = {"drop": 0, "accept": 1, "goto": -4, "return": -5}
+_REJECTS = {
+    "reject with tcp reset": {"type": 1},
+    "reject with icmpx admin-prohibited": {"type": 2, "icmp_code": 3},
+}
+
+
+class Field(NamedTuple):
+    """How a field of a packet is loaded, how long it is, and how its values are written.
+
+    `needs` are comparisons that come before the load. `little`: the number has the order of the machine.
+    """
+
+    expression: str
+    data: Mapping[str, object]
+    octets: int
+    needs: tuple[tuple[str, str], ...] = ()
+    values: Mapping[str, int] = {}
+    little: bool = False
+
+
+def _header(base: int, offset: int, octets: int, *needs: tuple[str, str], **values: int) -> Field:
+    return Field("payload", {"base": base, "offset": offset, "len": octets}, octets, needs, values)
+
+
+def _meta(key: int, octets: int, *, little: bool = False, **values: int) -> Field:
+    return Field("meta", {"key": key}, octets, values=values, little=little)
+
+
+_IP, _IP6 = ("meta nfproto", "ipv4"), ("meta nfproto", "ipv6")
+_UNREACHABLE = {"destination-unreachable": 3, "time-exceeded": 11, "parameter-problem": 12, "echo-request": 8}
+_ICMPV6 = {
+    "destination-unreachable": 1, "packet-too-big": 2, "time-exceeded": 3, "parameter-problem": 4,
+    "echo-request": 128, "mld-listener-report": 131, "mld-listener-done": 132, "mld2-listener-report": 143,
+    "nd-router-solicit": 133, "nd-router-advert": 134, "nd-neighbor-solicit": 135, "nd-neighbor-advert": 136,
+}  # fmt: skip
+
+_PROTOCOLS = {"icmp": 1, "igmp": 2, "tcp": 6, "udp": 17, "ipv6-icmp": 58, "sctp": 132}
+
+FIELDS = {
+    "iifname": _meta(6, 16),
+    "meta iiftype": _meta(8, 2, little=True, ether=1),
+    "meta nfproto": _meta(15, 1, ipv4=2, ipv6=10),
+    "meta l4proto": Field("meta", {"key": 16}, 1, values=_PROTOCOLS),
+    "meta pkttype": _meta(19, 1, host=0),
+    "meta oifkind": _meta(27, 16),
+    "ether saddr": _header(0, 6, 6, ("meta iiftype", "ether")),
+    "ip saddr": _header(1, 12, 4, _IP),
+    "ip daddr": _header(1, 16, 4, _IP),
+    "ip6 saddr": _header(1, 8, 16, _IP6),
+    "ip6 daddr": _header(1, 24, 16, _IP6),
+    "th dport": _header(2, 2, 2),
+    "tcp dport": _header(2, 2, 2, ("meta l4proto", "tcp")),
+    "udp dport": _header(2, 2, 2, ("meta l4proto", "udp")),
+    "sctp dport": _header(2, 2, 2, ("meta l4proto", "sctp")),
+    "udp sport": _header(2, 0, 2, ("meta l4proto", "udp")),
+    "icmp type": _header(2, 0, 1, _IP, ("meta l4proto", "icmp"), **_UNREACHABLE),
+    "icmpv6 type": _header(2, 0, 1, _IP6, ("meta l4proto", "ipv6-icmp"), **_ICMPV6),
+    "ct state": Field("ct", {"key": 0}, 4, values={"established": 2, "related": 4, "new": 8}, little=True),
+    "ct status": Field("ct", {"key": 2}, 4, values={"dnat": 0x20}, little=True),
+    "ct direction": Field("ct", {"key": 1}, 1, values={"reply": 1}),
+    "ct original ip daddr": Field("ct", {"key": 0x14, "direction": 0}, 4),
+    "ct original ip6 daddr": Field("ct", {"key": 0x16, "direction": 0}, 16),
+    "fib daddr type": Field("fib", {"result": 3, "flags": 0x02}, 4, values={"local": 2}, little=True),
+    "fib saddr . iif oif": Field("fib", {"result": 1, "flags": 0x29}, 4, values={"missing": 0}, little=True),
+}
+
+
+# --- To the kernel ---
+
+
+def packed(rules: tuple[Rule, ...], endpoint: str) -> list[bytes]:
+    """Return the expressions of each rule; `endpoint` is the name that `{}` stands for."""
+    letters = declarations.stand_in(endpoint)
+    return [
+        sample.replace(letters.encode(), endpoint.encode()).replace(
+            comment(letters).encode(), comment(endpoint).encode()
+        )
+        for sample in _samples(rules, letters)
+    ]
+
+
+@lru_cache(1024)
+def _samples(rules: tuple[Rule, ...], endpoint: str) -> tuple[bytes, ...]:
+    return tuple(
+        declarations.packed(declarations.Rule, [("NFTA_RULE_EXPRESSIONS", list(_program(rule, endpoint)))])[
+            4:
+        ]
+        for rule in rules
+    )
+
+
+def _program(rule: Rule, endpoint: str) -> Iterator[Tree]:
+    """Yield the expressions of a rule; no comparison comes twice."""
+    known: set[tuple[str, str]] = set()
+    for statement in rule:
+        fields = (statement.field,) if isinstance(statement, Match) else ()
+        for name in statement.fields if isinstance(statement, Lookup) else fields:
+            for needed in field(name).needs:
+                if needed not in known:
+                    known.add(needed)
+                    yield from _compared(Match(*needed))
+        yield from _statement(statement, endpoint)
+
+
+def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:
+    match statement:
+        case Match():
+            yield from _compared(statement)
+        case Lookup(fields, name, verdicts):
+            words = 0
+            for each in map(field, fields):
+                yield _load(each, _register(words))
+                words += -(-each.octets // 4)
+            verdict = {"dreg": 0} if verdicts else {}
+            found = {"set": name.replace("{}", endpoint), "sreg": 1, **verdict, "flags": ()}
+            yield expression("lookup", found)
+        case Limit(rate):
+            yield expression("limit", {"rate": rate, "unit": 1, "burst": rate, "type": 0, "flags": 0})
+        case Log(prefix, group, octets):
+            text = prefix.replace("{}", comment(endpoint))
+            yield expression("log", {"prefix": text, "group": group, "snaplen": octets})
+        case Redirect():
+            yield from _redirected(statement)
+        case Mark():
+            yield from _marked(statement)
+        case Verdict(word, chain):
+            if word in _REJECTS:
+                yield expression("reject", _REJECTS[word])
+            else:
+                yield expression("immediate", {"dreg": 0, "data": verdict_of(word, chain)})
+
+
+def _redirected(to: Redirect) -> Iterator[Tree]:
+    port = {"data": value_of(to.port.to_bytes(2, "big"))}
+    if not to.address:
+        yield expression("immediate", {"dreg": 1, **port})
+        yield expression("redir", {"reg_proto_min": 1, "reg_proto_max": 1, "flags": (_WITH_PORT,)})
+        return
+    address = addresses.from_text(to.address)
+    yield expression("immediate", {"dreg": 1, "data": value_of(address)})
+    yield expression("immediate", {"dreg": 2, **port})
+    registers = {"reg_addr_min": 1, "reg_addr_max": 1, "reg_proto_min": 2, "reg_proto_max": 2}
+    family = 2 if len(address) == 4 else 10
+    yield expression("nat", {"type": 1, "family": family, **registers, "flags": (_WITH_ADDRESS, _WITH_PORT)})
+
+
+def _marked(mark: Mark) -> Iterator[Tree]:
+    """Yield the expressions that set a bit of the mark, or compare it."""
+    bit = mark.bit.to_bytes(4, sys.byteorder)
+    others = (0xFFFFFFFF - mark.bit).to_bytes(4, sys.byteorder)
+    yield expression("meta", {"key": 3, "dreg": 1})
+    if mark.sets:
+        yield _bits(others, bit)
+        yield expression("meta", {"key": 3, "sreg": 1})
+    else:
+        yield _bits(bit, bytes(4))
+        yield _cmp(bit)
+
+
+def _bits(mask: bytes, xor: bytes) -> Tree:
+    data = {"sreg": 1, "dreg": 1, "len": 4, "op": 0, "mask": value_of(mask), "xor": value_of(xor)}
+    return expression("bitwise", data)
+
+
+def _cmp(value: bytes, operator: int = 0) -> Tree:
+    """Return a comparison: 0 equal, 1 different, 3 at most, 5 at least."""
+    return expression("cmp", {"sreg": 1, "op": operator, "data": value_of(value)})
+
+
+def _compared(match: Match) -> Iterator[Tree]:
+    """Yield a load and its comparison. Of several bits, one is enough."""
+    each = field(match.field)
+    yield _load(each, 1)
+    if match.field.endswith(" dport") and "-" in match.value:
+        first, last = match.value.split("-")
+        yield _cmp(_octets(each, first), 5)
+        yield _cmp(_octets(each, last), 3)
+        return
+    value = _octets(each, match.value)
+    if match.field in ("ct state", "ct status"):  # sets of bits
+        yield _bits(value, bytes(4))
+        yield _cmp(bytes(4), 1)
+        return
+    yield _cmp(value, int(match.differs))
+
+
+def field(name: str) -> Field:
+    """Return how a field is loaded."""
+    if name.startswith("socket cgroupv2 level "):
+        return Field("socket", {"key": 3, "level": int(name.rpartition(" ")[2])}, 8)
+    return FIELDS[name]
+
+
+def _load(each: Field, register: int) -> Tree:
+    first = {"dreg": register}
+    data = {**each.data, **first} if each.expression == "meta" else {**first, **each.data}
+    if each.expression == "socket":
+        data = {"key": 3, **first, "level": each.data["level"]}
+    return expression(each.expression, data)
+
+
+def _register(words: int) -> int:
+    """Return the number of the register after so many words of 4 octets, as the kernel prefers it."""
+    return 8 + words if words % 4 else 1 + words // 4
+
+
+def _octets(each: Field, value: str) -> bytes:
+    """Return a value as it stands in the register."""
+    if each.expression == "socket":
+        return cgroup_number(value.strip('"')).to_bytes(8, sys.byteorder)
+    if value.startswith('"'):  # the name of an interface; with a star, its beginning
+        name = value.strip('"').encode()
+        return name[:-1] if name.endswith(b"*") else name.ljust(each.octets, b"\0")
+    number = sum(each.values[word] for word in value.split(",")) if each.values else int(value)
+    return number.to_bytes(each.octets, sys.byteorder if each.little else "big")
+
+
+def cgroup_number(path: str) -> int:
+    """Return the number by which the kernel knows a control group. It changes when a service starts again."""
+    for line in Path("/proc/self/mountinfo").read_text().splitlines():
+        place, _, kind = line.partition(" - ")
+        if kind.startswith("cgroup2 "):
+            return Path(place.split()[4], path).stat().st_ino
+    raise KernelError("firewall.host needs control groups of version 2, and none are mounted")
+
+
+def value_of(octets: bytes) -> Tree:
+    """Return a constant as expressions and elements have it."""
+    return {"attrs": [("NFTA_DATA_VALUE", octets)]}
+
+
+def verdict_of(word: str, chain: str = "") -> Tree:
+    """Return a verdict as rules and maps have it."""
+    found: list[tuple[str, object]] = [("NFTA_VERDICT_CODE", _VERDICTS[word])]
+    if chain:
+        found.append(("NFTA_VERDICT_CHAIN", chain))
+    return {"attrs": [("NFTA_DATA_VERDICT", {"attrs": found})]}
+
+
+# --- From the kernel ---
+
+
+def same(found: Sequence[bytes], wanted: Sequence[bytes]) -> bool:
+    """Tell whether the expressions of a chain's rules are the wanted ones."""
+    pairs = zip(found, wanted, strict=False)
+    return len(found) == len(wanted) and all(one == other or _covers(one, other) for one, other in pairs)
+
+
+def _covers(found: bytes, wanted: bytes) -> bool:
+    """Tell whether a rule has the wanted expressions, each with at least the wanted attributes."""
+    ours, theirs = list(nested(wanted)), list(nested(found))
+    return len(ours) == len(theirs) and all(map(_has, theirs, ours))
+
+
+def _has(found: bytes, wanted: bytes) -> bool:
+    one, other = attributes(found, 0), attributes(wanted, 0)
+    data = attributes(one.get(2, b""), 0).items()
+    return one[1] == other[1] and data >= attributes(other.get(2, b""), 0).items()

@@ -1,0 +1,172 @@
+"""nf_tables messages as bytes: frames for requests, and answers. No socket in here.
+
+`packing.py` has the requests. Answers are read here, 80 times as fast as by pyroute2's decoder.
+
+A *batch* is one transaction: BEGIN, requests, END. The kernel applies all of it or nothing. Every error is
+answered with the sequence number of the request that caused it, or of BEGIN where the transaction is refused
+as a whole (rights, no nf_tables). Only the last request asks for an acknowledgement: it comes after the
+commit, so it stands for the whole batch. (BEGIN and END answer a request for one only since Linux 6.10.)
+
+A dump of elements during which something changes is not marked with NLM_F_DUMP_INTR (Linux 6.18), but each
+of its messages bears the generation of the ruleset, in the place of the resource ID.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from dnsproxy.firewall.elements import key_types
+from dnsproxy.linux.netlink import (
+    ACK,
+    Message,
+    Request,
+    attributes,
+    message,
+    nested,
+    text_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from dnsproxy.firewall.elements import SetSpec
+
+
+BATCH_BEGIN, BATCH_END = 0x10, 0x11
+_NF_TABLES = 10  # the nfnetlink subsystem
+NEW_TABLE, GET_TABLES, DELETE_TABLE = 0x0A00, 0x0A01, 0x0A02
+NEW_SET, GET_SETS, DELETE_SET, DESTROY_SET = 0x0A09, 0x0A0A, 0x0A0B, 0x0A1D
+NEW_ELEMENTS, GET_ELEMENTS, DELETE_ELEMENTS, DESTROY_ELEMENTS = 0x0A0C, 0x0A0D, 0x0A0E, 0x0A1E
+
+NEW_CHAIN, GET_CHAINS, DELETE_CHAIN = 0x0A03, 0x0A04, 0x0A05
+NEW_RULE, GET_RULES, DELETE_RULE = 0x0A06, 0x0A07, 0x0A08
+
+_RULE_EVENTS = frozenset((NEW_CHAIN, DELETE_CHAIN, 0x0A1B, NEW_RULE, DELETE_RULE, 0x0A1C))  # and DESTROY*
+_SET_EVENTS = frozenset((NEW_SET, DELETE_SET, DESTROY_SET, NEW_ELEMENTS, DELETE_ELEMENTS, DESTROY_ELEMENTS))
+EVENTS = 1 << 6  # the bit mask of the multicast group NFNLGRP_NFTABLES (7)
+
+FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
+
+_FLAGS = {0x1: "anonymous", 0x2: "constant", 0x4: "interval", 0x8: "map", 0x10: "timeout", 0x20: "dynamic",
+          0x40: "object map"}  # fmt: skip
+_TIMEOUT = 0x10
+_UNFIT = 0x1 | 0x2 | 0x4 | 0x8 | 0x40  # flags of a set that cannot take single addresses one by one
+_KEY_TYPES = {"ipv4_addr": (7, 4), "ipv6_addr": (8, 16), "inet_proto": (12, 4), "inet_service": (13, 4)}
+_TYPE_NAMES = {5: "string", 9: "ether_addr", 19: "mark", 41: "ifname"} | {
+    n: t for t, (n, _) in _KEY_TYPES.items()
+}
+
+RULE_EXPRESSIONS = 4  # NFTA_RULE_EXPRESSIONS
+ELEMENT_LIST = 3  # NFTA_SET_ELEM_LIST_ELEMENTS
+
+
+@dataclass(frozen=True, slots=True)
+class Shape:
+    """The kind of a set: packed types and octets of its keys, its flags, its limit (0: none)."""
+
+    key_type: int
+    key_length: int
+    flags: int
+    size: int
+    elements: int | None = None  # how many there are; None: an older kernel does not tell
+
+    @property
+    def timed(self) -> bool:
+        """Whether elements may have timeouts."""
+        return bool(self.flags & _TIMEOUT)
+
+    def fits(self, spec: SetSpec) -> bool:
+        """Tell whether such a set takes single elements of the kind that `spec` wants."""
+        return (self.key_type, self.key_length) == key_shape(spec) and not self.flags & _UNFIT
+
+    def __str__(self) -> str:
+        packed = [self.key_type >> shift & 0x3F for shift in (24, 18, 12, 6, 0)]
+        types = " . ".join(_TYPE_NAMES.get(number, f"number {number}") for number in packed if number)
+        flags = ", ".join(name for bit, name in _FLAGS.items() if self.flags & bit)
+        return f"type {types or 'unknown'}" + (f", flags {flags}" if flags else "")
+
+
+# --- To the kernel ---
+
+
+def batch(requests: Sequence[Request], sequence: int) -> bytes:
+    """Return one transaction; its requests have the numbers after `sequence`, which is that of BEGIN."""
+    parts = [message(Request(BATCH_BEGIN, 0, 0, b""), sequence, _NF_TABLES)]
+    parts += [message(request, sequence + number) for number, request in enumerate(requests[:-1], 1)]
+    last = requests[-1]
+    parts.append(message(last._replace(flags=last.flags | ACK), sequence + len(requests)))
+    parts.append(message(Request(BATCH_END, 0, 0, b""), sequence + len(requests) + 1, _NF_TABLES))
+    return b"".join(parts)
+
+
+def key_shape(spec: SetSpec) -> tuple[int, int]:
+    """Return the packed type and the length of the keys of a set, as nft counts them."""
+    packed = length = 0
+    for name in key_types(spec):
+        number, octets = _KEY_TYPES[name]
+        packed, length = packed << 6 | number, length + octets
+    return packed, length
+
+
+# --- From the kernel, which is trusted to send well-formed messages ---
+
+
+def changed(event: Message) -> tuple[int, str, str] | None:
+    """Return family, table and name of the set that an event is about; for a chain or a rule, no name.
+
+    A table does not go without an event for each of its sets, chains and rules.
+    """
+    if event.kind not in _SET_EVENTS and event.kind not in _RULE_EVENTS:
+        return None
+    found = attributes(event.body)
+    name = text_of(found[2]) if event.kind in _SET_EVENTS else ""
+    return event.body[0], text_of(found[1]), name
+
+
+def generation(body: bytes) -> bytes:
+    """Return the low octets of the number of the ruleset's version that a message of a dump shows."""
+    return body[2:4]
+
+
+def read_sets(body: bytes) -> Iterator[tuple[str, Shape]]:
+    """Yield name and shape of the one set in a message of a dump."""
+    found = attributes(body)
+    size = attributes(found.get(9, b""), 0).get(1, b"")
+    flags, elements = _whole(found.get(3, b"")), _whole(found[20]) if 20 in found else None
+    yield text_of(found[2]), Shape(_whole(found[4]), _whole(found[5]), flags, _whole(size), elements)
+
+
+def sets_in_rule(body: bytes) -> tuple[str, list[str]]:
+    """Return the table of a rule, and the names of the sets that it looks into."""
+    found = attributes(body)
+    expressions = [attributes(each, 0) for each in nested(found.get(RULE_EXPRESSIONS, b""))]
+    lookups = [attributes(each[2], 0) for each in expressions if each[1] == b"lookup\0"]
+    return text_of(found[1]), [text_of(lookup[1]) for lookup in lookups]
+
+
+def read_elements(body: bytes, *, timed: bool = False) -> Iterator[tuple[bytes, str]]:
+    """Yield key and comment of the elements of one message of a dump.
+
+    Left out: the catch-all element, which has no key, and unless `timed`, an element with a running timeout
+    (attribute 5), which may vanish at any moment without an event.
+    """
+    for item in nested(attributes(body).get(ELEMENT_LIST, b"")):
+        found = attributes(item, 0)
+        if 1 in found and (timed or 5 not in found):
+            yield found[1][4:], _read_comment(found.get(6, b""))
+
+
+def _read_comment(userdata: bytes) -> str:
+    """Return the comment (type 0) among the notes on an element: type, length, value, unpadded."""
+    at = 0
+    while at < len(userdata):
+        kind, length = userdata[at], userdata[at + 1]
+        if kind == 0:
+            return text_of(userdata[at + 2 : at + 2 + length])
+        at += 2 + length
+    return ""
+
+
+def _whole(value: bytes) -> int:
+    return int.from_bytes(value, "big")

@@ -1,0 +1,308 @@
+"""The firewall in the kernel: claimed, changed, read back, removed.
+
+`claim` comes first, before anything is written to the sets. Then `enforce` follows each change of the rules,
+and `check` each change by another program; `enforce` mends what `check` has found.
+
+The table belongs to the netlink socket that all writes go through, and stays when that socket is gone
+(flags `owner` and `persist`, Linux 6.9). So `nft flush ruleset` and a restart of nftables.service leave it
+in force, nobody else changes it, a second daemon is refused, and it goes on governing when this process is
+killed: the next one claims it. Older kernels have a table that everybody can change, and `check` finds out.
+"""
+
+from __future__ import annotations
+
+import errno
+import re
+from itertools import chain as chained
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from dnsproxy.errors import FirewallError
+from dnsproxy.firewall import ruleset
+from dnsproxy.firewall.chains import Chain, Hook
+from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.firewall.ruleset import MACS, MAPS, Firewall
+from dnsproxy.linux.netlink import attributes, nested, text_of
+from dnsproxy.nftables import expressions, messages, packing
+from dnsproxy.nftables.connection import Refusal
+from dnsproxy.nftables.messages import (
+    ELEMENT_LIST,
+    FAMILIES,
+    GET_CHAINS,
+    GET_ELEMENTS,
+    GET_RULES,
+    GET_SETS,
+    GET_TABLES,
+)
+from dnsproxy.rules.peers import SetKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+
+    from dnsproxy.firewall.elements import TableId
+    from dnsproxy.firewall.ruleset import Change, Key
+    from dnsproxy.linux.netlink import Request
+    from dnsproxy.nftables.connection import Connection
+    from dnsproxy.nftables.sets import NftSets
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+_DORMANT, _OWNER, _PERSIST = 1, 2, 4  # flags of a table
+
+
+class Table(NamedTuple):
+    """A table as it was found."""
+
+    persists: bool  # without an owner too
+    dormant: bool  # switched off
+    owner: int  # the port ID of the socket that it belongs to; 0: none
+
+
+class NftFirewall:
+    """Our firewall in the kernel. It shares socket and thread with the sets, which are in the same table.
+
+    Call `claim` before anything else writes to the table, then `enforce` with each new firewall. That also
+    deletes the sets of endpoints that are gone or have no policy any more. Without `owned` the tables are
+    as on kernels before Linux 6.9: everybody can change them.
+    """
+
+    def __init__(self, sets: NftSets, table: TableId, *, owned: bool = True) -> None:
+        self._sets = sets
+        self._main = _Table(sets.connection, table, MAPS, owned=owned)
+        self._bridges = _Table(sets.connection, ("bridge", table[1]), (), owned=owned)
+
+    async def claim(self) -> bool:
+        """Make the tables ours, or find them so; tell whether the kernel keeps them for us.
+
+        FirewallError if there are chains that are not ours, or if a table belongs to another process.
+        """
+        for table in (self._main, self._bridges):
+            self._sets.watch((FAMILIES[table.id[0]], table.id[1], ""))
+        kept = await self._sets.run(self._main.claim)
+        return await self._sets.run(self._bridges.claim) and kept
+
+    async def enforce(self, wanted: Firewall) -> None:
+        """Put a firewall in force, in as few changes as it takes.
+
+        Between two transactions the sets have their turn, so that no answer waits for a thousand endpoints.
+        Only one call may run at a time.
+        """
+        steps = chained(self._bridges.follow(ruleset.bridged(wanted)), self._main.follow(wanted))
+        while await self._sets.run(next, steps, wanted) is not wanted:
+            pass
+
+    async def check(self, wanted: Firewall) -> list[str]:
+        """Read everything back, and return a sentence for each part of `wanted` that is not in force.
+
+        That takes 100 us for each endpoint. So ask after `foreign_change` of the sets, not for each status.
+        """
+        found = await self._sets.run(self._main.check, wanted)
+        return found + await self._sets.run(self._bridges.check, ruleset.bridged(wanted))
+
+    async def remove(self) -> bool:
+        """Delete the tables with everything in them; tell whether there was something."""
+        found = await self._sets.run(self._main.remove)
+        return await self._sets.run(self._bridges.remove) or found
+
+
+class _Table:
+    """One table, on the thread that does everything that enters the kernel.
+
+    The firewall in force is read once and then remembered. It is read again by `check`, and after an error.
+    """
+
+    def __init__(self, connection: Connection, table: TableId, maps: Collection[str], *, owned: bool) -> None:
+        self.id = table
+        self._owned = owned
+        self._connection = connection
+        self._maps = maps
+        self._there: Firewall | None = None
+
+    def claim(self) -> bool:
+        """Make the table ours; tell whether the kernel keeps it."""
+        found = self._find()
+        if found and not found.persists:
+            self._refuse_foreign_chains()
+        maps = [packing.new_map(self.id, name) for name in self._maps]
+        if self._owned:
+            # The flags of a table cannot be changed, so one without them is made anew.
+            renewed = [packing.delete_table(self.id)] if found and not found.persists else []
+            try:
+                self._connection.transact([*renewed, packing.new_table(self.id, _OWNER | _PERSIST), *maps])
+            except Refusal as refusal:
+                if refusal.number != errno.EOPNOTSUPP:
+                    raise
+                self._owned = False
+        if not self._owned:
+            self._connection.transact([packing.new_table(self.id), *maps])
+        return self._owned
+
+    def _refuse_foreign_chains(self) -> None:
+        if foreign := [name for name in self._list(GET_CHAINS, self._read_chain) if "/" not in name]:
+            table = " ".join(self.id)
+            raise FirewallError(
+                f"table {table} has chains that are not from dnsproxy: {', '.join(foreign)}. Move them to "
+                f"another table, or delete them with `nft delete table {table}`. To keep them, remove "
+                "`firewall` from the settings: then dnsproxy fills the sets only"
+            )
+
+    def _find(self) -> Table | None:
+        """Return the table if there is one; FirewallError if it belongs to another process."""
+        found = self._list(GET_TABLES, _read_table).get(self.id[1])
+        if found and found.owner not in (0, self._connection.port):
+            raise FirewallError(
+                f"table {' '.join(self.id)} belongs to another process, probably a running dnsproxy: "
+                "stop that first"
+            )
+        return found
+
+    def _list(
+        self, kind: int, read: Callable[[bytes], Iterable[tuple[_K, _V]]], name: str = ""
+    ) -> dict[_K, _V]:
+        return self._connection.read(packing.listing(kind, self.id, name), read)
+
+    def follow(self, goal: Firewall) -> Iterator[None]:
+        """Put a firewall in force, and pause between two transactions."""
+        if self._there is None:
+            self.claim()
+        there, self._there = self._there or self._read(goal), None  # not known until the last change is made
+        for number, change in enumerate(ruleset.changes(there, goal)):
+            if number:
+                yield
+            self._connection.transact(list(_requests(there, goal, change)))
+        self._there = goal
+
+    def check(self, wanted: Firewall) -> list[str]:
+        """Read everything, and return a sentence for each part that is missing."""
+        self._there = None
+        found = self._find()
+        if not found or found.dormant:
+            return [f"table {' '.join(self.id)} is {'switched off' if found else 'missing'}"]
+        self._there = self._read(wanted)
+        return ruleset.differences(self._there, wanted)
+
+    def remove(self) -> bool:
+        """Delete the table with our firewall; a table with sets only stays. Tell whether it was deleted."""
+        self._there = None
+        found = self._find()
+        chains = self._list(GET_CHAINS, self._read_chain)
+        ours = found is not None and (found.persists or any("/" in name for name in chains))
+        if ours:
+            self._refuse_foreign_chains()
+            self._connection.transact([packing.delete_table(self.id)])
+        return ours
+
+    def _read(self, wanted: Firewall) -> Firewall:
+        """Return the firewall in the kernel. A chain has our rules only if they are equal octet by octet."""
+        hooks = self._list(GET_CHAINS, self._read_chain)
+        rules: dict[str, list[bytes]] = {name: [] for name in hooks}
+        for (chain, _), packed in self._list(GET_RULES, _read_rule).items():
+            rules.setdefault(chain, []).append(packed)
+        chains = {name: _recognised(name, hook, rules[name], wanted) for name, hook in hooks.items()}
+        maps = {
+            name: _ranges(name, self._list(GET_ELEMENTS, _read_element, name))
+            for name in self._list(GET_SETS, _read_map)
+        }
+        return Firewall(self.id, chains, maps)
+
+    def _read_chain(self, body: bytes) -> Iterator[tuple[str, Hook | None]]:
+        found = attributes(body)
+        if text_of(found[1]) == self.id[1]:  # the kernel lists the chains of all tables
+            yield text_of(found[3]), _hook(found)
+
+
+# --- What goes to the kernel ---
+
+
+def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Request]:
+    """Yield the requests of one transaction. Chains exist before a rule or an element names them."""
+    table, chains = wanted.table, wanted.chains
+    yield from (packing.new_map(table, name) for name in change.made)
+    for name in change.unhooked:
+        yield packing.delete_chain(table, name)
+    yield from packing.map_elements(messages.DELETE_ELEMENTS, there, change.unmapped)
+    for name in change.filled:
+        yield packing.new_chain(table, name, chains[name].hook)
+        yield from map(packing.new_set, ruleset.sets_of(table, name, chains[name]))
+    for name in change.filled:
+        if name in there.chains and name not in change.unhooked:
+            yield packing.delete_rules(table, name)
+        yield from packing.new_rules(table, name, chains[name])
+    yield from packing.map_elements(messages.NEW_ELEMENTS, wanted, change.mapped)
+    for name in change.removed:
+        yield packing.delete_rules(table, name)  # they may lead to each other
+    for name in change.removed:
+        yield packing.delete_chain(table, name)
+    for name in (*change.filled, *change.removed):
+        if name in there.chains:
+            kept = ruleset.sets_of(table, name, chains[name]) if name in chains else []
+            former = ruleset.sets_of(table, name, there.chains[name])
+            yield from (packing.delete_set(spec) for spec in former if spec not in kept)
+    yield from (
+        packing.delete_set(SetSpec(*table, name, 4, ports=False, ours=True)) for name in change.unmade
+    )
+
+
+# --- What comes from the kernel ---
+
+
+def _read_table(body: bytes) -> Iterator[tuple[str, Table]]:
+    found = attributes(body)
+    flags = int.from_bytes(found[2])
+    owner = int.from_bytes(found.get(7, b""))
+    yield text_of(found[1]), Table(bool(flags & _PERSIST), bool(flags & _DORMANT), owner)
+
+
+def _hook(chain: dict[int, bytes]) -> Hook | None:
+    """Return the hook among the attributes of a chain."""
+    if 4 not in chain:
+        return None
+    hook = attributes(chain[4], 0)
+    number, priority = int.from_bytes(hook[1]), int.from_bytes(hook[2], signed=True)
+    place = next((place for place, known in packing.HOOKS.items() if known == number), "unknown")
+    return Hook(text_of(chain[7]), place, priority)
+
+
+def _read_rule(body: bytes) -> Iterator[tuple[tuple[str, bytes], bytes]]:
+    """Yield chain and handle of a rule, and its expressions; rules come in their order."""
+    found = attributes(body)
+    yield (text_of(found[2]), found[3]), found.get(messages.RULE_EXPRESSIONS, b"")
+
+
+def _recognised(name: str, hook: Hook | None, rules: Sequence[bytes], wanted: Firewall) -> Chain:
+    """Return the wanted chain if it has these rules; else one that differs from it, with the same sets."""
+    chain = wanted.chains.get(name)
+    if (
+        chain
+        and chain.hook == hook
+        and expressions.same(rules, expressions.packed(chain.rules, chain.endpoint))
+    ):
+        return chain
+    own = re.escape(name.replace("/", ".", 1).encode())
+    named = re.findall(own + rb"\.(?:grant(\d+)-)?(addr|port)([46])\0", b"".join(rules))
+    kinds = (SetKind(word == b"port", int(version), int(until or 0)) for until, word, version in named)
+    return Chain((), hook=hook, kinds=tuple(dict.fromkeys(kinds)))
+
+
+def _read_map(body: bytes) -> Iterator[tuple[str, None]]:
+    """Yield the name of a map or a set of networks. Most sets are endpoints' own, and not even parsed."""
+    if b"dnsproxy/" in body:
+        yield text_of(attributes(body)[2]), None
+
+
+def _read_element(body: bytes) -> Iterator[tuple[tuple[bytes, bool], str]]:
+    """Yield (key, whether an interval starts there) and the chain. Two intervals may meet at a key."""
+    for item in nested(attributes(body).get(ELEMENT_LIST, b"")):
+        found = attributes(item, 0)
+        starts = not int.from_bytes(found.get(3, b"")) & 1
+        verdict = attributes(attributes(found[2], 0)[2], 0) if 2 in found else {}
+        yield (attributes(found[1], 0)[1], starts), text_of(verdict.get(2, b""))
+
+
+def _ranges(name: str, elements: dict[tuple[bytes, bool], str]) -> dict[Key, str]:
+    """Return the elements of a map with the end of each interval."""
+    found = sorted(elements.items())
+    if name == MACS:
+        return {(key, b""): chain for (key, _), chain in found}
+    ends = [key for (key, _), _ in found[1:]] + [b""]
+    return {(key, end): chain for ((key, starts), chain), end in zip(found, ends, strict=False) if starts}

@@ -1,0 +1,377 @@
+"""Sets in the kernel: nftables over a netlink socket.
+
+One worker thread does nearly everything that enters the kernel, in order: a netlink write blocks inside the
+kernel while another transaction holds the lock of nf_tables, also on a non-blocking socket. The event loop
+only waits for the thread. Reading a set takes no lock, but long, if the set is large. So it has a socket of
+its own, and the loop reads one part after another. Here are also the sentences for a person.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import threading
+from contextlib import closing, suppress
+from itertools import groupby
+from operator import itemgetter
+from queue import SimpleQueue
+from time import CLOCK_BOOTTIME, clock_gettime
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from dnsproxy.errors import Cause, DnsproxyError, KernelError, RightsError, SetError
+from dnsproxy.firewall import commands
+from dnsproxy.firewall.elements import key_types
+from dnsproxy.linux.netlink import DUMP, Request, messages
+from dnsproxy.nftables import messages as netlink
+from dnsproxy.nftables import packing
+from dnsproxy.nftables.connection import (
+    DATAGRAM,
+    NO_NF_TABLES,
+    NO_RIGHTS,
+    Connection,
+    Refusal,
+    drop_events_of,
+    event_socket,
+)
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Callable, Collection, Iterable, Sequence
+    from pathlib import Path
+
+    from dnsproxy.firewall.elements import Element, SetSpec, TableId
+    from dnsproxy.nftables.messages import Shape
+
+_T = TypeVar("_T")
+
+_READS = 64  # events read per turn of the loop
+_SETS = 500  # sets created per transaction
+_FEW = 16  # sets that are asked for one by one
+
+
+class Worker:
+    """One thread that does one call after another. The way there and back costs half of an executor's."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._thread = threading.Thread(target=self._work, name="nft", daemon=True)
+        self._thread.start()
+
+    async def run(self, job: Callable[..., _T], *arguments: object) -> _T:
+        """Do a call and return its result. If the caller is cancelled, the call is done all the same."""
+        loop = asyncio.get_running_loop()
+        done: asyncio.Future[_T] = loop.create_future()
+
+        def end(result: _T | None, error: BaseException | None) -> None:
+            if done.cancelled():
+                return
+            if error is None:
+                done.set_result(cast("_T", result))
+            else:
+                done.set_exception(error)
+
+        def call() -> None:
+            try:
+                result, error = job(*arguments), None
+            except BaseException as raised:
+                result, error = None, raised
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(end, result, error)
+
+        self._calls.put(call)
+        return await done
+
+    def _work(self) -> None:
+        while (call := self._calls.get()) is not None:
+            call()
+
+    def close(self) -> None:
+        """End the thread after the calls that were made."""
+        self._calls.put(None)
+        self._thread.join()
+
+
+class NftSets:
+    """The nftables sets of one network namespace: that of the thread which makes the object.
+
+    The methods are those that the NameManager wants. A refused call has changed nothing, except for `ensure`
+    with more than 500 sets to create. They raise SetError with its cause, RightsError without
+    CAP_NET_ADMIN, KernelError without nf_tables; the constructor already may raise the last two.
+    """
+
+    enforces: bool = True
+
+    def __init__(self, connection: Connection | None = None) -> None:
+        self._events = event_socket()
+        self.connection = connection or Connection()
+        drop_events_of(self._events, self.connection.port)
+        self._reader = Connection()
+        self._one_read = asyncio.Lock()
+        self._worker = Worker()
+        self._reading: asyncio.AbstractEventLoop | None = None  # the loop that reads events
+        self._changed = asyncio.Event()
+        self._firewall_changed = False
+        self._watched: set[tuple[int, str, str]] = set()
+        self._timed: set[SetSpec] = set()
+        self._destroys: bool | None = None  # whether the kernel has DESTROYSETELEM; None: not asked yet
+
+    async def ensure(self, specs: Collection[SetSpec]) -> set[SetSpec]:
+        """Create missing tables and sets of ours, and check that every set takes our elements.
+
+        Nothing is created if a set misfits or a set of the user's is missing: ask for the user's sets
+        apart where ours must not wait for them. All sets asked for are watched from here on. Returned are
+        those that are known to be empty.
+        """
+        self._watched.update((netlink.FAMILIES[spec.family], spec.table, spec.name) for spec in specs)
+        return await self.run(self._ensure, specs)
+
+    async def read(self, spec: SetSpec) -> dict[bytes, str]:
+        """Return key -> comment of the elements that are in a set to stay, or until the end of a grant.
+
+        If the set changes meanwhile, elements may be missing. Changes by others are events.
+        """
+        found: dict[bytes, str] = {}
+        try:
+            async with self._one_read:
+                with closing(self._reader.dump(packing.get_elements(spec))) as parts:
+                    for part in parts:
+                        found.update(netlink.read_elements(part, timed=bool(spec.until)))
+                        await asyncio.sleep(0)
+        except Refusal as refusal:
+            raise await self.run(self._error, refusal) from None
+        return found
+
+    async def commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> None:
+        """Delete, then add, in one transaction; return when the kernel has applied it.
+
+        Raises ValueError for more than a transaction can hold; 1,000 elements always fit.
+        """
+        await self.run(self._commit, deletes, adds)
+
+    async def count_rules(self) -> int:
+        """Return the number of rules, in any table, that look into sets that were asked for."""
+        return await self.run(self._count_rules)
+
+    async def foreign_change(self) -> bool:
+        """Return when somebody else has changed a set that was ensured, or its table, since last time.
+
+        True: it was the firewall, so everything may be open.
+        """
+        if self._reading is None:
+            self._reading = asyncio.get_running_loop()
+            self._reading.add_reader(self._events.fileno(), self._read_events)
+        await self._changed.wait()
+        self._changed.clear()
+        firewall, self._firewall_changed = self._firewall_changed, False
+        return firewall
+
+    async def close(self) -> None:
+        """Finish running calls and close the sockets. The sets in the kernel stay."""
+        if self._reading is not None:
+            self._reading.remove_reader(self._events.fileno())
+        self._events.close()
+        self._reader.close()
+        await self.run(self.connection.close)
+        self._worker.close()
+
+    async def share(self, folder: Path | None) -> socket.socket:
+        """Leave the socket to another process between two calls, by a lock in a folder; return the socket.
+
+        None: the other process has ended.
+        """
+        await self.run(self.connection.share, folder)
+        return self.connection.socket
+
+    def watch(self, place: tuple[int, str, str]) -> None:
+        """Report changes there: family, table and set; without a set, those of chains and rules."""
+        self._watched.add(place)
+
+    async def run(self, job: Callable[..., _T], *arguments: object) -> _T:
+        """Call `job` on the thread that does everything that enters the kernel."""
+        return await self._worker.run(self._explained, job, *arguments)
+
+    def _read_events(self) -> None:
+        for _ in range(_READS):
+            try:
+                datagram = self._events.recv(DATAGRAM)
+            except BlockingIOError:
+                return
+            except OSError:  # ENOBUFS: events were lost, so anything may have changed
+                self._firewall_changed = True
+                self._changed.set()
+                return
+            for place in self._watched.intersection(map(netlink.changed, messages(datagram))):
+                self._firewall_changed |= not place[2]  # a set has a name, a chain or a rule has none
+                self._changed.set()
+
+    # --- On the worker thread ---
+
+    def _explained(self, job: Callable[..., _T], *arguments: object) -> _T:
+        try:
+            return job(*arguments)
+        except Refusal as refusal:
+            raise self._error(refusal) from None
+
+    def _error(self, refusal: Refusal) -> DnsproxyError:
+        if not refusal.about:
+            return _refused_whole(refusal.number)
+        if isinstance(refusal.about, str):
+            return SetError(Cause.OTHER, f"the kernel refused {refusal.about}: {os.strerror(refusal.number)}")
+        try:
+            sets = self._sets([refusal.about])
+        except Refusal as second:
+            return _refused_whole(second.number)
+        problem = _problem(refusal.about, sets)
+        if problem and (refusal.number == errno.ENOENT or problem.cause is Cause.MISMATCH):
+            return problem
+        return _refused(refusal.number, refusal.about, sets or {})
+
+    def _probe(self) -> bool:
+        """Tell whether the kernel has DESTROYSETELEM; the first call also meets missing rights."""
+        if self._destroys is None:
+            try:
+                self.connection.transact([packing.probe()])
+            except Refusal as refusal:
+                if refusal.number not in (errno.ENOENT, errno.EINVAL):
+                    raise
+                self._destroys = refusal.number == errno.ENOENT
+        return bool(self._destroys)
+
+    def _ensure(self, specs: Collection[SetSpec]) -> set[SetSpec]:
+        self._probe()
+        tables: dict[TableId, list[SetSpec]] = {}
+        for spec in specs:
+            tables.setdefault((spec.family, spec.table), []).append(spec)
+        found = {table: self._sets(some) for table, some in tables.items()}
+        shapes = {spec: (found[spec.family, spec.table] or {}).get(spec.name) for spec in specs}
+        for spec, shape in shapes.items():
+            problem = _problem(spec, found[spec.family, spec.table])
+            if problem and (shape or not spec.ours):
+                raise problem
+        self._timed = self._timed.difference(specs) | {
+            spec for spec, shape in shapes.items() if shape and shape.timed and not spec.until
+        }
+        requests = [packing.new_table(table) for table, sets in found.items() if sets is None]
+        missing = [spec for spec, shape in shapes.items() if shape is None]
+        requests += [packing.new_set(spec) for spec in missing]
+        for at in range(0, len(requests), _SETS):
+            self.connection.transact(requests[at : at + _SETS])
+        return {spec for spec, shape in shapes.items() if shape is None or shape.elements == 0}
+
+    def _commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> None:
+        destroy = self._probe()
+        requests: list[Request] = []
+        replaced = self._vanishing(adds) if self._timed else []
+        for spec, elements in _by_set((*deletes, *replaced)).items():
+            timeout = self._timeout(spec)
+            requests += packing.delete_elements(spec, elements, destroy=destroy, timeout=timeout)
+        for spec, elements in _by_set(adds).items():
+            requests += packing.add_elements(spec, elements, timeout=self._timeout(spec))
+        if requests:
+            self.connection.transact(requests)
+
+    def _timeout(self, spec: SetSpec) -> int | None:
+        """Return the milliseconds after which the kernel deletes an element, as `add_elements` wants them."""
+        if not spec.until:
+            return 0 if spec in self._timed else None
+        return max(1, int(1000 * (spec.until - clock_gettime(CLOCK_BOOTTIME))))
+
+    def _vanishing(self, elements: Iterable[Element]) -> list[Element]:
+        """Return the elements in sets with timeouts, without those that are in their set to stay.
+
+        An element with a timeout has to be deleted before it is added without one. One without a timeout may
+        be the operator's own. It must keep its comment, which tells that it is not ours to delete.
+        """
+        left = []
+        for spec, some in _by_set(each for each in elements if each.spec in self._timed).items():
+            requests = [packing.get_element(spec, element.key) for element in some]
+            lasting = self.connection.find(requests, netlink.read_elements)
+            left += [element for element in some if element.key not in lasting]
+        return left
+
+    def _count_rules(self) -> int:
+        found = 0
+        for body in self.connection.dump(Request(netlink.GET_RULES, DUMP, 0, b"")):
+            table, names = netlink.sets_in_rule(body)
+            found += any((body[0], table, name) in self._watched for name in names)
+        return found
+
+    def _sets(self, specs: Sequence[SetSpec]) -> dict[str, Shape] | None:
+        """Return these sets of one table, as far as they exist; None if there is no such table.
+
+        Few sets are asked for by their names, because the table may have thousands.
+        """
+        if len(specs) <= _FEW and (
+            found := self.connection.find(list(map(packing.get_set, specs)), netlink.read_sets)
+        ):
+            return found
+        try:
+            return self.connection.read(packing.get_sets(specs[0]), netlink.read_sets)
+        except Refusal as refusal:
+            if refusal.number != errno.ENOENT:
+                raise
+            return None
+
+
+def _by_set(elements: Iterable[Element]) -> dict[SetSpec, list[Element]]:
+    found: dict[SetSpec, list[Element]] = {}
+    for spec, some in groupby(elements, itemgetter(0)):  # those of one set mostly stand together
+        found.setdefault(spec, []).extend(some)
+    return found
+
+
+# --- Sentences ---
+
+
+def _problem(spec: SetSpec, sets: dict[str, Shape] | None) -> SetError | None:
+    """Say why a set, among those of its table, cannot take our elements, and how to mend it."""
+    if sets is None:
+        commands_needed = f"`{commands.add_table(spec)}` and `{commands.add_set(spec)}`"
+        return SetError(
+            Cause.TABLE_MISSING,
+            f"there is no table {spec.family} {spec.table}: create it with {commands_needed}",
+        )
+    if spec.name not in sets:
+        return SetError(
+            Cause.SET_MISSING, f"there is no set {spec}: create it with `{commands.add_set(spec)}`"
+        )
+    shape = sets[spec.name]
+    if shape.fits(spec):
+        return None
+    needed = f"type {' . '.join(key_types(spec))}, without constant, interval or map"
+    mend = f"delete it and the rules that name it, then `{commands.add_set(spec)}`"
+    return SetError(
+        Cause.MISMATCH, f"set {spec} has {shape}, needed is {needed}: {mend}, or name another set"
+    )
+
+
+def _refused(number: int, spec: SetSpec, sets: dict[str, Shape]) -> SetError:
+    """Say why the kernel refused to make a set, or a change to one that has the right shape."""
+    if number == errno.ENFILE and spec.name in sets:
+        size = sets[spec.name].size
+        return SetError(
+            Cause.FULL, f"set {spec} is full (size {size}): declare it with a greater size, or without"
+        )
+    if number == errno.EPERM:
+        hint = (
+            "its table belongs to another program (flag owner), which alone may change it: use another table"
+        )
+    elif number == errno.ERANGE:
+        hint = "its name is too long, nf_tables takes 255 octets: choose shorter names"
+    else:
+        hint = os.strerror(number)
+    return SetError(Cause.OTHER, f"the kernel refused a change to set {spec}, nothing was applied: {hint}")
+
+
+def _refused_whole(number: int) -> DnsproxyError:
+    """Say why the kernel refused a transaction without looking at its requests."""
+    if number == errno.EPERM:
+        return RightsError(NO_RIGHTS)
+    if number == errno.EOPNOTSUPP:
+        return KernelError(NO_NF_TABLES)
+    if number == errno.ENOBUFS:
+        return SetError(Cause.OTHER, "the kernel's answer to a transaction was lost: read the sets again")
+    return SetError(
+        Cause.OTHER, f"the kernel refused a transaction: {os.strerror(number)}; nothing of it was applied"
+    )

@@ -1,0 +1,386 @@
+"""The query log: events (`queryevents.py`) -> JSON lines, written by a thread of its own.
+
+The exchange appends its events to a `Ring` and never waits. Ten times a second the writer's thread empties
+the ring. It writes as many events as the rate allows, drops the others, and writes their number in a line of
+its own. A full disk or a stalled pipe holds up only that thread: the ring overflows, the losses are counted,
+and DNS answers are as fast as before.
+
+Each live reader (`dnsproxy monitor`) has a ring of its own and empties it (`Fan`). A slow reader loses
+events, and gets their number too. Without a file and without readers, nothing is recorded.
+
+A line is one of
+
+    {"ts", "type": "request", "endpoint", "client", "protocol", "name", "qtype", "verdict", "reason", "rule"}
+    {"ts", "type": "response", "endpoint", "client", "protocol", "name", "qtype", "rcode", "addresses",
+     "cnames", "ttl", "upstream_ms", "hold_ms", "server", "cause", "not_learned"}
+    {"ts", "type": "connection", "endpoint", "client", "protocol", "address", "port", "verdict", "reason",
+     "names"}
+    {"ts", "type": "grant", "endpoint", "name", "port", "until", "by", "change"}
+    {"ts", "type": "dropped", "count"}
+
+`ts` is RFC 3339 in UTC; `rule` is null or {"policy", "path", "text", "at": "file:line"}. `cause` is empty if
+the client got the upstream's answer, else
+
+    network, upstream, timeout   no server could be reached, had a usable answer, or answered in time
+    limit                        too many queries were in flight, of all clients or of this one
+    policy                       the policy was swapped meanwhile, and denies the name now
+    hold timeout, set refused    the kernel did not take the addresses in time, or not at all
+    hold limit                   too many answers waited for the kernel
+    stopping                     the proxy ended while the query was in flight or its answer waited
+
+A connection is one that the firewall refused. `names` are [{"name", "until"}]: some names that the endpoint
+knows for the address, and the end of their leases.
+
+A grant allows a name for a time. Its `change` is `granted`, `revoked` or `ended`; `endpoint` is null for all.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import sys
+import threading
+import time
+from collections import deque
+from contextlib import contextmanager, suppress
+from functools import lru_cache
+from json.encoder import encode_basestring_ascii as quoted
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+from dnslib import QTYPE, RCODE
+
+from dnsproxy.config import STDOUT
+from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.proxy.events import ConnectionEvent, GrantEvent, RequestEvent, octets
+from dnsproxy.util import times
+from dnsproxy.util.files import unwritable
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+    from dnsproxy.proxy.events import Event, ResponseEvent
+    from dnsproxy.rules.policy import Rule
+
+RING = 32 * 1024 * 1024  # octets of events that wait for the file; over a second of 20,000 queries/s
+READER = 8 * 1024 * 1024  # octets of events that wait for one live reader
+PERIOD = 0.1  # seconds between two visits of the writer
+LAST_LINES = 1.0  # seconds that a stop waits for the last lines to be written
+
+_TYPES: dict[int, str] = dict(QTYPE.forward)
+_RCODES: dict[int, str] = dict(RCODE.forward)
+_PROTOCOLS = {1: "icmp", 58: "ipv6-icmp", **PROTOCOLS}
+
+_append = deque.append  # `super()` would look it up for every event
+
+
+class Ring(deque["Event"]):
+    """Events that wait for their reader, in a limited number of octets.
+
+    `appended` counts all that ever came, from which the losses are derived. One thread appends and another
+    may take, so each of the two has a count of its own.
+    """
+
+    __slots__ = ("_limit", "_put", "_taken", "appended")
+
+    def __init__(self, limit: int = RING) -> None:
+        super().__init__()
+        self.appended = 0
+        self._limit = limit
+        self._put = 0  # octets that came, without those of events that were lost here
+        self._taken = 0
+
+    def append(self, event: Event, /) -> None:
+        """Add an event; a full ring loses its oldest ones."""
+        _append(self, event)
+        self.appended += 1
+        self._put += octets(event)
+        while self._put - self._taken > self._limit:
+            try:
+                self._put -= octets(self.popleft())
+            except IndexError:  # the reader was faster
+                break
+
+    def take(self, most: float = inf) -> list[Event]:
+        """Remove the oldest events and return them: all, or those that bring the octets to `most`."""
+        events: list[Event] = []
+        end = self._taken + most
+        with suppress(IndexError):  # a large event that came meanwhile has replaced many
+            for _ in range(len(self)):
+                if self._taken >= end:
+                    break
+                events.append(self.popleft())
+                self._taken += octets(events[-1])
+        return events
+
+
+class Drain:
+    """Takes the events to write from a ring: at most `rate` a second. All others are lost.
+
+    The number of lost events is derived: appended, but neither waiting nor written.
+    """
+
+    def __init__(self, ring: Ring, rate: int, now: float) -> None:
+        self._ring = ring
+        self._rate = rate
+        self._allowance = float(rate)
+        self._then = now
+        self._written = 0
+        self._reported = 0
+
+    def take(self, now: float) -> list[Event]:
+        """Empty the ring and return the events that may be written at `now` (seconds)."""
+        self._allowance = min(self._rate, self._allowance + (now - self._then) * self._rate)
+        self._then = now
+        kept = self._ring.take()[: int(self._allowance)]
+        self._allowance -= len(kept)
+        return kept
+
+    def lost(self, taken: int) -> int:
+        """Return the number of lost events that is not reported yet; `taken` ones are about to be written."""
+        return max(0, self._ring.appended - len(self._ring) - self._written - self._reported - taken)
+
+    def wrote(self, events: int, lost: int) -> None:
+        """Note that some events, and the number of some lost ones, are in the file."""
+        self._written += events
+        self._reported += lost
+
+
+class Fan:
+    """Passes events on to the file's ring, if there is a file, and to one ring for each live reader.
+
+    `record` is called with the object that events are appended to from now on, or with None to record
+    nothing.
+    """
+
+    def __init__(self, record: Callable[[Any], object], file: Ring | None = None) -> None:
+        self._record = record
+        self._file = file
+        self._readers: dict[int, Ring] = {}
+        self._switch()
+
+    def __len__(self) -> int:
+        """Return the number of live readers."""
+        return len(self._readers)
+
+    @property
+    def recording(self) -> bool:
+        """Tell whether events are recorded."""
+        return self._file is not None or bool(self._readers)
+
+    @contextmanager
+    def subscribe(self, limit: int = READER) -> Iterator[Ring]:
+        """Lend a ring for one reader, which has to empty it; every event is appended to it as well."""
+        ring = Ring(limit)
+        self._readers[id(ring)] = ring
+        self._switch()
+        try:
+            yield ring
+        finally:
+            del self._readers[id(ring)]
+            self._switch()
+
+    def _switch(self) -> None:
+        rings = [*([] if self._file is None else [self._file]), *self._readers.values()]
+        self._record(_Copies(rings) if len(rings) > 1 else rings[0] if rings else None)
+
+
+class _Copies:
+    """Appends each event to several rings."""
+
+    __slots__ = ("_rings",)
+
+    def __init__(self, rings: list[Ring]) -> None:
+        self._rings = rings
+
+    def append(self, event: Event) -> None:
+        for ring in self._rings:
+            ring.append(event)
+
+
+def render(event: Event, ahead: float) -> str:
+    """Return an event as one line of JSON; `ahead` is wall time minus monotonic time."""
+    if isinstance(event, ConnectionEvent):
+        return _connection(event, ahead)
+    if isinstance(event, GrantEvent):
+        return _grant(event, ahead)
+    if isinstance(event, RequestEvent):
+        kind, rest = "request", _request(event)
+    else:
+        kind, rest = "response", _response(event)
+    return (
+        f'{{"ts":"{times.to_text(event.at + ahead)}","type":"{kind}","endpoint":{quoted(event.endpoint)}'
+        f',"client":{_address(event.client)},"protocol":"{"tcp" if event.stream else "udp"}"'
+        f',"name":{"null" if event.name is None else _name(event.name)}'
+        f',"qtype":"{_TYPES.get(event.qtype) or f"TYPE{event.qtype}"}"{rest}}}\n'
+    )
+
+
+def render_lost(count: int, wall: float) -> str:
+    """Return the line with the number of events that are missing here."""
+    return f'{{"ts":"{times.to_text(wall)}","type":"dropped","count":{count}}}\n'
+
+
+def _request(event: RequestEvent) -> str:
+    verdict = event.verdict
+    if verdict is None:
+        return ',"verdict":"denied","reason":"unknown client","rule":null'
+    rule = "null" if verdict.rule is None else _rule(verdict.rule)
+    return f',"verdict":"{event.outcome}","reason":{quoted(verdict.reason)},"rule":{rule}'
+
+
+def _response(event: ResponseEvent) -> str:
+    return (
+        f',"rcode":"{_RCODES.get(event.rcode) or f"RCODE{event.rcode}"}"'
+        f',"addresses":[{",".join(map(_address, event.addresses))}]'
+        f',"cnames":[{",".join(map(_name, event.cnames))}]'
+        f',"ttl":{"null" if event.ttl is None else event.ttl}'
+        f',"upstream_ms":{event.upstream * 1000:.3f},"hold_ms":{event.held * 1000:.3f}'
+        f',"server":{quoted(event.server)},"cause":{quoted(event.cause)}'
+        f',"not_learned":[{",".join(map(_address, event.not_learned))}]'
+    )
+
+
+def _connection(event: ConnectionEvent, ahead: float) -> str:
+    known = [f'{{"name":{_name(name)},"until":"{times.to_text(end + ahead)}"}}' for name, end in event.names]
+    return (
+        f'{{"ts":"{times.to_text(event.at + ahead)}","type":"connection","endpoint":{quoted(event.endpoint)}'
+        f',"client":{_address(event.client)},"protocol":"{_PROTOCOLS.get(event.protocol, event.protocol)}"'
+        f',"address":{_address(event.target)},"port":{event.port or "null"}'
+        f',"verdict":"{event.outcome}","reason":{quoted(event.reason)},"names":[{",".join(known)}]}}\n'
+    )
+
+
+def _grant(event: GrantEvent, ahead: float) -> str:
+    fields = {
+        "ts": times.to_text(event.at + ahead), "type": "grant", "endpoint": event.endpoint or None,
+        "name": names.to_text(event.name), "port": event.port, "until": times.to_text(event.until),
+        "by": event.by, "change": event.outcome,
+    }  # fmt: skip
+    return json.dumps(fields, separators=(",", ":")) + "\n"
+
+
+@lru_cache(8192)
+def _name(name: bytes) -> str:
+    return quoted(names.to_text(name))
+
+
+@lru_cache(8192)
+def _address(address: bytes) -> str:
+    return f'"{addresses.to_text(address)}"'
+
+
+@lru_cache(8192)
+def _rule(rule: Rule) -> str:
+    return (
+        f'{{"policy":{quoted(rule.policy)},"path":{quoted(rule.path)},"text":{quoted(rule.text)}'
+        f',"at":{quoted(f"{rule.file}:{rule.line}")}}}'
+    )
+
+
+class EventWriter:
+    """The thread that writes a ring's events to a file (`-`: standard output).
+
+    A named pipe without a reader is opened as soon as it has one.
+    """
+
+    def __init__(self, ring: Ring, file: Path, *, rate: int, say: Callable[[str], None]) -> None:
+        """`say` is called from the writer's thread with the reason when events cannot be written, once."""
+        self._file = file
+        self._say = say
+        self._drain = Drain(ring, rate, time.monotonic())
+        self._stopped = threading.Event()
+        self._reopen = False
+        self.problem: str | None = None  # why events are lost
+        self._cut = False  # the file ends in half a line
+        self._output = _opened(file)
+        self._thread = threading.Thread(target=self._run, name="events", daemon=True)
+        self._thread.start()
+
+    def reopen(self) -> None:
+        """Open the file again by its name at the next visit, for log rotation."""
+        self._reopen = True
+
+    def stop(self) -> None:
+        """Write the last events and end; a file that does not take them is given up after LAST_LINES."""
+        self._stopped.set()
+        self._thread.join(LAST_LINES)
+
+    def _run(self) -> None:
+        while not self._stopped.wait(PERIOD):
+            self._visit()
+        self._visit()
+
+    def _visit(self) -> None:
+        try:
+            if self._reopen or self._output is None:
+                self._reopen = False
+                self._swap()
+            self._write()
+            self.problem = None
+        except Exception as error:  # whatever it is, the thread goes on with the next events
+            known, self.problem = self.problem, str(error) or type(error).__name__
+            if known is None:
+                self._say(f"events are lost, and only counted, until this is mended: {self.problem}")
+
+    def _swap(self) -> None:
+        old, self._output = self._output, _opened(self._file)
+        self._cut = False
+        if old is not None and self._file != STDOUT:
+            os.close(old)
+
+    def _write(self) -> None:
+        now = time.monotonic()
+        ahead = time.time() - now
+        events = self._drain.take(now)
+        lost = self._drain.lost(len(events))
+        if self._output is None:
+            raise OSError(errno.ENXIO, "the pipe has no reader", str(self._file))
+        lines = [render(event, ahead) for event in events]
+        if lost:
+            lines.append(render_lost(lost, now + ahead))
+        self._append(self._output, "".join(lines).encode(), len(events), lost)
+
+    def _append(self, output: int, text: bytes, events: int, lost: int) -> None:
+        """Write lines for events and one for the lost ones; note the lines that were written whole."""
+        if self._cut:
+            os.write(output, b"\n")
+            self._cut = False
+        written = 0
+        try:
+            while written < len(text):
+                written += os.write(output, text[written:])
+        finally:
+            lines = text.count(b"\n", 0, written)
+            self._drain.wrote(min(lines, events), lost if lines > events else 0)
+            half = written - (text.rfind(b"\n", 0, written) + 1)
+            self._cut = half > 0 and not _taken_back(output, half)
+
+
+def _taken_back(output: int, octets: int) -> bool:
+    """Cut the last octets off a file; tell whether it was possible."""
+    try:
+        os.ftruncate(output, os.fstat(output).st_size - octets)
+    except OSError:  # a pipe, or a terminal
+        return False
+    return True
+
+
+def _opened(file: Path) -> int | None:
+    """Return a descriptor to append to, None for a pipe without a reader.
+
+    Other users may not read the file: it has the names that each client asked for.
+    """
+    if file == STDOUT:
+        return sys.stdout.fileno()
+    try:
+        output = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NONBLOCK, 0o640)
+    except OSError as error:
+        if error.errno == errno.ENXIO and file.is_fifo():
+            return None
+        raise unwritable(file, error) from None
+    os.set_blocking(output, True)  # only this thread waits
+    return output

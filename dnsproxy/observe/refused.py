@@ -1,0 +1,108 @@
+"""Refused connections: from the kernel's reports to events, and to numbers for each endpoint.
+
+The firewall reports at most five refused packets a second for each of its rules that refuse, so a client that
+scans costs next to nothing here. An endpoint can have many such rules. Its events are limited once more, so
+that they leave room for those of others in the query log.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.firewall.elements import comment
+from dnsproxy.firewall.ruleset import EVENTS
+from dnsproxy.proxy.events import ConnectionEvent
+from dnsproxy.proxy.seen import NAMES as KNOWN
+
+if TYPE_CHECKING:
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.nftables.nflog import Refused
+    from dnsproxy.proxy.exchange import Events
+    from dnsproxy.proxy.seen import Seen
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+
+NAMES: Final = 8  # in one event; an address can have a hundred thousand
+
+REASONS: Final = {"stranger": "unknown client", "forged": "forged sender"}
+NOT_ALLOWED: Final = "the policy refuses this connection"
+
+
+class RefusedConnections:
+    """Counts reports in `counts`, by sender and by the outcome `denied` or `audited`.
+
+    A sender is the key of an endpoint, `stranger` or `forged`. The operator decides how many endpoints there
+    are, so `counts` needs no bound.
+    """
+
+    def __init__(self, plan: Plan, seen: Seen) -> None:
+        self.counts: Counter[tuple[str, str]] = Counter()
+        self._plan = plan
+        self._seen = seen
+        self._table: EndpointTable | None = None  # that `_found` is of
+        self._found: dict[str, Endpoint] = {}  # by the name in a report
+        self._events: Events | None = None
+        self._second = 0
+        self._recent: Counter[str] = Counter()  # events of this second by sender
+
+    def set_events(self, events: Events | None) -> None:
+        """Record events from here on into something with `append`, or none at all."""
+        self._events = events
+
+    def add(self, packet: Refused, now: float) -> None:
+        """Count and remember a refused packet, and record its event if somebody wants events."""
+        endpoint = self._endpoint(packet.sender)
+        key = "" if endpoint is None else endpoint.key
+        audited = endpoint is not None and self._plan.force.policy.connections(endpoint).audited
+        sender = key or ("forged" if packet.sender == "forged" else "stranger")
+        self.counts[sender, "audited" if audited else "denied"] += 1
+        known = self._names(key, packet.target)
+        if key:
+            target = packet.target, packet.protocol, packet.port
+            self._seen.connection(key, target, (name for name, _ in known), now, audited=audited)
+        if self._events is None:
+            return
+        if int(now) != self._second:
+            self._second = int(now)
+            self._recent.clear()
+        self._recent[sender] += 1
+        if self._recent[sender] <= EVENTS:
+            reason = REASONS.get(sender, NOT_ALLOWED)
+            self._events.append(
+                ConnectionEvent(
+                    now,
+                    key,
+                    packet.source,
+                    packet.target,
+                    packet.port,
+                    packet.protocol,
+                    audited,
+                    reason,
+                    known[:NAMES],
+                )
+            )
+
+    def _endpoint(self, sender: str) -> Endpoint | None:
+        """Return the endpoint that a report names; None if there is none, or none any more."""
+        table = self._plan.force.endpoints
+        if table is not self._table:
+            self._table = table
+            self._found = {comment(f"{each.namespace}.{each.name}"): each for each in table.endpoints}
+        return self._found.get(sender)
+
+    def _names(self, key: str, address: bytes) -> tuple[tuple[bytes, float], ...]:
+        """Return some names that an endpoint has, or had, for an address, with the ends of their leases."""
+        cache = self._plan.caches.endpoints.get(key)
+        if cache is None:
+            return ()
+        leases = [(name, cache.lookup(name, address)) for name in islice(cache.holders(address), KNOWN)]
+        if leases:
+            return tuple((name, lookup.expiry) for name, lookup in leases if lookup is not None)
+        zombies = self._plan.caches.zombies[key]
+        if (zombie := zombies.of(address)) is not None:
+            return tuple((name, zombie.pending_at) for name in islice(zombie.names, KNOWN))
+        if (gone := zombies.departed.get(address)) is not None:
+            return tuple((name, gone.when) for name in gone.names[:KNOWN])
+        private = self._plan.unlearned.get((key, address))
+        return () if private is None else ((private[1], private[0]),)

@@ -1,0 +1,139 @@
+"""The two events of a query, its request with the verdict and its response; refused connections; grants.
+
+The exchange makes those of queries, `refused.py` those of connections, `grants.py` those of grants.
+`events.py` writes all as lines of JSON. With the query log on there are two for each query, so
+`tuple.__new__` makes them, which takes half the time of a call of the class:
+
+    new_event(RequestEvent, (now, endpoint, ...))
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dnsproxy.proxy.queries import Answer, Client, Query
+    from dnsproxy.rules.policy import Grants, Verdict
+
+
+class RequestEvent(NamedTuple):
+    """A query came in and was judged. Without a verdict, no endpoint has the client's address."""
+
+    at: float  # monotonic seconds
+    endpoint: str  # its key, "" for a client that no endpoint has
+    client: bytes  # packed address
+    stream: bool  # over TCP
+    name: bytes | None
+    qtype: int
+    verdict: Verdict | None
+
+    @property
+    def outcome(self) -> str:
+        """Return `allowed`, `denied`, or `audited`: answered, but denied if the policy was enforced."""
+        if self.verdict is None:
+            return "denied"
+        return "allowed" if self.verdict.allowed else "audited" if self.verdict.audited else "denied"
+
+
+class ResponseEvent(NamedTuple):
+    """A client got its response. An empty `cause` means that it is the answer of an upstream server."""
+
+    at: float
+    endpoint: str
+    client: bytes
+    stream: bool
+    name: bytes | None
+    qtype: int
+    rcode: int
+    addresses: tuple[bytes, ...]
+    cnames: tuple[bytes, ...]
+    ttl: int | None
+    upstream: float  # seconds from the query to the upstream's answer
+    held: float  # seconds that the answer waited for the kernel
+    server: str
+    cause: str
+    not_learned: tuple[bytes, ...]  # private addresses that nothing permits
+
+    @property
+    def outcome(self) -> str:
+        """Return `allowed`, or `failed` where the response is one of ours."""
+        return "failed" if self.cause else "allowed"
+
+
+class ConnectionEvent(NamedTuple):
+    """The firewall refused a packet of a client, or would have done so without audit mode.
+
+    `names` are some of the names by which the endpoint knows the target, each with the end of its lease. If
+    that is over, the time tells since when the address has been closed.
+    """
+
+    at: float
+    endpoint: str  # its key, "" for a client that no endpoint has
+    client: bytes
+    target: bytes  # packed address
+    port: int  # 0 where the protocol has none
+    protocol: int  # its IANA number
+    audited: bool  # it passed, because the endpoint is in audit mode
+    reason: str
+    names: tuple[tuple[bytes, float], ...]
+
+    @property
+    def outcome(self) -> str:
+        """Return `denied`, or `audited`: it passed, but is denied if the policy is enforced."""
+        return "audited" if self.audited else "denied"
+
+
+class GrantEvent(NamedTuple):
+    """A name was `granted` for a time, this was `revoked`, or it has `ended`: the `outcome`."""
+
+    at: float
+    endpoint: str  # its key, "" for all endpoints
+    name: bytes
+    port: int | None
+    until: float  # seconds since 1970
+    by: str
+    outcome: str
+
+
+Event: TypeAlias = RequestEvent | ResponseEvent | ConnectionEvent | GrantEvent
+
+new_event: Final = tuple.__new__
+
+
+def request(client: Client, name: bytes, qtype: int, verdict: Verdict | None, now: float) -> RequestEvent:
+    """Return the event of a query that was judged now."""
+    endpoint = client.view.endpoint.key if client.view else ""
+    return new_event(RequestEvent, (now, endpoint, client.source, client.stream, name, qtype, verdict))
+
+
+def response(
+    query: Query,
+    wire: bytes,
+    answer: Answer,
+    cause: str,
+    now: float,
+    held: float,
+    permits: Callable[[Grants, bytes], bool],
+) -> ResponseEvent:
+    """Return the event of a reply. The answer came now, and the reply has left `held` seconds later."""
+    client, grants, end = query.client, query.verdict.grants, query.end
+    return new_event(ResponseEvent, (
+        now + held, client.view.endpoint.key if client.view else "", client.source, client.stream, query.name,
+        query.wire[end - 4] << 8 | query.wire[end - 3], wire[3] & 15, answer.addresses, answer.cnames,
+        answer.ttl, now - query.started, held, str(answer.server or ""), cause,
+        tuple(address for address in answer.addresses if not permits(grants, address)),
+    ))  # fmt: skip
+
+
+EVENT: Final = 700  # octets of memory at most, without addresses and other names: one name has 255
+ADDRESS: Final = 64
+NAME: Final = 300
+
+
+def octets(event: Event) -> int:
+    """Return the memory that an event takes at most. An answer may have 4,000 addresses: 250 KB."""
+    if isinstance(event, ResponseEvent):
+        return EVENT + ADDRESS * len(event.addresses) + NAME * len(event.cnames)
+    return EVENT + NAME * len(event.names) if isinstance(event, ConnectionEvent) else EVENT

@@ -1,0 +1,647 @@
+"""The life of every query, as decisions: octets in, an action out.
+
+The exchange owns no socket and no clock. An *action* says "give these octets to this sink"; None means
+silence.
+
+    client -> query()   not a query: silence; malformed: FORMERR; unknown client: REFUSED
+                        a query of our own that a redirect has sent back: silence, so that it ends
+                        a zone transfer (AXFR, IXFR): REFUSED
+                        the policy denies the name: the denial, at once; nothing leaves this host
+                        the policy allows the name, and the cache has the answer: it is released
+                        else the query waits for a flight (flights.py)
+    server -> answer()  it answers no flight on this socket: dropped, the wait goes on
+                        an error such as SERVFAIL: the next server is asked; the last such answer is passed on
+                        else it is released to each query of the flight
+    timer  -> expire()  a server is late: the next one is asked; a query is late: SERVFAIL
+    socket -> lost()    refused or closed: the next server is asked at once
+    end    -> stop()    SERVFAIL to all queries that wait
+
+Each query for which `query` returns an action gets one reply, now or later. A query without an action gets
+none.
+
+To *release* an answer to a query takes three steps, the same for every source of answers:
+
+    judge   a query from before a reload is judged by the new rules. If they deny its name, the client gets
+            the denial and the answer teaches nothing
+    learn   the plan learns the addresses for the client's endpoint. If the kernel lacks one of them, the
+            answer is held until the kernel has them all
+    reply   the client gets the server's octets under its own ID, or TC if they are too many for it
+
+reader.py decides which addresses an answer teaches, and which ones are stripped from it. answers.py has the
+two caches of answers.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from math import ceil
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+
+from dnsproxy.cache.aliases import Alias, Aliases, zones_above
+from dnsproxy.cache.answers import LAST, OPT, RETRY, STALE_TTL, Answers, life_of, packet_of, renewed
+from dnsproxy.errors import FormError
+from dnsproxy.namemanager.waiting import Hold
+from dnsproxy.proxy.clients import Clients
+from dnsproxy.proxy.events import new_event, request, response
+from dnsproxy.proxy.flights import OwnQueryError
+from dnsproxy.proxy.queries import Answer, Client, Query
+from dnsproxy.proxy.reader import Reader
+from dnsproxy.proxy.seen import Seen
+from dnsproxy.rules.policy import Grants, Verdict
+from dnsproxy.util.histogram import Histogram
+from dnsproxy.wire import message
+from dnsproxy.wire.actions import EACH, LATER
+from dnsproxy.wire.message import NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from dnsproxy.cache.answers import Known
+    from dnsproxy.firewall.elements import Element
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.proxy.flights import Flight, Flights
+    from dnsproxy.proxy.queries import Datagram
+    from dnsproxy.proxy.servers import Channel
+    from dnsproxy.rules.policy import View
+    from dnsproxy.rules.snapshot import InForce
+    from dnsproxy.wire.actions import Action, Sink
+
+UPSTREAM_SECONDS: Final = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
+PATIENCE: Final = 1.8  # seconds that a query waits for a server if there is a stale answer (RFC 8767)
+REFRESH: Final = RETRY - 0.1  # seconds that a query of our own waits for the fresh form of a stale answer
+NAME: Final = 12  # where the name starts in a query
+DENIALS: Final = {"nxdomain": NXDOMAIN, "refused": REFUSED}
+COUNTS: Final = (
+    "queries", "malformed", "strangers", "denied", "audited", "forwarded", "joined", "limited", "looped",
+    "answers", "strays", "broken", "retries", "timeouts", "failures", "held",
+    "hits", "misses", "stale", "refreshes",
+)  # fmt: skip
+
+Trouble: TypeAlias = tuple[str, tuple[int, str]]  # its word in events, its Extended DNS Error
+UNREACHABLE: Final[Trouble] = ("network", (message.NETWORK_ERROR, "no upstream server can be reached"))
+UNUSABLE: Final[Trouble] = ("upstream", (message.NO_REACHABLE_AUTHORITY, "no usable answer from upstream"))
+TIMED_OUT: Final[Trouble] = (
+    "timeout",
+    (message.NO_REACHABLE_AUTHORITY, "no upstream server answered in time"),
+)
+STOPPED: Final[Trouble] = ("stopping", (message.NOT_READY, "the proxy is being stopped"))
+CROWDED: Final[Trouble] = ("limit", (message.OTHER, "too many queries in flight"))
+LOOP: Final = (
+    "the proxy's own queries come back to it. Exempt them from the redirect of port 53, by their mark "
+    "(`upstream.mark`) or by the user of the daemon"
+)
+NO_TRANSFER: Final = Verdict(False, None, "zone transfers are not passed on", Grants(), cnames=False)
+ZONE: Final = Verdict(True, None, "DNSSEC needs the keys above an allowed name", Grants(), cnames=False)
+STRANGER: Final = (message.PROHIBITED, "unknown client")
+NO_EDNS: Final = (message.SMALLEST, False)
+NOT_APPLIED: Final = (message.NOT_READY, "the firewall did not take the addresses")
+
+AskMachine: TypeAlias = "Callable[[bytes, Callable[[float], None]], bool]"
+
+
+class Events(Protocol):
+    """Takes events: a ring, or something that passes them on."""
+
+    def append(self, event: tuple[Any, ...], /) -> None:
+        """Take one event; never blocks, never raises."""
+
+
+class Holds(Protocol):
+    """The name manager, as far as the exchange is concerned."""
+
+    def keep(self, wire: bytes, hold: Hold) -> None:
+        """Keep an answer until the kernel has its elements, or until its deadline."""
+
+
+NO_ANSWER: Final = Answer(b"", (), None, (), 0, (), None)
+
+
+class HeldReply(Hold):
+    """A reply that waits until the kernel has its addresses. It refers to nothing that refers to it."""
+
+    __slots__ = ("_answer", "_exchange", "_query")
+
+    def __init__(
+        self,
+        exchange: Exchange,
+        query: Query,
+        answer: Answer,
+        wire: bytes,
+        elements: tuple[Element, ...],
+        since: float,
+        deadline: float,
+    ) -> None:
+        assert query.client.view is not None
+        owner = query.client.view.endpoint.key
+        super().__init__(elements, query.sink, query.peer, since, deadline, owner)
+        self.wire = wire
+        self._exchange = exchange
+        self._query = query
+        self._answer = answer
+
+    def refusal(self) -> bytes:
+        """Return SERVFAIL with the reason."""
+        return message.reply(self._query.wire, self._query.end, SERVFAIL, ede=NOT_APPLIED)
+
+    def judge(self) -> bytes | tuple[Element, ...]:
+        """Return the denial, the refusal, or the elements that the reply opens by the rules in force."""
+        found = self._exchange.judge_held(self._query, self._answer, self)
+        return self.refusal() if found is None else found
+
+    def done(self, wire: bytes, cause: str, held: float) -> None:
+        """Pass the end of the wait on to the exchange."""
+        self._exchange.report(self._query, wire, self._answer, cause, self.since, held)
+
+
+class Exchange:
+    """Judges queries and releases answers. Times are seconds on one monotonic clock."""
+
+    def __init__(
+        self,
+        *,
+        force: InForce,
+        flights: Flights,
+        plan: Plan,
+        holds: Holds,
+        ask_machine: AskMachine = lambda *_: False,
+        hold: float = 0.1,
+        queries: int = 16_384,
+        clients: int = 65_536,
+        alias_ttl: int = 3_600,
+        maximum_ttl: int = 604_800,
+        events: Events | None = None,
+        answers: Answers | None = None,
+    ) -> None:
+        """`ask_machine` finds the MAC address of a client and calls back with the time; False: it cannot.
+
+        `hold` is how long an answer may wait for the kernel; `alias_ttl` the least life of an alias. A TTL
+        above `maximum_ttl` is shortened, for the lease of the addresses and in the answer.
+
+        `queries` limits the queries in flight. An endpoint may have as many as there are free places, so
+        there is room for others. `clients` limits the client addresses that are remembered for each
+        transport. Without `answers`, nothing is cached. `upstream_seconds` counts usable answers by the time
+        since the first query for them.
+        """
+        self.flights = flights
+        self.clients = Clients(force, flights, plan.opened.packets, clients)
+        self.aliases = Aliases()
+        self._zones = Aliases()  # whose keys may be asked for
+        self.seen = Seen()
+        self.answers = Answers(0) if answers is None else answers
+        plan.opened.packets.most = self.answers.most
+        self.counts = dict.fromkeys(COUNTS, 0)
+        self.upstream_seconds = Histogram(UPSTREAM_SECONDS)
+        self._force = force
+        self._plan = plan
+        self._holds = holds
+        self._ask_machine = ask_machine
+        self._hold_time = hold
+        self._limit = queries
+        self._alias_ttl = alias_ttl
+        self._events = events
+        self._reader = Reader(force, maximum_ttl)
+        self._answers_before_loop = -2  # the count of answers when a query of ours came back
+
+    def enforce(self, force: InForce) -> None:
+        """Put other rules in force, also for the queries in flight."""
+        self._force = force
+        self.clients.enforce(force)
+        self._reader.enforce(force)
+        self._plan.opened.packets.clear()
+
+    def set_events(self, events: Events | None) -> None:
+        """Record events from here on into something with `append`, or none at all."""
+        self._events = events
+        self._plan.opened.packets.clear()  # each packet has its events
+
+    @property
+    def problem(self) -> str:
+        """Tell why no query reaches a server, or return "" if there is no such problem.
+
+        A client can guess the ID of a query in flight, so answers after it end the suspicion. One answer does
+        not count: it can be our own denial of the query that came back.
+        """
+        return LOOP if self.counts["answers"] - self._answers_before_loop <= 1 else ""
+
+    # -- a query comes in -------------------------------------------------------------------------------
+
+    def query(
+        self,
+        wire: bytes,
+        source: bytes,
+        sink: Sink,
+        peer: Any,  # noqa: ANN401 - the sink alone knows its peers
+        now: float,
+        *,
+        stream: bool,
+    ) -> Action | None:
+        """Judge one message from the client at `source`, a packed address. Return None for silence."""
+        counts = self.counts
+        counts["queries"] += 1
+        client = self.clients.known[stream].get(source) or self.clients.meet(source, stream=stream)
+        view = client.view
+        try:
+            name, end = message.read_query(wire, view.verdicts if view is not None else ())
+        except FormError:
+            counts["malformed"] += 1
+            code = message.refusal(wire)
+            return None if code is None else (sink, message.reply(wire, None, code), peer)
+        if view is None:
+            if self._waits_for_machine(wire, source, sink, peer, stream=stream):
+                counts["queries"] -= 1  # it comes again
+                return LATER
+            counts["strangers"] += 1
+            client.refused = now, name
+            self._record(client, name, message.qtype(wire, end), None, now)
+            self._notice_loop(wire, end)
+            return sink, self._denial(client, wire, end), peer
+        verdict = view.verdicts.get(name) or view.verdict(name)
+        owner = name
+        if not verdict.allowed or wire[end - 3] > 250:  # no type that clients often ask for is that high
+            owner, verdict = self._except(view, name, message.qtype(wire, end), verdict, now)
+        if self._events is not None:
+            self._record(client, name, message.qtype(wire, end), verdict, now)
+        if not verdict.allowed:
+            self.seen.query(view.endpoint.key, name, verdict, now)
+            if not verdict.audited:
+                counts["denied"] += 1
+                self._notice_loop(wire, end)
+                return sink, self._denial(client, wire, end), peer
+            counts["audited"] += 1
+        query = Query(wire, end, name, owner, verdict, client, sink, peer, now)
+        if self.answers.most and (action := self._recall(query, now)) is not None:
+            return action
+        flights = self.flights
+        if flights.waiting + client.places.taken >= self._limit:
+            counts["limited"] += 1
+            return self._fail(query, CROWDED, now)
+        try:
+            action = flights.ask(query, now)
+        except OwnQueryError:
+            self._notice_loop(wire, end)
+            return None
+        counts["joined" if action is LATER else "forwarded"] += 1
+        return action or self._fail(query, UNREACHABLE, now)
+
+    def _except(
+        self, view: View, name: bytes, qtype: int, verdict: Verdict, now: float
+    ) -> tuple[bytes, Verdict]:
+        """Return the owner and the verdict of a query for which more than its name counts."""
+        if qtype in message.TRANSFERS:
+            return name, NO_TRANSFER
+        if not verdict.allowed and (alias := self.aliases.find(view.endpoint.key, name, now)) is not None:
+            theirs = view.verdict(alias.owner)
+            if theirs.cnames:
+                return alias.owner, theirs
+        if not verdict.allowed and qtype in message.ZONE_TYPES and self._has_keys(view, name, now):
+            return name, ZONE
+        return name, verdict
+
+    def _has_keys(self, view: View, name: bytes, now: float) -> bool:
+        """Tell whether a name is above one that an endpoint may know, so that DNSSEC needs its keys."""
+        return view.is_above(name) or self._zones.find(view.endpoint.key, name, now) is not None
+
+    def _notice_loop(self, wire: bytes, end: int) -> None:
+        """Remember it if a query is one of our own, which a redirect has sent back.
+
+        The reply stays the same. Otherwise a client could find out the IDs of queries in flight.
+        """
+        if self.flights.has_sent(wire, end):
+            self.counts["looped"] += 1
+            self._answers_before_loop = self.counts["answers"]
+
+    def _waits_for_machine(
+        self,
+        wire: bytes,
+        source: bytes,
+        sink: Sink,
+        peer: Any,  # noqa: ANN401 - the sink alone knows its peers
+        *,
+        stream: bool,
+    ) -> bool:
+        """Judge a query later if its endpoint depends on a MAC address that is not known yet."""
+
+        def judge(now: float) -> None:
+            action = self.query(wire, source, sink, peer, now, stream=stream)
+            if action is not None:
+                to, reply, whom = action
+                to.send(reply, whom)
+
+        return self._force.endpoints.depends_on_machine(source) and self._ask_machine(source, judge)
+
+    def _denial(self, client: Client, wire: bytes, end: int) -> bytes:
+        if client.view is None:
+            return message.reply(wire, end, REFUSED, ede=STRANGER)
+        if message.qtype(wire, end) in message.TRANSFERS:
+            return message.reply(wire, end, REFUSED, ede=(message.NOT_SUPPORTED, NO_TRANSFER.reason))
+        endpoint = client.view.endpoint
+        code = DENIALS[endpoint.deny or self._force.deny]
+        ede = (message.BLOCKED, f"not allowed for {endpoint.key}")
+        return message.reply(
+            wire, end, code, soa_ttl=self._force.deny_ttl if code == NXDOMAIN else None, ede=ede
+        )
+
+    # -- answers from the cache -------------------------------------------------------------------------
+
+    def ready(
+        self, datagrams: Iterable[Datagram], now: float
+    ) -> tuple[list[bytes], list[Any], list[Datagram]]:
+        """Reply to queries over UDP from the packet caches of their clients.
+
+        Return the replies, their peers, and the datagrams for which no reply is ready.
+        """
+        if not self.answers.most:  # nothing is cached
+            return [], [], list(datagrams)
+        clients, events = self.clients.known[False], self._events
+        replies: list[bytes] = []
+        peers: list[Any] = []
+        others: list[Datagram] = []
+        for wire, source, peer in datagrams:
+            client = clients.get(source)
+            packet = None if client is None else client.packets.get(wire[2:])
+            if packet is not None and packet[4] <= now:
+                packet = renewed(packet, wire, now)
+                if packet is not None and client is not None:
+                    client.packets[wire[2:]] = packet
+            if packet is None:
+                others.append((wire, source, peer))
+                continue
+            replies.append(wire[:2] + packet[wire[1] & 3])
+            peers.append(peer)
+            if events is not None:
+                for event in packet[6]:
+                    events.append(new_event(type(event), (now, event[1], source, *event[3:])))
+        self.counts["queries"] += len(replies)
+        self.counts["hits"] += len(replies)
+        return replies, peers, others
+
+    def _recall(self, query: Query, now: float) -> Action | None:
+        """Answer a query from the cache. None: its client waits for a server."""
+        answers, flights, name, wire = self.answers, self.flights, query.name, query.wire
+        key = query.key = message.question_key(wire, query.end, name)
+        if key and len(wire) > query.end + OPT:  # no server sends a cookie that kept answers do not have
+            query.wire = message.between_servers(wire, query.end)
+        known = answers.find(key, now)
+        if known is None:
+            self.counts["misses"] += 1
+            return None
+        stale = known.left < 1
+        if stale and not (answers.is_silent(key, now) or flights.are_silent(name)):
+            self.counts["misses"] += 1
+            query.deadline = now + PATIENCE
+            return None
+        refreshes = (
+            (stale or known.due)
+            and flights.waiting + query.client.places.taken < self._limit  # it takes a place of this endpoint
+            and answers.may_refresh(key, known, now)
+        )
+        if (stale or refreshes) and flights.has_sent(wire, query.end):
+            return None  # a query of our own: it must not get what we know already
+        action = self._give(query, known, now)
+        if action is None or not refreshes:
+            return action
+        return EACH, b"", [action, self._refresh(query, REFRESH if stale else PATIENCE, now)]
+
+    def _give(self, query: Query, known: Known, now: float) -> Action | None:
+        """Release an answer from the cache. Enter the reply into the packet cache if the query may repeat.
+
+        None: the rules want addresses stripped from an answer in which they cannot be found.
+        """
+        wire, end, client, left = query.wire, query.end, query.client, known.left
+        stale = left < 1
+        repeats = (
+            left >= LAST
+            and not client.stream
+            and query.verdict.allowed
+            and query.verdict is not ZONE
+            and query.owner == wire[NAME : end - 4]  # in lower case, and allowed by itself
+            and len(wire) - end in (0, OPT)
+        )
+        life = life_of(left) if repeats else 0.0
+        ttl = STALE_TTL if stale else int(left - life)
+        replies = message.orders(message.recalled(known.octets, wire, end, stale=stale), end, ttl)
+        try:
+            answer = self._reader.read(replies[0], query, "stale cache" if stale else "cache", stream=True)
+        except FormError:
+            return None
+        if repeats:  # the lease has to last as long as the answer
+            read, addresses, _, cnames, _, doubtful, server = answer
+            lease = ceil(left)
+            answer = new_event(Answer, (read, addresses, lease, cnames, lease, doubtful, server))
+        self.counts["stale" if stale else "hits"] += 1
+        sink, reply, peer = action = self._release(query, answer, now)
+        if sink is not query.sink:  # it waits for the kernel
+            return action
+        if reply != replies[0]:  # stripped or truncated for this client
+            replies = (reply,)
+        if repeats and query.client is client:  # else other rules are in force since the query
+            events: tuple[Any, ...] = ()
+            if self._events is not None:
+                asked = request(client, query.name, message.qtype(wire, end), query.verdict, now)
+                events = asked, response(query, reply, answer, "", now, 0.0, self._plan.permits)
+            packet = packet_of(replies, now + life, now + left, events)
+            self._plan.opened.packets.put(client.packets, wire[2:], packet)
+        return sink, replies[wire[1] % len(replies)], peer
+
+    def _refresh(self, query: Query, patience: float, now: float) -> Action:
+        """Ask a server the question of a query, for the cache. No client waits, and no set is filled."""
+        cache = Client(b"", False, self._force, query.client.view, query.client.places)
+        ours = replace(query, client=cache, deadline=now + patience)
+        action = self.flights.ask(ours, now)
+        self.counts["refreshes"] += action is not LATER
+        return action or self._fail(ours, UNREACHABLE, now)
+
+    # -- an answer comes back ---------------------------------------------------------------------------
+
+    def answer(self, channel: Channel, wire: bytes, now: float) -> Action | None:
+        """Judge one message from upstream; None if it answers nothing that was asked there."""
+        flight = channel.pending.get(wire[:2])
+        if flight is None or not (
+            message.repeats(wire, flight.wire, (query := flight.queries[0]).end)
+            or (not channel.exact and message.resembles(wire, flight.wire, query.end))
+        ):
+            return self._doubt_sender(flight, channel, wire, now)
+        channel.answered_at = now
+        if channel.server.failures:
+            channel.server.worked()
+        try:
+            answer = self._reader.read(wire, query, channel.server, stream=channel.stream)
+        except FormError:
+            self.counts["broken"] += 1
+            if not channel.stream:
+                return self.flights.ask_over_tcp(flight, channel.server, now)
+            answer = None
+        if answer is None or (
+            wire[3] & 15 in SERVER_ERRORS
+            and (flight.attempts < len(flight.servers) or self.answers.find(query.key, now) is not None)
+        ):
+            flight.fallback = answer or flight.fallback
+            del channel.pending[wire[:2]]
+            return self._ask_another(flight, UNUSABLE, now)
+        self.flights.end(flight)
+        self.upstream_seconds.observe(now - query.started)
+        if self.answers.most:
+            self.answers.keep(query, answer.wire, now)
+        queries = flight.queries
+        self.counts["answers"] += (count := len(queries))
+        if count == 1:
+            return self._release(query, answer, now)
+        return EACH, b"", [self._release(each, answer, now) for each in queries]
+
+    def _doubt_sender(
+        self, flight: Flight | None, channel: Channel, wire: bytes, now: float
+    ) -> Action | None:
+        """Drop a message that does not repeat the question of the flight with its ID.
+
+        If only the letter case differs, it may come from a server that never repeats it.
+        """
+        self.counts["strays"] += 1
+        if flight is None or not message.resembles(wire, flight.wire, flight.queries[0].end):
+            if wire[:2] == channel.probe:
+                channel.answered_at = now
+                channel.server.worked()
+            return None
+        over_tcp = self.flights.ask_over_tcp(flight, channel.server, now)
+        if over_tcp is None and not flight.stream:  # the server refuses TCP
+            channel.server.accept_any_case()
+            channel.exact = False  # the server may have another socket by now
+            return self.answer(channel, wire, now)
+        return over_tcp
+
+    def _release(self, query: Query, answer: Answer, now: float) -> Action:
+        """Give an answer to a query, or hold it until the kernel has all its addresses."""
+        if not query.client.source:  # the cache has asked
+            return LATER
+        if query.client.force is not self._force and not self._judge_again(query):
+            denial = self._denial(query.client, query.wire, query.end)
+            self.report(query, denial, answer._replace(addresses=(), ttl=None, cnames=()), "policy", now)
+            return query.sink, denial, query.peer
+        elements = self._learn(query, answer, now) if answer.addresses or answer.cnames else ()
+        wire = message.readdressed(answer.wire, query.wire, query.end)
+        if len(wire) > message.SMALLEST or answer.doubtful:
+            wire = self._reply(query, answer)
+        if elements:
+            self.counts["held"] += 1
+            self._holds.keep(wire, HeldReply(self, query, answer, wire, elements, now, now + self._hold_time))
+            return LATER
+        if self._events is not None:
+            self.report(query, wire, answer, "", now)
+        return query.sink, wire, query.peer
+
+    def _judge_again(self, query: Query) -> bool:
+        """Judge a query by the rules in force now, and tell whether its name is still allowed."""
+        before = query.client
+        client = self.clients.find(before.source, stream=before.stream)
+        query.client = client
+        if client.view is None:
+            return False
+        if query.verdict is not ZONE or not self._has_keys(client.view, query.name, query.started):
+            query.verdict = client.view.verdict(query.owner)
+        return query.verdict.allowed or query.verdict.audited
+
+    def _learn(self, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
+        """Teach the plan an answer. Return its elements, or none if the kernel has them all."""
+        view, verdict, ttl = query.client.view, query.verdict, answer.ttl or 0
+        assert view is not None
+        if answer.cnames:
+            expiry = now + max(answer.chain_ttl, self._alias_ttl)
+            if verdict.cnames:
+                for target in answer.cnames:
+                    self.aliases.add(Alias(view.endpoint.key, target, expiry, query.owner))
+            if (message.edns(query.wire, query.end) or NO_EDNS)[1]:  # the client may validate DNSSEC
+                for zone in zones_above(answer.cnames):
+                    self._zones.add(Alias(view.endpoint.key, zone, expiry, query.owner))
+        if not answer.addresses:
+            return ()
+        return self._plan.observe(
+            view, verdict.grants, query.owner, answer.addresses, ttl, now, answer.cnames
+        )
+
+    def _reply(self, query: Query, answer: Answer) -> bytes:
+        """Return an answer for one client: stripped, under its ID, no larger than it takes."""
+        wire = answer.wire
+        if answer.doubtful:
+            permits, grants = self._plan.permits, query.verdict.grants
+            removed = {address for address in answer.doubtful if not permits(grants, address)}
+            if removed:
+                wire = message.strip(wire, query.end, lambda address: address not in removed)
+        wire = message.readdressed(wire, query.wire, query.end)
+        if len(wire) <= message.SMALLEST or query.client.stream:
+            return wire
+        return message.fitted(wire, query.end, query.wire)
+
+    def judge_held(self, query: Query, answer: Answer, hold: Hold) -> bytes | tuple[Element, ...] | None:
+        """Judge a reply that waits by the rules in force: return the denial, or the elements that it opens.
+
+        None: these rules strip other addresses. The client may ask again.
+        """
+        if not self._judge_again(query):
+            return self._denial(query.client, query.wire, query.end)
+        return self._learn(query, answer, hold.since) if self._reply(query, answer) == hold.wire else None
+
+    # -- no answer comes --------------------------------------------------------------------------------
+
+    def expire(self, now: float) -> list[Action]:
+        """Ask the next server where one is late, and end the queries that have waited too long.
+
+        See also whether late servers are down.
+        """
+        actions = [*self.flights.probes(now)]
+        for flight, late in self.flights.overdue(now):
+            self.counts["timeouts"] += len(late)
+            actions += [self._fail(query, TIMED_OUT, now, flight.fallback) for query in late]
+            if flight.queries and flight.retry_at <= now:
+                self.counts["retries"] += 1
+                actions.append(self.flights.send(flight, now) or self._give_up(flight, UNREACHABLE, now))
+        return actions
+
+    def lost(self, channel: Channel, now: float) -> list[Action]:
+        """Ask other servers the questions that a failed socket or stream has carried."""
+        return [self._ask_another(flight, UNREACHABLE, now) for flight in self.flights.lost(channel, now)]
+
+    def stop(self, now: float) -> list[Action]:
+        """End all queries in flight."""
+        return [self._give_up(flight, STOPPED, now) for flight in self.flights]
+
+    def _ask_another(self, flight: Flight, trouble: Trouble, now: float) -> Action:
+        """Ask a server that was not asked yet; if there is none, end the flight."""
+        if flight.attempts >= len(flight.servers):
+            return self._give_up(flight, trouble, now)
+        self.counts["retries"] += 1
+        return self.flights.send(flight, now) or self._give_up(flight, UNREACHABLE, now)
+
+    def _give_up(self, flight: Flight, trouble: Trouble, now: float) -> Action:
+        """End a flight without an answer."""
+        self.flights.end(flight)
+        return EACH, b"", [self._fail(query, trouble, now, flight.fallback) for query in flight.queries]
+
+    def _fail(self, query: Query, trouble: Trouble, now: float, fallback: Answer | None = None) -> Action:
+        """Answer a query with a stale answer, else with the error that a server has answered, or SERVFAIL."""
+        known = self.answers.find(query.key, now)
+        if known is not None and trouble is not CROWDED:
+            self.answers.note_silence(query.key, now)
+        if not query.client.source:  # the cache has asked
+            return LATER
+        if known is not None and (action := self._give(query, known, now)) is not None:
+            return action
+        self.counts["failures"] += trouble is not CROWDED
+        cause, ede = trouble
+        if fallback is None:
+            wire = message.reply(query.wire, query.end, SERVFAIL, ede=ede)
+        else:
+            wire = self._reply(query, fallback)
+        self.report(query, wire, NO_ANSWER, cause, now)
+        return query.sink, wire, query.peer
+
+    # -- events -----------------------------------------------------------------------------------------
+
+    def _record(self, client: Client, name: bytes, qtype: int, verdict: Verdict | None, now: float) -> None:
+        if self._events is not None:
+            self._events.append(request(client, name, qtype, verdict, now))
+
+    def report(
+        self, query: Query, wire: bytes, answer: Answer, cause: str, now: float, held: float = 0.0
+    ) -> None:
+        """Record the event of a reply; `held` are the seconds for which it has waited for the kernel."""
+        if self._events is not None:
+            self._events.append(response(query, wire, answer, cause, now, held, self._plan.permits))

@@ -1,0 +1,296 @@
+"""Questions on their way to upstream servers.
+
+A *flight* is one question on its way, for one query or for several that ask the same. It is sent to one
+server after another, until an answer comes or its queries have waited too long. A late answer to an earlier
+attempt still counts.
+
+Forged answers. A forger who cannot see our packets has to guess the port and the ID of a question (RFC 5452),
+and the case of the letters in its name, which is random. An answer has to repeat all three. So a server has
+to be asked for one question with one such set at a time: N sets would make each guess N times as good, and
+any client could bring that about. Therefore
+
+- equal questions share a flight, whatever the case of their letters
+- a question that differs in flags or EDNS options from one in flight goes over TCP, where a forger has to see
+  the packets
+- a retry to the same server repeats port, ID and letters.
+
+Some servers do not repeat the letters. They are asked again over TCP. If a server refuses TCP, it is asked
+over UDP after all, and its answers count with any letters from then on.
+
+Nothing here knows policy or addresses. The queries in flight are counted, in all and for each endpoint; the
+exchange keeps them within its limits.
+"""
+
+from __future__ import annotations
+
+import os
+import string
+from dataclasses import dataclass
+from itertools import chain
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
+
+from dnsproxy.proxy.queries import Places
+from dnsproxy.wire.actions import LATER
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from dnsproxy.proxy.queries import Answer, Query
+    from dnsproxy.proxy.servers import Channel, Routes, Server
+    from dnsproxy.wire.actions import Action
+
+_NAME: Final = 12  # where the name starts in a query
+_HEADER: Final = b"\x01\x00\x00\x01" + bytes(6)  # of a query, behind the ID
+_SOA: Final = b"\x00\x06\x00\x01"  # type and class; some servers drop queries for the NS of the root
+_CASES: Final = 1_024  # ways to write the letters, drawn once; one of them is chosen for each question
+_NOISE: Final = Struct("2sH")  # an ID, and a number for the choice
+
+
+class OwnQueryError(Exception):
+    """A query that the proxy sent upstream has come back as a query to the proxy."""
+
+
+@dataclass(slots=True, eq=False)
+class Flight:
+    """One question on its way, and the queries that wait for its answer, the oldest first."""
+
+    queries: list[Query]
+    question: bytes  # name in lower case, type, class
+    wire: bytes  # the query as it is sent; the ID is another one for each server
+    servers: tuple[Server, ...]
+    stream: bool  # over TCP
+    sent: list[tuple[Channel, bytes]]  # channels and IDs under which an answer may come
+    open: bool = True  # further queries may join
+    attempts: int = 0
+    retry_at: float = 0.0  # when the last attempt is over
+    fallback: Answer | None = None  # an error of a server: better than no answer
+
+
+class Flights:
+    """All flights. A query waits for `timeout` seconds at most, for each server `attempt` seconds."""
+
+    def __init__(
+        self,
+        routes: Routes,
+        *,
+        timeout: float = 4.0,
+        attempt: float = 1.0,
+        per_channel: int = 32_768,
+        entropy: Callable[[int], bytes] = os.urandom,
+    ) -> None:
+        """`per_channel` flights use half of the IDs of a channel, so that an unused one is soon found."""
+        self.waiting = 0  # queries
+        self._routes = routes
+        self._timeout = timeout
+        self._attempt = attempt
+        self._per_channel = per_channel
+        self._entropy = entropy
+        self._cases = _cases(entropy)
+        self._noise: list[tuple[bytes, bytes]] = []
+        self._turn = 0
+        self._turned_at = 0.0
+        # By question if further queries may join, else by the flight itself.
+        self._flights: dict[bytes | Flight, Flight] = {}
+        self._places: WeakValueDictionary[str, Places] = WeakValueDictionary()
+
+    def __iter__(self) -> Iterator[Flight]:
+        """Walk over the flights, which may end meanwhile."""
+        return iter(list(self._flights.values()))
+
+    def set_routes(self, routes: Routes) -> None:
+        """Ask other servers from now on. Flights keep their servers, and no further query joins them."""
+        self._routes = routes
+        for flight in self:
+            flight.open = False
+
+    def places(self, endpoint: str) -> Places:
+        """Return the count of the queries in flight of an endpoint, the same for all its clients."""
+        return self._places.setdefault(endpoint, Places())
+
+    def are_silent(self, name: bytes) -> bool:
+        """Tell whether all servers for a name are down."""
+        return self._routes.are_silent(name)
+
+    def ask(self, query: Query, now: float) -> Action | None:
+        """Ask a server the question of a query. Return LATER if the query has joined a flight.
+
+        None: no server can be asked. OwnQueryError: a redirect has sent one of our own queries back to us.
+        """
+        client, wire, end, stream = query.client, query.wire, query.end, query.client.stream
+        query.deadline = query.deadline or query.started + self._timeout
+        question = query.name + wire[end - 4 : end]
+        same = self._flights.get(question)
+        repeats = same is not None and same.wire[_NAME:end] == wire[_NAME:end]  # also the letters: rarely
+        if (repeats or stream) and self.has_sent(wire, end):
+            raise OwnQueryError
+        if same is not None and same.open and not stream:
+            first = same.queries[0]
+            if first.wire[first.end :] == wire[end:] and first.wire[2:_NAME] == wire[2:_NAME]:
+                same.queries.append(query)
+                client.places.taken += 1
+                self.waiting += 1
+                return LATER
+            stream = True
+        ident, case = (self._noise or self._draw()).pop()
+        sent = ident + wire[2:_NAME] + query.name.translate(case) + wire[end - 4 :]
+        flight = Flight([query], question, sent, self._routes.of(query.name), stream, [])
+        action = self.send(flight, now)
+        if action is not None:
+            client.places.taken += 1
+            self.waiting += 1
+            if same is not None and not stream:
+                self._flights[same] = same
+            self._flights[flight if stream else question] = flight
+        return action
+
+    def _draw(self) -> list[tuple[bytes, bytes]]:
+        """Draw noise for many questions at once: a system call for each would cost more than all the rest."""
+        drawn, cases = _NOISE.iter_unpack(self._entropy(4096)), self._cases
+        self._noise = [(ident, cases[number % _CASES]) for ident, number in drawn]
+        return self._noise
+
+    def has_sent(self, wire: bytes, end: int) -> bool:
+        """Tell whether a query whose question ends at `end` is one of ours, with its ID and letters."""
+        channels = chain.from_iterable((*server.udp, *server.tcp) for server in self._routes)
+        flights = (channel.pending.get(wire[:2]) for channel in channels)
+        return any(flight is not None and flight.wire[_NAME:end] == wire[_NAME:end] for flight in flights)
+
+    def send(self, flight: Flight, now: float) -> Action | None:
+        """Send a flight to the next server that has a channel; None if no server has one."""
+        servers = flight.servers
+        for _ in servers:
+            server = servers[flight.attempts % len(servers)]
+            flight.attempts += 1
+            if flight.sent and (repeated := self._repeat(flight, server)) is not None:
+                flight.retry_at = now + self._attempt
+                return repeated
+            if flight.stream or not server.udp:
+                used = [channel for channel, ident in flight.sent if channel.pending.get(ident) is flight]
+                channel = server.stream(flight.queries[0].client.places, used)
+                if channel is None:
+                    continue
+                channel.asked_at = now
+            else:
+                channel = self._socket(server, now)
+            if len(pending := channel.pending) < self._per_channel:
+                while (ident := flight.wire[:2]) in pending:
+                    flight.wire = (self._noise or self._draw()).pop()[0] + flight.wire[2:]
+                pending[ident] = flight
+                flight.sent.append((channel, ident))
+                flight.retry_at = now + self._attempt
+                return channel.sink, flight.wire, None
+        return None
+
+    def _socket(self, server: Server, now: float) -> Channel:
+        """Return the UDP channel for a question; there has to be one. The questions of a batch share it."""
+        if now != self._turned_at:
+            self._turned_at = now
+            self._turn += 1
+        return server.udp[self._turn % len(server.udp)]
+
+    def _repeat(self, flight: Flight, server: Server) -> Action | None:
+        """Repeat a question to a server that has it already. None if it has to go another way.
+
+        Over UDP, it is sent as before. Over a stream that carries answers, nothing has to be sent again. If
+        the stream carries none, the question goes over a second one, but over no third.
+        """
+        stream = flight.stream or not server.udp
+        before = [
+            (channel, ident)
+            for channel, ident in flight.sent
+            if channel.server is server and channel.stream is stream and channel.pending.get(ident) is flight
+        ]
+        if not before:
+            return None
+        channel, ident = before[-1]
+        if not stream:
+            return channel.sink, ident + flight.wire[2:], None
+        asked_at = flight.retry_at - self._attempt
+        return LATER if len(before) > 1 or channel.answered_at > asked_at else None
+
+    def probes(self, now: float) -> Iterator[Action]:
+        """Ask the servers that owe answers for a domain that they must know, to see whether they are down."""
+        for server in self._routes:
+            if not server.failures or now < server.retry_at:
+                continue
+            server.asked(now)
+            channel = self._socket(server, now) if server.udp else server.stream(None)
+            if channel is not None:
+                channel.probe = (self._noise or self._draw()).pop()[0]
+                yield channel.sink, channel.probe + _HEADER + self._routes.known_to(server) + _SOA, None
+
+    def ask_over_tcp(self, flight: Flight, server: Server, now: float) -> Action | None:
+        """Ask a server again over TCP, since its answer over UDP may be forged. None if that was done.
+
+        The answer over UDP may still come.
+        """
+        if any(used.stream and used.server is server for used, _ in flight.sent):
+            return None
+        flight.stream = True
+        flight.attempts = flight.servers.index(server)
+        return self.send(flight, now)
+
+    def end(self, flight: Flight) -> None:
+        """Take a flight out of all tables, so that no answer finds it any more."""
+        shared = self._flights.get(flight.question) is flight
+        del self._flights[flight.question if shared else flight]
+        for channel, ident in flight.sent:
+            if channel.pending.get(ident) is flight:
+                del channel.pending[ident]
+        self.waiting -= len(flight.queries)
+        for query in flight.queries:
+            query.client.places.taken -= 1
+
+    def overdue(self, now: float) -> list[tuple[Flight, list[Query]]]:
+        """Return the flights with a late server or late queries, each with these queries.
+
+        The late queries have left their flight, and it has ended if no other query waits for it.
+        """
+        found = [each for each in self if each.retry_at <= now or each.queries[0].deadline <= now]
+        return [(flight, self._dismiss_late(flight, now)) for flight in found]
+
+    def _dismiss_late(self, flight: Flight, now: float) -> list[Query]:
+        late = [query for query in flight.queries if query.deadline <= now]
+        left = [query for query in flight.queries if query.deadline > now]
+        if not left or flight.retry_at <= now:
+            flight.servers[(flight.attempts - 1) % len(flight.servers)].failed(now)
+        if not left:
+            self.end(flight)
+        elif late:
+            self.waiting -= len(late)
+            for query in late:
+                query.client.places.taken -= 1
+            flight.open = False  # so it ends, however often its question is asked
+        flight.queries = left
+        return late
+
+    def lost(self, channel: Channel, now: float) -> list[Flight]:
+        """Take the flights off a channel that failed. Return those that no other channel may still answer."""
+        flights: list[Flight] = list(dict.fromkeys(channel.pending.values()))
+        channel.pending.clear()
+        if channel.stream and channel.answered_at:  # servers close a stream after some answers: ask once more
+            for flight in flights:
+                flight.attempts = min(flight.attempts, len(flight.servers)) - 1
+        elif flights:
+            channel.server.failed(now)
+            for flight in flights:
+                if flight.stream and not flight.queries[0].client.stream:  # without TCP, UDP has to do
+                    flight.stream = False
+                    flight.attempts = flight.servers.index(channel.server)
+        channel.asked_at = channel.answered_at = 0.0
+        return [
+            flight
+            for flight in flights
+            if flight.attempts < len(flight.servers)
+            or not any(each.pending.get(ident) is flight for each, ident in flight.sent)
+        ]
+
+
+def _cases(entropy: Callable[[int], bytes]) -> list[bytes]:
+    """Return tables for `bytes.translate` that write each letter in lower or upper case, at random."""
+    letters, noise = string.ascii_lowercase.encode(), entropy(26 * _CASES)
+    lower, differing = int.from_bytes(letters), int.from_bytes(b"\x20" * 26)  # the bit between `a` and `A`
+    drawn = (int.from_bytes(noise[at : at + 26]) for at in range(0, len(noise), 26))
+    return [bytes.maketrans(letters, (lower ^ bits & differing).to_bytes(26)) for bits in drawn]

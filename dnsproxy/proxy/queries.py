@@ -1,0 +1,73 @@
+"""A client, its query, and the answer to it: the values that pass between the exchange and the flights."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import inf
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+
+from dnsproxy.cache.answers import Replies
+
+if TYPE_CHECKING:
+    from dnsproxy.proxy.servers import Server
+    from dnsproxy.rules.policy import Verdict, View
+    from dnsproxy.rules.snapshot import InForce
+    from dnsproxy.wire.actions import Sink
+
+
+@dataclass(slots=True, eq=False, weakref_slot=True)
+class Places:
+    """The queries in flight of one endpoint, over all its addresses."""
+
+    taken: int = 0
+
+
+Datagram: TypeAlias = tuple[bytes, bytes, Any]  # a query over UDP, the address of its client, and its peer
+
+
+@dataclass(slots=True, eq=False)
+class Client:
+    """One client address on one transport."""
+
+    source: bytes  # packed
+    stream: bool  # over TCP
+    force: InForce  # the rules that the view was made from
+    view: View | None  # None: no endpoint has this address
+    places: Places = field(default_factory=Places)
+    packets: Replies = field(default_factory=Replies)
+    refused: tuple[float, bytes] = (-inf, b"")  # time and name of its last query, if no endpoint has it
+
+
+@dataclass(slots=True, eq=False)
+class Query:
+    """One query of a client, from its arrival until its reply."""
+
+    wire: bytes
+    end: int  # of the question, in wire
+    name: bytes
+    owner: bytes  # the name that learns the addresses: this one, or the one that it is an alias of
+    verdict: Verdict
+    client: Client
+    sink: Sink
+    peer: Any
+    started: float
+    key: bytes = b""  # of its answer in the cache; empty if no cache may answer it
+    deadline: float = 0.0  # when it has waited too long; the flights set it if nobody else has
+
+    @property
+    def endpoint_key(self) -> str:
+        """The endpoint that has asked; empty if there is none."""
+        view = self.client.view
+        return "" if view is None else view.endpoint.key
+
+
+class Answer(NamedTuple):
+    """An answer of a server, read once for all queries that get it."""
+
+    wire: bytes
+    addresses: tuple[bytes, ...]  # of the question's name
+    ttl: int | None
+    cnames: tuple[bytes, ...]
+    chain_ttl: int  # the longest TTL of a chain of CNAMEs
+    doubtful: tuple[bytes, ...]  # the addresses, in all sections, that only some names may have
+    server: Server | str | None  # a text for an answer from the cache

@@ -1,0 +1,150 @@
+"""Upstream servers: their order for each name, and the channels to them.
+
+A name belongs to the route with the longest matching suffix, else to the default servers. The servers of a
+route are asked in their written order, but a server that is down is asked last.
+
+A query without an answer does not prove that a server is down: the servers of that *name* may be, and any
+client can ask for such names. So the proxy then asks the server for a domain that it must know. The server is
+down if that is not answered either. It is asked again with growing pauses, and any answer brings it back.
+
+Some servers answer the questions on a TCP stream one after the other. So a stream is for one endpoint at a
+time, and no endpoint waits for the slow names of another.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from dnsproxy.wire.addresses import ServerAddress
+from dnsproxy.wire.names import ROOT
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping, Sequence
+
+    from dnsproxy.wire.actions import Sink
+
+FAILURES = 4  # a query and two questions of ours without an answer, and the next one is sent
+FIRST_PAUSE = 0.3  # seconds between two questions of ours
+LONGEST_PAUSE = 16.0
+
+
+class Server:
+    """One upstream server; the edge keeps `udp` and `tcp` filled with usable channels."""
+
+    def __init__(self, address: str, port: int = 53, certificate: str = "") -> None:
+        """Take the parts of a ServerAddress."""
+        self.address = address
+        self.port = port
+        self.certificate = certificate
+        self.problem = ""  # why the last connection failed
+        self.udp: list[Channel] = []
+        self.tcp: list[Channel] = []
+        self.exact = True  # its answers repeat the letter case of the question
+        self.failures = 0  # questions in a row without an answer
+        self.retry_at = 0.0  # when to ask a question of our own
+
+    def __str__(self) -> str:
+        return str(ServerAddress(self.address, self.port, self.certificate))
+
+    @property
+    def is_down(self) -> bool:
+        """Tell whether this server does not even answer what it must know."""
+        return self.failures >= FAILURES
+
+    def stream(self, owner: object, avoided: Collection[Channel] = ()) -> Channel | None:
+        """Return the stream for a question of an endpoint (`owner`), None if there are no streams.
+
+        An endpoint keeps to the stream on which its questions wait, and else takes one on which none waits.
+        If the last question on a stream was given up, the server may still work on it.
+        """
+
+        def rank(channel: Channel) -> tuple[bool, bool, int]:
+            if channel.pending and channel.owner is owner:
+                return channel in avoided, False, 0
+            return channel in avoided, channel.answered_at < channel.asked_at, 1 + len(channel.pending)
+
+        found = min(self.tcp, key=rank, default=None)
+        if found is not None:
+            found.owner = owner
+        return found
+
+    def accept_any_case(self) -> None:
+        """Take answers with other letters than the question from now on."""
+        self.exact = False
+        for channel in self.udp:
+            channel.exact = False
+
+    def worked(self) -> None:
+        """Note an answer."""
+        self.failures = 0
+
+    def failed(self, now: float) -> None:
+        """Note a query without an answer, so that the server is asked a question of our own."""
+        if not self.failures:
+            self.failures, self.retry_at = 1, now
+
+    def asked(self, now: float) -> None:
+        """Note a question of our own. It counts as a failure until an answer comes."""
+        doublings = min(max(self.failures - 2, 0), 10)
+        self.retry_at = now + min(FIRST_PAUSE * 2.0**doublings, LONGEST_PAUSE)
+        self.failures += 1
+
+
+class Channel:
+    """One upstream socket or stream, with the flights on it by their IDs of two octets.
+
+    With `exact`, an answer counts only if it repeats the letter case of its question.
+    """
+
+    __slots__ = ("answered_at", "asked_at", "exact", "owner", "pending", "probe", "server", "sink", "stream")
+
+    def __init__(self, server: Server, sink: Sink, *, stream: bool) -> None:
+        self.server = server
+        self.sink = sink
+        self.stream = stream
+        self.exact = server.exact and not stream
+        self.pending: dict[bytes, Any] = {}
+        self.probe = b""  # the ID of the last question of our own
+        self.owner: object = None  # of a stream: the endpoint whose questions wait on it
+        self.asked_at = 0.0  # for streams
+        self.answered_at = 0.0  # 0: not since it was opened
+
+
+class Routes:
+    """The servers for each name. A change of the servers makes a new object."""
+
+    def __init__(self, default: Sequence[Server], routes: Mapping[bytes, Sequence[Server]]) -> None:
+        self._default = tuple(default)
+        self._routes = {suffix: tuple(servers) for suffix, servers in routes.items()}
+
+    def __iter__(self) -> Iterator[Server]:
+        """Yield every server once."""
+        return iter(dict.fromkeys(chain(self._default, *self._routes.values())))
+
+    def same_as(self, other: Routes) -> bool:
+        """Tell whether the same servers are asked for every name."""
+        return vars(self) == vars(other)
+
+    def are_silent(self, name: bytes) -> bool:
+        """Tell whether all servers for a name are down."""
+        return all(server.is_down for server in self._written(name))
+
+    def of(self, name: bytes) -> tuple[Server, ...]:
+        """Return the servers for a name, in the order in which to ask them now."""
+        servers = self._written(name) if self._routes else self._default
+        if servers and servers[0].failures < FAILURES:
+            return servers
+        return tuple(sorted(servers, key=lambda server: server.is_down))
+
+    def known_to(self, server: Server) -> bytes:
+        """Return a domain that a server must know: the root, or the first one that is routed to it."""
+        routed = (suffix for suffix, servers in self._routes.items() if server in servers)
+        return ROOT if server in self._default else next(routed, ROOT)
+
+    def _written(self, name: bytes) -> tuple[Server, ...]:
+        """Return the servers of the longest suffix, in their written order."""
+        at = 0
+        while (found := self._routes.get(name[at:])) is None and name[at]:
+            at += 1 + name[at]
+        return self._default if found is None else found

@@ -1,0 +1,213 @@
+"""The endpoints, and the search for the endpoint that has a client's address.
+
+An endpoint is a client (or a group of them) with one policy for its queries and connections. The machine
+itself is the endpoint `host`. It has all local addresses and the loopback ranges, unless an Endpoint document
+claims one of them, or a longer prefix inside.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from ipaddress import ip_network
+from types import MappingProxyType
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+from dnsproxy.wire.addresses import NOBODY
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+    from dnsproxy.wire.addresses import Network
+
+HOST_LABEL = "reserved:host"
+HOST_KEY = "default/host"
+Claim: TypeAlias = "str | Network | bytes"  # the key of an endpoint, a prefix, or a MAC address
+LOOPBACK: tuple[Network, ...] = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
+
+
+@dataclass(frozen=True, eq=False)
+class Endpoint:
+    """A client with its labels, and with the prefixes and MAC addresses that it sends from.
+
+    The keys of `labels` are as in the document, with or without a source (`app`, `k8s:app`). `deny` is the
+    answer to denied queries: `nxdomain`, `refused`, or None for the global setting. `macs` are packed, six
+    octets each. `declared` is False only for the built-in host without an Endpoint document.
+    """
+
+    namespace: str
+    name: str
+    labels: Mapping[str, str]
+    prefixes: tuple[Network, ...]
+    deny: str | None = None
+    declared: bool = True
+    macs: tuple[bytes, ...] = ()
+    file: str = ""  # of its document
+    key: str = field(init=False)  # `namespace/name`, unique
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "key", f"{self.namespace}/{self.name}")
+
+    @cached_property
+    def claims(self) -> frozenset[Claim]:
+        """Its key, prefixes and MAC addresses, which no other endpoint may have."""
+        return frozenset((self.key, *self.prefixes, *self.macs))
+
+    @cached_property
+    def levels(self) -> tuple[tuple[int, int, int], ...]:
+        """The place of each prefix among the levels of an EndpointTable."""
+        return tuple(map(_level, self.prefixes))
+
+    @cached_property
+    def versions(self) -> tuple[int, ...]:
+        """The families of its addresses, 4 and 6. A machine and the host may get addresses of both."""
+        if self.macs or HOST_LABEL in self.labels:
+            return 4, 6
+        return tuple(sorted({prefix.version for prefix in self.prefixes}))
+
+
+def built_in_host() -> Endpoint:
+    """Return the endpoint of this machine without an Endpoint document."""
+    return Endpoint("default", "host", {HOST_LABEL: ""}, (), declared=False)
+
+
+class Conflict(NamedTuple):
+    """Two endpoints that claim the same name, prefix or MAC address; `second` came later."""
+
+    first: Endpoint
+    second: Endpoint
+    claim: Claim
+
+    def __str__(self) -> str:
+        match self.claim:
+            case str(name):
+                claim = f"name {name}"
+            case bytes(mac):
+                claim = f"MAC address {mac.hex(':')}"
+            case prefix:
+                claim = f"prefix {prefix}"
+        return f"{self.first.key} and {self.second.key} both claim the {claim}"
+
+
+def conflicts(
+    endpoints: Iterable[Endpoint], claims: Mapping[Claim, Endpoint] = MappingProxyType({})
+) -> Iterator[Conflict]:
+    """Yield a conflict for each claim of an endpoint that an earlier one has made, or that `claims` has."""
+    owners = dict(claims)
+    for endpoint in endpoints:
+        for claim in (endpoint.key, *endpoint.prefixes, *endpoint.macs):
+            owner = owners.setdefault(claim, endpoint)
+            if owner is not endpoint:
+                yield Conflict(owner, endpoint, claim)
+
+
+class EndpointTable:
+    """All endpoints, and the search by address: its MAC address decides, else the longest prefix.
+
+    The endpoints must be free of `conflicts`.
+
+    `neighbours` has the MAC addresses of the addresses on the same link, b"" for an address elsewhere, and
+    NOBODY for one that no machine has: a forged sender. Its owner changes it.
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[Endpoint],
+        host: Endpoint,
+        host_addresses: Iterable[bytes] = (),
+        neighbours: Mapping[bytes, bytes] = MappingProxyType({}),
+    ) -> None:
+        self.host = host
+        self.endpoints: tuple[Endpoint, ...] = (host, *(each for each in endpoints if each is not host))
+        self._neighbours = neighbours
+        self._host_addresses = frozenset(host_addresses)
+
+    @cached_property
+    def claims(self) -> Mapping[Claim, Endpoint]:
+        """The endpoint of each key, prefix and MAC address."""
+        return {claim: each for each in self.endpoints for claim in (each.key, *each.prefixes, *each.macs)}
+
+    @cached_property
+    def _machines(self) -> dict[bytes, Endpoint]:
+        return {mac: endpoint for endpoint in self.endpoints for mac in endpoint.macs}
+
+    @cached_property
+    def _levels(self) -> dict[int, list[tuple[int, dict[int, Endpoint]]]]:
+        return _levels(self.endpoints, self.host, self._host_addresses)
+
+    def named(self, text: str) -> Endpoint | None:
+        """Return the endpoint `namespace/name`, or the only one that has this name."""
+        found = [each for each in self.endpoints if text in (each.key, each.name)]
+        exact = [each for each in found if each.key == text]
+        return exact[0] if exact else found[0] if len(found) == 1 else None
+
+    def find(self, address: bytes) -> Endpoint | None:
+        """Return the endpoint of a packed, unmapped address; None for a stranger."""
+        if self._machines:
+            mac = self._neighbours.get(address, b"")
+            if mac == NOBODY:
+                return None
+            if mac in self._machines:
+                return self._machines[mac]
+        value = int.from_bytes(address)
+        for shift, owners in self._levels[len(address)]:
+            if (endpoint := owners.get(value >> shift)) is not None:
+                return endpoint
+        return None
+
+    def neighbours_of(self, endpoint: Endpoint) -> list[bytes]:
+        """Return the addresses that the machines of an endpoint have now."""
+        return [address for address, mac in self._neighbours.items() if mac in endpoint.macs]
+
+    def depends_on_machine(self, address: bytes) -> bool:
+        """Tell whether `find` may have another answer once the MAC address of an address is known."""
+        return bool(self._machines) and address not in self._neighbours
+
+    def beside(self, more: Iterable[Endpoint]) -> EndpointTable:
+        """Return these endpoints and more, without the claims that were made before.
+
+        An endpoint that has the name of an earlier one becomes a part of it, so that no address is set free.
+        """
+        found = {endpoint.key: endpoint for endpoint in self.endpoints}
+        taken = set(self.claims)
+        for each in more:
+            if taken.isdisjoint(each.claims):
+                found[each.key] = each
+            else:
+                known = found.get(each.key)
+                prefixes = tuple(prefix for prefix in each.prefixes if prefix not in taken)
+                macs = tuple(mac for mac in each.macs if mac not in taken)
+                if known is not None:
+                    prefixes, macs = (*known.prefixes, *prefixes), (*known.macs, *macs)
+                if prefixes or macs:
+                    found[each.key] = replace(known or each, prefixes=prefixes, macs=macs)
+            taken |= each.claims
+        host = found.pop(self.host.key)
+        return EndpointTable(list(found.values()), host)
+
+    def on_host(self, addresses: Iterable[bytes], neighbours: Mapping[bytes, bytes]) -> EndpointTable:
+        """Return the same endpoints on a host with these addresses and neighbours."""
+        return EndpointTable(self.endpoints[1:], self.host, addresses, neighbours)
+
+    def with_host_addresses(self, addresses: Iterable[bytes]) -> EndpointTable:
+        """Return the same endpoints with other addresses of the host."""
+        return self.on_host(addresses, self._neighbours)
+
+
+def _levels(
+    endpoints: Iterable[Endpoint], host: Endpoint, host_addresses: Iterable[bytes]
+) -> dict[int, list[tuple[int, dict[int, Endpoint]]]]:
+    """Return for each family the (bits behind the prefix, {prefix: owner}), longest prefixes first."""
+    levels: dict[int, dict[int, dict[int, Endpoint]]] = {4: {}, 16: {}}
+    claims = [(host, (len(address), 0, int.from_bytes(address))) for address in host_addresses]
+    claims += [(host, _level(network)) for network in LOOPBACK]
+    claims += [(endpoint, level) for endpoint in endpoints for level in endpoint.levels]
+    for endpoint, (octets, shift, value) in claims:  # documents come last and replace the claims of the host
+        levels[octets].setdefault(shift, {})[value] = endpoint
+    return {size: sorted(found.items(), key=lambda level: level[0]) for size, found in levels.items()}
+
+
+def _level(prefix: Network) -> tuple[int, int, int]:
+    """Return the octets of an address, the bits behind the prefix, and the prefix as a number."""
+    shift = prefix.max_prefixlen - prefix.prefixlen
+    return prefix.max_prefixlen // 8, shift, int(prefix.network_address) >> shift

@@ -1,0 +1,116 @@
+"""Endpoints that are added while the proxy runs: by a command or the admin API, later by containers.
+
+They stand beside the endpoints of the documents and meet the same policies. No file is read for them. The
+documents win: an endpoint that claims a name or an address of theirs is refused, or left out after a reload.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.rules.endpoints import conflicts
+from dnsproxy.rules.policy import load
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
+
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+
+MEMO: Final = "endpoint/"  # begins the keys of the rows on disk; another layout needs another word
+
+
+class Added(NamedTuple):
+    """One endpoint with the text of its document, and its end in seconds since 1970 (inf: none)."""
+
+    endpoint: Endpoint
+    text: str
+    until: float
+
+
+class AddedEndpoints:
+    """The endpoints by key. `enforce` puts a change of them in force and returns when the kernel has it.
+
+    `remember` stores one for the next start, or deletes it.
+    """
+
+    def __init__(
+        self,
+        enforce: Callable[[], Awaitable[None]],
+        remember: Callable[[str, bytes | None], Awaitable[None]],
+        *,
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        self._enforce = enforce
+        self._remember = remember
+        self._wall = wall
+        self._added: dict[str, Added] = {}
+
+    def restore(self, memo: Mapping[str, bytes]) -> None:
+        """Take over the endpoints of the last process. `run` removes those whose time is over."""
+        self._added = {}  # another instance may have removed some since the last time
+        for text, until in (json.loads(row) for key, row in memo.items() if key.startswith(MEMO)):
+            endpoint = _read(text)
+            self._added[endpoint.key] = Added(endpoint, text, until or inf)
+
+    def beside(self, declared: EndpointTable) -> EndpointTable:
+        """Return the endpoints of the documents together with those that were added for now."""
+        now = self._wall()
+        return declared.beside(each.endpoint for each in self._added.values() if each.until > now)
+
+    async def add(self, document: Mapping[str, object], seconds: float, declared: EndpointTable) -> Endpoint:
+        """Add the endpoint of a document, or replace it, for `seconds` (inf: until it is removed).
+
+        DocumentError says what is wrong with the document, or who has its name or an address of it.
+        """
+        text = json.dumps(document)
+        endpoint = _read(text)
+        if endpoint.key in declared.claims:
+            message = f"{endpoint.key} comes from a document: change it there, or choose another name"
+            raise DocumentError.of("request", message)
+        others = (each.endpoint for key, each in self._added.items() if key != endpoint.key)
+        rivals = (each for each in others if not endpoint.claims.isdisjoint(each.claims))
+        claims = {**declared.claims, **{claim: rival for rival in rivals for claim in rival.claims}}
+        if conflict := next(conflicts([endpoint], claims), None):
+            raise DocumentError.of("request", str(conflict))
+        self._added[endpoint.key] = Added(endpoint, text, self._wall() + seconds)
+        await self._put_in_force([endpoint.key])
+        return endpoint
+
+    async def remove(self, key: str) -> bool:
+        """Remove an added endpoint; False if there is none of this key."""
+        if self._added.pop(key, None) is None:
+            return False
+        await self._put_in_force([key])
+        return True
+
+    async def run(self) -> None:
+        """Remove each endpoint when its time is over."""
+        while True:
+            await asyncio.sleep(1.0)  # not until the next end: the wall clock may jump
+            now = self._wall()
+            if over := [key for key, each in self._added.items() if each.until <= now]:
+                for key in over:
+                    del self._added[key]
+                await self._put_in_force(over)
+
+    async def _put_in_force(self, changed: Iterable[str]) -> None:
+        try:
+            for key in changed:
+                row = None
+                if each := self._added.get(key):
+                    row = json.dumps((each.text, None if each.until == inf else each.until)).encode()
+                await self._remember(MEMO + key, row)
+        except DnsproxyError:  # such as a full disk: the change holds until a restart, and the caller is told
+            await self._enforce()
+            raise
+        await self._enforce()
+
+
+def _read(text: str) -> Endpoint:
+    endpoints, _ = load([("request", text)])
+    return endpoints.endpoints[-1]

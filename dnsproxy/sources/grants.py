@@ -1,0 +1,180 @@
+"""Grants: names that endpoints may use for a limited time, by a command or the admin API.
+
+A grant stands beside the policy and lifts no denial (`_TimedScope` in rules/policy.py). It ends by itself:
+
+*While the proxy runs*, the end is counted in seconds since the host was started (CLOCK_BOOTTIME). They count
+on while the host sleeps, and nobody can set this clock.
+
+*While no proxy runs*, the kernel ends it: the addresses are in sets of their own, with timeouts. (The kernel
+does not count the time in which the host sleeps.) Rules of the user's own know the usual sets only. There the
+addresses stay until a proxy runs again.
+
+*After a restart of the host*, the wall clock tells how much is left. If it shows a time before the grant was
+made, somebody has set it back, and the grant is over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import structlog
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.proxy.events import GrantEvent
+from dnsproxy.rules.pattern import match_pattern
+from dnsproxy.rules.peers import Rule
+from dnsproxy.rules.policy import Grant
+from dnsproxy.util import times
+from dnsproxy.wire import names
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
+
+    from dnsproxy.proxy.exchange import Events
+    from dnsproxy.rules.policy import Timed
+
+MEMO: Final = "grants"  # the key under which the state on disk has them
+MOST: Final = 1_000  # counted for each endpoint: there a grant has sets, and rules that packets pass
+
+log = structlog.get_logger("dnsproxy")
+
+
+class TimedGrant(NamedTuple):
+    """One grant: for an endpoint (its key; None: all) and a port (None: all), `by` a person or program.
+
+    `until` is its end in seconds since the host was started; `made` and `over` are seconds since 1970.
+    """
+
+    number: int
+    endpoint: str | None
+    name: str  # a name or a pattern
+    port: int | None
+    by: str
+    until: int
+    made: float
+    over: float
+
+    def for_policy(self) -> Timed:
+        """Return the grant as the policy takes it."""
+        rule = Rule(f"grant {self.number}", f"by {self.by}", self.name, "grant", self.number, cnames=True)
+        ports = None if self.port is None else frozenset(((6, self.port), (17, self.port)))  # TCP and UDP
+        return match_pattern(self.name), Grant(rule, ports, (), (), self.until)
+
+
+class TimedGrants:
+    """The grants by number. `enforce` puts a change of them in force and returns when the kernel has it.
+
+    `remember` stores them for the next start. `endpoints` returns how many there are. `boot` differs after
+    each start of the host, and is empty if unknown; `clock` returns the seconds since then.
+    """
+
+    def __init__(
+        self,
+        enforce: Callable[[], Awaitable[None]],
+        remember: Callable[[str, bytes], Awaitable[None]],
+        *,
+        endpoints: Callable[[], int],
+        boot: str,
+        clock: Callable[[], float] = lambda: time.clock_gettime(time.CLOCK_BOOTTIME),
+        wall: Callable[[], float] = time.time,
+    ) -> None:
+        self._enforce = enforce
+        self._remember = remember
+        self._endpoints = endpoints
+        self._boot = boot
+        self._clock = clock
+        self._wall = wall
+        self._last = 0  # the number of the last grant
+        self._grants: dict[int, TimedGrant] = {}
+        self._events: Events | None = None
+
+    def __iter__(self) -> Iterator[TimedGrant]:
+        """Walk over the grants, the oldest first."""
+        return iter(self._grants.values())
+
+    def set_events(self, events: Events | None) -> None:
+        """Record events from here on into something with `append`, or none at all."""
+        self._events = events
+
+    def restore(self, memo: Mapping[str, bytes]) -> None:
+        """Take over the grants of the last process that are not over."""
+        boot, self._last, rows = json.loads(memo.get(MEMO, b'["", 0, []]'))
+        now, wall = self._clock(), self._wall()
+        self._grants = {}  # another instance may have revoked some since the last time
+        for grant in map(TimedGrant._make, rows):
+            left = grant.over - wall if wall >= grant.made else 0.0
+            until = grant.until if boot and boot == self._boot else int(now + left)
+            if until > now:
+                self._grants[grant.number] = grant._replace(until=until)
+
+    def left(self, grant: TimedGrant) -> float:
+        """Return the seconds until a grant is over."""
+        return max(0.0, grant.until - self._clock())
+
+    def for_policy(self) -> dict[str | None, tuple[Timed, ...]]:
+        """Return the grants of each endpoint; None has those of all endpoints."""
+        found: dict[str | None, tuple[Timed, ...]] = {}
+        for grant in self:
+            found[grant.endpoint] = (*found.get(grant.endpoint, ()), grant.for_policy())
+        return found
+
+    async def add(
+        self, endpoint: str | None, name: str, port: int | None, seconds: int, by: str
+    ) -> TimedGrant:
+        """Allow a name or a pattern for a time; a grant for the same is replaced.
+
+        DnsproxyError if there are too many, or if the kernel refuses the change.
+        """
+        others = {each.number: each for each in self if each[1:4] != (endpoint, name, port)}
+        holders = [endpoint, *(each.endpoint for each in others.values())]
+        if sum(self._endpoints() if each is None else 1 for each in holders) > MOST:
+            raise DnsproxyError(
+                f"there would be more than {MOST} grants, counted for each endpoint: revoke one, name an "
+                "endpoint, or allow the name in a policy"
+            )
+        self._grants = others
+        self._last += 1
+        until, wall = int(self._clock() + seconds), self._wall()
+        grant = TimedGrant(self._last, endpoint, name, port, by, until, wall, wall + seconds)
+        self._grants[grant.number] = grant
+        self._tell("granted", grant, by)
+        await self._put_in_force()
+        return grant
+
+    async def revoke(self, grant: TimedGrant, by: str) -> None:
+        """End a grant now."""
+        del self._grants[grant.number]
+        self._tell("revoked", grant, by)
+        await self._put_in_force()
+
+    async def run(self) -> None:
+        """End each grant when its time is over, within a second also after a sleep of the host."""
+        while True:
+            await asyncio.sleep(min([1.0, *map(self.left, self)]))  # timers of the loop do not count a sleep
+            if over := [each for each in self if each.until <= self._clock()]:
+                for grant in over:
+                    del self._grants[grant.number]
+                    self._tell("ended", grant, grant.by)
+                await self._enforce()
+
+    async def _put_in_force(self) -> None:
+        try:
+            await self._remember(MEMO, json.dumps([self._boot, self._last, list(self)]).encode())
+        except DnsproxyError as error:
+            log.warning(
+                "a restart will bring the former grants back: the new ones are not stored", error=str(error)
+            )
+        await self._enforce()
+
+    def _tell(self, change: str, grant: TimedGrant, by: str) -> None:
+        log.info(
+            "grant", change=change, number=grant.number, endpoint=grant.endpoint or "all", name=grant.name,
+            port=grant.port, until=times.to_text(grant.over), by=by,
+        )  # fmt: skip
+        if self._events is not None:
+            now, name = asyncio.get_running_loop().time(), names.from_text(grant.name)
+            event = GrantEvent(now, grant.endpoint or "", name, grant.port, grant.over, by, change)
+            self._events.append(event)

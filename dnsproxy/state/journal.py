@@ -1,0 +1,329 @@
+"""The journal: turns changes of the caches into rows for the disk, and stored rows back into caches.
+
+*Taking.* Caches and zombies note the names and addresses that changed in their sets `changed`.
+`Journal.take` empties these sets in bounded steps into a `Batch`, which has the present rows of each name or
+address, or none if it is gone. Most names change only by longer leases, which are not urgent. These names are
+in `extended`, and only some batches take them. Aliases, claims and sets are few, so all of them are compared
+with those taken last. Answers arrive between two steps: a name is taken as it is at that moment, and a later
+change is in the next batch. A pair leaves the cache *before* it becomes a zombie, so lookups are taken before
+zombies. The pair is then in one batch or the other, at worst in both.
+
+All rows of an endpoint are cleared and taken again if the endpoint is new, if its cache lost track of its
+changes, and in a `whole` batch. A whole batch replaces everything in the file, whatever state the file is in;
+the first batch of every process is whole. If a batch cannot be written, it is given back, and everything in
+it counts as changed again.
+
+*Times.* The program counts monotonic seconds; the disk has seconds of the wall clock, which may have been set
+in the meantime. `offset` is wall clock minus monotonic clock at the moment of the conversion. If the clock
+was set back, a lookup seems to come from the future. It then counts as made now, and its lease ends after its
+TTL at the latest. Otherwise the lease would last longer by the difference, for years if need be. If the clock
+was set forward, leases end early. Expired leases are loaded all the same and become zombies at the first
+collection, so no clock cuts a connection.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+from dnsproxy.cache.leases import Lookup, Record
+from dnsproxy.cache.lookups import LookupCache
+from dnsproxy.cache.zombies import ZombieRecord
+from dnsproxy.firewall.elements import SetSpec
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from dnsproxy.cache.caches import Caches
+    from dnsproxy.cache.zombies import Zombies
+    from dnsproxy.proxy.seen import Seen
+
+ROWS: Final = 300  # rows made or loaded in one step, one to two milliseconds
+FEW: Final = 32  # addresses or names that count like one row
+ALIAS_LIFE: Final = 86_400.0  # seconds that a restored alias may live at most, even if the clock was set back
+
+Row: TypeAlias = tuple[Any, ...]  # text, octets and numbers, and tuples of octets
+Alias: TypeAlias = tuple[str, bytes, float, bytes]  # endpoint's key, CNAME target, expiry, owner
+Claim: TypeAlias = tuple[SetSpec, bytes, str]  # an element of ours in a set of the user's: set, key, name
+_T = TypeVar("_T")
+
+# How many of the first columns identify the rows that are replaced together.
+KEY_COLUMNS: Final = {"lookups": 2, "zombies": 2, "aliases": 2, "claims": 8, "sets": 6}
+
+
+@dataclass(slots=True)
+class Changes:
+    """The changes of one table. First all rows of the `cleared` endpoints go, then each key gets its rows."""
+
+    cleared: list[str] = field(default_factory=list)
+    rows: dict[Row, list[Row]] = field(default_factory=dict)
+    former: set[Any] | None = None  # everything taken before, in tables that are compared
+
+
+@dataclass(slots=True)
+class Batch:
+    """The changes of all tables, to be written in one transaction. `whole`: they replace the whole file.
+
+    `extended`: the batch also takes names of which only the leases became longer.
+
+    lookups: endpoint, name, expiry, looked_up, ttl, addresses
+    zombies: endpoint, address, alive_at, pending_at, names
+    aliases: endpoint, target, expiry, owner
+    claims: the six fields of the set, key, name
+    sets: the six fields of the set
+
+    Times are seconds of the wall clock. `addresses` and `names` are tuples.
+
+    `memo` are the changed values under free keys; None deletes one. `started` is a monotonic time.
+    """
+
+    whole: bool = False
+    extended: bool = True
+    started: float = 0.0
+    memo: dict[str, bytes | None] = field(default_factory=dict)
+    tables: dict[str, Changes] = field(default_factory=lambda: {table: Changes() for table in KEY_COLUMNS})
+
+    def __bool__(self) -> bool:
+        """Tell whether there is anything to write."""
+        return (
+            self.whole or bool(self.memo) or any(each.cleared or each.rows for each in self.tables.values())
+        )
+
+
+@dataclass(slots=True)
+class Stored:
+    """The content of the file: the rows of each table as in a Batch, and the values under free keys.
+
+    `notes` are for a person: they say why a file could not be used, and where it is now.
+    """
+
+    tables: dict[str, list[Row]] = field(default_factory=dict)
+    memo: dict[str, bytes] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+
+class Journal:
+    """Takes the changes of all caches. Changes that were given back are taken again.
+
+    `aliases`, `claims` and `sets` return all present ones. The results are walked in steps, so they must
+    bear changes meanwhile. `sets` are those that may hold elements of ours. Refusals (`seen`) are not urgent
+    either.
+    """
+
+    def __init__(
+        self,
+        caches: Caches,
+        *,
+        aliases: Callable[[], Iterable[Alias]] = tuple,
+        claims: Callable[[], Iterable[Claim]] = tuple,
+        sets: Callable[[], Iterable[SetSpec]] = tuple,
+        seen: Seen | None = None,
+    ) -> None:
+        self._caches = caches
+        self._watched: dict[str, dict[str, Any]] = {"lookups": {}, "zombies": {}}  # by table, then endpoint
+        self._cleared: dict[str, list[str]] = {"lookups": [], "zombies": []}  # endpoints whose rows must go
+        self._taken: dict[str, set[Any]] = {"aliases": set(), "claims": set(), "sets": set()}
+        self._aliases = aliases
+        self._claims = claims
+        self._sets = sets
+        self._seen = seen
+
+    def take(self, batch: Batch, offset: float) -> Iterator[None]:
+        """Fill an empty batch in bounded steps. A batch that is not filled to its end must be given back."""
+        self._follow(batch)
+        yield from self._take(batch, "lookups", partial(_lookup_rows, offset))
+        yield from self._take(batch, "zombies", partial(_zombie_rows, offset))
+        yield from self._compare(batch, "aliases", self._aliases(), partial(_alias_row, offset))
+        yield from self._compare(batch, "claims", self._claims(), _claim_row)
+        lasting = (spec for spec in self._sets() if not spec.until)  # the others empty themselves
+        yield from self._compare(batch, "sets", lasting, _set_row)
+        if batch.extended and self._seen is not None:
+            yield from self._seen.take(batch.memo, batch.started, offset, whole=batch.whole)
+
+    def values(self, stored: Stored) -> dict[str, bytes]:
+        """Return the stored values that no batch of this journal will have."""
+        return {
+            key: value for key, value in stored.memo.items() if self._seen is None or not self._seen.has(key)
+        }
+
+    def give_back(self, batch: Batch) -> None:
+        """Count everything in a batch as changed again, since it was not written."""
+        for table, watched in self._watched.items():
+            changes = batch.tables[table]
+            self._cleared[table] += changes.cleared
+            for key, changed in changes.rows:
+                if key in watched:
+                    watched[key].changed.add(changed)
+        for table in self._taken:
+            former = batch.tables[table].former
+            if former is not None:
+                self._taken[table] = former
+        if self._seen is not None:
+            self._seen.give_back(batch.memo)
+
+    def _follow(self, batch: Batch) -> None:
+        """Begin to watch new endpoints, drop lost ones, and clear the rows of all that are taken anew."""
+        for table, current in (("lookups", self._caches.endpoints), ("zombies", self._caches.zombies)):
+            watched, cleared = self._watched[table], self._cleared[table]
+            for key in [key for key, known in watched.items() if current.get(key) is not known]:
+                watched.pop(key).changed = None
+                cleared.append(key)
+            for key, found in current.items():
+                if batch.whole or key not in watched or found.overrun:
+                    found.changed, found.overrun = set(), False
+                    cleared.append(key)
+                watched[key] = found
+            batch.tables[table].cleared, self._cleared[table] = list(dict.fromkeys(cleared)), []
+        if batch.whole:
+            self._taken = {table: set() for table in self._taken}
+
+    def _take(
+        self, batch: Batch, table: str, rows_of: Callable[[str, Any, bytes], list[Row]]
+    ) -> Iterator[None]:
+        changes, spent = batch.tables[table], 0
+        for key, watched in list(self._watched[table].items()):
+            for changed in _changed(watched, anew=key in changes.cleared, extended=batch.extended):
+                rows = changes.rows[key, changed] = rows_of(key, watched, changed)
+                spent += 1
+                for row in rows:
+                    spent += 1 + len(row[-1]) // FEW
+                if spent >= ROWS:
+                    spent = 0
+                    yield
+
+    def _compare(
+        self, batch: Batch, table: str, found: Iterable[Any], row_of: Callable[[Any], Row]
+    ) -> Iterator[None]:
+        """Take the differences from last time. Everything is looked at, so the table has to be small."""
+        changes, former = batch.tables[table], self._taken[table]
+        seen = set()
+        for count, each in enumerate(found, 1):
+            seen.add(each)
+            if each not in former:
+                row = row_of(each)
+                changes.rows[row[: KEY_COLUMNS[table]]] = [row]
+            if count % ROWS == 0:
+                yield
+        for each in former - seen:
+            changes.rows.setdefault(row_of(each)[: KEY_COLUMNS[table]], [])
+        changes.former, self._taken[table] = former, seen
+
+
+# Caches to rows
+
+
+def _changed(watched: LookupCache | Zombies, *, anew: bool, extended: bool) -> Iterator[bytes]:
+    """Walk over the names or addresses to be taken while they change: with `anew` all, then the changed."""
+    if anew:
+        yield from watched.walk() if isinstance(watched, LookupCache) else (each.address for each in watched)
+    if watched.changed is not None:
+        yield from _emptied(watched.changed)
+    if extended and isinstance(watched, LookupCache):
+        yield from _emptied(watched.extended)
+
+
+def _emptied(waiting: set[bytes]) -> Iterator[bytes]:
+    """Take out as many members as a set has now. Members that come later stay."""
+    for _ in range(len(waiting)):
+        if not waiting:  # the cache lost track, and the next batch takes all; or the names have left
+            break
+        yield waiting.pop()
+    if not waiting:
+        waiting.clear()  # `pop` does not shrink the set, which may have megabytes
+
+
+def _lookup_rows(offset: float, key: str, cache: LookupCache, name: bytes) -> list[Row]:
+    return [
+        (key, name, lookup.expiry + offset, lookup.looked_up + offset, lookup.ttl, addresses)
+        for _, lookup, addresses in cache.records_of(name)
+    ]
+
+
+def _zombie_rows(offset: float, key: str, zombies: Zombies, address: bytes) -> list[Row]:
+    zombie = zombies.of(address)
+    if zombie is None:
+        return []
+    times = (zombie.alive_at + offset, zombie.pending_at + offset)
+    return [(key, address, *times, tuple(zombie.names))]
+
+
+def _alias_row(offset: float, alias: Alias) -> Row:
+    endpoint, target, expiry, owner = alias
+    return (endpoint, target, expiry + offset, owner)
+
+
+def _set_row(spec: SetSpec) -> Row:
+    return (spec.family, spec.table, spec.name, spec.version, int(spec.ports), int(spec.ours))
+
+
+def _claim_row(claim: Claim) -> Row:
+    spec, key, name = claim
+    return (*_set_row(spec), key, name)
+
+
+# Rows to caches
+
+
+def restore(stored: Stored, caches: Caches, offset: float, now: float) -> Iterator[None]:
+    """Load lookups and zombies in bounded steps. Rows of unknown endpoints are skipped.
+
+    Rows may be loaded twice, or over pairs that were learned here meanwhile: the longer lease counts.
+    """
+    for key, records in _pieces(_lookups(stored, offset, now)):
+        if key in caches.endpoints:
+            caches.endpoints[key].load(records)
+        yield
+    for key, zombies in _pieces(_zombies(stored, offset, now)):
+        if key in caches.zombies:
+            caches.zombies[key].load(zombies)
+        yield
+
+
+def _pieces(found: Iterator[tuple[str, _T]]) -> Iterator[tuple[str, list[_T]]]:
+    """Cut the rows into pieces of bounded size, each of one endpoint."""
+    for key, group in groupby(found, key=itemgetter(0)):
+        while piece := [each for _, each in islice(group, ROWS)]:
+            yield key, piece
+
+
+def _lookups(stored: Stored, offset: float, now: float) -> Iterator[tuple[str, Record]]:
+    """Walk over lookups with the keys of their endpoints. Impossible times are corrected."""
+    for key, name, expiry, looked_up, ttl, addresses in stored.tables.get("lookups", ()):
+        made = min(looked_up - offset, now)
+        ends = min(expiry - offset, made + ttl)
+        yield key, Record(_copy(name), Lookup(ends, made, ttl), tuple(map(_copy, addresses)))
+
+
+def aliases(stored: Stored, offset: float, now: float) -> Iterator[Alias]:
+    """Walk over aliases. Impossible times are corrected."""
+    for endpoint, target, expiry, owner in stored.tables.get("aliases", ()):
+        yield endpoint, target, min(expiry - offset, now + ALIAS_LIFE), owner
+
+
+def claims(stored: Stored) -> Iterator[Claim]:
+    """Walk over our elements in sets of the user's."""
+    return ((_set(row), row[6], row[7]) for row in stored.tables.get("claims", ()))
+
+
+def sets(stored: Stored) -> Iterator[SetSpec]:
+    """Walk over the sets that may hold elements of ours."""
+    return map(_set, stored.tables.get("sets", ()))
+
+
+def _zombies(stored: Stored, offset: float, now: float) -> Iterator[tuple[str, ZombieRecord]]:
+    for key, address, alive_at, pending_at, names in stored.tables.get("zombies", ()):
+        times = (min(alive_at - offset, now), min(pending_at - offset, now))
+        yield key, ZombieRecord(_copy(address), tuple(map(_copy, names)), *times)
+
+
+def _set(row: Row) -> SetSpec:
+    family, table, name, version, ports, ours = row[:6]
+    return SetSpec(family, table, name, version, bool(ports), bool(ours))
+
+
+def _copy(octets: bytes) -> bytes:
+    """Return a copy, because an object that stays would keep the memory of the rows around it."""
+    return bytes(memoryview(octets))

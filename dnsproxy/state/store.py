@@ -1,0 +1,409 @@
+"""The state on disk: one SQLite file, read as a whole at start, and written in batches.
+
+*Two instances.* An instance may write only while it has a lock on the folder (`flock`); the kernel frees the
+lock when the process ends, in any way. The other instance may read at any time, since readers of a WAL file
+do not hold up writers. So an instance that takes over reads while the old one still writes, and reads again
+when the old one has unlocked the folder.
+
+*Reading* opens the file read-only and changes nothing before the file is known to be ours and sound. If it is
+not, the instance with the lock renames it, together with its -wal and -shm, and the next batch, a whole one,
+makes a new file. SQLite checks its own structure and its WAL, but not the values in a row. So every row has a
+seal, a checksum over its content and its number. A row is then read as it was written, or the file is
+damaged; a flipped bit opens no foreign address.
+
+*Writing* appends. A row has up to PIECE changed names, packed by `marshal`, and later rows count. So a name
+costs a tenth of what it would cost as a row of its own, which SQLite has to find a place for. When outdated
+content prevails, the next batch has to be a whole one, and the file begins anew. The rows are small enough
+that packing one does not hold up the event loop.
+
+All methods but `acquire` must be called from one thread, since SQLite's connections do not change threads.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import marshal
+import os
+import sqlite3
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime
+from itertools import chain, islice
+from operator import itemgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
+from dnsproxy.state.journal import KEY_COLUMNS, Stored
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from dnsproxy.state.journal import Batch, Row
+
+FILE: Final = "state.db"
+APPLICATION: Final = 0x646E7370  # "dnsp": marks the file as ours, also for the command `file`
+SCHEMA: Final = 2
+PIECE: Final = 1_000  # changed names or addresses in one row, packed in a quarter of a millisecond
+OUTDATED: Final = 4  # octets of changes after a whole batch for each octet in it, before all is written anew
+SPARE: Final = 2_000_000  # octets of changes that may come on top of that
+FORMAT: Final = 4  # of `marshal`; every Python from 3.4 on reads it
+WAL_KEPT: Final = 4 * 1024 * 1024  # octets to which the WAL is cut back after it had to grow
+BUSY: Final = 5.0  # seconds to wait for another program that holds the file
+
+_TABLES: Final = {
+    "changes": "number INTEGER PRIMARY KEY, content BLOB, seal INTEGER",
+    "memo": "key TEXT PRIMARY KEY, value BLOB, seal INTEGER",
+}
+
+# The primary result codes of SQLite that blame the file itself. The others blame the world around it.
+_UNSOUND: Final = {
+    sqlite3.SQLITE_CORRUPT,
+    sqlite3.SQLITE_NOTADB,
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_MISMATCH,
+}
+_ADVICE: Final = {
+    sqlite3.SQLITE_FULL: "free some space",
+    sqlite3.SQLITE_BUSY: "end the program that holds it",
+    sqlite3.SQLITE_READONLY: "make it and its directory writable, or set state.directory to another",
+    sqlite3.SQLITE_CANTOPEN: "make it and its directory writable, or set state.directory to another",
+}
+
+
+class _UnfitError(Exception):
+    """A file that cannot be used; `kind` becomes a part of its new name."""
+
+    def __init__(self, kind: str, reason: str) -> None:
+        super().__init__(reason)
+        self.kind = kind
+
+
+# The errors that a file may cause. Damaged names and messages may be no UTF-8.
+_FAULTS: Final = (_UnfitError, sqlite3.Error, UnicodeDecodeError)
+
+
+class Store:
+    """The file in one folder.
+
+    `whole_due`: the next batch has to be a whole one, since the file does not hold the batches before it, or
+    has grown too much.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / FILE
+        self.whole_due = True
+        self._lock: int | None = None
+        self._connection: sqlite3.Connection | None = None
+        self._inode = 0
+        self._room = 0  # octets of changes, until all is written anew
+
+    # -- the lock
+
+    def acquire(self) -> bool:
+        """Lock the folder, and make it if need be. Return False if another instance has the lock.
+
+        If the folder cannot be used, RightsError or DocumentError say how to change that.
+        """
+        if self._lock is None:
+            with self._told("used as a folder for the state", self.path.parent):
+                self._lock = _locked(self.path.parent)
+        return self._lock is not None
+
+    def close(self) -> None:
+        """Close the file, then unlock the folder."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+        self.whole_due = True
+
+    # -- reading
+
+    def load(self) -> Stored:
+        """Return the content of the file, or only a note that says why it cannot be used."""
+        try:
+            if self.path.is_symlink():
+                raise _UnfitError("foreign", "is a symbolic link, which this program does not make")
+            if not _is_readable(self.path):
+                return Stored()
+            with closing(self._connect("ro")) as connection:
+                return _read(connection)
+        except OSError as error:
+            return Stored(notes=[self._unread(error.strerror or str(error))])
+        except (*_FAULTS, MemoryError, TypeError, ValueError) as error:  # a value may have another type
+            unfit = _unfit(error)
+            return Stored(notes=[self._unread(str(error)) if unfit is None else self._dispose(unfit)])
+
+    def _unread(self, reason: str) -> str:
+        return (
+            f"{self.path}: cannot be read: {reason}. Earlier leases are lost, and the file is written again"
+        )
+
+    def _dispose(self, unfit: _UnfitError) -> str:
+        """Rename an unfit file, if we have the lock. Return a note for a person."""
+        if self._lock is None:
+            return f"{self.path}: {unfit}. Another instance holds it, so it stays; earlier leases are lost"
+        place = self._set_aside(unfit.kind)
+        return (
+            f"{self.path}: {unfit}. It was set aside as {place.name}, and a new file is written. Earlier"
+            " leases are lost: addresses in our sets stay until they are proven idle; addresses that we put"
+            " into your own sets look like yours now, and stay. Delete the old file if you do not need it"
+        )
+
+    def _set_aside(self, kind: str) -> Path:
+        stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
+        stem, number = f"{FILE}.{kind}-{stamp}", 1
+        place = self.path.with_name(stem)
+        while place.exists():
+            number += 1
+            place = self.path.with_name(f"{stem}-{number}")
+        self.whole_due = True
+        with self._told("set aside", self.path):
+            for suffix in ("-wal", "-shm", "-journal", ""):  # the file last: until then it is found again
+                part = Path(f"{self.path}{suffix}")
+                if os.path.lexists(part):
+                    part.rename(f"{place}{suffix}")
+        return place
+
+    # -- writing
+
+    def write(self, batch: Batch) -> None:
+        """Write a batch in one transaction. If that fails, nothing is written, and DnsproxyError says why.
+
+        The message is the same at each attempt with the same cause. The caller then gives the batch back to
+        the journal, and looks at `whole_due` for the next one.
+        """
+        with self._transaction() as connection:
+            if self.whole_due and not batch.whole:
+                raise DnsproxyError(f"{self.path}: is another file than before; all is written anew")
+            if batch.whole:
+                connection.execute("DELETE FROM changes")
+            (last,) = connection.execute("SELECT max(number) FROM changes").fetchone()
+            size = 0  # in octets: one name may have thousands of addresses
+            for number, content in enumerate(_packed(batch), (last or 0) + 1):
+                row = (number, content, crc32(content, number))
+                connection.execute("INSERT INTO changes VALUES (?, ?, ?)", row)
+                size += len(content)
+            _memorise(connection, batch.memo)
+        self._room = SPARE + OUTDATED * size if batch.whole else self._room - size
+        self.whole_due = self._room < 0
+
+    def remember(self, key: str, value: bytes | None) -> None:
+        """Store a value under a key for the next start; None deletes it. Errors are those of `write`."""
+        with self._transaction() as connection:
+            _memorise(connection, {key: value})
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        if not self.acquire():
+            raise DnsproxyError(f"{self.path}: another instance holds it; it is written when that one ends")
+        try:
+            with self._told("written", self.path):
+                connection = self._writable()
+            connection.execute("BEGIN IMMEDIATE")
+            try:
+                yield connection
+                connection.execute("COMMIT")
+                connection.execute("PRAGMA shrink_memory")  # otherwise the pages stay in memory
+            finally:
+                if connection.in_transaction:
+                    connection.execute("ROLLBACK")
+        except _FAULTS as error:
+            raise self._unwritten(error) from None
+
+    def _unwritten(self, error: Exception) -> DnsproxyError:
+        unfit = _unfit(error)
+        forbidden = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_READONLY
+        if forbidden and all(os.access(each, os.W_OK) for each in (self.path, self.path.parent)):
+            unfit = _UnfitError("damaged", "is damaged (its header forbids writing)")
+        if unfit is not None:
+            self._forget_connection()
+            return DnsproxyError(self._dispose(unfit))
+        advice = _ADVICE.get(_code(error), "mend the file system or set state.directory to another")
+        kept = "what is learned stays in memory until it can be"
+        return DnsproxyError(f"{self.path}: cannot be written: {error}; {advice}; {kept}")
+
+    def _writable(self) -> sqlite3.Connection:
+        """Return the open connection, a new one if somebody removed or replaced the file."""
+        if self._connection is not None and self._is_replaced():
+            self._forget_connection()
+        if self._connection is None:
+            made = os.open(self.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+            os.fchmod(made, 0o600)
+            os.close(made)
+            self._connection = self._connect("rw")
+            self._inode = self.path.stat().st_ino
+            _prepare(self._connection)
+        return self._connection
+
+    def _is_replaced(self) -> bool:
+        return not self.path.exists() or self.path.stat().st_ino != self._inode
+
+    def _forget_connection(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+        self._connection = None
+        self.whole_due = True
+
+    def _connect(self, mode: str) -> sqlite3.Connection:
+        return sqlite3.connect(
+            f"{self.path.absolute().as_uri()}?mode={mode}", uri=True, timeout=BUSY, isolation_level=None
+        )
+
+    @contextmanager
+    def _told(self, purpose: str, path: Path) -> Iterator[None]:
+        """Turn an error of the file system into a message."""
+        try:
+            yield
+        except PermissionError as error:
+            advice = f"make it writable for user {os.geteuid()}, or set state.directory to another"
+            raise RightsError(f"{path}: cannot be {purpose}: {error.strerror}; {advice}") from None
+        except OSError as error:
+            message = f"cannot be {purpose}: {error.strerror}; set state.directory to another, or to null"
+            raise DocumentError.of(path, message) from None
+
+
+def _locked(directory: Path) -> int | None:
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not os.access(directory, os.W_OK | os.X_OK, effective_ids=True):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+    lock = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(lock)
+        return None
+    except BaseException:
+        os.close(lock)
+        raise
+    return lock
+
+
+def _is_readable(path: Path) -> bool:
+    """Tell whether there is anything to read. OSError says that the file cannot be read.
+
+    The file is not opened, because closing it would remove the locks that SQLite may have on it.
+    """
+    if not path.exists():
+        return False
+    if not path.is_file():
+        raise OSError(errno.EINVAL, "not a regular file")
+    if not os.access(path, os.R_OK, effective_ids=True):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+    return path.stat().st_size > 0
+
+
+# The content of the file
+
+
+def _read(connection: sqlite3.Connection) -> Stored:
+    """Read all tables as they are at one moment."""
+    connection.execute("BEGIN")
+    made = _is_made(connection)
+    (result,) = connection.execute("PRAGMA quick_check(1)").fetchone()
+    if result != "ok":  # also where nothing has been made yet: it would be made on top of it
+        raise _UnfitError("damaged", f"is damaged ({result})")
+    if not made:
+        return Stored()
+    tables: dict[str, dict[Row, list[Row]]] = {table: {} for table in KEY_COLUMNS}
+    rows = connection.execute("SELECT number, content, seal FROM changes ORDER BY number")
+    for expected, (number, content, seal) in enumerate(rows, 1):
+        if number != expected or seal != crc32(content, number):
+            raise _UnfitError("damaged", "is damaged (a row of changes is not what was written)")
+        table, cleared, changed = marshal.loads(content)
+        known = tables[table]
+        for key in [key for key in known if key[0] in cleared] if cleared else ():
+            del known[key]
+        known.update(changed)
+    memo = connection.execute("SELECT key, value, seal FROM memo").fetchall()
+    if any(seal != _seal(key, value) for key, value, seal in memo):
+        raise _UnfitError("damaged", "is damaged (a row of memo is not what was written)")
+    by_endpoint = itemgetter(0)
+    return Stored(
+        {
+            table: sorted(chain.from_iterable(known.values()), key=by_endpoint)
+            for table, known in tables.items()
+        },
+        {key: value for key, value, _ in memo},
+    )
+
+
+def _is_made(connection: sqlite3.Connection) -> bool:
+    """Tell whether the file holds our tables; False if it holds nothing at all."""
+    application, schema = (
+        _number(connection, f"PRAGMA {name}") for name in ("application_id", "user_version")
+    )
+    if (application, schema) == (APPLICATION, SCHEMA):
+        return True
+    if application != APPLICATION:
+        if not application and not schema and not _number(connection, "SELECT count(*) FROM sqlite_master"):
+            return False
+        raise _UnfitError("foreign", "is a database of another program")
+    if schema > SCHEMA:
+        raise _UnfitError("newer", f"was written by a newer version (schema {schema}, known here: {SCHEMA})")
+    raise _UnfitError("damaged", f"is damaged (schema {schema})")
+
+
+def _number(connection: sqlite3.Connection, query: str) -> int:
+    (found,) = connection.execute(query).fetchone()
+    return int(found)
+
+
+def _seal(key: str, value: bytes) -> int:
+    return crc32(repr((key, value)).encode())
+
+
+def _packed(batch: Batch) -> Iterator[bytes]:
+    """Yield the content of rows: the name of a table, endpoints that lose everything there, and changes."""
+    for table, changes in batch.tables.items():
+        cleared, left = changes.cleared, iter(changes.rows.items())
+        while (piece := dict(islice(left, PIECE))) or cleared:
+            yield marshal.dumps((table, cleared, piece), FORMAT)
+            cleared = []
+
+
+def _prepare(connection: sqlite3.Connection) -> None:
+    """Prepare a connection for writing, and make our tables if the file has none."""
+    connection.execute("PRAGMA journal_mode = WAL")
+    connection.execute("PRAGMA synchronous = NORMAL")
+    connection.execute(f"PRAGMA journal_size_limit = {WAL_KEPT}")
+    connection.execute("BEGIN IMMEDIATE")
+    try:
+        if not _is_made(connection):
+            for table, columns in _TABLES.items():
+                connection.execute(f"CREATE TABLE {table} ({columns})")
+            connection.execute(f"PRAGMA application_id = {APPLICATION}")
+            connection.execute(f"PRAGMA user_version = {SCHEMA}")
+        connection.execute("COMMIT")
+    finally:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
+
+
+def _memorise(connection: sqlite3.Connection, memo: Mapping[str, bytes | None]) -> None:
+    """Store values under free keys; None deletes one."""
+    for key, value in memo.items():
+        if value is None:
+            connection.execute("DELETE FROM memo WHERE key = ?", (key,))
+        else:
+            connection.execute(
+                "INSERT OR REPLACE INTO memo VALUES (?, ?, ?)", (key, value, _seal(key, value))
+            )
+
+
+def _unfit(error: Exception) -> _UnfitError | None:
+    """Return the fault of the file itself, or None if the file is not to blame."""
+    if isinstance(error, _UnfitError):
+        return error
+    if isinstance(error, sqlite3.ProgrammingError):
+        raise error  # a fault in our code, such as a call from another thread
+    return _UnfitError("damaged", f"is damaged ({error})") if _code(error) in _UNSOUND else None
+
+
+def _code(error: Exception) -> int:
+    """Return SQLite's primary result code, or SQLITE_ERROR for an error that Python found."""
+    return int(getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)) & 0xFF

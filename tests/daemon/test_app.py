@@ -1,0 +1,569 @@
+"""The whole program as a process on loopback, without rights: sets are shown, not made."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+import yaml
+from patience import PATIENCE, wait_for
+from program import Program, free_port, run
+from sites import ask_admin
+
+from dnsproxy.config import read
+from dnsproxy.daemon.handover import Handover
+from dnsproxy.sources.files import load_documents
+
+pytestmark = pytest.mark.network
+
+ZONE = """
+$ORIGIN demo.test.
+$TTL 60
+@ SOA ns hostmaster 1 60 60 60 60
+www A 192.0.2.10
+new A 192.0.2.11
+"""
+POLICY = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: host, labels: {app: me}}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: me}
+spec:
+  endpointSelector: {matchLabels: {app: me}}
+  allow: [www.demo.test:443/TCP]
+"""
+
+
+class Daemon:
+    """A running proxy and its files."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.port = free_port()
+        self.config = folder / "dnsproxy.yaml"
+        self.policy = folder / "policies" / "policy.yaml"
+        self.log, self.out = folder / "log", folder / "out"
+        self.process = None
+
+    def write(self, **changes):
+        settings = {
+            "listen": [f"127.0.0.1:{self.port}"],
+            "upstream": {"zone": "zone"},
+            "policy": {"directory": "policies", "private": ["192.0.2.0/24"]},
+            "sets": {"backend": "show"},
+            "events": {"file": "events"},
+            "state": {"directory": "state"},
+            "admin": {"socket": "admin.sock"},
+        } | changes
+        self.config.write_text(yaml.safe_dump(settings))
+
+    def start(self, *arguments, script=None):
+        """Start the program, or a script that is the program with a fault."""
+        arguments = ["run", "--config", str(self.config), *arguments]
+        if script is None:
+            self.process = Program(*arguments, output=self.out, error=self.log)
+        else:
+            environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+            command = [sys.executable, "-c", script, *arguments]
+            with self.log.open("w") as log, self.out.open("w") as out:
+                self.process = subprocess.Popen(command, stdout=out, stderr=log, env=environment)
+        self.said("ready")
+
+    def entries(self):
+        whole, *_ = self.log.read_text().rpartition("\n")  # the last line may be half written
+        return [json.loads(line) for line in whole.splitlines()]
+
+    def said(self, event, count=1):
+        def find():
+            assert self.process.poll() is None, self.log.read_text()
+            found = [entry for entry in self.entries() if event in entry["event"]]
+            return found[count - 1] if len(found) >= count else None
+
+        return wait_for(find, f"{event!r} in the log")
+
+    def ask(self, name, *, tcp=False):
+        exchange = dns.query.tcp if tcp else dns.query.udp
+        return exchange(dns.message.make_query(name, "A"), "127.0.0.1", port=self.port, timeout=PATIENCE)
+
+    def tell(self, number):
+        self.process.send_signal(number)
+
+
+@contextmanager
+def running(folder, *, script=None, **changes):
+    (folder / "policies").mkdir()
+    (folder / "zone").write_text(ZONE)
+    daemon = Daemon(folder)
+    daemon.policy.write_text(POLICY)
+    daemon.write(**changes)
+    daemon.start(script=script)
+    try:
+        yield daemon
+    finally:
+        daemon.process.terminate()
+        code = daemon.process.wait(PATIENCE)
+    assert code == 0, daemon.log.read_text()
+
+
+@pytest.fixture
+def daemon(tmp_path):
+    with running(tmp_path) as made:
+        yield made
+
+
+def test_it_serves_over_both_transports_and_shows_its_sets(daemon):
+    assert daemon.ask("www.demo.test").answer[0][0].address == "192.0.2.10"
+    assert daemon.ask("www.demo.test", tcp=True).answer[0][0].address == "192.0.2.10"
+    assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
+    shown = "ep.default.host.port4 '{ 192.0.2.10 . tcp . 443 comment \"www.demo.test.\" }'"
+    assert f"nft add element inet dnsproxy {shown}" in daemon.out.read_text()
+
+
+def test_a_changed_policy_is_in_force_without_a_word(daemon):
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NXDOMAIN
+    daemon.policy.write_text(POLICY.replace("www.demo.test:443", "new.demo.test:443"))
+    daemon.said("policy in force")
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NXDOMAIN
+
+
+def test_a_folder_swapped_by_symlinks_as_kubelet_does_it(tmp_path):
+    folder = tmp_path / "policies"
+    with running(tmp_path) as daemon:
+        for number, name in enumerate(("www", "new"), 1):
+            version = folder / f"..version{number}"
+            version.mkdir()
+            (version / "policy.yaml").write_text(POLICY.replace("www.demo.test:443", f"{name}.demo.test:443"))
+            (folder / "..next").symlink_to(version.name)
+            (folder / "..next").rename(folder / "..data")
+            if number == 1:
+                daemon.policy.unlink()
+                daemon.policy.symlink_to("..data/policy.yaml")
+                daemon.said("policy in force")
+        wait_for(lambda: daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR, "the new version")
+        assert daemon.ask("www.demo.test").rcode() == dns.rcode.NXDOMAIN
+
+
+@pytest.mark.parametrize(
+    "broken", ["", "spec: [", "kind: Nothing", POLICY.replace("allow", "alow"), POLICY + POLICY]
+)
+def test_a_reload_with_any_fault_keeps_the_running_policy_whole(daemon, broken):
+    daemon.policy.write_text(broken)
+    daemon.tell(signal.SIGHUP)
+    assert "policy.yaml:" in daemon.said("have faults")["faults"]
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NXDOMAIN
+
+
+def test_a_fault_that_a_reload_found_ends_when_its_file_is_mended(daemon):
+    daemon.policy.write_text("spec: [")
+    daemon.said("have faults")
+    code, answer = ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")
+    assert (code, len(answer["faults"])) == (422, 1), "the same fault stands there once"
+    daemon.write(policy={"directory": "policies", "private": ["192.0.2.0/24"], "deny": "refused"})
+    daemon.policy.write_text(POLICY)
+    wait_for(lambda: not status(daemon)["faults"], "no faults")
+    assert daemon.ask("other.demo.test").rcode() == dns.rcode.REFUSED
+
+
+def test_a_reload_names_the_faults_that_the_files_have_now(daemon):
+    daemon.policy.write_text("spec: [")
+    daemon.said("have faults")
+    for text in ("kind: Nothing", "kind: Never"):
+        daemon.policy.write_text(text)
+        _, answer = ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")
+        assert [text.partition(" ")[2] in fault for fault in answer["faults"]] == [True]
+
+
+def test_a_mended_file_is_named_no_more_while_another_one_has_a_fault(daemon):
+    daemon.policy.write_text("spec: [")
+    daemon.said("have faults")
+    assert ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")[0] == 422
+    (daemon.policy.parent / "second.yaml").write_text("kind: Nothing")
+    daemon.policy.write_text(POLICY)
+
+    def both_name_the_second():
+        faults = status(daemon)["faults"].values()
+        return len(faults) == 2 and all(
+            "second.yaml" in each and "policy.yaml" not in each for each in faults
+        )
+
+    wait_for(both_name_the_second, "the fault of the second file alone")
+
+
+ANOTHER = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: box}
+spec: {addresses: [192.0.2.1]}
+"""
+
+
+def test_a_file_that_lacks_its_last_documents_opens_nothing_until_somebody_confirms(daemon):
+    assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
+    daemon.policy.write_text(POLICY.partition("---")[0])
+    told = daemon.said("have faults")["faults"]
+    assert "policy.yaml: restricts default/host no more" in told
+    assert "dnsproxy reload" in told
+    assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+    assert ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")[0] == 200
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
+
+
+FREE_AND_RESTRICTED = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: everybody}
+spec: {addresses: [0.0.0.0/0]}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: box}
+spec: {endpointSelector: {matchLabels: {app: box}}, allow: []}
+---
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: box, labels: {app: box}}
+spec: {ADDRESS}
+"""
+
+
+def test_a_file_that_lacks_an_address_of_a_restricted_client_does_not_free_it(daemon):
+    file, spec = daemon.policy.with_name("box.yaml"), "spec:\n  addresses:\n  - 192.0.2.1\n  - 192.0.2.2"
+    whole = FREE_AND_RESTRICTED.replace("spec: {ADDRESS}", spec)
+    file.write_text(whole)
+    daemon.said("policy in force")
+    file.write_text(whole.rstrip().rpartition("\n")[0])
+    assert "box.yaml: restricts default/box no more" in daemon.said("have faults")["faults"]
+
+
+@pytest.mark.parametrize("address", ["addresses: [192.0.2.1]", "macs: ['02:00:00:00:00:01']"])
+def test_a_file_that_lacks_the_endpoint_of_a_restricted_client_does_not_free_it(daemon, address):
+    file = daemon.policy.with_name("box.yaml")
+    file.write_text(FREE_AND_RESTRICTED.replace("ADDRESS", address))
+    daemon.said("policy in force")
+    file.write_text(FREE_AND_RESTRICTED.rpartition("---")[0])
+    assert "box.yaml: restricts default/box no more" in daemon.said("have faults")["faults"]
+
+
+def test_a_policy_that_goes_with_its_file_is_gone(daemon):
+    daemon.policy.with_name("box.yaml").write_text(ANOTHER)
+    daemon.said("policy in force")
+    daemon.policy.unlink()
+    daemon.said("policy in force", 2)
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
+
+
+def test_hangup_reads_the_settings_again_and_says_what_needs_a_restart(daemon):
+    daemon.write(policy={"directory": "policies", "private": ["192.0.2.0/24"], "enforcement": "always"},
+                 limits={"queries": 7}, conntrack={"shortest": 60})  # fmt: skip
+    daemon.tell(signal.SIGHUP)
+    assert "conntrack: has no effect any more" in daemon.said("a setting has no effect")["note"]
+    assert daemon.said("next start")["settings"] == ["limits.queries"]
+    daemon.said("upstreams in force")
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+
+
+def test_hangup_changes_how_names_are_denied_and_what_may_be_learned(daemon):
+    assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
+    daemon.write(policy={"directory": "policies", "deny": "refused", "strip_private": True})
+    daemon.tell(signal.SIGHUP)
+    daemon.said("upstreams in force")
+    assert daemon.ask("other.demo.test").rcode() == dns.rcode.REFUSED
+    answer = daemon.ask("www.demo.test")
+    assert (answer.rcode(), answer.answer) == (dns.rcode.NOERROR, [])
+
+
+def test_hangup_with_faulty_settings_keeps_everything(daemon):
+    daemon.config.write_text("listen: [nowhere]\n")
+    daemon.tell(signal.SIGHUP)
+    assert "dnsproxy.yaml:1:10: listen[0]" in daemon.said("have faults")["faults"]
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+
+
+def test_a_reload_is_all_or_nothing_over_settings_policies_and_upstreams(daemon):
+    other = daemon.folder / "others"
+    other.mkdir()
+    (other / "policy.yaml").write_text(POLICY.replace("www.demo.test:443", "new.demo.test:443"))
+    changed = {"directory": "others", "private": ["192.0.2.0/24"]}
+    daemon.write(policy=changed, upstream={"zone": "zone", "servers": ["127.0.0.1"]})
+    daemon.tell(signal.SIGHUP)
+    daemon.said("have faults")
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NXDOMAIN
+    daemon.tell(signal.SIGUSR1)
+    assert len(daemon.said("statistics")["faults"]) == 1
+    daemon.write(policy=changed)
+    daemon.tell(signal.SIGHUP)
+    daemon.said("policy in force")
+    assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
+    daemon.tell(signal.SIGUSR1)
+    assert daemon.said("statistics", 2)["faults"] == []
+
+
+def test_a_folder_named_by_a_reload_is_followed(daemon):
+    other = daemon.folder / "others"
+    other.mkdir()
+    (other / "policy.yaml").write_text(POLICY)
+    daemon.write(policy={"directory": "others", "private": ["192.0.2.0/24"]})
+    daemon.tell(signal.SIGHUP)
+    daemon.said("policy in force")
+    (other / "policy.yaml").write_text(POLICY.replace("www.demo.test:443", "new.demo.test:443"))
+    wait_for(lambda: daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR, "the new folder's change")
+
+
+def test_statistics_on_request(daemon):
+    daemon.ask("www.demo.test")
+    daemon.tell(signal.SIGUSR1)
+    entry = daemon.said("statistics")
+    assert entry["queries"]["queries"] == 1
+    assert entry["sets"]["state"] == "sets only"
+
+
+def test_the_query_log_is_reopened_for_rotation(daemon):
+    daemon.ask("www.demo.test")
+    events, rotated = daemon.folder / "events", daemon.folder / "events.1"
+    wait_for(lambda: events.read_text().count("\n") == 2, "two events")
+    events.rename(rotated)
+    daemon.tell(signal.SIGUSR2)
+    wait_for(events.exists, "a new file")
+    daemon.ask("denied.demo.test")
+    wait_for(lambda: '"verdict":"denied"' in events.read_text(), "the denial")
+    kinds = [json.loads(line)["type"] for line in rotated.read_text().splitlines()]
+    assert kinds == ["request", "response"]
+
+
+def test_a_resolv_conf_is_followed(tmp_path):
+    resolv = tmp_path / "resolv.conf"
+    resolv.write_text("nameserver 127.0.0.1\n")
+    with running(tmp_path, upstream={"resolv_conf": "resolv.conf"}) as daemon:
+        resolv.write_text("nameserver 127.0.0.77\nnameserver ::1\n")
+        assert daemon.said("upstreams in force")["servers"] == ["127.0.0.77:53", "[::1]:53"]
+
+
+def test_sockets_may_come_from_systemd(tmp_path):
+    """Whatever `listen` says, what systemd holds open is served and shown; a warning tells."""
+    alone = {"state": {"directory": None}, "admin": {"socket": None}}
+    with running(tmp_path, **alone) as first, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as passed:
+        passed.bind(("127.0.0.1", 0))
+        first.write(**alone | {"admin": {"socket": "second.sock"}})
+        shell = (
+            f'exec 3<&{passed.fileno()}; LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" -m dnsproxy run --config "$1"'
+        )
+        command = ["/bin/bash", "-c", shell, sys.executable, str(first.config)]
+        environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+        with subprocess.Popen(
+            command,
+            pass_fds=[passed.fileno()],
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            env=environment,
+        ) as second:
+            assert b"nobody listens at these addresses" in second.stderr.readline()
+            ready = json.loads(second.stderr.readline())
+            _, shown = ask_admin(first.folder / "second.sock", "GET", "/v1/status")
+            query = dns.message.make_query("www.demo.test", "A")
+            answer = dns.query.udp(query, "127.0.0.1", port=passed.getsockname()[1], timeout=PATIENCE)
+            second.terminate()
+        served = [f"127.0.0.1:{passed.getsockname()[1]}"]
+    assert answer.rcode() == dns.rcode.NOERROR
+    assert (ready["event"], ready["listen"], shown["listen"]) == ("ready", served, served)
+
+
+def test_a_second_instance_with_the_same_state_says_what_to_do(daemon):
+    done = second_instance(daemon)
+    assert done.returncode == 4
+    assert f"another instance is running with the state in {daemon.folder / 'state'}" in done.stderr
+    assert "--take-over" in done.stderr
+    assert "Traceback" not in done.stderr
+
+
+def test_a_port_for_metrics_that_is_taken_is_one_message_and_no_start(daemon):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        daemon.write(
+            listen=[f"127.0.0.1:{free_port()}"], state={"directory": "other"}, admin={"socket": None},
+            metrics={"listen": f"127.0.0.1:{port}"},
+        )  # fmt: skip
+        done = second_instance(daemon)
+    assert (done.returncode, "Traceback" in done.stderr) == (4, False)
+    assert str(port) in done.stderr.splitlines()[-1]
+
+
+def test_a_port_for_metrics_that_is_taken_takes_no_names_away_from_who_takes_over(daemon):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        daemon.write(metrics={"listen": f"127.0.0.1:{taken.getsockname()[1]}"})
+        former, daemon.log = daemon.process, daemon.folder / "successor.log"
+        daemon.start("--take-over")
+        assert former.wait(PATIENCE) == 0
+        assert daemon.said("a part beside DNS failed")["part"] == "administration"
+        assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+
+
+@pytest.mark.parametrize("steps", [1, 2])
+def test_who_takes_over_and_goes_away_before_it_serves_is_as_good_as_never_there(daemon, steps):
+    taker = Handover(daemon.folder / "state")
+    for sock in taker.prepare():
+        sock.close()
+    if steps > 1:
+        taker.take()
+    taker.close()
+    if steps > 1:
+        daemon.said("serving again")
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+    assert daemon.ask("www.demo.test", tcp=True).rcode() == dns.rcode.NOERROR
+    former, daemon.log = daemon.process, daemon.folder / "successor.log"
+    daemon.start("--take-over")
+    assert former.wait(PATIENCE) == 0
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+
+
+DOMAIN = """
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: www}
+spec: {fqdn: www.example.de, ipAddress: 93.184.216.34, enabled: false, password: {env: NO_SUCH_SECRET}}
+"""
+
+
+def test_records_are_kept_beside_the_proxy_as_documents_come_and_go(daemon):
+    domain = daemon.policy.with_name("domain.yaml")
+    assert domains(daemon) == []
+    domain.write_text(DOMAIN)
+    wait_for(lambda: domains(daemon), "the record to be kept")
+    assert [row["spec"]["enabled"] for row in domains(daemon)] == [False]
+    domain.unlink()
+    wait_for(lambda: not domains(daemon), "the record to be kept no longer")
+
+
+@pytest.mark.parametrize("broken", [DOMAIN.replace("www.example.de", "localhost"), DOMAIN + "a: ["])
+def test_a_fault_in_a_document_of_dyndns_is_no_reason_against_a_policy(tmp_path, broken):
+    (tmp_path / "policy.yaml").write_text(POLICY)
+    (tmp_path / "domain.yaml").write_text(broken)
+    loaded = load_documents(read(f"policy: {{directory: {tmp_path}}}", "dnsproxy.yaml"))
+    assert loaded.policy.selectors
+    assert "domain.yaml" in str(loaded.records.faults[0])
+
+
+def test_records_are_kept_alone_and_not_twice(daemon):
+    daemon.policy.with_name("domain.yaml").write_text(DOMAIN)
+    command = ["dyndns", "--config", daemon.config]
+    done = run(*command)
+    assert done.returncode == 1
+    assert "another instance is running with the state" in done.stderr
+    daemon.write(state={"directory": "other"})
+    log = daemon.folder / "alone"
+    alone = Program(*command, error=log)
+    wait_for(lambda: '"domains": 1' in log.read_text(), "the record")
+    alone.terminate()
+    assert alone.wait(PATIENCE) == 0
+
+
+def domains(daemon):
+    status, rows = ask_admin(daemon.folder / "admin.sock", "GET", "/v1/domains")
+    assert status == 200
+    return rows
+
+
+def test_a_folder_where_no_handover_can_be_offered_ends_nothing(tmp_path):
+    (tmp_path / "state" / "handover.sock").mkdir(parents=True)
+    with running(tmp_path) as daemon:
+        assert daemon.said("no other instance can take over")["level"] == "warning"
+        assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+
+
+def test_a_fault_in_the_settings_leaves_the_former_instance_as_it_was(daemon):
+    (daemon.folder / "token").write_text("short")
+    daemon.write(admin={"socket": "admin.sock", "listen": "127.0.0.1:9", "token_file": "token"})
+    done = second_instance(daemon, "--take-over")
+    assert (done.returncode, "Traceback" in done.stderr) == (3, False)
+    assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
+
+
+def test_a_second_instance_on_the_same_port_says_who_may_hold_it(daemon):
+    daemon.write(state={"directory": "other"})
+    done = second_instance(daemon)
+    assert done.returncode == 4
+    assert f"127.0.0.1:{daemon.port} is taken" in done.stderr
+    assert "Traceback" not in done.stderr
+
+
+def second_instance(daemon, *arguments):
+    return run("run", "--config", daemon.config, *arguments)
+
+
+def test_a_start_loads_no_library_that_the_first_answer_does_not_need():
+    """Some take as long as a tenth of the start, and the memory of all stays taken."""
+    script = "import sys, dnsproxy.app, dnsproxy.plane; print(*sys.modules)"
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    command = [sys.executable, "-c", script]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    few = {
+        "aiohttp",
+        "prometheus_client",
+        "pyroute2.iproute",
+        "dns",
+        "difflib",
+        "unittest",
+        "dnsproxy.demo.zone",
+        "dnsproxy.dyndns.client",
+    }
+    loaded = set(done.stdout.split())
+    assert "dnsproxy.proxy.exchange" in loaded
+    assert not loaded & few
+
+
+BROKEN = """
+import sys
+from dnsproxy import __main__, app, domains, reload, succession, warmup
+from dnsproxy.cache import keeper
+from dnsproxy.namemanager import tracker
+
+async def broken(*_):
+    raise RuntimeError("broken on purpose")
+
+for each in (domains.Domains, keeper.Keeper, reload.Reloader, tracker.Tracker, warmup.WarmUp):
+    each.run = broken
+app.Proxy._follow_addresses = app.Proxy._watch_servers = broken
+succession.Succession.offer = reload.Reloader.follow = broken
+sys.exit(__main__.main())
+"""
+
+
+def test_no_part_beside_dns_can_end_it(tmp_path):
+    with running(tmp_path, script=BROKEN, warm_up={"interval": 60}) as daemon:
+        faults = wait_for(lambda: len(broken := status(daemon)["broken"]) == 10 and broken, "ten faults")
+        assert set(faults.values()) == {"RuntimeError: broken on purpose"}
+        daemon.said("a part beside DNS failed", 10)
+        assert daemon.ask("www.demo.test").answer[0][0].address == "192.0.2.10"
+        assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
+
+
+def test_status_tells_of_a_redirect_that_catches_the_proxy_s_own_queries(tmp_path):
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as redirect:
+        redirect.bind(("127.0.0.1", 0))
+        redirect.settimeout(PATIENCE)
+        server = f"127.0.0.1:{redirect.getsockname()[1]}"
+        with running(tmp_path, upstream={"servers": [server]}) as daemon:
+            query = dns.message.make_query("www.demo.test", "A").to_wire()
+            redirect.sendto(query, ("127.0.0.1", daemon.port))
+            redirect.sendto(redirect.recv(512), ("127.0.0.1", daemon.port))
+            told = wait_for(lambda: status(daemon)["broken"].get("upstream"), "the redirect")
+            assert "own queries come back" in told
+
+
+def status(daemon):
+    return ask_admin(daemon.folder / "admin.sock", "GET", "/v1/status")[1]

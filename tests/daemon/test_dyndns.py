@@ -1,0 +1,73 @@
+"""DynDNS alone: its own storage, and the process as people and systemd see it."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+
+import pytest
+import yaml
+from patience import PATIENCE, wait_for
+from program import Program
+from sites import ask_admin
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.state.storage import OwnStorage
+from dnsproxy.state.store import Store
+
+pytestmark = pytest.mark.network
+
+DOMAIN = """
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: www}
+spec: {fqdn: www.example.de, ipAddress: 93.184.216.34, password: {env: NO_SUCH_SECRET}}
+"""
+
+
+def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
+    (tmp_path / "policies").mkdir()
+    (tmp_path / "policies" / "domain.yaml").write_text(DOMAIN)
+    settings = {"policy": {"directory": "policies"}, "state": {"directory": "state"}}
+    settings |= {"admin": {"socket": "admin.sock"}}
+    (tmp_path / "dnsproxy.yaml").write_text(yaml.safe_dump(settings))
+    path = tmp_path / "admin.sock"
+    process = Program("dyndns", "--config", tmp_path / "dnsproxy.yaml", error=tmp_path / "log")
+
+    def shown():
+        with suppress(OSError):  # it does not listen yet
+            return ask_admin(path, "GET", "/v1/domains")[1]
+
+    wait_for(shown, "the record")
+    process.send_signal(signal.SIGHUP)
+    wait_for(lambda: "documents in force" in (tmp_path / "log").read_text(), "the documents")
+    status, ready = ask_admin(path, "GET", "/readyz")
+    assert (status, ready["status"]) == (200, "ok")
+    assert "NO_SUCH_SECRET is not set" in ready["notes"][0]
+    process.terminate()
+    assert process.wait(PATIENCE) == 0
+
+
+async def test_alone_it_touches_nothing_of_the_proxys_state_but_its_own(tmp_path):
+    store = Store(tmp_path)
+    assert store.acquire()
+    storage = OwnStorage(store)
+    await storage.remember("dyndns/www.example.de", b"row")
+    await storage.close()
+    again = Store(tmp_path)
+    assert again.acquire(), "it has let go"
+    storage = OwnStorage(again)
+    assert await storage.load() == {"dyndns/www.example.de": b"row"}
+    await storage.close()
+
+
+async def test_where_the_state_was_lost_nobody_takes_it_for_a_first_start(tmp_path):
+    (tmp_path / "state.db").write_bytes(b"damaged" * 1000)
+    store = Store(tmp_path)
+    assert store.acquire()
+    storage = OwnStorage(store)
+    with pytest.raises(DnsproxyError, match="was lost"):
+        await storage.load()
+    await storage.remember("dyndns/www.example.de", b"row")
+    assert await storage.load() == {"dyndns/www.example.de": b"row"}
+    await storage.close()

@@ -1,0 +1,42 @@
+"""Calls that hang delay neither others nor the end of the program."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from dnsproxy.daemon import eventloop
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_a_program_ends_while_calls_hang_and_other_calls_are_made(monkeypatch, loop):
+    monkeypatch.setenv("DNSPROXY_LOOP", loop)
+    released = threading.Event()
+
+    async def program():
+        hanging = [asyncio.ensure_future(asyncio.to_thread(released.wait)) for _ in range(40)]
+        assert await asyncio.to_thread(lambda: 7) == 7
+        with pytest.raises(ZeroDivisionError):
+            await asyncio.to_thread(lambda: 1 / 0)
+        for each in hanging:
+            each.cancel()
+        return 3
+
+    try:
+        assert eventloop.run(program()) == 3
+        assert not released.is_set()
+    finally:
+        released.set()
+
+
+def test_calls_that_hang_are_limited():
+    threads, released = eventloop.Threads(), threading.Event()
+    try:
+        calls = [threads.submit(released.wait) for _ in range(eventloop.MOST)]
+        with pytest.raises(RuntimeError, match="dead network share"):
+            threads.submit(int)
+    finally:
+        released.set()
+    assert all(call.result() for call in calls)

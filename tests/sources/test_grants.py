@@ -1,0 +1,127 @@
+"""Names that are allowed for a time: their end over a sleep, a restart, and a clock that is set back."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.proxy.events import GrantEvent
+from dnsproxy.sources.grants import MOST, TimedGrants
+from dnsproxy.wire.names import from_text
+
+pytestmark = pytest.mark.virtual
+
+API = from_text("api.example.com")
+
+
+class World:
+    """The names that were allowed at each change, and the state on disk. All clocks are set by hand."""
+
+    def __init__(self, memo=None, boot="1", clock=1000.0, wall=5000.0):
+        self.memo = {} if memo is None else memo
+        self.clock, self.wall, self.seen = clock, wall, []
+        self.grants = TimedGrants(
+            self.enforce,
+            self.remember,
+            endpoints=lambda: 300,
+            boot=boot,
+            clock=lambda: self.clock,
+            wall=lambda: self.wall,
+        )
+        self.grants.restore(self.memo)
+
+    async def enforce(self):
+        self.seen.append(self.names())
+
+    async def remember(self, key, value):
+        self.memo[key] = value
+
+    def names(self):
+        return [each.name for each in self.grants]
+
+    async def allow(self, name="api.example.com", seconds=600, endpoint="default/ci", port=443):
+        return await self.grants.add(endpoint, name, port, seconds, "root")
+
+
+async def test_a_grant_is_in_force_until_it_is_revoked():
+    world = World()
+    grant = await world.allow()
+    await world.allow("*.example.org", endpoint=None, port=None)
+    found = world.grants.for_policy()
+    ((names, access),) = found["default/ci"]
+    assert (names.text, access.ports, access.until) == ("api.example.com.", {(6, 443), (17, 443)}, 1600)
+    ((names, access),) = found[None]
+    assert (names.text, access.ports) == ("*.example.org.", None)
+    await world.grants.revoke(grant, "root")
+    assert world.seen == [["api.example.com"], ["api.example.com", "*.example.org"], ["*.example.org"]]
+
+
+async def test_the_same_grant_again_replaces_the_first():
+    world = World()
+    first = await world.allow(seconds=600)
+    again = await world.allow(seconds=60)
+    assert list(world.grants) == [again]
+    assert again.number == first.number + 1
+
+
+async def test_the_number_of_grants_has_a_limit_that_counts_endpoints():
+    world = World()
+    for number in range(MOST - 600):
+        await world.allow(f"n{number}.example.com")
+    await world.allow("a.example.com", endpoint=None)
+    await world.allow("b.example.com", endpoint=None)
+    for endpoint in ("default/ci", None):
+        with pytest.raises(DnsproxyError, match="more than 1000 grants, counted for each endpoint"):
+            await world.allow("c.example.com", endpoint=endpoint)
+    await world.allow("b.example.com", endpoint=None)
+
+
+async def test_a_grant_ends_by_the_clock_that_counts_sleep():
+    world = World()
+    task = asyncio.ensure_future(world.grants.run())
+    await world.allow(seconds=600)
+    world.wall -= 3000  # somebody sets the clock back
+    world.clock += 599
+    await asyncio.sleep(2)
+    assert world.names() == ["api.example.com"]
+    world.clock += 1  # the host has slept; the loop's own clock has not moved
+    await asyncio.sleep(2)
+    assert world.seen == [["api.example.com"], []]
+    task.cancel()
+
+
+@pytest.mark.parametrize(
+    ("boot", "clock", "wall", "left"),
+    [
+        ("1", 1100, 5100, 500),
+        ("1", 1100, 0, 500),  # the wall clock does not count before the next start of the host
+        ("1", 1600, 5600, 0),
+        ("2", 10, 5100, 500),
+        ("2", 10, 5600, 0),
+        ("2", 10, 4999, 0),  # set back: nobody knows how much is left
+    ],
+)
+async def test_a_grant_outlives_a_restart_but_not_its_end(boot, clock, wall, left):
+    before = World()
+    number = (await before.allow()).number
+    after = World(before.memo, boot, clock, wall)
+    assert [(each.number, after.grants.left(each)) for each in after.grants] == [(number, left)] * bool(left)
+    assert (await after.allow("new.example.com")).number == number + 1
+
+
+async def test_an_unknown_boot_is_not_the_same_boot():
+    before = World(boot="")
+    await before.allow()
+    assert not list(World(before.memo, "", 10, 5600).grants)
+
+
+async def test_each_change_is_an_event():
+    world, events = World(), []
+    world.grants.set_events(events)
+    grant = await world.allow()
+    await world.grants.revoke(grant, "eve")
+    now = events[0].at
+    assert events[0] == GrantEvent(now, "default/ci", API, 443, 5600.0, "root", "granted")
+    assert events[1][5:] == ("eve", "revoked")
