@@ -24,8 +24,8 @@ from dnsproxy.admin.server import read_token, serve
 from dnsproxy.admin.state import State as Shown
 from dnsproxy.cache.gc import Collector
 from dnsproxy.daemon import build, eventloop, logs
+from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.reload import Reloader
-from dnsproxy.daemon.succession import Succession
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.linux import host, memory

@@ -11,6 +11,7 @@ There are four kinds of sets, each for IPv4 and for IPv6:
 
 from __future__ import annotations
 
+import shlex
 from functools import lru_cache
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
@@ -20,6 +21,7 @@ from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
 
 PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}  # IANA protocol numbers, as nft names them
 VERSIONS = (4, 6)
@@ -163,3 +165,28 @@ def name_in(text: str) -> bytes | None:
     except ValueError:
         return None
     return name if comment_of(name) == text else None
+
+
+def add_table(spec: SetSpec) -> str:
+    """Return the command that creates the table of a set."""
+    return f"nft add table {spec.family} {spec.table}"
+
+
+def add_set(spec: SetSpec) -> str:
+    """Return the command that creates a set as we need it."""
+    return f"nft add set {spec} '{{ type {' . '.join(key_types(spec))}; }}'"
+
+
+def add_elements(spec: SetSpec, elements: Iterable[Element]) -> str:
+    """Return the command that adds elements, with their names as comments."""
+    parts = (f'{key_text(element.key)} comment "{comment(element.name)}"' for element in elements)
+    return f"nft add element {spec} {_block(parts)}"
+
+
+def delete_elements(spec: SetSpec, elements: Iterable[Element]) -> str:
+    """Return the command that deletes elements."""
+    return f"nft delete element {spec} {_block(key_text(element.key) for element in elements)}"
+
+
+def _block(parts: Iterable[str]) -> str:
+    return shlex.quote(f"{{ {', '.join(parts)} }}")

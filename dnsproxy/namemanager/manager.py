@@ -41,7 +41,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from contextlib import closing
+from contextlib import closing, contextmanager
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -50,7 +50,6 @@ import structlog
 from dnsproxy.errors import DnsproxyError, SetError
 from dnsproxy.namemanager.agenda import LONGEST_PAUSE, PAUSE, Agenda
 from dnsproxy.namemanager.governor import Governor
-from dnsproxy.namemanager.requests import Requests
 from dnsproxy.namemanager.waiting import STOPPED, Waiting
 from dnsproxy.namemanager.writer import CALL_TIMEOUT, MISSING, SetWriter
 from dnsproxy.wire import addresses, names
@@ -558,3 +557,42 @@ def _emptied(some: dict[K, None]) -> Iterator[K]:
     """Walk over keys and let go of each, because freeing a million at once takes long."""
     while some:
         yield some.popitem()[0]
+
+
+class Requests:
+    """The requests for a job. One that comes while the job is being done waits for the next time."""
+
+    def __init__(self) -> None:
+        self._futures: list[asyncio.Future[None]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._futures)
+
+    def ask(self) -> asyncio.Future[None]:
+        """Return a future that ends with the job, or with its error."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._futures.append(future)
+        return future
+
+    @contextmanager
+    def served(self) -> Iterator[None]:
+        """Do the job in this block. Any exception but a known error leaves the requests for the next time."""
+        futures, self._futures = self._futures, []
+        try:
+            yield
+        except (DnsproxyError, OSError) as error:
+            for each in futures:
+                if not each.done():
+                    each.set_exception(error)
+            raise
+        except BaseException:
+            self._futures += futures
+            raise
+        for each in futures:
+            if not each.done():
+                each.set_result(None)
+
+    def cancel(self) -> None:
+        """End all requests: the job will not be done any more."""
+        for each in self._futures:
+            each.cancel()

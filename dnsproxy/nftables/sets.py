@@ -20,7 +20,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, RightsError, SetError
-from dnsproxy.firewall import commands
+from dnsproxy.firewall import elements as commands
 from dnsproxy.firewall.elements import key_types
 from dnsproxy.linux.netlink import DUMP, Request, messages
 from dnsproxy.nftables import messages as netlink

@@ -9,7 +9,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.firewall import commands
+from dnsproxy.firewall import elements as commands
 from dnsproxy.firewall.elements import comment
 
 if TYPE_CHECKING:

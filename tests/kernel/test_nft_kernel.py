@@ -16,7 +16,7 @@ import pytest
 from netns import network_namespace
 
 from dnsproxy.errors import Cause, RightsError, SetError
-from dnsproxy.firewall import commands
+from dnsproxy.firewall import elements as commands
 from dnsproxy.firewall.elements import Element, SetSpec, comment, endpoint_set, key_of
 from dnsproxy.linux.netlink import attribute
 from dnsproxy.nftables import packing

@@ -16,7 +16,7 @@ from dnsproxy.cache.zombies import Gone
 from dnsproxy.errors import Cause, FirewallError, KernelError, RightsError, SetError
 from dnsproxy.firewall.elements import SetSpec, key_of
 from dnsproxy.namemanager.agenda import SHORTEST_REST
-from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, TRANSACTION
+from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, TRANSACTION, Requests
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
 from dnsproxy.namemanager.writer import CALL_TIMEOUT, LARGEST
 from dnsproxy.rules.endpoints import Endpoint
@@ -1146,3 +1146,36 @@ async def test_an_endpoint_that_fills_its_set_gets_servfail_and_the_others_their
         assert writer.ask("new.example.com", ONE) not in writer.answers
         await asyncio.sleep(0.5)
         assert writer.answers[max(writer.answers)].wire == b"answer"
+
+
+async def test_a_request_ends_with_the_job_that_began_after_it():
+    asked = Requests()
+    before = asked.ask()
+    with asked.served():
+        assert not asked
+        during = asked.ask()
+    assert before.done()
+    assert not during.done()
+    with asked.served():
+        pass
+    assert during.done()
+
+
+async def test_a_known_error_reaches_everybody_who_waits():
+    asked = Requests()
+    requests = [asked.ask(), asked.ask()]
+    requests[0].cancel()  # gave up meanwhile
+    with pytest.raises(KernelError), asked.served():
+        raise KernelError("no nf_tables")
+    with pytest.raises(KernelError, match="no nf_tables"):
+        await requests[1]
+
+
+async def test_a_job_that_was_not_finished_leaves_its_requests_for_the_next_time():
+    asked = Requests()
+    request = asked.ask()
+    with pytest.raises(asyncio.CancelledError), asked.served():
+        raise asyncio.CancelledError
+    assert asked
+    asked.cancel()
+    assert request.cancelled()
