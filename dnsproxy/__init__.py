@@ -1,3 +1,9 @@
 """An asyncio DNS proxy that enforces names and opens nftables sets before an answer is released."""
 
+import sys
+
+from dnsproxy._moved import MovedModules
+
 __version__ = "0.1.0"
+
+sys.meta_path.append(MovedModules())

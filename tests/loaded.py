@@ -11,7 +11,7 @@ import uvloop
 
 from dnsproxy import config
 from dnsproxy.admin import connections
-from dnsproxy.daemon import app
+from dnsproxy.daemon import app, firewall
 from dnsproxy.dyndns import detect, hook, strato, sync
 from dnsproxy.sources.files import load_documents
 
@@ -19,4 +19,4 @@ SAMPLE = Path(__file__).parent.parent / "config" / "dnsproxy.yaml"
 
 load_documents(config.read(SAMPLE.read_text(), str(SAMPLE)))
 
-__all__ = ["app", "connections", "detect", "hook", "plane", "strato", "sync", "uvloop"]
+__all__ = ["app", "connections", "detect", "firewall", "hook", "strato", "sync", "uvloop"]

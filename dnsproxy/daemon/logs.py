@@ -1,6 +1,6 @@
 """The daemon's own log on standard error: text for people, or JSON lines for programs.
 
-The query log is in events.py.
+The query log is in observe/querylog.py.
 """
 
 from __future__ import annotations

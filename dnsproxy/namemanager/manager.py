@@ -2,7 +2,7 @@
 
 *Acknowledged elements.* An answer may rely on an element only after the kernel has acknowledged it, and only
 until just before its deletion is requested. A cached address does not count while its write is on its way.
-kernel.py keeps this record. This file decides in which order things happen.
+applied.py keeps this record. This file decides in which order things happen.
 
 *Group commit.* Answers that have to wait gather while a transaction is on its way, and the next transaction
 takes the elements of all of them. So its size follows the load, without a timer. No answer has a task of its

@@ -6,7 +6,7 @@ Two things decide, and nothing else is counted or written down:
     force    the rules: ports, ranges and sets that each name opens for an endpoint; `enforce` replaces them
 
 An element is *wanted* if a cached name opens it under these rules. The difference between the wanted elements
-and those in the sets (kernel.py) is found in two walks. One goes over the caches and finds missing elements.
+and those in the sets (applied.py) is found in two walks. One goes over the caches and finds missing elements.
 The other goes over the elements and asks for each which names still need it. Answers arrive between the steps
 of a walk, so each transaction is written before the next step begins.
 

@@ -20,8 +20,7 @@ from time import CLOCK_BOOTTIME, clock_gettime
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, RightsError, SetError
-from dnsproxy.firewall import elements as commands
-from dnsproxy.firewall.elements import key_types
+from dnsproxy.firewall.elements import SetSpec, add_set, add_table, key_types
 from dnsproxy.linux.netlink import DUMP, Request, messages
 from dnsproxy.nftables import messages as netlink
 from dnsproxy.nftables import packing
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
     from pathlib import Path
 
-    from dnsproxy.firewall.elements import Element, SetSpec, TableId
+    from dnsproxy.firewall.elements import Element, TableId
     from dnsproxy.nftables.messages import Shape
 
 _T = TypeVar("_T")
@@ -216,7 +215,7 @@ class NftSets:
     def _error(self, refusal: Refusal) -> DnsproxyError:
         if not refusal.about:
             return _refused_whole(refusal.number)
-        if isinstance(refusal.about, str):
+        if not isinstance(refusal.about, SetSpec):
             return SetError(Cause.OTHER, f"the kernel refused {refusal.about}: {os.strerror(refusal.number)}")
         try:
             sets = self._sets([refusal.about])
@@ -327,20 +326,18 @@ def _by_set(elements: Iterable[Element]) -> dict[SetSpec, list[Element]]:
 def _problem(spec: SetSpec, sets: dict[str, Shape] | None) -> SetError | None:
     """Say why a set, among those of its table, cannot take our elements, and how to mend it."""
     if sets is None:
-        commands_needed = f"`{commands.add_table(spec)}` and `{commands.add_set(spec)}`"
+        commands_needed = f"`{add_table(spec)}` and `{add_set(spec)}`"
         return SetError(
             Cause.TABLE_MISSING,
             f"there is no table {spec.family} {spec.table}: create it with {commands_needed}",
         )
     if spec.name not in sets:
-        return SetError(
-            Cause.SET_MISSING, f"there is no set {spec}: create it with `{commands.add_set(spec)}`"
-        )
+        return SetError(Cause.SET_MISSING, f"there is no set {spec}: create it with `{add_set(spec)}`")
     shape = sets[spec.name]
     if shape.fits(spec):
         return None
     needed = f"type {' . '.join(key_types(spec))}, without constant, interval or map"
-    mend = f"delete it and the rules that name it, then `{commands.add_set(spec)}`"
+    mend = f"delete it and the rules that name it, then `{add_set(spec)}`"
     return SetError(
         Cause.MISMATCH, f"set {spec} has {shape}, needed is {needed}: {mend}, or name another set"
     )

@@ -9,8 +9,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.firewall import elements as commands
-from dnsproxy.firewall.elements import comment
+from dnsproxy.firewall.elements import add_elements, add_set, add_table, comment, delete_elements
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
@@ -50,13 +49,13 @@ class ShowSets:
         for spec, elements in sets:
             gone = {element.key: element for element in _of(spec, deletes) if element.key in elements}
             if gone:
-                self._write(commands.delete_elements(spec, gone.values()))
+                self._write(delete_elements(spec, gone.values()))
             for key in gone:
                 del elements[key]
         for spec, elements in sets:
             new = {element.key: element for element in _of(spec, adds) if element.key not in elements}
             if new:
-                self._write(commands.add_elements(spec, new.values()))
+                self._write(add_elements(spec, new.values()))
             elements.update((key, comment(element.name)) for key, element in new.items())
 
     async def share(self, folder: Path | None) -> None:
@@ -77,10 +76,10 @@ class ShowSets:
     def _create(self, spec: SetSpec) -> None:
         table = (spec.family, spec.table)
         if spec.ours and table not in self._tables:
-            self._write(commands.add_table(spec))
+            self._write(add_table(spec))
             self._tables.add(table)
         if spec.ours:
-            self._write(commands.add_set(spec))
+            self._write(add_set(spec))
         self._sets[spec] = {}
 
     def _elements(self, spec: SetSpec) -> dict[bytes, str]:

@@ -1,4 +1,4 @@
-"""The query log: events (`queryevents.py`) -> JSON lines, written by a thread of its own.
+"""The query log: events (`proxy/events.py`) -> JSON lines, written by a thread of its own.
 
 The exchange appends its events to a `Ring` and never waits. Ten times a second the writer's thread empties
 the ring. It writes as many events as the rate allows, drops the others, and writes their number in a line of

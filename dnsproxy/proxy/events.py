@@ -1,7 +1,7 @@
 """The two events of a query, its request with the verdict and its response; refused connections; grants.
 
 The exchange makes those of queries, `refused.py` those of connections, `grants.py` those of grants.
-`events.py` writes all as lines of JSON. With the query log on there are two for each query, so
+`querylog.py` writes all as lines of JSON. With the query log on there are two for each query, so
 `tuple.__new__` makes them, which takes half the time of a call of the class:
 
     new_event(RequestEvent, (now, endpoint, ...))

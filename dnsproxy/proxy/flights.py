@@ -89,8 +89,6 @@ class Flights:
         self._entropy = entropy
         self._cases = _cases(entropy)
         self._noise: list[tuple[bytes, bytes]] = []
-        self._turn = 0
-        self._turned_at = 0.0
         # By question if further queries may join, else by the flight itself.
         self._flights: dict[bytes | Flight, Flight] = {}
         self._places: WeakValueDictionary[str, Places] = WeakValueDictionary()
@@ -173,7 +171,7 @@ class Flights:
                     continue
                 channel.asked_at = now
             else:
-                channel = self._socket(server, now)
+                channel = server.socket(now)
             if len(pending := channel.pending) < self._per_channel:
                 while (ident := flight.wire[:2]) in pending:
                     flight.wire = (self._noise or self._draw()).pop()[0] + flight.wire[2:]
@@ -182,13 +180,6 @@ class Flights:
                 flight.retry_at = now + self._attempt
                 return channel.sink, flight.wire, None
         return None
-
-    def _socket(self, server: Server, now: float) -> Channel:
-        """Return the UDP channel for a question; there has to be one. The questions of a batch share it."""
-        if now != self._turned_at:
-            self._turned_at = now
-            self._turn += 1
-        return server.udp[self._turn % len(server.udp)]
 
     def _repeat(self, flight: Flight, server: Server) -> Action | None:
         """Repeat a question to a server that has it already. None if it has to go another way.
@@ -216,7 +207,7 @@ class Flights:
             if not server.failures or now < server.retry_at:
                 continue
             server.asked(now)
-            channel = self._socket(server, now) if server.udp else server.stream(None)
+            channel = server.socket(now) if server.udp else server.stream(None)
             if channel is not None:
                 channel.probe = (self._noise or self._draw()).pop()[0]
                 yield channel.sink, channel.probe + _HEADER + self._routes.known_to(server) + _SOA, None

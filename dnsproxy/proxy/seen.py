@@ -4,7 +4,7 @@ In audit mode these are the names and connections that its policy does not allow
 
 Every refused query comes here, so it costs some lookups in dicts and a tuple, half a microsecond. Each
 endpoint has a limit of its own: a client that asks for random names drives out its own entries only. The
-state on disk has a row for each endpoint (`cache/journal.py` takes them), so its size is limited too.
+state on disk has a row for each endpoint (`state/journal.py` takes them), so its size is limited too.
 """
 
 from __future__ import annotations

@@ -43,6 +43,8 @@ class Server:
         self.exact = True  # its answers repeat the letter case of the question
         self.failures = 0  # questions in a row without an answer
         self.retry_at = 0.0  # when to ask a question of our own
+        self._turn = 0
+        self._turned_at = 0.0
 
     def __str__(self) -> str:
         return str(ServerAddress(self.address, self.port, self.certificate))
@@ -51,6 +53,13 @@ class Server:
     def is_down(self) -> bool:
         """Tell whether this server does not even answer what it must know."""
         return self.failures >= FAILURES
+
+    def socket(self, now: float) -> Channel:
+        """Return the UDP channel for a question; there has to be one. The questions of a batch share it."""
+        if now != self._turned_at:
+            self._turned_at = now
+            self._turn += 1
+        return self.udp[self._turn % len(self.udp)]
 
     def stream(self, owner: object, avoided: Collection[Channel] = ()) -> Channel | None:
         """Return the stream for a question of an endpoint (`owner`), None if there are no streams.

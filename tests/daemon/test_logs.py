@@ -6,7 +6,7 @@ import pytest
 
 SAY = """
 import logging, structlog
-from dnsproxy.logs import configure
+from dnsproxy.daemon.logs import configure
 configure({level!r}, {style!r})
 structlog.get_logger("x").info("hello", number=7)
 logging.getLogger("y").warning("from %s", "elsewhere")

@@ -6,13 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.firewall import elements as commands
 from dnsproxy.firewall.elements import (
     Element,
     SetSpec,
+    add_elements,
+    add_set,
+    add_table,
     address_of,
     comment,
     comment_of,
+    delete_elements,
     endpoint_set,
     key_of,
     key_text,
@@ -126,9 +129,9 @@ ADDRESS = bytes((192, 0, 2, 1))
 
 
 def test_a_table_and_its_sets_are_declared_as_nft_does():
-    assert commands.add_table(PLAIN) == "nft add table inet dnsproxy"
-    assert commands.add_set(PLAIN) == "nft add set inet dnsproxy github4 '{ type ipv4_addr; }'"
-    assert commands.add_set(PORTS) == (
+    assert add_table(PLAIN) == "nft add table inet dnsproxy"
+    assert add_set(PLAIN) == "nft add set inet dnsproxy github4 '{ type ipv4_addr; }'"
+    assert add_set(PORTS) == (
         "nft add set inet dnsproxy ep.default.ci.port6 '{ type ipv6_addr . inet_proto . inet_service; }'"
     )
 
@@ -138,7 +141,7 @@ def test_elements_are_written_with_their_names_as_comments():
         Element(PLAIN, ADDRESS, "github.com."),
         Element(PLAIN, bytes((192, 0, 2, 2)), "it's.example."),
     ]
-    command = commands.add_elements(PLAIN, elements)
+    command = add_elements(PLAIN, elements)
     assert shlex.split(command)[:6] == ["nft", "add", "element", "inet", "dnsproxy", "github4"]
     assert shlex.split(command)[6:] == [
         '{ 192.0.2.1 comment "github.com.", 192.0.2.2 comment "it\'s.example." }'
@@ -147,6 +150,6 @@ def test_elements_are_written_with_their_names_as_comments():
 
 def test_elements_are_deleted_by_their_keys():
     key = key_of(bytes(15) + b"\1", 6, 443)
-    assert commands.delete_elements(PORTS, [Element(PORTS, key, "a.example.")]) == (
+    assert delete_elements(PORTS, [Element(PORTS, key, "a.example.")]) == (
         "nft delete element inet dnsproxy ep.default.ci.port6 '{ ::1 . tcp . 443 }'"
     )

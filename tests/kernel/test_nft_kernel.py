@@ -16,8 +16,17 @@ import pytest
 from netns import network_namespace
 
 from dnsproxy.errors import Cause, RightsError, SetError
-from dnsproxy.firewall import elements as commands
-from dnsproxy.firewall.elements import Element, SetSpec, comment, endpoint_set, key_of
+from dnsproxy.firewall.elements import (
+    Element,
+    SetSpec,
+    add_elements,
+    add_set,
+    add_table,
+    comment,
+    delete_elements,
+    endpoint_set,
+    key_of,
+)
 from dnsproxy.linux.netlink import attribute
 from dnsproxy.nftables import packing
 from dnsproxy.nftables.connection import Connection
@@ -357,14 +366,14 @@ async def test_the_commands_that_stand_for_a_change_make_the_same_change(sets):
     nft("flush", "ruleset")
     for spec in OURS:
         for command in (
-            commands.add_table(spec),
-            commands.add_set(spec),
-            commands.add_elements(spec, [element for element in everywhere() if element.spec == spec]),
+            add_table(spec),
+            add_set(spec),
+            add_elements(spec, [element for element in everywhere() if element.spec == spec]),
         ):
             type_in(command)
     assert nft("list", "ruleset") == made
     for spec in OURS:
-        gone = commands.delete_elements(spec, [element for element in everywhere() if element.spec == spec])
+        gone = delete_elements(spec, [element for element in everywhere() if element.spec == spec])
         type_in(gone)
         assert listed(spec) == []
 

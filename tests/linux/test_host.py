@@ -39,7 +39,7 @@ DENY_NETLINK = """
 WATCH = """
     import uvloop
     from contextlib import aclosing
-    from dnsproxy import addresses, host
+    from dnsproxy.wire import addresses; from dnsproxy.linux import host
 
     async def main():
         async with aclosing(host.changes(lambda text: print("SAY", text))) as found:
@@ -95,7 +95,7 @@ def test_each_change_of_the_addresses_is_seen():
 
 OVERRUN = """
     import errno, socket, subprocess
-    from dnsproxy import host
+    from dnsproxy.linux import host
 
     ours, stop = socket.socketpair()
     found = host._follow(stop, buffer=1)  # the kernel makes it a few events
@@ -142,7 +142,8 @@ def test_an_error_is_reported_once_until_a_reading_succeeds():
 
 @pytest.mark.kernel
 def test_one_reading_finds_both_families():
-    script = "from dnsproxy import addresses, host; print(*sorted(map(addresses.to_text, host.read())))"
+    script = "from dnsproxy.wire import addresses; from dnsproxy.linux import host; "
+    script += "print(*sorted(map(addresses.to_text, host.read())))"
     up = f"ip link set lo up && ip address add 192.0.2.9/32 dev lo && exec {sys.executable} -c '{script}'"
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     done = subprocess.run(

@@ -11,7 +11,7 @@ from patience import PATIENCE
 
 SCRIPT = """
     from pathlib import Path
-    from dnsproxy import memory
+    from dnsproxy.linux import memory
 
     def resident():
         return int(Path("/proc/self/statm").read_text().split()[1]) * 4096

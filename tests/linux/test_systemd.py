@@ -17,7 +17,7 @@ def test_nothing_is_passed_to_a_process_that_was_not_meant():
 CHILD = """
 import os
 os.environ["LISTEN_PID"] = str(os.getpid())
-from dnsproxy.systemd import passed_sockets
+from dnsproxy.linux.systemd import passed_sockets
 print([sock.getsockname() for sock in passed_sockets()], "LISTEN_FDS" in os.environ)
 """
 

@@ -87,9 +87,9 @@ def run(script):
 def test_one_module_of_pyroute2_imports_all_the_others():
     loaded = "print('pyroute2.ndb.main' in sys.modules)"
     assert run(f"import pyroute2.netlink.nfnetlink.nftsocket; {loaded}") == "True"
-    assert run(f"import dnsproxy.namemanager.declared; {loaded}") == "False"
+    assert run(f"import dnsproxy.nftables.declarations; {loaded}") == "False"
 
 
 def test_the_rest_of_pyroute2_can_be_imported_later():
     links = "from pyroute2 import IPRoute; print(len(IPRoute().get_links()) > 0)"
-    assert run(f"import dnsproxy.namemanager.declared; {links}") == "True"
+    assert run(f"import dnsproxy.nftables.declarations; {links}") == "True"

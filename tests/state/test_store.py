@@ -345,8 +345,8 @@ def test_what_is_no_file_is_told_and_not_waited_for(store):
 WRITERS = """
 import os, sys
 from pathlib import Path
-from dnsproxy.cache.journal import Batch
-from dnsproxy.cache.store import Store
+from dnsproxy.state.journal import Batch
+from dnsproxy.state.store import Store
 
 def write(directory):
     store = Store(directory)

@@ -1,0 +1,104 @@
+"""The module paths of release 0.1.0, which keep importing.
+
+A moved module is one object under both paths, so patching and `isinstance` work. The old path of a module
+that was cut has the names of all its new homes; a patch of it does not reach them. Nothing warns, since that
+would break callers that run with `-W error`.
+"""
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+MOVED: dict[str, tuple[str, ...]] = {
+    "added": ("sources.api",),
+    "addresses": ("wire.addresses",),
+    "aliases": ("cache.aliases",),
+    "alone": ("daemon.dyndns", "state.storage"),
+    "answers": ("cache.answers",),
+    "app": ("daemon.app",),
+    "asking": ("observe.probe",),
+    "cache.journal": ("state.journal",),
+    "cache.keeper": ("state.keeper",),
+    "cache.store": ("state.store",),
+    "causes": ("observe.causes",),
+    "clients": ("proxy.clients",),
+    "companions": ("daemon.tasks",),
+    "domains": ("dyndns.service", "state.storage"),
+    "endpoints": ("rules.endpoints", "wire.addresses"),
+    "events": ("observe.querylog",),
+    "exchange": ("proxy.exchange",),
+    "files": ("util.files",),
+    "flights": ("proxy.flights",),
+    "force": ("rules.snapshot",),
+    "grants": ("sources.grants",),
+    "handover": ("daemon.handover",),
+    "histogram": ("util.histogram",),
+    "host": ("linux.host",),
+    "learn": ("observe.learn",),
+    "logs": ("daemon.logs",),
+    "loops": ("daemon.eventloop",),
+    "memory": ("linux.memory",),
+    "message": ("wire.message",),
+    "namemanager.chains": ("firewall.chains",),
+    "namemanager.commands": ("firewall.elements",),
+    "namemanager.connection": ("nftables.connection",),
+    "namemanager.conntrack": ("linux.conntrack",),
+    "namemanager.declared": ("nftables.declarations",),
+    "namemanager.elements": ("firewall.elements",),
+    "namemanager.expressions": ("nftables.expressions",),
+    "namemanager.firewall": ("firewall.ruleset",),
+    "namemanager.interfaces": ("linux.interfaces",),
+    "namemanager.kernel": ("namemanager.applied",),
+    "namemanager.netlink": ("nftables.messages", "linux.netlink"),
+    "namemanager.nft": ("nftables.sets",),
+    "namemanager.nftfirewall": ("nftables.ruleset",),
+    "namemanager.packing": ("nftables.packing",),
+    "namemanager.refusals": ("nftables.nflog",),
+    "namemanager.requests": ("namemanager.manager",),
+    "namemanager.show": ("nftables.show",),
+    "names": ("wire.names",),
+    "neighbours": ("linux.neighbours",),
+    "once": ("daemon.dyndns_once",),
+    "parts": ("daemon.build", "sources.files", "daemon.handover"),
+    "plane": ("daemon.firewall",),
+    "queries": ("proxy.queries", "cache.answers"),
+    "queryevents": ("proxy.events",),
+    "reach": ("observe.reach",),
+    "reader": ("proxy.reader",),
+    "refused": ("observe.refused",),
+    "reload": ("daemon.reload", "sources.files"),
+    "rulebook": ("sources.rulebook",),
+    "seen": ("proxy.seen",),
+    "servers": ("proxy.servers", "wire.actions", "wire.addresses"),
+    "succession": ("daemon.handover",),
+    "systemd": ("linux.systemd",),
+    "times": ("util.times",),
+    "tls": ("util.tls",),
+    "warmup": ("proxy.warmup",),
+    "yamldoc": ("util.yamldoc",),
+}
+
+
+class MovedModules:
+    """Finder and loader. It is the last of `sys.meta_path`, so it is asked only for missing modules."""
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+        """Return the spec of an old path; None for any other."""
+        package, _, path = name.partition(".")
+        if package != "dnsproxy" or path not in MOVED:
+            return None
+        return ModuleSpec(name, self)  # type: ignore[arg-type]  # importlib.abc would slow every start
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """Let Python make an empty module."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Replace the empty module by its new home, or fill it from several."""
+        homes = [import_module(f"dnsproxy.{path}") for path in MOVED[module.__name__.partition(".")[2]]]
+        if len(homes) == 1:
+            sys.modules[module.__name__] = homes[0]
+            return
+        for home in homes:
+            for name, value in vars(home).items():
+                vars(module).setdefault(name, value)
