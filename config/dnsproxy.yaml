@@ -73,6 +73,8 @@ firewall:
   host: false
   # Whether nothing from the clients is forwarded until the daemon starts. Off: a broken daemon cuts off nobody.
   closed_at_boot: false
+  # Refused packets a second that each endpoint may report. Further ones are refused without an event.
+  log_rate: 5
 
 limits:
   # Queries in flight. One client can take half of the places, never all. Further ones get SERVFAIL.

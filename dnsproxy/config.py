@@ -316,6 +316,7 @@ class FirewallSection(yamldoc.Model):
     inside: list[Interface] = Field(default=[])
     host: bool = False
     closed_at_boot: bool = False
+    log_rate: Annotated[int, Field(ge=1, le=10_000)] = 5
 
     @property
     def governs(self) -> bool:

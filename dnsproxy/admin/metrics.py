@@ -25,7 +25,6 @@ from prometheus_client.registry import Collector as Source
 
 from dnsproxy import __version__
 from dnsproxy.admin.status import SOUND, ready, sets_status
-from dnsproxy.firewall.ruleset import EVENTS
 from dnsproxy.observe.refused import REASONS
 
 if TYPE_CHECKING:
@@ -188,7 +187,7 @@ def _refused(state: State) -> Iterator[Metric]:
         totals[sender if sender in REASONS else "endpoint", verdict] += count
     yield _counter(
         "refused_connections_total",
-        f"refused packets that the firewall reported, at most {EVENTS} a second of each rule",
+        "refused packets that the firewall reported, at most firewall.log_rate a second of each rule",
         [({"sender": sender, "verdict": verdict}, count) for (sender, verdict), count in totals.items()],
     )
 

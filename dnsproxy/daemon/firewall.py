@@ -110,6 +110,7 @@ def settings_of(config: Config, cgroup: str | None = None) -> ruleset.Settings:
         port=port,
         listeners=tuple(address.address for address in config.listen if address.port == port),
         cgroup=cgroup,
+        log_rate=config.firewall.log_rate,
         table=config.sets.table,
     )
 

@@ -78,6 +78,16 @@ class Redirect:
 
 
 @dataclass(frozen=True, slots=True)
+class Tproxy:
+    """Give the packet, unchanged, to the transparent socket that listens on a port of all addresses."""
+
+    port: int
+
+    def __str__(self) -> str:
+        return f"tproxy to :{self.port}"
+
+
+@dataclass(frozen=True, slots=True)
 class Mark:
     """Set a bit of the packet's mark, or go on only if it is set. The mark never leaves this host."""
 
@@ -101,7 +111,7 @@ class Verdict:
         return f"{self.word} {self.chain}".rstrip()
 
 
-Statement: TypeAlias = Match | Lookup | Limit | Log | Redirect | Mark | Verdict
+Statement: TypeAlias = Match | Lookup | Limit | Log | Redirect | Tproxy | Mark | Verdict
 Rule: TypeAlias = tuple[Statement, ...]
 
 ACCEPT, DROP, RETURN = Verdict("accept"), Verdict("drop"), Verdict("return")

@@ -93,6 +93,7 @@ class Settings:
     listeners: tuple[str, ...] = ("0.0.0.0", "::")
     cgroup: str = ""
     table: TableId = ("inet", "dnsproxy")
+    log_rate: int = EVENTS
 
 
 class Share(NamedTuple):
@@ -184,13 +185,15 @@ _LISTENERS = ("mld-listener-report", "mld-listener-done", "mld2-listener-report"
 
 
 @lru_cache(1024)
-def endpoint_rules(connections: Connections, kinds: tuple[SetKind, ...] = EVERY_KIND) -> tuple[Rule, ...]:
+def endpoint_rules(
+    connections: Connections, kinds: tuple[SetKind, ...] = EVERY_KIND, log_rate: int = EVENTS
+) -> tuple[Rule, ...]:
     """Return the rules of an endpoint's chain; endpoints with equal connections share the object."""
     if connections.audited:  # of a connection that goes on, only the first packet is news
-        refused: tuple[Rule, ...] = (Match("ct state", "new"), *_log("{}", AUDITED)), (ACCEPT,)
+        refused: tuple[Rule, ...] = (Match("ct state", "new"), *_log("{}", max(AUDITED, log_rate))), (ACCEPT,)
         rest = refused
     else:
-        refused = _log("{}"), (_REFUSE,)
+        refused = _log("{}", log_rate), (_REFUSE,)
         rest = _ERROR, *refused
     denied = [match + rule for access in connections.denied for match in _to(access) for rule in refused]
     if not connections.restricted:
@@ -390,7 +393,7 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     policy, grants = force.policy, force.policy.timed
     known = former.shares if former and former.grants is grants else {}
     endpoints = force.endpoints.endpoints if settings.inside else (force.endpoints.host,)
-    shares = {each: known.get(each) or _share(policy, each) for each in endpoints}
+    shares = {each: known.get(each) or _share(policy, each, settings.log_rate) for each in endpoints}
     chains = _inside(settings) if settings.inside else {}
     if settings.host:
         chains |= _host(settings, force.endpoints.host)
@@ -410,9 +413,11 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     return Firewall(settings.table, chains, {**maps, **opened}, shares, grants)
 
 
-def _share(policy: Policy, endpoint: Endpoint) -> Share:
+def _share(policy: Policy, endpoint: Endpoint, log_rate: int) -> Share:
     connections, kinds = policy.connections(endpoint), policy.kinds(endpoint)
-    chain = Chain(endpoint_rules(connections, kinds), f"{endpoint.namespace}.{endpoint.name}", kinds=kinds)
+    chain = Chain(
+        endpoint_rules(connections, kinds, log_rate), f"{endpoint.namespace}.{endpoint.name}", kinds=kinds
+    )
     opened: dict[str, Mapping[Key, str]] = {}
     for access in connections.denied + connections.opened:
         opened |= network_sets(access.peers)

@@ -10,38 +10,16 @@ Then the class here can go.
 
 from __future__ import annotations
 
-import sys
-from contextlib import contextmanager
 from functools import lru_cache
-from importlib.util import find_spec
-from types import ModuleType
 from typing import TYPE_CHECKING, TypeAlias
 
+from dnsproxy.linux.pyroute import narrow_import
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Hashable, Mapping, Sequence
 
 
-@contextmanager
-def _nothing_else() -> Iterator[None]:
-    """Let modules of pyroute2 be imported without all the others.
-
-    `pyroute2/__init__.py` imports 240 modules: 10 MB and 0.1 s for nothing. So an empty package stands in
-    its place for a moment. A later `import pyroute2` gets the real one.
-    """
-    spec = find_spec("pyroute2")
-    if "pyroute2" in sys.modules or spec is None:
-        yield
-        return
-    package = ModuleType("pyroute2")
-    package.__path__ = list(spec.submodule_search_locations or ())
-    sys.modules["pyroute2"] = package
-    try:
-        yield
-    finally:
-        del sys.modules["pyroute2"]
-
-
-with _nothing_else():
+with narrow_import():
     from pyroute2.netlink.nfnetlink.nftsocket import (
         nft_chain_msg,
         nft_contains_expr,

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import KernelError
-from dnsproxy.firewall.chains import Limit, Log, Lookup, Mark, Match, Redirect, Verdict
+from dnsproxy.firewall.chains import Limit, Log, Lookup, Mark, Match, Redirect, Tproxy, Verdict
 from dnsproxy.firewall.elements import comment
 from dnsproxy.linux.netlink import attributes, nested
 from dnsproxy.nftables import declarations
@@ -84,6 +84,7 @@ FIELDS = {
     "ip6 daddr": _header(1, 24, 16, _IP6),
     "th dport": _header(2, 2, 2),
     "tcp dport": _header(2, 2, 2, ("meta l4proto", "tcp")),
+    "tcp flags": _header(2, 13, 1, ("meta l4proto", "tcp"), syn=2),
     "udp dport": _header(2, 2, 2, ("meta l4proto", "udp")),
     "sctp dport": _header(2, 2, 2, ("meta l4proto", "sctp")),
     "udp sport": _header(2, 0, 2, ("meta l4proto", "udp")),
@@ -155,6 +156,9 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:
             yield expression("log", {"prefix": text, "group": group, "snaplen": octets})
         case Redirect():
             yield from _redirected(statement)
+        case Tproxy(port):
+            yield expression("immediate", {"dreg": 1, "data": value_of(port.to_bytes(2, "big"))})
+            yield expression("tproxy", {"family": 0, "reg_port": 1})
         case Mark():
             yield from _marked(statement)
         case Verdict(word, chain):
@@ -192,7 +196,7 @@ def _marked(mark: Mark) -> Iterator[Tree]:
 
 
 def _bits(mask: bytes, xor: bytes) -> Tree:
-    data = {"sreg": 1, "dreg": 1, "len": 4, "op": 0, "mask": value_of(mask), "xor": value_of(xor)}
+    data = {"sreg": 1, "dreg": 1, "len": len(mask), "op": 0, "mask": value_of(mask), "xor": value_of(xor)}
     return expression("bitwise", data)
 
 
@@ -211,9 +215,9 @@ def _compared(match: Match) -> Iterator[Tree]:
         yield _cmp(_octets(each, last), 3)
         return
     value = _octets(each, match.value)
-    if match.field in ("ct state", "ct status"):  # sets of bits
-        yield _bits(value, bytes(4))
-        yield _cmp(bytes(4), 1)
+    if match.field in ("ct state", "ct status", "tcp flags"):  # sets of bits
+        yield _bits(value, bytes(len(value)))
+        yield _cmp(bytes(len(value)), 1)
         return
     yield _cmp(value, int(match.differs))
 

@@ -34,11 +34,6 @@ _NETLINK_NETFILTER = 12  # linux/netlink.h
 _CONFIGURE = 0x0401  # NFULNL_MSG_CONFIG; linux/netfilter/nfnetlink_log.h
 _BIND, _COPY, _AT_ONCE = 1, 2, 5  # NFULA_CFG_CMD, NFULA_CFG_MODE, NFULA_CFG_QTHRESH
 _MAC, _PACKET, _PREFIX = 8, 9, 10  # NFULA_HWADDR, NFULA_PAYLOAD, NFULA_PREFIX
-_WISHES = (
-    attribute(_BIND, b"\1"),
-    attribute(_COPY, bytes((0, 0, 0, 64, 2, 0))),  # 64 octets of each packet
-    attribute(_AT_ONCE, bytes((0, 0, 0, 1))),  # else reports wait for others, up to a second
-)
 _FIND_IT = "the second column of /proc/net/netfilter/nfnetlink_log is its process; have it use another group"
 _PORTS = (6, 17, 132)  # protocols that begin with two port numbers: TCP, UDP, SCTP
 
@@ -79,15 +74,25 @@ async def follow(tell: Callable[[Refused, float], None], listening: socket.socke
 
 
 def _listening() -> socket.socket:
-    """Return a socket that gets the packets of the log group."""
+    return listen(LOG_GROUP, 64)
+
+
+def listen(group: int, octets: int) -> socket.socket:
+    """Return a socket that gets the first octets of each packet of a log group."""
+    wishes = (
+        attribute(_BIND, b"\1"),
+        attribute(_COPY, octets.to_bytes(4) + b"\2\0"),  # NFULNL_COPY_PACKET
+        attribute(_AT_ONCE, bytes((0, 0, 0, 1))),  # else reports wait for others, up to a second
+    )
     made = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER)
-    for wish in _WISHES:
-        made.send(netlink.message(Request(_CONFIGURE, ACK, 0, wish), 1, LOG_GROUP))
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+    for wish in wishes:
+        made.send(netlink.message(Request(_CONFIGURE, ACK, 0, wish), 1, group))
         if number := _answer(made):
             made.close()
             busy = number in (errno.EPERM, errno.EBUSY)
             reason = f"another program listens there; {_FIND_IT}" if busy else os.strerror(number)
-            raise FirewallError(f"log group {LOG_GROUP} cannot report refused packets: {reason}")
+            raise FirewallError(f"log group {group} cannot report refused packets: {reason}")
     return made
 
 
@@ -97,6 +102,11 @@ def _answer(made: socket.socket) -> int:
         for message in messages(made.recv(1 << 16)):
             if message.kind == ERROR:
                 return error_number(message)
+
+
+def packet_of(body: bytes) -> bytes:
+    """Return the packet in a message of a log group, from its IP header on."""
+    return attributes(body)[_PACKET]
 
 
 def read(body: bytes) -> Refused:

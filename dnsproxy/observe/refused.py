@@ -1,6 +1,6 @@
 """Refused connections: from the kernel's reports to events, and to numbers for each endpoint.
 
-The firewall reports at most five refused packets a second for each of its rules that refuse, so a client that
+The firewall reports `firewall.log_rate` refused packets a second for each rule that refuses, so a client that
 scans costs next to nothing here. An endpoint can have many such rules. Its events are limited once more, so
 that they leave room for those of others in the query log.
 """
@@ -36,7 +36,8 @@ class RefusedConnections:
     are, so `counts` needs no bound.
     """
 
-    def __init__(self, plan: Plan, seen: Seen) -> None:
+    def __init__(self, plan: Plan, seen: Seen, rate: int = EVENTS) -> None:
+        self._rate = rate
         self.counts: Counter[tuple[str, str]] = Counter()
         self._plan = plan
         self._seen = seen
@@ -67,7 +68,7 @@ class RefusedConnections:
             self._second = int(now)
             self._recent.clear()
         self._recent[sender] += 1
-        if self._recent[sender] <= EVENTS:
+        if self._recent[sender] <= self._rate:
             reason = REASONS.get(sender, NOT_ALLOWED)
             self._events.append(
                 ConnectionEvent(
