@@ -4,16 +4,20 @@ VENV := .venv
 BIN := $(VENV)/bin
 # Three files at a time, also on two cores: half of the time, a test waits for a timeout, a process or the kernel.
 PYTEST := $(BIN)/python -m pytest -q --numprocesses=3 --dist=loadfile
+PINS := requirements/dev.txt
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+COMPILE := $(BIN)/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --no-annotate \
+	--custom-compile-command 'make lock' $(LOCK)
 # Root's PATH in a container may lack where nft, nsd and unbound are.
 export PATH := $(PATH):/usr/sbin:/sbin
 # The tests start the program a hundred times; it should be compiled once.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run quick test lint suite deep bench parts clean
+.PHONY: help run quick test test-system test-oldest lock lint suite deep bench parts clean
 .DEFAULT_GOAL := help
 
 help:
-	@sed -n 's/^\([a-z]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST)
+	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 20
 
 run: $(VENV)/.run ## start the proxy on 127.0.0.1:5300 with the demo settings
 	@cat config/demo.d/NEXT
@@ -22,7 +26,19 @@ run: $(VENV)/.run ## start the proxy on 127.0.0.1:5300 with the demo settings
 quick: lint ## lint, and the tests that need no kernel, no network and no random input: a minute
 	$(PYTEST) -m "not (kernel or network or hypothesis or fuzz)"
 
-test: parts lint suite ## the whole gate: what CI runs
+test: parts lint suite ## lint, and all tests that need no container engine
+
+test-system: $(VENV)/.dev ## the product among real programs such as Docker, in private namespaces, as root
+	@tools/parts system
+	$(BIN)/python -m pytest -q tests/system
+
+test-oldest: parts $(BIN)/uv ## the tests with the oldest dependencies that pyproject.toml allows
+	$(BIN)/uv pip compile --quiet --resolution lowest-direct --no-deps pyproject.toml >$(VENV)/oldest.txt
+	$(MAKE) suite VENV=$(VENV)/oldest PINS=$(VENV)/oldest.txt
+
+lock: $(BIN)/uv ## write requirements/ after a change of dependencies; LOCK=--upgrade takes the newest
+	$(COMPILE) --output-file requirements/runtime.txt
+	$(COMPILE) --output-file requirements/dev.txt --group dev --constraints requirements/runtime.txt
 
 lint: $(VENV)/.dev ## format, lint, types, import contracts
 	$(BIN)/ruff format --check .
@@ -48,13 +64,18 @@ clean: ## remove the environment and every cache
 	find bench dnsproxy tests -name __pycache__ -prune -exec rm -r {} +
 
 # The environment to run in, and the one to develop in; made again when the project's settings change.
-$(VENV)/.run: pyproject.toml
+$(VENV)/.run: pyproject.toml $(PINS)
 	@echo "Making the environment in $(VENV) ..."
 	@python=$$(tools/python) && "$$python" -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade 'pip>=25.1'
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[fast]'
+	@$(INSTALL) --upgrade 'pip>=25.1'
+	@$(INSTALL) --constraint $(PINS) --editable .
 	@touch $@
 
 $(VENV)/.dev: $(VENV)/.run
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --group dev
+	@$(INSTALL) --constraint $(PINS) --group dev
 	@touch $@
+
+# Not after $(VENV)/.run: that cannot be made while the pins contradict pyproject.toml.
+$(BIN)/uv:
+	@python=$$(tools/python) && "$$python" -m venv $(VENV)
+	@$(INSTALL) uv

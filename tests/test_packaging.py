@@ -7,17 +7,15 @@ import platform
 import re
 import shlex
 import shutil
-import socket
 import stat
 import subprocess
 import sys
-import threading
 import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-import yaml
+from packaging.requirements import Requirement
 from patience import PATIENCE
 
 from dnsproxy import __version__, config
@@ -28,57 +26,7 @@ UNITS = TREE / "config" / "systemd"
 EXPOSURE = 2.0  # of systemd-analyze security; 1.8 with version 252
 
 
-# -- Dockerfile -----------------------------------------------------------------------------------------
-
-
-def instructions() -> list[tuple[str, str]]:
-    """Return (instruction, arguments) of the Dockerfile, continued lines joined, comments left out."""
-    lines = [
-        line for line in (TREE / "Dockerfile").read_text().splitlines() if not line.lstrip().startswith("#")
-    ]
-    joined = re.sub(r"\\\n\s*", " ", "\n".join(lines))
-    return [(word, rest) for word, _, rest in (line.partition(" ") for line in joined.splitlines() if line)]
-
-
-def stages() -> list[list[tuple[str, str]]]:
-    found: list[list[tuple[str, str]]] = []
-    for word, rest in instructions():
-        if word == "FROM":
-            found.append([])
-        found[-1].append((word, rest))
-    return found
-
-
-def test_the_image_is_built_in_two_stages_from_one_base():
-    build, final = stages()
-    assert build[0][1].endswith(" AS build")
-    assert final[0][1] == build[0][1].removesuffix(" AS build")
-    version = tuple(map(int, re.match(r"python:(\d+)\.(\d+)", final[0][1]).groups()))
-    assert version >= (3, 11)
-
-
-def test_what_the_image_copies_exists_and_is_not_ignored():
-    ignored = (TREE / ".dockerignore").read_text().splitlines()
-    kept = [line.removeprefix("!") for line in ignored if line.startswith("!")]
-    for word, rest in instructions():
-        if word != "COPY" or rest.startswith("--from"):
-            continue
-        for source in rest.split()[:-1]:
-            assert (TREE / source).exists(), source
-            assert any(pattern == source or pattern.startswith(f"{source}/") for pattern in kept), source
-
-
-def test_the_image_runs_as_a_user_with_marked_rights_only():
-    _, final = stages()
-    words = [word for word, _ in final]
-    (user,) = [rest for word, rest in final if word == "USER"]
-    assert user not in {"root", "0"}
-    assert words.index("USER") > max(place for place, word in enumerate(words) if word == "RUN")
-    shell = " ".join(rest for word, rest in final if word == "RUN")
-    assert f"useradd --system --no-create-home --shell /usr/sbin/nologin {user}" in shell
-    marked = "cap_net_admin,cap_net_bind_service+p /opt/dnsproxy/sbin/dnsproxy"
-    assert re.findall(r"setcap (\S+ \S+)", shell) == [marked]
-    assert dict(final)["ENV"].startswith("PATH=/opt/dnsproxy/sbin:")
+# -- the launcher of the image; the image itself is run by system/test_image.py -------------------------
 
 
 @pytest.mark.skipif(
@@ -116,38 +64,6 @@ def test_the_launcher_gives_an_ordinary_user_two_rights_and_starts_nothing_else(
         for told, rights in ((started(), 1 << 10 | 1 << 12), (started("setpriv", "--no-new-privs"), 0)):
             assert int(re.search(r"CapEff:\s*(\w+)", told)[1], 16) == rights
             assert told.endswith("['-c', 'x'] 1\n")
-
-
-def test_the_image_starts_our_command_and_asks_it_a_question():
-    _, final = stages()
-    found = dict(final)
-    assert yaml.safe_load(found["ENTRYPOINT"]) == ["dnsproxy"]
-    assert "dnsproxy" in PROJECT["scripts"]
-    assert yaml.safe_load(found["CMD"]) == ["run", "--config", "/etc/dnsproxy/dnsproxy.yaml"]
-    health = found["HEALTHCHECK"].partition("CMD ")[2]
-    python, flag, script = yaml.safe_load(health)
-    assert (python, flag) == ("python", "-c")
-    compile(script, "HEALTHCHECK", "exec")
-
-
-def test_the_health_check_tells_an_answer_from_nobody():
-    """The check as it stands in the image, but for the port: somebody answers, then nobody is there."""
-    script = yaml.safe_load(dict(stages()[1])["HEALTHCHECK"].partition("CMD ")[2])[2]
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
-        server.bind(("127.0.0.1", 0))
-        port = server.getsockname()[1]
-        command = [sys.executable, "-c", script.replace(", 53)", f", {port})")]
-
-        def answer():
-            query, peer = server.recvfrom(512)
-            server.sendto(query[:2] + b"\x80\x05" + query[4:], peer)
-
-        thread = threading.Thread(target=answer)
-        thread.start()
-        assert subprocess.run(command, check=False, timeout=PATIENCE).returncode == 0
-        thread.join()
-    refused = subprocess.run(command, check=False, timeout=PATIENCE, capture_output=True)
-    assert refused.returncode == 1
 
 
 # -- systemd --------------------------------------------------------------------------------------------
@@ -211,7 +127,6 @@ def test_the_service_may_use_neither_io_uring_nor_ptrace(name):
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="the numbers of system calls are those of x86-64")
 def test_uvloop_does_without_io_uring():
     """The filter of the unit: io_uring_setup and its siblings (425 to 427) are refused with EPERM."""
-    pytest.importorskip("uvloop")
     script = """
 import asyncio, ctypes, struct
 refuse, allow = (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)
@@ -298,7 +213,7 @@ def test_ci_calls_the_gate_and_requires_kernel_tests():
     lines = [
         line for line in (TREE / ".ci" / "run").read_text().splitlines() if line and not line.startswith("#")
     ]
-    assert lines[-1] == "make test"
+    assert lines[-2:] == ["make test", "make test-system"]
     assert "export DNSPROXY_KERNEL_TESTS=required" in lines
 
 
@@ -333,14 +248,25 @@ def test_one_version_everywhere():
 def test_every_dependency_has_its_reason():
     reasons = (TREE / "docs" / "design" / "dependencies.md").read_text()
     groups = tomllib.loads((TREE / "pyproject.toml").read_text())["dependency-groups"]["dev"]
-    for requirement in PROJECT["dependencies"] + PROJECT["optional-dependencies"]["fast"] + groups:
+    for requirement in PROJECT["dependencies"] + groups:
         name = re.match(r"[\w.-]+", requirement)[0]
         assert re.search(rf"\b{re.escape(name)}\b", reasons), name
 
 
 def test_bounds_in_the_note_are_those_of_the_project():
     reasons = (TREE / "docs" / "design" / "dependencies.md").read_text()
-    for requirement in PROJECT["dependencies"] + PROJECT["optional-dependencies"]["fast"]:
+    for requirement in PROJECT["dependencies"]:
         name, bounds = re.match(r"([\w.-]+)(.*)", requirement).groups()
         row = next(line for line in reasons.splitlines() if line.startswith(f"| {name} "))
         assert row.split("|")[1].replace(" ", "").startswith(name + bounds.replace(" ", "")), row
+
+
+def test_the_lock_files_fit_the_dependencies_and_name_no_index():
+    runtime, dev = ((TREE / "requirements" / name).read_text() for name in ("runtime.txt", "dev.txt"))
+    assert set(runtime.splitlines()) <= set(dev.splitlines())
+    assert "://" not in dev
+    tools = tomllib.loads((TREE / "pyproject.toml").read_text())["dependency-groups"]["dev"]
+    for lock, wanted in ((runtime, PROJECT["dependencies"]), (dev, tools)):
+        pins = dict(re.findall(r"^(\S+)==(\S+)", lock, re.MULTILINE))
+        for requirement in map(Requirement, wanted):
+            assert pins.get(requirement.name.lower(), "0") in requirement.specifier, "run `make lock`"

@@ -13,6 +13,8 @@ import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
+import uvloop
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from typing import Any
@@ -57,11 +59,7 @@ def run(work: Coroutine[Any, Any, int | None]) -> int:
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """Choose uvloop where it is installed. DNSPROXY_LOOP=asyncio leaves it aside, for comparison."""
+    """Choose uvloop, or stock asyncio with DNSPROXY_LOOP=asyncio, for comparison."""
     if os.environ.get("DNSPROXY_LOOP") == "asyncio":
-        return asyncio.new_event_loop
-    try:
-        import uvloop  # noqa: PLC0415 - an optional part
-    except ImportError:
         return asyncio.new_event_loop
     return uvloop.new_event_loop  # type: ignore[no-any-return]

@@ -1,0 +1,27 @@
+"""The product among real programs, in private namespaces: `make test-system`."""
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from system.box import Box
+from system.cache import CACHE
+
+# The programs of `tools/parts system` come before older ones of the machine.
+os.environ["PATH"] = f"{Path(sys.executable).parent}:{CACHE}/conda/bin:{os.environ['PATH']}:/usr/sbin:/sbin"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """All tests here need root, and the first one may have to fill the cache."""
+    for item in items:
+        if item.path.is_relative_to(Path(__file__).parent):
+            item.add_marker(pytest.mark.kernel)
+            item.add_marker(pytest.mark.timeout(1800))
+
+
+@pytest.fixture
+def box(tmp_path):
+    with Box(tmp_path / "box") as box:
+        yield box
