@@ -23,16 +23,15 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import lru_cache
 from hashlib import blake2b
-from ipaddress import ip_address
 from itertools import chain as chained
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from dnsproxy.firewall import intercept
 from dnsproxy.firewall.chains import (
     ACCEPT,
     DROP,
     PROHIBITED,
     RESET,
-    RETURN,
     Chain,
     Hook,
     Limit,
@@ -40,7 +39,6 @@ from dnsproxy.firewall.chains import (
     Lookup,
     Mark,
     Match,
-    Redirect,
     Verdict,
     block,
     chain_text,
@@ -294,7 +292,7 @@ _COMMON = {
 def _inside(settings: Settings) -> dict[str, Chain]:
     """Return the chains that see packets of clients."""
     bridged = Mark(_BRIDGED), Match("meta oifkind", '"bridge"'), ACCEPT
-    ports = sorted({"53", str(settings.port)})
+    ports = intercept.ports(settings)
     return _COMMON | {
         "dnsproxy/forward": Chain(
             (bridged, *_from_inside(settings, "dnsproxy/clients")), hook=Hook("filter", "forward", 0)
@@ -313,10 +311,6 @@ def _inside(settings: Settings) -> dict[str, Chain]:
                 (Verdict("goto", "dnsproxy/clients"),),
             )
         ),
-        "dnsproxy/prerouting": Chain(
-            _from_inside(settings, "dnsproxy/dns"), hook=Hook("nat", "prerouting", -110)
-        ),
-        "dnsproxy/dns": Chain(_redirects(settings, own=False)),
     }
 
 
@@ -324,33 +318,12 @@ def _from_inside(settings: Settings, chain: str) -> tuple[Rule, ...]:
     return tuple((Match("iifname", f'"{name}"'), Verdict("goto", chain)) for name in settings.inside)
 
 
-def _redirects(settings: Settings, *, own: bool) -> tuple[Rule, ...]:
-    """Return the rules that bring DNS for other servers to the proxy; a server on this host is left alone.
-
-    Packets of this host itself (`own`) reach loopback addresses. A family without a listener is left alone.
-    """
-    rules: list[Rule] = [(Match("fib daddr type", "local"), RETURN)]
-    for version, family in ((4, "ipv4"), (6, "ipv6")):
-        there = [each for each in map(ip_address, settings.listeners) if each.version == version]
-        reached = [each for each in there if own or not each.is_loopback]
-        if reached:
-            anywhere = any(each.is_unspecified or each.is_loopback for each in reached)
-            to = Redirect(settings.port, "" if anywhere else str(reached[0]))
-            rules += [
-                (Match("meta nfproto", family), Match(f"{protocol} dport", "53"), to)
-                for protocol in ("udp", "tcp")
-            ]
-    return tuple(rules)
-
-
 def _host(settings: Settings, host: Endpoint) -> dict[str, Chain]:
     """Return the chains that see packets of this host's own programs."""
-    level = settings.cgroup.strip("/").count("/") + 1
-    ours = Match(f"socket cgroupv2 level {level}", f'"{settings.cgroup.strip("/")}"')
     errors = ("destination-unreachable", "time-exceeded", "parameter-problem")
     output = (
         _TO_US,
-        (ours, ACCEPT),
+        *intercept.exempt(settings),
         _REPLY,
         *((Match("udp sport", own), Match("udp dport", other), ACCEPT) for own, other in _DHCP),
         *_each("icmpv6 type", *_DISCOVERY, "nd-router-advert", *_LISTENERS, *errors, "packet-too-big"),
@@ -361,9 +334,6 @@ def _host(settings: Settings, host: Endpoint) -> dict[str, Chain]:
     return {
         "dnsproxy/refuse": _COMMON["dnsproxy/refuse"],
         "dnsproxy/output": Chain(output, hook=Hook("filter", "output", 0)),
-        "dnsproxy/host-dns": Chain(
-            ((ours, RETURN), *_redirects(settings, own=True)), hook=Hook("nat", "output", -110)
-        ),
     }
 
 
@@ -410,6 +380,7 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     for name, around in networks.items():  # without any, no two prefixes overlap
         single = ((first, 8 * len(first), after, chain) for (first, after), chain in maps[name].items())
         maps[name] = disjoint([*around, *single])
+    chains |= intercept.chains(settings)
     return Firewall(settings.table, chains, {**maps, **opened}, shares, grants)
 
 

@@ -121,7 +121,7 @@ def test_the_proxy_passes_before_the_host_is_looked_up():
     text = ruleset.text(found)
     ours = 'socket cgroupv2 level 2 "system.slice/dnsproxy.service"'
     assert text.index(f"{ours} accept") < text.index("goto ep.default/host")
-    assert text.index(f"{ours} return") < text.index("udp dport 53 redirect")
+    assert text.rindex(f"{ours} accept") < text.index("udp dport 53 redirect")
     assert "dnsproxy/forward" not in text
 
 
