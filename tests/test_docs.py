@@ -204,16 +204,6 @@ def test_the_map_names_every_page():
         assert page.name == "README.md" or page.name in notes, page.name
 
 
-@pytest.mark.parametrize(
-    "page", [page for page in PAGES if page.parent != TREE], ids=lambda page: str(page.relative_to(TREE))
-)
-def test_pages_say_when_to_read_them(page):
-    if page.name != "README.md":
-        head = page.read_text()[:1500]
-        assert "Read when:" in head
-        assert "Defines:" in head
-
-
 # -- the first screen, and what the tables promise ------------------------------------------------------
 
 

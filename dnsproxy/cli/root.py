@@ -18,6 +18,7 @@ from dnsproxy.cli import (
     doctor,
     domains,
     firewall,
+    health,
     inputs,
     learn,
     monitor,
@@ -176,7 +177,7 @@ def completion(shell: str) -> None:
 
 
 for command in (
-    check.check, firewall.firewall, status.status, state.reload,
+    check.check, firewall.firewall, status.status, health.health, state.reload,
     monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
     cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,
     domains.domains, domains.dyndns,
