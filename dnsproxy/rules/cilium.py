@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
 from pydantic import AfterValidator, Field, model_validator
 
+from dnsproxy.rules import icmp
 from dnsproxy.rules.fields import (
     PROTOCOLS,
     LoosePrefix,
@@ -31,7 +32,8 @@ if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
 MAX_PORTS = 40  # ports of one toPorts entry, Cilium's limit
-OTHER_PROTOCOLS = ("ICMP", "ICMPV6", "IGMP", "VRRP")  # legal, but without ports to open
+PORTLESS = {"IGMP": 2, "IPIP": 4, "IPV6": 41, "GRE": 47, "ESP": 50, "AH": 51, "VRRP": 112}  # IANA numbers
+OTHER_PROTOCOLS = ("ICMP", "ICMPV6", *PORTLESS)
 
 
 def _not_root(pattern: Pattern) -> Pattern:
@@ -64,7 +66,7 @@ _SERVICE_NAME = re.compile(r"(?=.*[A-Za-z])[A-Za-z0-9]+(?:-[A-Za-z0-9]+)*").full
 class PortProtocol(CamelModel):
     """One port, range of ports, or named port, of one protocol or of all."""
 
-    port: str
+    port: str = "0"
     end_port: Annotated[int, Field(ge=0, le=65535)] | None = None
     protocol: str | None = None
 
@@ -75,6 +77,8 @@ class PortProtocol(CamelModel):
             raise FaultError(
                 f"unknown protocol {self.protocol!r}: expected TCP, UDP, SCTP or ANY", "protocol"
             )
+        if "port" not in self.model_fields_set and (self.protocol or "").upper() not in PORTLESS:
+            raise FaultError("required, but missing", "port")
         try:
             self._check_port()
         except ValueError as error:
@@ -110,8 +114,37 @@ class PortProtocol(CamelModel):
         """Return the port as ranges, one for each protocol: all ports for port 0, none for a named port."""
         if self.number is None or self.last is None:
             return ()
+        if not self.last and (portless := PORTLESS.get((self.protocol or "").upper())):
+            return (PortRange(portless, 0, 65535),)
         first, last = (self.number, self.last) if self.last else (0, 65535)
         return tuple(PortRange(protocol, first, last) for protocol in self.protocols)
+
+
+class IcmpField(CamelModel):
+    """One type of ICMP message."""
+
+    family: Literal["IPv4", "IPv6", ""] | None = None
+    type: Any
+
+    @model_validator(mode="after")
+    def _legal(self) -> Self:
+        try:
+            self.range()
+        except ValueError as error:
+            raise FaultError(str(error), "type") from None
+        return self
+
+    def range(self) -> PortRange:
+        """Return the type in the place of a port."""
+        protocol = icmp.ICMPV6 if self.family == "IPv6" else icmp.ICMP
+        number = icmp.type_number(protocol, self.type)
+        return PortRange(protocol, number, number)
+
+
+class IcmpRule(CamelModel):
+    """One entry of icmps."""
+
+    fields: Annotated[list[IcmpField], Field(max_length=MAX_PORTS)] | None = None
 
 
 class L7Rules(CamelModel):
@@ -223,7 +256,7 @@ def _inside(network: Network, other: Network) -> bool:
 
 Entity: TypeAlias = Literal[
     "all", "cluster", "health", "host", "ingress", "init", "kube-apiserver", "none", "remote-node",
-    "unmanaged", "world", "world-ipv4", "world-ipv6",
+    "cluster-mesh", "unmanaged", "world", "world-ipv4", "world-ipv6",
 ]  # fmt: skip
 
 
@@ -235,7 +268,11 @@ class PeersModel(CamelModel):
         found = {}
         for name, field in type(self).model_fields.items():
             value = getattr(self, name)
-            if name.startswith(("to_", "from_")) and name != "to_ports" and value is not None:
+            if (
+                name.startswith(("to_", "from_"))
+                and not name.endswith(("_ports", "_requires"))
+                and value is not None
+            ):
                 found[str(field.alias)] = value
         return found
 
@@ -262,7 +299,11 @@ class EgressPeers(PeersModel):
     to_services: list[dict[str, Any]] | None = None
     to_groups: list[dict[str, Any]] | None = None
     to_nodes: list[Selector] | None = None
-    icmps: list[Any] | None = None
+    icmps: list[IcmpRule] | None = None
+
+    def icmp_types(self) -> tuple[PortRange, ...]:
+        """Return the types of all entries of icmps."""
+        return tuple(field.range() for entry in self.icmps or () for field in entry.fields or ())
 
 
 class EgressRule(EgressPeers):
@@ -294,6 +335,7 @@ class IngressPeers(PeersModel):
     from_cidr_set: list[CidrRule] | None = Field(None, alias="fromCIDRSet")
     from_entities: list[Entity] | None = None
     from_groups: list[dict[str, Any]] | None = None
+    from_requires: list[Selector] | None = None  # of older versions of Cilium
     from_nodes: list[Selector] | None = None
     icmps: list[Any] | None = None
 

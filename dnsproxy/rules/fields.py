@@ -23,11 +23,20 @@ MAX_RANGE = 256  # ports of one range for names, since each takes an element of 
 
 
 class PortRange(NamedTuple):
-    """Ports `first` to `last` (both included) of one IANA protocol."""
+    """Ports `first` to `last` (both included) of one IANA protocol; for ICMP, types."""
 
     protocol: int
     first: int
     last: int
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether this is every packet of the protocol."""
+        return (self.first, self.last) == (0, 65535)
+
+    def has(self, protocol: int, port: int) -> bool:
+        """Tell whether a port is in the range."""
+        return protocol == self.protocol and self.first <= port <= self.last
 
 
 EVERY_PORT = tuple(PortRange(number, 0, 65535) for number in PROTOCOLS.values())

@@ -83,21 +83,36 @@ UNKNOWN = Peers(opaque=True)
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Ports of some peers, which a rule opens or denies. Equal ones may come from different rules."""
+    """Ports of some peers, which a rule opens or denies. Equal ones may come from different rules.
+
+    `parts` are those that were merged into this one.
+    """
 
     rule: Rule = field(compare=False)
     ports: tuple[PortRange, ...]
     peers: Peers
+    parts: tuple[Access, ...] = field(default=(), compare=False)
 
     @property
     def every_port(self) -> bool:
         """Tell whether this is about all packets to the peers, also those of protocols without ports."""
-        return set(self.ports) == set(EVERY_PORT)
+        return set(self.ports) >= set(EVERY_PORT)
 
     @property
     def unconditional(self) -> bool:
-        """Tell whether this is about every peer."""
-        return self.peers.covers(None) is True
+        """Tell whether this is about every peer, of both families."""
+        networks = self.peers.networks
+        whole = {network.version for network, without in networks if not (network.prefixlen or without)}
+        return self.peers.anyone or whole == {4, 6}
+
+    def denies_server(self, server: bytes | None) -> bool:
+        """Tell whether this denial is about a DNS server; None is this proxy.
+
+        A denial of port 53 to all networks means "no outside DNS", and leaves the proxy alone.
+        """
+        if server is None:
+            return self.peers.anyone or (self.unconditional and self.every_port)
+        return self.peers.covers(server) is True
 
 
 def merged(found: Iterable[Access]) -> tuple[Access, ...]:
@@ -106,7 +121,8 @@ def merged(found: Iterable[Access]) -> tuple[Access, ...]:
     for each in found:
         peers.setdefault(each.ports, []).append(each)
     return tuple(
-        Access(those[0].rule, ports, _union(each.peers for each in those)) for ports, those in peers.items()
+        Access(those[0].rule, ports, _union(each.peers for each in those), tuple(those))
+        for ports, those in peers.items()
     )
 
 
@@ -139,10 +155,12 @@ class Connections(NamedTuple):
     """The connections of an endpoint beside those to the addresses of names.
 
     What is `denied` stays so, even if a name or a network opens it. Without `restricted`, everything else is
-    open. With `audited`, nothing is refused, and the log says what would have been.
+    open. With `audited`, nothing is refused, and the log says what would have been. `protocols` are those
+    of the ports that names open. `compiled.py` makes the value, and says what it means for a packet.
     """
 
     restricted: bool = False
     denied: tuple[Access, ...] = ()
     opened: tuple[Access, ...] = ()
     audited: bool = False
+    protocols: frozenset[int] = frozenset()

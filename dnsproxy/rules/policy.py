@@ -23,6 +23,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules.compiled import combine
 from dnsproxy.rules.documents import EndpointDocument, Object, read
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
@@ -36,7 +37,7 @@ from dnsproxy.rules.endpoints import (
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
-from dnsproxy.rules.peers import Connections, Rule, SetKind, merged
+from dnsproxy.rules.peers import Connections, Rule, SetKind
 from dnsproxy.rules.statements import DnsRules, Grant, Reach, Statement, covered, labels_of, statements
 from dnsproxy.util.yamldoc import parse
 from dnsproxy.wire import names
@@ -149,28 +150,19 @@ def _common(owners: Mapping[Any, T], chosen: Mapping[Any, Any]) -> list[T]:
 
 
 class _Group:
-    """Endpoints that the same statements select.
-
-    `restricted`: without a rule they connect nowhere. `audited`: nothing is refused, because no statement but
-    those in audit mode would do so. Beside a statement that refuses, one in audit mode only allows.
-    """
+    """Endpoints that the same statements select."""
 
     def __init__(
         self, index: _Index, memo: BoundedMemo, chosen: Sequence[Statement], enforcement: Enforcement
     ) -> None:
-        strict = [each for each in chosen if not each.audit]
-        refuses = any(each.default_deny or each.denials for each in strict)
-        self.audited = enforcement == "audit" or (len(strict) < len(chosen) and not refuses)
-        counting = chosen if self.audited else strict
         self.statements = dict.fromkeys(chosen)
-        self.restricted = enforcement == "always" or any(each.default_deny for each in counting)
-        self.denials = [denial for each in counting for denial in each.denials]
+        self.connections = combine(chosen, enforcement)
+        self.restricted, self.audited = self.connections.restricted, self.connections.audited
+        self.denials = [part for denial in self.connections.denied for part in denial.parts]
         self.empty = Grants()
         self._index = index
         self._memo = memo
         self._made: dict[Ids, Grants] = {}
-        opened = merged(each for statement in chosen for each in statement.opened)
-        self.connections = Connections(self.restricted, merged(self.denials), opened, self.audited)
         self._closed = [denial for denial in self.denials if denial.unconditional]
         ports = sorted({grant.ports is not None for each in chosen for _, grant in each.grants})
         self.kinds: dict[int, tuple[SetKind, ...]] = {
@@ -304,7 +296,7 @@ class _TimedScope:
 
 def _denying(denials: Iterable[Access], protocol: int, port: int, server: bytes | None) -> Access | None:
     for denial in denials:
-        if covered(denial.ports, protocol, port) and denial.peers.covers(server) is True:
+        if covered(denial.ports, protocol, port) and denial.denies_server(server):
             return denial
     return None
 

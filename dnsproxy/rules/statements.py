@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from dnsproxy.util.yamldoc import Path
 
 NAMESPACE_LABEL = "io.kubernetes.pod.namespace"
+NAMESPACE_NAME_LABEL = "io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name"
 
 OpenPorts: TypeAlias = frozenset[tuple[int, int]]  # (IANA protocol, port)
 Labels: TypeAlias = "Mapping[str, tuple[str, ...]]"  # every way to spell a key -> the values under it
@@ -101,7 +102,7 @@ class DnsRules:
 
 def covered(ranges: Iterable[PortRange], protocol: int, port: int) -> bool:
     """Tell whether a port is in one of the ranges."""
-    return any(each.protocol == protocol and each.first <= port <= each.last for each in ranges)
+    return any(each.has(protocol, port) for each in ranges)
 
 
 @dataclass(eq=False, slots=True)
@@ -147,8 +148,9 @@ class Statement:
 def labels_of(endpoint: Endpoint) -> Labels:
     """Return the labels of an endpoint under every form of the key: `app`, `any:app`, `k8s:app`."""
     found: dict[str, tuple[str, ...]] = {}
-    own = {key: value for key, value in endpoint.labels.items() if key.rpartition(":")[2] != NAMESPACE_LABEL}
-    for key, value in (own | {NAMESPACE_LABEL: endpoint.namespace}).items():
+    implied = dict.fromkeys((NAMESPACE_LABEL, NAMESPACE_NAME_LABEL), endpoint.namespace)
+    own = {key: value for key, value in endpoint.labels.items() if key.rpartition(":")[2] not in implied}
+    for key, value in (own | implied).items():
         source, _, bare = key.rpartition(":")
         for spelled in (bare, f"any:{bare}", f"{source or 'k8s'}:{bare}"):
             found[spelled] = (*found.get(spelled, ()), value)
@@ -289,7 +291,7 @@ class _CiliumReader(_PolicyReader):
         if default.ingress is not None:
             self.unenforced((*path, "enableDefaultDeny", "ingress"), "only egress is")
         switch = default.egress
-        if rule.egress is None and rule.egress_deny is None and not switch:
+        if rule.egress is None and not rule.egress_deny and not switch:
             return None
         namespace = None if policy.cluster_wide else policy.namespace
         selector = rule.endpoint_selector or rule.node_selector or Selector()
@@ -326,13 +328,11 @@ class _CiliumReader(_PolicyReader):
         for place, entry in enumerate(rule.to_ports or ()):
             dns = self._entry((*path, "toPorts", place), entry, peers, named=rule.to_fqdns is not None)
             if dns is not None:
-                statement.dns_rules.append(
-                    dns if statement.default_deny else self._with_everything(path[:-2], dns)
-                )
+                statement.dns_rules.append(dns)
         if rule.to_ports is None and rule.icmps is None and rule.to_fqdns is None and rule.peers():
             reason = "a rule without ports allows everything to this server"
             statement.dns_rules.append(DnsRules(peers, EVERY_PORT, None, self.everything(path), reason))
-        if rule.to_fqdns is None and rule.icmps is None:
+        if rule.to_fqdns is None:
             self._open_peers(path, rule, peers, statement)
         ports = _open_ports(rule)
         if rule.to_fqdns and (ports is None or ports):
@@ -341,7 +341,9 @@ class _CiliumReader(_PolicyReader):
 
     def _open_peers(self, path: Path, rule: EgressRule, peers: Peers, statement: Statement) -> None:
         """Add the connections to peers without names. DNS comes to this proxy in any case."""
-        ranges = EVERY_PORT if rule.to_ports is None and rule.peers() else ()
+        ranges = (
+            EVERY_PORT if rule.to_ports is None and rule.icmps is None and rule.peers() else rule.icmp_types()
+        )
         for entry in rule.to_ports or ():
             if not entry.narrowing() and not _has_names(entry):
                 ranges += tuple(each for each in entry.ranges() if each[1:] != (DNS_PORT, DNS_PORT))
@@ -366,20 +368,13 @@ class _CiliumReader(_PolicyReader):
             peers, entry.ranges(), None, self.everything(path), "the port is allowed without DNS rules"
         )
 
-    def _with_everything(self, path: Path, dns: DnsRules) -> DnsRules:
-        """Add `*` to the names, because default deny is off for their rule."""
-        if dns.names is None or dns.everything is not None:
-            return dns
-        everything = self.everything((*path, "enableDefaultDeny"))
-        return replace(dns, everything=everything, reason="default deny is off for this rule")
-
     # Denials
 
     def _deny(self, path: Path, rule: EgressDenyRule, statement: Statement) -> None:
         self._note_ports(path, rule.to_ports, wide=False)
-        if rule.icmps:
-            self.unenforced((*path, "icmps"), "ICMP is closed unless a rule opens every port of a name")
-        elif not rule.to_ports and not rule.peers():
+        if rule.icmps and not rule.icmp_types():
+            self.note((*path, "icmps"), "no types: it denies nothing")
+        elif not (rule.to_ports or rule.icmps or rule.peers()):
             self.note(path, "neither peers nor ports: it denies nothing")
         else:
             ports = tuple(each for entry in rule.to_ports or () for each in entry.ranges())
@@ -387,7 +382,7 @@ class _CiliumReader(_PolicyReader):
             statement.denials.append(
                 Access(
                     replace(self.everything(path), text=str(peers)),
-                    ports if rule.to_ports else EVERY_PORT,
+                    ports if rule.to_ports else rule.icmp_types() or EVERY_PORT,
                     peers,
                 )
             )
@@ -399,8 +394,8 @@ class _CiliumReader(_PolicyReader):
         for key, value in (*rule.peers().items(), ("toPorts", rule.to_ports), ("icmps", rule.icmps)):
             if value == []:
                 self.note((*path, key), "an empty list: it selects nothing")
-        if rule.icmps:
-            self.unenforced((*path, "icmps"), "ICMP is closed unless a rule opens every port of a name")
+        if rule.icmps and not rule.icmp_types():
+            self.note((*path, "icmps"), "no types: it opens nothing")
         filled = next((key for key, value in rule.peers().items() if value), None)
         entries = rule.to_ports or []
         if filled and any(map(_about_dns, entries)) and _peers(rule).covers(None) is None:
@@ -420,7 +415,7 @@ class _CiliumReader(_PolicyReader):
     def _note_port(self, path: Path, port: PortProtocol, *, wide: bool) -> None:
         if port.number is None:
             self.unenforced((*path, "port"), "a named port has a number in a cluster only")
-        elif not port.ranges():
+        elif not port.ranges() or (wide and not port.protocols):
             self.unenforced((*path, "protocol"), "this protocol has no ports to open")
         elif wide and _open_port(port) == frozenset():
             self.unenforced(
@@ -435,8 +430,8 @@ def _needs_authentication(rule: EgressRule) -> bool:
 
 def _open_ports(rule: EgressRule) -> OpenPorts | None:
     """Return the ports that open to the addresses of names; None for every port."""
-    if rule.to_ports is None:
-        return None if rule.icmps is None else frozenset()
+    if rule.to_ports is None or rule.icmps:
+        return None if rule.icmps is None else single_ports(rule.icmp_types())
     found: set[tuple[int, int]] = set()
     for port in (port for entry in rule.to_ports if not entry.narrowing() for port in entry.ports or ()):
         ports = _open_port(port)

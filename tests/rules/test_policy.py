@@ -249,18 +249,43 @@ def test_default_deny_off_refuses_no_name():  # 15
     world = World(cilium("a", SOFT + "  egress:\n" + dns("a.test")))
     assert world.verdict("a.test").rule.path == "spec.egress[0].toPorts[0].rules.dns[0]"
     verdict = world.verdict("b.test")
-    assert (verdict.allowed, verdict.rule.path) == (True, "spec.enableDefaultDeny")
-    assert verdict.reason == "default deny is off for this rule"
+    assert verdict.allowed
+    assert verdict.reason == "default deny is off in every policy that selects this endpoint"
 
 
-def test_default_deny_off_for_one_server():  # 16
+def test_default_deny_off_adds_its_names_and_lifts_no_limit_of_other_policies():  # 16
     world = World(
         cilium("a", SOFT + "  egress:\n" + dns("a.test", peer=to(DST1))),
         cilium("b", "  egress:\n" + dns("b.test")),
     )
-    assert world.allows("x.test", server=DST1)
-    assert not world.allows("x.test", server=DST2)
+    assert world.allows("a.test", server=DST1)
     assert world.allows("b.test", server=DST2)
+    assert not any(world.allows("x.test", server=server) for server in (None, DST1, DST2))
+
+
+@pytest.mark.parametrize(
+    "denial",
+    [
+        "toCIDR: ['::/0']",
+        "toCIDR: ['::/0'], toPorts: [{ports: [{port: '443'}]}]",
+        "toCIDR: ['0.0.0.0/0', '::/0'], toPorts: [{ports: [{port: '53'}]}]",
+    ],
+)
+def test_a_denial_of_one_family_or_of_outside_dns_leaves_names_and_their_ports(denial):
+    world = World(native("a", "  allow: ['a.test:443/TCP']"), cilium("b", f"  egressDeny: [{{{denial}}}]"))
+    assert world.allows("a.test")
+    assert [grant.ports for grant in world.verdict("a.test").grants.grants] == [{(TCP, 443)}]
+
+
+def test_an_empty_list_of_denials_beside_ingress_says_nothing_about_egress():
+    assert World(cilium("a", "  ingress: [{fromRequires: [{}]}]\n  egressDeny: []")).allows("a.test")
+
+
+@pytest.mark.parametrize(("namespace", "free"), [("default", False), ("other", True)])
+def test_a_policy_selects_by_the_name_label_of_the_namespace(namespace, free):
+    labels = f"{{io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name: {namespace}}}"
+    world = World(cilium("a", "  egress: [{}]", labels, "CiliumClusterwideNetworkPolicy"))
+    assert world.allows("a.test") == free
 
 
 def test_a_denial_stays_one_where_default_deny_is_off():  # 17

@@ -262,7 +262,7 @@ def test_an_entry_with_an_address_allows_no_query():
         ("{toEntities: [all]}", list(EVERY_PORT), True),
         ("{toEntities: [all], toPorts: []}", list(EVERY_PORT), True),
         ("{toCIDR: [10.0.0.0/8]}", list(EVERY_PORT), False),
-        ("{toCIDR: [0.0.0.0/0]}", list(EVERY_PORT), True),
+        ("{toCIDR: [0.0.0.0/0]}", list(EVERY_PORT), False),
         ("{toEndpoints: []}", list(EVERY_PORT), False),
     ],
 )
@@ -476,8 +476,8 @@ DNS_53 = 'ports: [{port: "53", protocol: ANY}]'
         ),
         ("egress: [{toServices: [{}]}]", ["spec.egress[0].toServices: not enforced here: only a cluster"]),
         ('egress: [{toPorts: [{ports: [{port: "443"}]}]}]', []),
-        ("egress: [{icmps: [{}]}]", ["spec.egress[0].icmps: not enforced here: ICMP"]),
-        ("egress: [{toFQDNs: [{matchName: a}], icmps: [{}]}]", ["spec.egress[0].icmps: not enforced here"]),
+        ("egress: [{icmps: [{}]}]", ["spec.egress[0].icmps: no types"]),
+        ("egress: [{toFQDNs: [{matchName: a}], icmps: [{}]}]", ["spec.egress[0].icmps: no types"]),
         (
             f"egress: [{{toEndpoints: [{{}}], toPorts: [{{{DNS_53}, rules: {{dns: [{{matchName: a}}]}}}}]}}]",
             ["spec.egress[0].toEndpoints: not enforced here: it selects the DNS server; that is ours"],
@@ -541,7 +541,7 @@ DNS_53 = 'ports: [{port: "53", protocol: ANY}]'
             ],
         ),
         ("egressDeny: [{}]", ["spec.egressDeny[0]: neither peers nor ports: it denies nothing"]),
-        ("egressDeny: [{icmps: [{}]}]", ["spec.egressDeny[0].icmps: not enforced here: ICMP"]),
+        ("egressDeny: [{icmps: [{}]}]", ["spec.egressDeny[0].icmps: no types"]),
         ("egressDeny: [{toCIDR: [10.0.0.0/8]}]", []),
         ("egressDeny: [{toNodes: [{}]}]", ["spec.egressDeny[0].toNodes: not enforced here: only a cluster"]),
         (

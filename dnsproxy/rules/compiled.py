@@ -1,0 +1,208 @@
+"""The compiled form of an endpoint's policy: a list of clauses, of which the first that matches decides.
+
+    statements --combine--> Connections --clauses--> Clause, Clause, ... --+--> decide     for `why`
+                                                                           +--> firewall/endpoint.py
+
+Precedence, families and DNAT are settled here, so neither reader has anything left to interpret. A new kind
+of peer is a class with `has`, a line in `_peers`, and its statements in firewall/endpoint.py.
+
+Behind DNAT a connection has two destinations: the *original* one, which the client used, and the *final* one.
+A rule counts if it matches either, and a denial of either wins.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from dnsproxy.rules import icmp
+from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.peers import Connections, merged
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from dnsproxy.rules.fields import PortRange
+    from dnsproxy.rules.peers import Access, Peers, Rule
+    from dnsproxy.rules.statements import Grant, Statement
+
+Port: TypeAlias = tuple[int, int]  # protocol, and port or ICMP type
+
+# What everybody inside may use of this host, beside DNS and neighbour discovery: DHCP and ping.
+HOST_SERVICES: Final = ((PROTOCOLS["UDP"], 67), (PROTOCOLS["UDP"], 547), *icmp.PINGS)
+
+
+class Destination(NamedTuple):
+    """A packed address, and a port. Without a port, only rules for every port match."""
+
+    address: bytes
+    port: Port | None
+
+
+class Flow(NamedTuple):
+    """A connection. `translated` is its destination after DNAT, if any; `local`: it ends at this host."""
+
+    original: Destination
+    translated: Destination | None = None
+    local: bool = False
+
+
+class Side(Enum):
+    """Which destination a clause reads. One that reads the original destination counts behind DNAT only."""
+
+    FINAL = "final"
+    ORIGINAL = "original"
+
+
+@dataclass(frozen=True, slots=True)
+class Anyone:
+    """Every address."""
+
+    def has(self, address: bytes, *, local: bool) -> bool:
+        """Tell whether an address is this peer."""
+        del address, local
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class Entity:
+    """The addresses of this host (`local`) or all others, of one family or of both (0)."""
+
+    local: bool
+    version: int = 0
+
+    def has(self, address: bytes, *, local: bool) -> bool:
+        """Tell whether an address is this peer."""
+        return local == self.local and self.version in (0, version_of(address))
+
+
+@dataclass(frozen=True, slots=True)
+class Networks:
+    """The networks of some peers, each without its exceptions."""
+
+    peers: Peers
+
+    def has(self, address: bytes, *, local: bool) -> bool:
+        """Tell whether an address is this peer."""
+        del local
+        return self.peers.covers(address) is True
+
+
+@dataclass(frozen=True, slots=True)
+class Learned:
+    """The addresses that the endpoint's names have opened, each with the ports of its grants."""
+
+
+Peer: TypeAlias = Anyone | Entity | Networks | Learned
+GrantsOf: TypeAlias = "Callable[[bytes], Iterable[Grant]]"  # the grants that have opened an address
+
+_ENTITIES: Final = {
+    "host": Entity(local=True),
+    "world": Entity(local=False),
+    "world-ipv4": Entity(local=False, version=4),
+    "world-ipv6": Entity(local=False, version=6),
+}
+
+
+class Clause(NamedTuple):
+    """Allow or deny some ports (None: all packets) of one peer. `access` is where it comes from."""
+
+    allows: bool
+    peer: Peer
+    ports: PortRange | None = None
+    address_side: Side = Side.FINAL
+    port_side: Side = Side.FINAL
+    access: Access | None = None
+
+
+class Decision(NamedTuple):
+    """What the policy says of a connection, also in audit mode. Without a `rule`, the default has decided."""
+
+    allowed: bool
+    rule: Rule | None = None
+    by_name: bool = False
+
+
+def version_of(address: bytes) -> int:
+    """Return the family of a packed address, 4 or 6."""
+    return 4 if len(address) == 4 else 6
+
+
+def combine(statements: Sequence[Statement], enforcement: str) -> Connections:
+    """Combine the statements that select an endpoint.
+
+    It is audited if no statement but those in audit mode would refuse anything. Beside a statement that
+    refuses, one in audit mode only allows.
+    """
+    strict = [statement for statement in statements if not statement.audit]
+    refuses = any(statement.default_deny or statement.denials for statement in strict)
+    audited = enforcement == "audit" or (len(strict) < len(statements) and not refuses)
+    counting = statements if audited else strict
+    granted = {grant.ports for statement in statements for _, grant in statement.grants if grant.ports}
+    return Connections(
+        restricted=enforcement == "always" or any(statement.default_deny for statement in counting),
+        denied=merged(access for statement in counting for access in statement.denials),
+        opened=merged(access for statement in statements for access in statement.opened),
+        audited=audited,
+        protocols=frozenset(protocol for ports in granted for protocol, _ in ports),
+    )
+
+
+def clauses(connections: Connections) -> Iterator[Clause]:
+    """Yield the clauses in their order. If none matches, `connections.restricted` denies."""
+    for access in connections.denied:
+        yield from _clauses(access, allows=False)
+    if connections.restricted:
+        for side in Side:
+            yield Clause(True, Learned(), None, side, side)
+        for access in connections.opened:
+            yield from _clauses(access, allows=True)
+
+
+def _clauses(access: Access, *, allows: bool) -> Iterator[Clause]:
+    for peer, sides in _peers(access.peers):
+        for ports in (None,) if access.every_port else access.ports:
+            for side in sides:
+                yield Clause(allows, peer, ports, side, Side.FINAL, access)
+            if ports and ports.protocol in PROTOCOLS.values() and not ports.is_whole:
+                yield Clause(allows, peer, ports, sides[-1], Side.ORIGINAL, access)
+
+
+def _peers(peers: Peers) -> Iterator[tuple[Peer, tuple[Side, ...]]]:
+    """Yield each peer, with the addresses of a connection that it is compared with."""
+    if peers.anyone:
+        yield Anyone(), (Side.FINAL,)
+        return
+    for name in peers.entities:  # the kernel tells of the final address only whether it is local
+        yield _ENTITIES[name], (Side.FINAL,)
+    if peers.networks:
+        yield Networks(peers), (Side.FINAL, Side.ORIGINAL)
+
+
+def decide(connections: Connections, flow: Flow, grants_of: GrantsOf = lambda _: ()) -> Decision:
+    """Return the decision about a connection, as the endpoint's chain makes it."""
+    if flow.local and (flow.translated or flow.original).port in HOST_SERVICES:
+        return Decision(allowed=True)
+    for clause in clauses(connections):
+        if (rule := _matching(clause, flow, grants_of)) is None:
+            continue
+        # Rules with the same ports share a clause: find the one that has this address.
+        parts = clause.access.parts if clause.access else ()
+        singles = (single for part in parts for single in _clauses(part, allows=clause.allows))
+        rule = next(filter(None, (_matching(single, flow, grants_of) for single in singles)), rule)
+        return Decision(clause.allows, rule, isinstance(clause.peer, Learned))
+    return Decision(not connections.restricted)
+
+
+def _matching(clause: Clause, flow: Flow, grants_of: GrantsOf) -> Rule | None:
+    """Return the rule behind a clause if the clause matches."""
+    destinations = {Side.ORIGINAL: flow.original, Side.FINAL: flow.translated or flow.original}
+    address, port = destinations[clause.address_side].address, destinations[clause.port_side].port
+    if isinstance(clause.peer, Learned):
+        return next(
+            (grant.rule for grant in grants_of(address) if grant.ports is None or port in grant.ports), None
+        )
+    if clause.ports is not None and not (port and clause.ports.has(*port)):
+        return None
+    return clause.access.rule if clause.access and clause.peer.has(address, local=flow.local) else None
