@@ -101,6 +101,16 @@ class Mark:
 
 
 @dataclass(frozen=True, slots=True)
+class Zone:
+    """Track the packet apart from those of other zones. Replies find its connection without a zone."""
+
+    number: int
+
+    def __str__(self) -> str:
+        return f"ct original zone set {self.number}"
+
+
+@dataclass(frozen=True, slots=True)
 class Verdict:
     """The end of a rule: `accept`, `drop`, `return`, a refusal that the sender hears of, or another chain."""
 
@@ -111,7 +121,7 @@ class Verdict:
         return f"{self.word} {self.chain}".rstrip()
 
 
-Statement: TypeAlias = Match | Lookup | Limit | Log | Redirect | Tproxy | Mark | Verdict
+Statement: TypeAlias = Match | Lookup | Limit | Log | Redirect | Tproxy | Mark | Zone | Verdict
 Rule: TypeAlias = tuple[Statement, ...]
 
 ACCEPT, DROP, RETURN = Verdict("accept"), Verdict("drop"), Verdict("return")

@@ -9,7 +9,7 @@ from dnsproxy.firewall.chains import ACCEPT, RETURN, Chain, Hook, Match, Redirec
 
 if TYPE_CHECKING:
     from dnsproxy.firewall.chains import Rule
-    from dnsproxy.firewall.ruleset import Settings
+    from dnsproxy.firewall.settings import Settings
 
 
 def ports(settings: Settings) -> list[str]:

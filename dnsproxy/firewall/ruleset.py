@@ -44,6 +44,7 @@ from dnsproxy.firewall.chains import (
     chain_text,
 )
 from dnsproxy.firewall.elements import VERSIONS, SetSpec, TableId, endpoint_set, key_types, kind_text
+from dnsproxy.firewall.settings import EVENTS, Settings
 from dnsproxy.rules.peers import EVERY_KIND
 from dnsproxy.wire.addresses import to_text
 
@@ -58,7 +59,6 @@ if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
 LOG_GROUP = 53  # the number that a listener of refused packets binds to
-EVENTS = 5  # refused packets a second that an endpoint may report
 AUDITED = 500  # the same in audit mode: `dnsproxy learn` needs the first packet of every connection
 
 MACS, CLIENTS = "dnsproxy/macs", {4: "dnsproxy/clients4", 6: "dnsproxy/clients6"}
@@ -75,23 +75,6 @@ def key_type(name: str) -> str:
 Key: TypeAlias = tuple[bytes, bytes]
 # The first address of a prefix, its length, the address after it (as in a key), and the chain or word for it.
 Owned: TypeAlias = tuple[bytes, int, bytes, str]
-
-
-@dataclass(frozen=True, slots=True)
-class Settings:
-    """The operator's wishes: where clients are, and whether this host is one.
-
-    `inside` are names of interfaces; `veth*` means all that begin so. The proxy listens on `port` at the
-    addresses `listeners`. `cgroup` is its control group, as in /proc/self/cgroup: with `host`, it is exempt.
-    """
-
-    inside: tuple[str, ...] = ()
-    host: bool = False
-    port: int = 53
-    listeners: tuple[str, ...] = ("0.0.0.0", "::")
-    cgroup: str = ""
-    table: TableId = ("inet", "dnsproxy")
-    log_rate: int = EVENTS
 
 
 class Share(NamedTuple):

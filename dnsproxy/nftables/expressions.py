@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import KernelError
-from dnsproxy.firewall.chains import Limit, Log, Lookup, Mark, Match, Redirect, Tproxy, Verdict
+from dnsproxy.firewall.chains import Limit, Log, Lookup, Mark, Match, Redirect, Tproxy, Verdict, Zone
 from dnsproxy.firewall.elements import comment
 from dnsproxy.linux.netlink import attributes, nested
 from dnsproxy.nftables import declarations
@@ -75,7 +75,8 @@ FIELDS = {
     "meta iiftype": _meta(8, 2, little=True, ether=1),
     "meta nfproto": _meta(15, 1, ipv4=2, ipv6=10),
     "meta l4proto": Field("meta", {"key": 16}, 1, values=_PROTOCOLS),
-    "meta pkttype": _meta(19, 1, host=0),
+    "meta pkttype": _meta(19, 1, host=0, other=3),
+    "meta skuid": _meta(10, 4, little=True),
     "meta oifkind": _meta(27, 16),
     "ether saddr": _header(0, 6, 6, ("meta iiftype", "ether")),
     "ip saddr": _header(1, 12, 4, _IP),
@@ -90,9 +91,12 @@ FIELDS = {
     "udp sport": _header(2, 0, 2, ("meta l4proto", "udp")),
     "icmp type": _header(2, 0, 1, _IP, ("meta l4proto", "icmp"), **_UNREACHABLE),
     "icmpv6 type": _header(2, 0, 1, _IP6, ("meta l4proto", "ipv6-icmp"), **_ICMPV6),
-    "ct state": Field("ct", {"key": 0}, 4, values={"established": 2, "related": 4, "new": 8}, little=True),
+    "ct state": Field(
+        "ct", {"key": 0}, 4, values={"invalid": 1, "established": 2, "related": 4, "new": 8}, little=True
+    ),
     "ct status": Field("ct", {"key": 2}, 4, values={"dnat": 0x20}, little=True),
     "ct direction": Field("ct", {"key": 1}, 1, values={"reply": 1}),
+    "ct original zone": Field("ct", {"key": 0x11, "direction": 0}, 2, little=True),
     "ct original ip daddr": Field("ct", {"key": 0x14, "direction": 0}, 4),
     "ct original ip6 daddr": Field("ct", {"key": 0x16, "direction": 0}, 16),
     "fib daddr type": Field("fib", {"result": 3, "flags": 0x02}, 4, values={"local": 2}, little=True),
@@ -159,6 +163,9 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:
         case Tproxy(port):
             yield expression("immediate", {"dreg": 1, "data": value_of(port.to_bytes(2, "big"))})
             yield expression("tproxy", {"family": 0, "reg_port": 1})
+        case Zone(number):
+            yield expression("immediate", {"dreg": 1, "data": value_of(number.to_bytes(2, sys.byteorder))})
+            yield expression("ct", {"sreg": 1, "key": 0x11, "direction": 0})
         case Mark():
             yield from _marked(statement)
         case Verdict(word, chain):
@@ -249,6 +256,8 @@ def _octets(each: Field, value: str) -> bytes:
     if value.startswith('"'):  # the name of an interface; with a star, its beginning
         name = value.strip('"').encode()
         return name[:-1] if name.endswith(b"*") else name.ljust(each.octets, b"\0")
+    if "." in value or ":" in value:
+        return addresses.from_text(value)
     number = sum(each.values[word] for word in value.split(",")) if each.values else int(value)
     return number.to_bytes(each.octets, sys.byteorder if each.little else "big")
 

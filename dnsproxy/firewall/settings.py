@@ -1,0 +1,36 @@
+"""The settings that the rules depend on."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from dnsproxy.firewall.elements import TableId
+
+EVENTS = 5  # refused packets a second that an endpoint may report
+# Below 1024, so that no ordinary user can take them while the proxy is down.
+SERVER_PORT: Final = 335
+SPARE_PORT: Final = 336
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The operator's wishes: where clients are, and whether this host is one.
+
+    `inside` are names of interfaces; `veth*` means all that begin so. The proxy listens on `port` at the
+    addresses `listeners`. `cgroup` is its control group, as in /proc/self/cgroup: with `host`, it is exempt.
+    So is the DNS of `resolver_users`. Redirected queries also arrive at `server_port` and `spare_port`, see
+    intercept.py.
+    """
+
+    inside: tuple[str, ...] = ()
+    host: bool = False
+    port: int = 53
+    listeners: tuple[str, ...] = ("0.0.0.0", "::")
+    cgroup: str = ""
+    table: TableId = ("inet", "dnsproxy")
+    log_rate: int = EVENTS
+    server_port: int = SERVER_PORT
+    spare_port: int = SPARE_PORT
+    resolver_users: tuple[int, ...] = ()
