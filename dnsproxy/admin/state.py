@@ -10,32 +10,37 @@ time is listed; one that moves from a cache to the zombies may be listed twice.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+import asyncio
+import time
 from functools import cache
 from math import isfinite
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol, TypeAlias
 
 from pydantic import WithJsonSchema
 
+from dnsproxy.linux import host
+from dnsproxy.observe.reach import reach
 from dnsproxy.util import times
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
-    from contextlib import AbstractAsyncContextManager
+    from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from dnsproxy.cache.gc import Collector
+    from dnsproxy.config import Config
+    from dnsproxy.dyndns.service import Domains
     from dnsproxy.dyndns.sync import Sync
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.namemanager.tracker import Tracker
-    from dnsproxy.namemanager.writer import Sets
     from dnsproxy.observe.querylog import Fan
+    from dnsproxy.observe.refused import RefusedConnections
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.proxy.servers import Server
-    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.sources.grants import TimedGrants
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.sources.rulebook import Rulebook
+    from dnsproxy.state.keeper import Keeper
 
 BUDGET: Final = 500  # units of work in one step, about a millisecond
 TEXT_COST: Final = 10  # units for a name or an address in a row; an entry that is skipped costs 1
@@ -63,50 +68,87 @@ class Row:
 Steps: TypeAlias = "Generator[list[Any], None, None]"
 
 
-@dataclass(slots=True, kw_only=True)
-class State:
-    """The live objects that the API shows, and functions for values that others replace.
+class Files(Protocol):
+    """The settings and policy files, as daemon/reload.py keeps them."""
 
-    `reload` returns the faults that prevented a reload; `reloaded` tells whether the last one succeeded and
-    when it ended. `add` adds the endpoint of a document for so many seconds, `remove` removes it by key.
-    `folder` has the policies, and `drafting` lets one rule at a time be added to them. `faults` are those of
-    files that are not in force, `broken` the parts beside DNS that failed and start again, with the reason.
-    `reach` connects to an address and a TCP port, and returns the reason if that fails. `link` returns
-    the interface on whose link an address is, or "". `listening` returns the addresses that are served,
-    `store` the state of the database. `clock` is monotonic, `wall` gives seconds since 1970. `refused` has
-    the numbers of `RefusedConnections`.
-    """
+    config: Config
+    faults: dict[str, str]
+    succeeded: bool
+    ended_at: float
+
+    async def now(self) -> Sequence[str]:
+        """Read everything again; return the errors that prevented it."""
+
+
+class Daemon(Protocol):
+    """The parts of the running proxy."""
 
     plan: Plan
     manager: NameManager
     exchange: Exchange
     collector: Collector
     tracker: Tracker
-    sets: Sets
     events: Fan
-    refused: Mapping[tuple[str, str], int]
-    endpoints: Callable[[], EndpointTable]
-    servers: Callable[[], Iterable[Server]]
-    listening: Callable[[], Sequence[str]]
-    faults: Callable[[], Mapping[str, str]]
-    broken: Callable[[], Mapping[str, str]]
-    reach: Callable[[str, int], Awaitable[str]]
-    link: Callable[[bytes], str]
-    reload: Callable[[], Awaitable[Sequence[str]]]
-    reloaded: Callable[[], tuple[bool, float]]
-    add: Callable[[Mapping[str, Any], float], Awaitable[Endpoint]]
-    remove: Callable[[str], Awaitable[bool]]
-    folder: Callable[[], Path]
-    drafting: AbstractAsyncContextManager[None]
-    grants: TimedGrants
-    store: Callable[[], Mapping[str, Any] | None]
-    domains: Callable[[], Sync | None]
-    clock: Callable[[], float]
-    wall: Callable[[], float]
-    started_at: float = field(init=False)
+    refused: RefusedConnections
+    rules: Rulebook
+    keeper: Keeper | None
+    domains: Domains
+    served: list[str]
 
-    def __post_init__(self) -> None:
+    @property
+    def reloader(self) -> Files:
+        """The settings and policy files."""
+
+    def servers(self) -> Iterable[Server]:
+        """Return the upstream servers."""
+
+    def broken(self) -> Mapping[str, str]:
+        """Return the parts beside DNS that failed and start again, each with the reason."""
+
+
+class State:
+    """The live objects that the API shows, and functions for values that others replace.
+
+    All come from `daemon`; a keyword argument replaces the attribute of its name.
+
+    `reload` returns the faults that prevented a reload; `reloaded` tells whether the last one succeeded and
+    when it ended. `add` adds the endpoint of a document for so many seconds, `remove` removes it by key.
+    `folder` has the policies, and `drafting` lets one rule at a time be added to them. `faults` are those of
+    files that are not in force, `source_problems` those of the other sources.
+    `reach` connects to an address and a TCP port, and returns the reason if that fails. `link` returns
+    the interface on whose link an address is, or "". `listening` returns the addresses that are served,
+    `store` the state of the database. `clock` is monotonic, `wall` gives seconds since 1970. `refused` has
+    the numbers of `RefusedConnections`.
+    """
+
+    def __init__(self, daemon: Daemon | None = None, **replaced: object) -> None:
+        self.drafting = asyncio.Lock()
+        self.reach, self.link = reach, host.link_of
+        self.clock, self.wall = time.monotonic, time.time
+        self.source_problems: Callable[[], Iterable[str]] = tuple
+        if daemon is not None:
+            self._look_at(daemon)
+        vars(self).update(replaced)
         self.started_at = self.clock()
+
+    def _look_at(self, daemon: Daemon) -> None:
+        rules, files = daemon.rules, daemon.reloader
+        self.plan, self.manager, self.exchange = daemon.plan, daemon.manager, daemon.exchange
+        self.collector, self.tracker, self.events = daemon.collector, daemon.tracker, daemon.events
+        self.sets, self.refused = daemon.manager.writer.sets, daemon.refused.counts
+        self.servers, self.broken = daemon.servers, daemon.broken
+        self.add, self.remove, self.grants = rules.add, rules.added.remove, rules.grants
+        self.source_problems = rules.problems
+        self.reload = files.now
+        self.endpoints: Callable[[], EndpointTable] = lambda: rules.force.endpoints
+        self.listening: Callable[[], Sequence[str]] = lambda: daemon.served
+        self.faults: Callable[[], Mapping[str, str]] = lambda: files.faults
+        self.reloaded: Callable[[], tuple[bool, float]] = lambda: (files.succeeded, files.ended_at)
+        self.folder: Callable[[], Path] = lambda: files.config.policy.directory
+        self.domains: Callable[[], Sync | None] = lambda: daemon.domains.sync
+        self.store: Callable[[], Mapping[str, Any] | None] = (
+            daemon.keeper.status if daemon.keeper else lambda: None
+        )
 
     def ahead(self) -> float:
         """Return how far the wall clock is ahead of the monotonic one, in seconds."""

@@ -13,7 +13,7 @@ import asyncio
 import gc
 import signal
 import time
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias, cast
 
@@ -30,18 +30,18 @@ from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.linux import host, memory
 from dnsproxy.linux.systemd import notify, reassure_watchdog
-from dnsproxy.observe.reach import reach
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.warmup import WarmUp, targets
-from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.files import load_documents, no_documents, watched
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.state import journal
 from dnsproxy.state.storage import SharedStorage
 from dnsproxy.util import files
+from dnsproxy.util.waiting import first
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
     from pathlib import Path
 
     from dnsproxy.config import Config, PolicySection
@@ -51,9 +51,9 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.writer import Sets
     from dnsproxy.nftables.sets import NftSets
-    from dnsproxy.observe.querylog import Fan
     from dnsproxy.proxy.servers import Routes, Server
     from dnsproxy.sources.files import Loaded
+    from dnsproxy.sources.source import Source
     from dnsproxy.state.store import Store
 
     Companion: TypeAlias = tuple[str, Callable[[], Awaitable[None]]]
@@ -79,26 +79,53 @@ def run(config: Config, *, config_path: Path, take_over: bool = False) -> int:
 
 async def _serve(config: Config, path: Path, *, take_over: bool) -> None:
     async with AsyncExitStack() as stack:
-        seen = {"policies": files.signature([config.policy.directory])}
-        loaded = await asyncio.to_thread(load_documents, config)
-        local = await asyncio.to_thread(host.read)
-        settings.check_loops(config, local)
-        token = read_token(config.admin.token_file) if config.admin.token_file else b""
-        store, former = await build.open_store(config, stack, take_over=take_over)
-        handed = await asyncio.to_thread(former.prepare) if former else []
-        listening = build.open_listeners(config, handed, stack)
-        upstream = build.UpstreamSource(local)
-        await upstream.start(config, stack)
-        seen["upstreams"] = files.signature(upstream.watched(config))
-        upstream.current = upstream.routes(config)
-        lock = build.lock_table(config, handed) if config.sets.backend != "show" else None
-        if lock is not None:
-            stack.callback(lock.close)
-        sets = await build.open_sets(config, handed)
-        stack.push_async_callback(sets.close)
-        firewall = await _open_firewall(config, sets)
-        proxy = Proxy(config, path, sets, firewall, loaded, upstream, store, token, lock)
-        await proxy.run(listening, seen, former)
+        _, serving = await _open(config, path, (), stack, take_over=take_over)
+        await serving()
+
+
+@asynccontextmanager
+async def running(config: Config, sources: Sequence[Source]) -> AsyncIterator[Proxy]:
+    """Run a daemon inside another program, for as long as the block lasts. It is ready when the block begins.
+
+    Endpoints and policies come from `sources` alone. Signals and logging stay the caller's. Without
+    `admin.socket` there is no HTTP server. If the kernel has refused the rules, `manager.problem` says why.
+    """
+    async with AsyncExitStack() as stack:
+        proxy, serving = await _open(config, None, sources, stack, take_over=False)
+        async with asyncio.TaskGroup() as tasks:
+            task = tasks.create_task(serving())
+            await proxy.ready.wait()
+            try:
+                yield proxy
+            finally:
+                proxy.stop()
+                await asyncio.wait([task])
+
+
+async def _open(
+    config: Config, path: Path | None, sources: Sequence[Source], stack: AsyncExitStack, *, take_over: bool
+) -> tuple[Proxy, Callable[[], Coroutine[None, None, None]]]:
+    """Open all that a daemon needs. Return it, and the call that runs it."""
+    seen = {"policies": files.signature(watched(config))} if path else {}
+    loaded = await asyncio.to_thread(load_documents, config) if path else no_documents(config)
+    local = await asyncio.to_thread(host.read)
+    settings.check_loops(config, local)
+    token = read_token(config.admin.token_file) if config.admin.token_file else b""
+    store, former = await build.open_store(config, stack, take_over=take_over)
+    handed = await asyncio.to_thread(former.prepare) if former else []
+    listening = build.open_listeners(config, handed, stack)
+    upstream = build.UpstreamSource(local)
+    await upstream.start(config, stack)
+    seen["upstreams"] = files.signature(upstream.watched(config))
+    upstream.current = upstream.routes(config)
+    lock = build.lock_table(config, handed) if config.sets.backend != "show" else None
+    if lock is not None:
+        stack.callback(lock.close)
+    sets = await build.open_sets(config, handed)
+    stack.push_async_callback(sets.close)
+    firewall = await _open_firewall(config, sets)
+    proxy = Proxy(config, path, sets, firewall, loaded, upstream, store, token, lock, sources)
+    return proxy, partial(proxy.run, listening, seen, former)
 
 
 async def _open_firewall(config: Config, sets: Sets) -> FirewallBackend | None:
@@ -115,7 +142,7 @@ class Proxy:
     def __init__(
         self,
         config: Config,
-        path: Path,
+        path: Path | None,
         sets: Sets,
         firewall: FirewallBackend | None,
         loaded: Loaded,
@@ -123,70 +150,54 @@ class Proxy:
         store: Store | None,
         token: bytes,
         lock: socket.socket | None,
+        sources: Sequence[Source] = (),
     ) -> None:
+        self.ready = asyncio.Event()
+        self._path = path
         self._config = config
         self._servers = upstream
-        self._rules = Rulebook(config.policy, loaded, upstream.local)
+        self.rules = Rulebook(config.policy, loaded, upstream.local, sources)
         self._stop = asyncio.Event()
-        self._served: list[str] = []
+        self.served: list[str] = []
         caches = build.make_caches(config)
-        self._plan = build.make_plan(config, self._rules.force, caches)
-        self._manager = build.make_manager(config, self._plan, sets, collector := Collector(caches), firewall)
-        rules, manager = self._rules, self._manager
-        self._exchange = build.make_exchange(
-            config, self._plan, manager, rules.force, rules.ask_machine, upstream.current
+        self.collector = Collector(caches)
+        self.plan = build.make_plan(config, self.rules.force, caches)
+        self.manager = build.make_manager(config, self.plan, sets, self.collector, firewall)
+        rules, manager = self.rules, self.manager
+        self.exchange = build.make_exchange(
+            config, self.plan, manager, rules.force, rules.ask_machine, upstream.current
         )
-        self._sockets = build.make_upstreams(config, upstream.current, self._exchange)
-        self._tracker = build.make_tracker(caches, lambda: self._rules.force.endpoints)
-        self._keeper = build.make_keeper(store, self._plan, self._exchange) if store else None
-        self._rules.serve(self._exchange, self._manager, self._keeper)
-        storage = SharedStorage(self._keeper) if self._keeper else None
-        self._domains = Domains(lambda: make_sync(config, storage))
-        self._domains.update(loaded.records)
-        self._reloader = Reloader(config, path, loaded, upstream, self._enforce, self._ask)
-        self._refused = RefusedConnections(self._plan, self._exchange.seen)
-        self._writer, events = build.make_events(config, self._exchange, self._refused, rules.grants)
-        self._listeners = build.make_listeners(config, self._exchange, self._rules.owner)
+        self._sockets = build.make_upstreams(config, upstream.current, self.exchange)
+        self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints)
+        self.keeper = build.make_keeper(store, self.plan, self.exchange) if store else None
+        self.rules.serve(self.exchange, self.manager, self.keeper)
+        storage = SharedStorage(self.keeper) if self.keeper else None
+        self.domains = Domains(lambda: make_sync(config, storage))
+        self.domains.update(loaded.records)
+        self.reloader = Reloader(
+            config, path, loaded, upstream, self._enforce, self._ask, rules.beside_others
+        )
+        self.refused = RefusedConnections(self.plan, self.exchange.seen, config.firewall.log_rate)
+        self._writer, self.events = build.make_events(config, self.exchange, self.refused, rules.grants)
+        self._listeners = build.make_listeners(config, self.exchange, self.rules.owner)
         self._companions = Companions()
         self._administration = AsyncExitStack()
-        self._administer = partial(self._serve_admin, self._shown(sets, collector, events), token)
+        self._administer = partial(self._serve_admin, Shown(self), token)
         self._succession: Succession | None = None
-        if store and self._keeper:
+        if store and self.keeper:
             self._succession = Succession(
-                store, self._keeper, self._manager, sets, lock, self._listeners, self._domains,
+                store, self.keeper, self.manager, sets, lock, self._listeners, self.domains,
                 self._let_go, self._take_back,
             )  # fmt: skip
 
-    def _shown(self, sets: Sets, collector: Collector, events: Fan) -> Shown:
-        """Return what the admin API looks at."""
-        return Shown(
-            plan=self._plan,
-            manager=self._manager,
-            exchange=self._exchange,
-            collector=collector,
-            sets=sets,
-            endpoints=lambda: self._rules.force.endpoints,
-            servers=lambda: self._servers.current,
-            events=events,
-            refused=self._refused.counts,
-            tracker=self._tracker,
-            store=lambda: self._keeper.status() if self._keeper else None,
-            faults=lambda: self._reloader.faults,
-            broken=self._broken,
-            reach=reach,
-            link=host.link_of,
-            listening=lambda: self._served,
-            reload=self._reloader.now,
-            reloaded=lambda: (self._reloader.succeeded, self._reloader.ended_at),
-            add=self._rules.add,
-            remove=self._rules.added.remove,
-            folder=lambda: self._reloader.config.policy.directory,
-            drafting=asyncio.Lock(),
-            grants=self._rules.grants,
-            domains=lambda: self._domains.sync,
-            clock=asyncio.get_running_loop().time,
-            wall=time.time,
-        )
+    @property
+    def _standalone(self) -> bool:
+        """Whether the process is the daemon's own, with its signals, its service manager and its files."""
+        return self._path is not None
+
+    def servers(self) -> Routes:
+        """Return the upstream servers in force."""
+        return self._servers.current
 
     # -- from start to end ------------------------------------------------------------------------------
 
@@ -194,75 +205,105 @@ class Proxy:
         self, sockets: list[socket.socket], seen: dict[str, files.Signature], former: Handover | None
     ) -> None:
         """Serve until a signal, or another instance, says stop; then finish what is in flight."""
-        self._handle_signals()
+        if self._standalone:
+            self._handle_signals()
         former_tables = await self._restore()
         if former is not None:
-            self._manager.pause_deletions()
+            self.manager.pause_deletions()
         async with asyncio.TaskGroup() as tasks, self._companions:
-            core = [tasks.create_task(self._manager.run()), tasks.create_task(self._keep_time())]
             self._start_early(seen)
-            await self._until_enforcing()
-            for table in former_tables if former is None and self._manager.writer.sets.enforces else ():
-                from dnsproxy.daemon import firewall as plane  # noqa: PLC0415 - it loads pyroute2
-
-                await plane.leave(cast("NftSets", self._manager.writer.sets), table)
-            if former is not None and self._succession is not None:
-                await self._succession.take(former)
-                await self._restore()
-            else:
-                await self._administer(replace=False)
-            self._served = list(map(str, build.addresses_of(sockets)))
-            await self._listeners.serve(sockets)
-            if former is not None:
-                former.confirm(sockets)
-            self._start_late(sockets, former)
-            _start_collector()
-            log.info("ready", listen=self._served, **self._rules.summary())
-            self._rules.note()
-            notify("READY=1")
-            await self._stop.wait()
-            await self._wind_down()
-            for task in core:
-                task.cancel()
+            if await self._sources_known():
+                core = [tasks.create_task(self.manager.run()), tasks.create_task(self._keep_time())]
+                await self._begin(sockets, former, former_tables)
+                await self._stop.wait()
+                await self._wind_down()
+                for task in core:
+                    task.cancel()
+        await self.rules.store()
         self._listeners.close()
-        self._rules.close()
+        self.rules.close()
         await self._sockets.close()
-        if self._keeper is not None:
-            await self._keeper.close()
+        if self.keeper is not None:
+            await self.keeper.close()
         if self._writer is not None:
             await asyncio.to_thread(self._writer.stop)
         log.info("stopped; the sets stay as they are")
 
+    def stop(self) -> None:
+        """Have `run` finish the queries in flight, and return."""
+        self._stop.set()
+
+    async def _sources_known(self) -> bool:
+        """Wait for the sources that had nothing to restore. False if a stop comes first."""
+        for source in filter(self.rules.awaits, self.rules.sources):
+            log.info("waiting for a source; the rules in the kernel stay as they are", source=source.name)
+            self._follow(source)
+        await first(self.rules.complete.wait(), self._stop.wait())
+        return self.rules.complete.is_set()
+
+    def _follow(self, source: Source) -> None:
+        if source.name not in self._companions:
+            self._companions.start(source.name, partial(self.rules.follow, source))
+
+    async def _begin(
+        self, sockets: list[socket.socket], former: Handover | None, former_tables: set[TableId]
+    ) -> None:
+        """Put the rules in force, take over from the `former` instance, and answer queries."""
+        await self._until_enforcing()
+        for table in former_tables if former is None and self.manager.writer.sets.enforces else ():
+            from dnsproxy.daemon import firewall  # noqa: PLC0415 - it loads pyroute2
+
+            await firewall.leave(cast("NftSets", self.manager.writer.sets), table)
+        if former is not None and self._succession is not None:
+            await self._succession.take(former)
+            await self._restore()
+        else:
+            await self._administer(replace=False)
+        self.served = list(map(str, build.addresses_of(sockets)))
+        await self._listeners.serve(sockets)
+        if former is not None:
+            former.confirm(sockets)
+        self._start_late(sockets, former)
+        if self._standalone:
+            _start_collector()
+            notify("READY=1")
+        log.info("ready", listen=self.served, **self.rules.summary())
+        self.rules.note()
+        self.ready.set()
+
     def _start_early(self, seen: dict[str, files.Signature]) -> None:
         """Start the companions that are needed before the first query."""
         start = self._companions.start
-        start("reload", self._reloader.run)
+        start("reload", self.reloader.run)
         for kind, signature in seen.items():
-            start(kind, partial(self._reloader.follow, kind, signature))
+            start(kind, partial(self.reloader.follow, kind, signature))
         start("addresses", self._follow_addresses)
         start("health", self._watch_servers)
-        start("watchdog", reassure_watchdog)
+        if self._standalone:
+            start("watchdog", reassure_watchdog)
 
     def _start_late(self, sockets: list[socket.socket], former: Handover | None) -> None:
         """Start the companions that may wait until queries are answered."""
         start, interval = self._companions.start, self._config.warm_up.interval
-        start("connections", self._tracker.run)
-        start("domains", self._domains.run)
-        start("endpoints", self._rules.added.run)
-        start("grants", self._rules.grants.run)
+        start("connections", self.tracker.run)
+        start("domains", self.domains.run)
+        for source in self.rules.sources:
+            self._follow(source)
+        start("snapshots", self.rules.keep_stored)
+        start("grants", self.rules.grants.run)
         self._follow_refusals()
-        if self._keeper is not None and self._succession is not None:
-            start("state", self._keeper.run)
+        if self.keeper is not None and self._succession is not None:
+            start("state", self.keeper.run)
             start("handover", partial(self._succession.offer, sockets, self._stop.set))
             if former is not None:
                 start("former", partial(self._succession.outlive, former))
                 self._administer_again()
         if interval is not None:
-            start("warm-up", WarmUp(self._exchange, lambda: targets(self._rules.force), interval).run)
+            start("warm-up", WarmUp(self.exchange, lambda: targets(self.rules.force), interval).run)
 
-    def _broken(self) -> dict[str, str]:
+    def broken(self) -> dict[str, str]:
         """Return the parts beside DNS that do not work, each with the reason."""
-        problems = {"upstream": self._exchange.problem, "events": self._writer and self._writer.problem}
+        problems = {"upstream": self.exchange.problem, "events": self._writer and self._writer.problem}
         return self._companions.faults | {part: problem for part, problem in problems.items() if problem}
 
     async def _restore(self) -> set[TableId]:
@@ -270,24 +311,25 @@ class Proxy:
 
         Return the tables of our own sets by former settings.
         """
-        if self._keeper is None:
+        if self.keeper is None:
+            self.rules.restore({})
             return set()
-        state, now = await self._keeper.load(), asyncio.get_running_loop().time()
+        state, now = await self.keeper.load(), asyncio.get_running_loop().time()
         offset = time.time() - now
         for note in state.notes:
             log.warning("the state on disk", note=note)
-        self._rules.restore(state.memo)  # first, since rows of unknown endpoints are skipped
-        for _ in journal.restore(state, self._plan.caches, offset, now):
+        self.rules.restore(state.memo)  # first, since rows of unknown endpoints are skipped
+        for _ in journal.restore(state, self.plan.caches, offset, now):
             await asyncio.sleep(0)
-        self._exchange.aliases.restore(journal.aliases(state, offset, now))
-        self._exchange.seen.restore(state.memo, offset, now)
-        self._plan.kernel.restore(journal.claims(state), journal.sets(state))
+        self.exchange.aliases.restore(journal.aliases(state, offset, now))
+        self.exchange.seen.restore(state.memo, offset, now)
+        self.plan.kernel.restore(journal.claims(state), journal.sets(state))
         ours = {(spec.family, spec.table) for spec in journal.sets(state) if spec.ours}
         return ours - {self._config.sets.table}
 
     def _handle_signals(self) -> None:
         handlers: dict[int, Callable[[], object]] = {
-            signal.SIGHUP: partial(self._reloader.tell, "settings"),
+            signal.SIGHUP: partial(self.reloader.tell, "settings"),
             signal.SIGUSR1: self._tell,
             signal.SIGUSR2: self._writer.reopen if self._writer else lambda: None,
             signal.SIGTERM: self._stop.set,
@@ -299,11 +341,11 @@ class Proxy:
     async def _until_enforcing(self) -> None:
         """Wait for the first repair; where the kernel refuses, start all the same, which fails closed."""
         for _ in range(round(FIRST_REPAIR / TICK)):
-            if self._manager.ready.is_set():
+            if self.manager.ready.is_set():
                 return
-            if self._manager.problem is not None:
+            if self.manager.problem is not None:
                 break
-            await asyncio.sleep(TICK)
+            await first(self.manager.ready.wait(), asyncio.sleep(TICK))
         log.warning("the sets are not enforced yet; allowed names are answered SERVFAIL until they are")
 
     async def _serve_admin(self, shown: Shown, token: bytes, *, replace: bool) -> None:
@@ -329,7 +371,7 @@ class Proxy:
         if self._config.firewall.governs:
             from dnsproxy.nftables import nflog  # noqa: PLC0415 - few gateways, many hosts
 
-            self._companions.start(REFUSALS, partial(nflog.follow, self._refused.add))
+            self._companions.start(REFUSALS, partial(nflog.follow, self.refused.add))
 
     async def _let_go(self) -> None:
         """Close everything that only one instance can have open, for a newer one."""
@@ -343,18 +385,19 @@ class Proxy:
 
     async def _wind_down(self) -> None:
         """Take no more queries, and answer those that were taken."""
-        notify("STOPPING=1")
+        if self._standalone:
+            notify("STOPPING=1")
         await self._administration.aclose()
         self._listeners.pause()
         for _ in range(round(LAST_ANSWERS / TICK)):
             if not (
-                self._exchange.flights.waiting
-                or self._manager.status()["waiting"]
+                self.exchange.flights.waiting
+                or self.manager.status()["waiting"]
                 or self._listeners.connections
             ):
                 break
             await asyncio.sleep(TICK)
-        for sink, wire, peer in self._exchange.stop(asyncio.get_running_loop().time()):
+        for sink, wire, peer in self.exchange.stop(asyncio.get_running_loop().time()):
             sink.send(wire, peer)
 
     # -- tasks ------------------------------------------------------------------------------------------
@@ -363,7 +406,7 @@ class Proxy:
         """End attempts and queries whose time is over."""
         while True:
             await asyncio.sleep(TICK)
-            for sink, wire, peer in self._exchange.expire(asyncio.get_running_loop().time()):
+            for sink, wire, peer in self.exchange.expire(asyncio.get_running_loop().time()):
                 sink.send(wire, peer)
 
     async def _watch_servers(self) -> None:
@@ -385,22 +428,22 @@ class Proxy:
             async for local in found:
                 if local != self._servers.local:
                     self._servers.local = local
-                    self._rules.on_host(local)
-                    self._domains.look_again()
+                    self.rules.on_host(local)
+                    self.domains.look_again()
 
     # -- changes of what is in force ----------------------------------------------------------------------
 
     def _enforce(self, section: PolicySection, loaded: Loaded) -> None:
-        self._rules.change(section, loaded)
-        self._domains.update(loaded.records)
+        self.rules.change(section, loaded)
+        self.domains.update(loaded.records)
 
     def _ask(self, routes: Routes) -> None:
         if not routes.same_as(self._servers.current):
-            self._exchange.answers.outdate(asyncio.get_running_loop().time())
-            self._plan.opened.packets.clear()
+            self.exchange.answers.outdate(asyncio.get_running_loop().time())
+            self.plan.opened.packets.clear()
         self._servers.current = routes
         self._sockets.update(tuple(routes))
-        self._exchange.flights.set_routes(routes)
+        self.exchange.flights.set_routes(routes)
         log.info("upstreams in force", servers=[str(server) for server in routes])
 
     # -- the log ------------------------------------------------------------------------------------------
@@ -408,11 +451,11 @@ class Proxy:
     def _tell(self) -> None:
         log.info(
             "statistics",
-            queries=self._exchange.counts,
-            sets=self._manager.status(),
-            names=sum(map(len, self._plan.caches.endpoints.values())),
-            faults=sorted(self._reloader.faults.values()),
-            **self._rules.summary(),
+            queries=self.exchange.counts,
+            sets=self.manager.status(),
+            names=sum(map(len, self.plan.caches.endpoints.values())),
+            faults=sorted(self.reloader.faults.values()),
+            **self.rules.summary(),
         )
 
 

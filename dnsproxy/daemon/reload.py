@@ -4,16 +4,11 @@ Three things start it: a signal or the admin API (everything), a policy file or 
 resolv.conf that has changed. All texts are read and checked, in a thread since a long list takes a second,
 before anything is swapped: all that is due comes into force, or nothing. With any fault what was in force
 stays in force; the log says so, and `faults` until it is mended.
-
-A half-written file may be valid: cut off between two documents, it only has fewer of them. So a changed
-file alone cannot take the last policy from an endpoint, which would open everything for it. Somebody has to
-ask for the reload, or remove the file.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 from functools import partial
 from time import CLOCK_MONOTONIC, clock_gettime_ns, monotonic
 from typing import TYPE_CHECKING
@@ -21,19 +16,18 @@ from typing import TYPE_CHECKING
 import structlog
 
 from dnsproxy import config as settings
-from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.errors import DocumentError
 from dnsproxy.linux.systemd import notify
-from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.files import load_documents, opened, watched
 from dnsproxy.util import files
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from pathlib import Path
 
     from dnsproxy.config import Config, PolicySection
     from dnsproxy.daemon.build import UpstreamSource
     from dnsproxy.proxy.servers import Routes
-    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.sources.files import Loaded
 
 READ_AGAIN = {
@@ -47,17 +41,19 @@ log = structlog.get_logger("dnsproxy")
 class Reloader:
     """The settings and documents in force, and how they are read again.
 
-    `enforce` and `ask` put a policy and upstream servers into force; they must not fail.
+    `enforce` and `ask` put a policy and upstream servers into force; they must not fail. `beside_others`
+    adds the endpoints and policies of the other sources to those of files. `path` None: there are no files.
     """
 
     def __init__(
         self,
         config: Config,
-        path: Path,
+        path: Path | None,
         loaded: Loaded,
         upstream: UpstreamSource,
         enforce: Callable[[PolicySection, Loaded], None],
         ask: Callable[[Routes], None],
+        beside_others: Callable[[Loaded], Loaded] = lambda loaded: loaded,
     ) -> None:
         self.config = config
         self.faults: dict[str, str] = {}  # in files that are not in force, by what was read
@@ -68,6 +64,7 @@ class Reloader:
         self._upstream = upstream
         self._enforce = enforce
         self._ask = ask
+        self._beside_others = beside_others
         self._due: set[str] = set()  # settings (with all they name), policies, upstreams
         self._told = asyncio.Event()
         self._one = asyncio.Lock()
@@ -98,7 +95,7 @@ class Reloader:
             self.tell(kind)
 
     def _watched(self, kind: str) -> list[Path]:
-        return [self.config.policy.directory] if kind == "policies" else self._upstream.watched(self.config)
+        return watched(self.config) if kind == "policies" else self._upstream.watched(self.config)
 
     async def _announced(self, kinds: list[str]) -> None:
         notify("RELOADING=1", f"MONOTONIC_USEC={clock_gettime_ns(CLOCK_MONOTONIC) // 1000}")
@@ -113,7 +110,7 @@ class Reloader:
         """Read and check all that is due; then swap all of it, or keep all as it is."""
         try:
             config = await asyncio.to_thread(self._reread) if kind == "settings" else self.config
-            loaded = await asyncio.to_thread(self._load, config, asked) if kind != "upstreams" else None
+            loaded = await self._load(config, asked) if kind != "upstreams" else None
             routes = await asyncio.to_thread(self._upstream.routes, config) if kind != "policies" else None
         except DocumentError as error:
             self._keep(kind, error)
@@ -127,10 +124,10 @@ class Reloader:
         if routes is not None:
             self._ask(routes)
 
-    def _load(self, config: Config, asked: bool) -> Loaded:
+    async def _load(self, config: Config, asked: bool) -> Loaded:
         """Read and check all documents; only a reload that was asked for may open an endpoint."""
-        loaded = load_documents(config)
-        if not asked and (cut := opened(self.loaded, loaded)):
+        loaded = await asyncio.to_thread(load_documents, config)
+        if not asked and (cut := opened(self._beside_others(self.loaded), self._beside_others(loaded))):
             raise DocumentError(cut)
         return loaded
 
@@ -141,6 +138,8 @@ class Reloader:
 
     def _reread(self) -> Config:
         """Return the running settings with what may change while running; name what may not."""
+        if self._path is None:
+            raise DocumentError.of("settings", "this daemon was started without a settings file")
         wanted = settings.read(files.read_text(self._path), str(self._path))
         settings.check_loops(wanted, self._upstream.local)
         for note in wanted.notes:
@@ -149,39 +148,6 @@ class Reloader:
         if later := _differing(merged, wanted):
             log.warning("these settings take effect at the next start", settings=later)
         return merged
-
-
-def opened(before: Loaded, after: Loaded) -> list[Problem]:
-    """Return a fault for each restricted client that would be free though its file is still there.
-
-    Either no policy selects its endpoint any more, or a free endpoint has one of its addresses.
-    """
-    faults = []
-    for endpoint in filter(before.policy.restricts, before.endpoints.endpoints):
-        policies = [each.place.file for each in before.policy.selecting(endpoint) if each.default_deny]
-        for owner in _owners(endpoint, after.endpoints):
-            files = policies if owner.key == endpoint.key else [endpoint.file]
-            file = next(filter(os.path.exists, files), None)
-            if file and not after.policy.restricts(owner):
-                message = (
-                    f"restricts {endpoint.key} no more, which opens everything for it; the former policy "
-                    "stays in force, in case the file is half written. If it is meant so: dnsproxy reload"
-                )
-                faults.append(Problem(file, 0, 0, "", message))
-                break
-    return faults
-
-
-def _owners(endpoint: Endpoint, table: EndpointTable) -> Iterator[Endpoint]:
-    """Yield the endpoints that have the addresses of a former one; a machine may have any address."""
-    machines = {mac for each in table.endpoints for mac in each.macs}
-    for each in table.endpoints:
-        if each.key == endpoint.key or (each.prefixes and not machines.issuperset(endpoint.macs)):
-            yield each
-    for prefix in endpoint.prefixes:
-        owner = table.find(prefix.network_address.packed)
-        if owner is not None:
-            yield owner
 
 
 def _merged(running: Config, wanted: Config) -> Config:

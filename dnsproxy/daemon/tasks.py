@@ -48,6 +48,9 @@ class Companions:
             task.cancel()
         await self._group.__aexit__(kind, error, trace)
 
+    def __contains__(self, name: str) -> bool:
+        return name in self._tasks
+
     def start(self, name: str, work: Callable[[], Awaitable[None]]) -> None:
         """Run `work` until it returns; call it again after each fault. What runs under this name ends."""
         if name in self._tasks:

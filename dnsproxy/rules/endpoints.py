@@ -43,6 +43,8 @@ class Endpoint:
     declared: bool = True
     macs: tuple[bytes, ...] = ()
     file: str = ""  # of its document
+    source: str = "files"
+    managed: bool = False  # a pod or a container: without a policy, it notices nothing
     key: str = field(init=False)  # `namespace/name`, unique
 
     def __post_init__(self) -> None:
@@ -52,6 +54,11 @@ class Endpoint:
     def claims(self) -> frozenset[Claim]:
         """Its key, prefixes and MAC addresses, which no other endpoint may have."""
         return frozenset((self.key, *self.prefixes, *self.macs))
+
+    @property
+    def renamed(self) -> Endpoint:
+        """The same endpoint under a name that no document can have."""
+        return replace(self, name=f"{self.name}_{self.source}")
 
     @cached_property
     def levels(self) -> tuple[tuple[int, int, int], ...]:
@@ -167,6 +174,7 @@ class EndpointTable:
         """Return these endpoints and more, without the claims that were made before.
 
         An endpoint that has the name of an earlier one becomes a part of it, so that no address is set free.
+        A pod or a container gets another name instead: whoever names it must not choose its policy that way.
         """
         found = {endpoint.key: endpoint for endpoint in self.endpoints}
         taken = set(self.claims)
@@ -174,6 +182,8 @@ class EndpointTable:
             if taken.isdisjoint(each.claims):
                 found[each.key] = each
             else:
+                if each.managed and each.key in found:
+                    each = each.renamed  # noqa: PLW2901
                 known = found.get(each.key)
                 prefixes = tuple(prefix for prefix in each.prefixes if prefix not in taken)
                 macs = tuple(mac for mac in each.macs if mac not in taken)

@@ -348,6 +348,7 @@ class Policy:
     def __init__(
         self, stated: Sequence[Statement], endpoints: EndpointTable, enforcement: Enforcement
     ) -> None:
+        self.statements = tuple(stated)
         self.index = _Index(stated)
         self.memo = BoundedMemo()
         self.enforcement = enforcement
@@ -594,7 +595,7 @@ def load(
     for file, text in texts:
         _read(file, text, objects, problems)
     declared = {
-        _endpoint(each.model, each.document.file): each
+        endpoint_of(each.model, each.document.file): each
         for each in objects
         if isinstance(each.model, EndpointDocument)
     }
@@ -622,7 +623,8 @@ def _read(file: str, text: str, objects: list[Object], problems: list[Problem]) 
             problems += error.problems
 
 
-def _endpoint(model: EndpointDocument, file: str) -> Endpoint:
+def endpoint_of(model: EndpointDocument, file: str, source: str = "files") -> Endpoint:
+    """Return the endpoint of a checked document."""
     labels = dict(model.metadata.labels or {}) | ({HOST_LABEL: ""} if model.is_host else {})
     return Endpoint(
         model.namespace,
@@ -632,6 +634,7 @@ def _endpoint(model: EndpointDocument, file: str) -> Endpoint:
         deny=model.spec.deny_reply,
         macs=tuple(model.spec.macs or ()),
         file=file,
+        source=source,
     )
 
 

@@ -29,6 +29,7 @@ class InForce:
     deny_ttl: int = 5
     strip: bool = False
     private: tuple[Network, ...] = ()
+    dns_servers: frozenset[bytes] = frozenset()  # of the cluster or the container engine
 
     def leads_back(self, address: bytes) -> bool:
         """Tell whether an address leads to the client itself, to its link, or into this host from inside.

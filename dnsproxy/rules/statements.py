@@ -112,6 +112,8 @@ class Statement:
     `allow_line` is the line of `allow` in an EgressPolicy, where further names go; 0 in other documents.
 
     With `audit`, the rule refuses nothing: events say what it would have refused.
+
+    A statement from files may select every endpoint, any other only those of its own `source`.
     """
 
     place: Problem
@@ -125,9 +127,12 @@ class Statement:
     opened: list[Access] = field(default_factory=list)
     denials: list[Access] = field(default_factory=list)
     allow_line: int = 0
+    source: str = "files"
 
     def selects(self, endpoint: Endpoint, labels: Labels, host: Endpoint) -> bool:
         """Tell whether the statement selects an endpoint. `labels` are those of `labels_of`."""
+        if self.source not in ("files", endpoint.source):
+            return False
         if self.node:
             return endpoint is host and self._holds(labels)
         if self.namespace not in (None, endpoint.namespace):

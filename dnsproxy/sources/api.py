@@ -1,4 +1,4 @@
-"""Endpoints that are added while the proxy runs: by a command or the admin API, later by containers.
+"""Endpoints that are added while the proxy runs: by a command or the admin API.
 
 They stand beside the endpoints of the documents and meet the same policies. No file is read for them. The
 documents win: an endpoint that claims a name or an address of theirs is refused, or left out after a reload.
@@ -13,8 +13,11 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.policy import endpoint_of
+from dnsproxy.sources.source import Contribution, Publish
+from dnsproxy.util.yamldoc import Document, check
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -54,21 +57,24 @@ class AddedEndpoints:
         """Take over the endpoints of the last process. `run` removes those whose time is over."""
         self._added = {}  # another instance may have removed some since the last time
         for text, until in (json.loads(row) for key, row in memo.items() if key.startswith(MEMO)):
-            endpoint = _read(text)
+            endpoint = _read(json.loads(text))
             self._added[endpoint.key] = Added(endpoint, text, until or inf)
+
+    def current(self) -> tuple[Endpoint, ...]:
+        """Return the endpoints whose time is not over."""
+        now = self._wall()
+        return tuple(added.endpoint for added in self._added.values() if added.until > now)
 
     def beside(self, declared: EndpointTable) -> EndpointTable:
         """Return the endpoints of the documents together with those that were added for now."""
-        now = self._wall()
-        return declared.beside(each.endpoint for each in self._added.values() if each.until > now)
+        return declared.beside(self.current())
 
     async def add(self, document: Mapping[str, object], seconds: float, declared: EndpointTable) -> Endpoint:
         """Add the endpoint of a document, or replace it, for `seconds` (inf: until it is removed).
 
         DocumentError says what is wrong with the document, or who has its name or an address of it.
         """
-        text = json.dumps(document)
-        endpoint = _read(text)
+        text, endpoint = json.dumps(document), _read(document)
         if endpoint.key in declared.claims:
             message = f"{endpoint.key} comes from a document: change it there, or choose another name"
             raise DocumentError.of("request", message)
@@ -111,6 +117,26 @@ class AddedEndpoints:
         await self._enforce()
 
 
-def _read(text: str) -> Endpoint:
-    endpoints, _ = load([("request", text)])
-    return endpoints.endpoints[-1]
+class ApiSource:
+    """The added endpoints as a source. It gets `publish` at once, since a request may come before `run`."""
+
+    name = "endpoints"
+
+    def __init__(self, publish: Publish, remember: Callable[[str, bytes | None], Awaitable[None]]) -> None:
+        self.added: AddedEndpoints = AddedEndpoints(
+            lambda: publish(Contribution(self.added.current())), remember
+        )
+
+    def restore(self, memo: Mapping[str, bytes]) -> Contribution:
+        """Return the endpoints of the last process."""
+        self.added.restore(memo)
+        return Contribution(self.added.current())
+
+    async def run(self, publish: Publish) -> None:
+        """Remove each endpoint when its time is over."""
+        del publish
+        await self.added.run()
+
+
+def _read(document: Mapping[str, object]) -> Endpoint:
+    return endpoint_of(check(Document("request", document), EndpointDocument), "request", source="api")

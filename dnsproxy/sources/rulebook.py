@@ -1,21 +1,30 @@
-"""The rules in force: made of documents, settings, added endpoints, grants, and this host's addresses.
+"""The rules in force: made of the contributions of all sources, settings, grants, and this host's addresses.
 
 Each change of one of them makes a new `InForce` value, which the exchange and the writer take over whole.
+If two sources claim the same name or address, the earlier one wins: files, the API, then the others in order.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.rules.endpoints import EndpointTable, conflicts
+from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.snapshot import InForce
-from dnsproxy.sources.api import AddedEndpoints
+from dnsproxy.sources import files
+from dnsproxy.sources.api import ApiSource
 from dnsproxy.sources.grants import TimedGrants
+from dnsproxy.sources.source import Contribution, memo_key
 from dnsproxy.util import times
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.config import PolicySection
     from dnsproxy.linux.neighbours import Neighbours
@@ -23,83 +32,182 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.sources.files import Loaded
+    from dnsproxy.sources.source import Source
     from dnsproxy.state.keeper import Keeper
+
+SNAPSHOT_PERIOD: Final = 5.0  # seconds by which the stored peers of a source may be behind
 
 log = structlog.get_logger("dnsproxy")
 
 
-class Rulebook:
-    """The value in force, and everything that can change it. `local` are this host's packed addresses."""
+class Enforcer(Protocol):
+    """Puts rules in force."""
 
-    def __init__(self, section: PolicySection, loaded: Loaded, local: Collection[bytes]) -> None:
+    def apply(self, force: InForce) -> None:
+        """Follow new rules at once."""
+
+    async def applied(self, *, elements: bool) -> None:
+        """Return when the kernel has their chains; with `elements`, also the content of the sets."""
+
+    def moved(self, address: bytes) -> None:
+        """Have the next query from an address find its endpoint anew."""
+
+
+class ProxyEnforcer:
+    """The two users of the rules in a running proxy."""
+
+    def __init__(self, exchange: Exchange, manager: NameManager) -> None:
+        self._exchange = exchange
+        self._manager = manager
+
+    def apply(self, force: InForce) -> None:
+        """Follow new rules at once."""
+        self._manager.enforce(force)
+        self._exchange.enforce(force)
+
+    async def applied(self, *, elements: bool) -> None:
+        """Return when the kernel has the rules."""
+        await (self._manager.resync() if elements else self._manager.in_force())
+
+    def moved(self, address: bytes) -> None:
+        """Have the next query from an address find its endpoint anew."""
+        self._exchange.clients.forget(address)
+
+
+class Rulebook:
+    """The value in force, and everything that can change it. `local` are this host's packed addresses.
+
+    `complete` is set when each source has restored or published something.
+    """
+
+    def __init__(
+        self, section: PolicySection, loaded: Loaded, local: Collection[bytes], sources: Sequence[Source] = ()
+    ) -> None:
         self._neighbours: Neighbours | None = None  # while an endpoint is a machine
         self._macs: dict[bytes, bytes] = {}  # the table of the neighbours
-        self.added = AddedEndpoints(self._apply_added, self._remember)
+        api = ApiSource(partial(self.publish, ApiSource.name), self._remember)
+        self.added = api.added
+        self.sources: Sequence[Source] = (api, *sources)
         self.grants = TimedGrants(
             self._apply_grants,
             self._remember,
             endpoints=lambda: len(self.force.endpoints.endpoints),
             boot=times.boot(),
         )
+        self.complete = asyncio.Event()
         self._section = section
         self._loaded = loaded
         self._local = local
-        self._exchange: Exchange | None = None
-        self._manager: NameManager | None = None
+        self._contributions = {files.NAME: files.contribution(loaded)}
+        self._contributions |= {source.name: Contribution() for source in self.sources}
+        self._published: set[str] = set()
+        self._awaited: set[str] = set()  # sources that had nothing to restore
+        self._unstored: set[str] = set()
+        self._outdated = False  # a contribution is newer than `force`
+        self._enforcer: Enforcer | None = None
         self._keeper: Keeper | None = None
-        self.force = self._made()  # may already learn of neighbours
+        self.force = self._made(loaded.policy)  # may already learn of neighbours
+
+    def connect(self, enforcer: Enforcer, keeper: Keeper | None = None) -> None:
+        """Name the user of the rules, which has `force` already, and the state on disk."""
+        self._enforcer, self._keeper = enforcer, keeper
 
     def serve(self, exchange: Exchange, manager: NameManager, keeper: Keeper | None) -> None:
-        """Name the users of the rules, which have `force` already, and the state on disk."""
-        self._exchange, self._manager, self._keeper = exchange, manager, keeper
-
-    def restore(self, memo: Mapping[str, bytes]) -> None:
-        """Add the endpoints and the grants that the last process has stored."""
-        self.added.restore(memo)
-        self.grants.restore(memo)
-        self._hand_over()
-
-    async def _remember(self, key: str, value: bytes | None) -> None:
-        if self._keeper is not None:
-            await self._keeper.remember(key, value)
-
-    def ask_machine(self, address: bytes, then: Callable[[float], None]) -> bool:
-        """Find the MAC address of a client and call back with the time; False if that cannot be."""
-        return self._neighbours is not None and self._neighbours.ask(address, then)
-
-    def _made(self) -> InForce:
-        section, endpoints = self._section, self.added.beside(self._loaded.endpoints)
-        if self._neighbours is None and any(each.macs for each in endpoints.endpoints):
-            self._follow_neighbours()
-        self._loaded.policy.grant(self.grants.for_policy())
-        return InForce(
-            self._loaded.policy,
-            endpoints.on_host(self._local, self._macs),
-            section.deny,
-            section.deny_ttl,
-            section.strip_private,
-            tuple(section.private),
-        )
-
-    def _follow_neighbours(self) -> None:
-        from dnsproxy.linux.neighbours import Neighbours  # noqa: PLC0415 - 8 MB that most do without
-
-        self._neighbours = Neighbours(self._macs, self._moved)
-        self._neighbours.start()
+        """Connect the parts of a running proxy."""
+        self.connect(ProxyEnforcer(exchange, manager), keeper)
 
     def close(self) -> None:
         """Let go of the kernel's neighbour table."""
         if self._neighbours is not None:
             self._neighbours.close()
 
-    def change(self, section: PolicySection, loaded: Loaded) -> None:
-        """Put other documents and settings in force."""
-        before = self.force
-        self._section, self._loaded = section, loaded
+    # -- sources ----------------------------------------------------------------------------------------
+
+    def restore(self, memo: Mapping[str, bytes]) -> None:
+        """Put in force what the last process has stored, unless a source knows better by now."""
+        for source in self.sources:
+            if source.name in self._published:
+                continue
+            if (contribution := source.restore(memo)) is None:
+                self._awaited.add(source.name)
+            else:
+                self._contributions[source.name] = contribution
+        self.grants.restore(memo)
         self._hand_over()
-        before.policy.retire()
+
+    def awaits(self, source: Source) -> bool:
+        """Tell whether nothing is known of a source's endpoints before it has run."""
+        return source.name in self._awaited
+
+    async def follow(self, source: Source) -> None:
+        """Run a source, and put in force what it publishes."""
+        await source.run(partial(self.publish, source.name))
+
+    async def publish(self, name: str, contribution: Contribution) -> None:
+        """Replace what a source knows; return when the kernel has the result."""
+        former, self._contributions[name] = self._contributions[name], contribution
+        self._published.add(name)
+        if contribution == former and name not in self._awaited:
+            return
+        self._awaited.discard(name)
+        self._outdated = True
+        if contribution.snapshot is not None:
+            self._unstored.add(name)
+        policies_changed = contribution.policies != former.policies
+        if policies_changed or contribution.endpoints != former.endpoints:
+            await self._store(name)  # first, so that a crash frees nobody whom the kernel has restricted
+        await asyncio.sleep(0)  # changes that arrive together are applied together
+        if self._outdated:
+            self._hand_over()
+        if self._enforcer is not None:
+            await self._enforcer.applied(elements=policies_changed)
+
+    async def keep_stored(self) -> None:
+        """Store the snapshots that `publish` has left for later."""
+        while True:
+            await asyncio.sleep(SNAPSHOT_PERIOD)
+            await self.store()
+
+    async def store(self) -> None:
+        """Store the snapshots that have changed."""
+        for name in list(self._unstored):
+            await self._store(name)
+
+    async def _store(self, name: str) -> None:
+        contribution = self._contributions[name]
+        if contribution.snapshot is None or self._keeper is None:
+            return
+        with suppress(DnsproxyError):  # the keeper reports it, and the name stays among the unstored
+            await self._keeper.remember(memo_key(name), contribution.snapshot())
+            if contribution is self._contributions[name]:
+                self._unstored.discard(name)
+
+    async def _remember(self, key: str, value: bytes | None) -> None:
+        if self._keeper is not None:
+            await self._keeper.remember(key, value)
+
+    def problems(self) -> Iterator[str]:
+        """Yield the errors of all sources, and the claims that have lost against an earlier source."""
+        contributions = self._contributions.values()
+        yield from (str(error) for contribution in contributions for error in contribution.errors)
+        for conflict in conflicts(_endpoints(contributions)):
+            yield f"{conflict}: the claim from {conflict.second.source} loses against {conflict.first.source}"
+
+    # -- other changes ----------------------------------------------------------------------------------
+
+    def change(self, section: PolicySection, loaded: Loaded) -> None:
+        """Put other files and settings in force, together."""
+        self._section, self._loaded = section, loaded
+        self._contributions[files.NAME] = files.contribution(loaded)
+        self._hand_over(loaded.policy)
         log.info("policy in force", **self.summary())
         self.note()
+
+    def beside_others(self, loaded: Loaded) -> Loaded:
+        """Return the endpoints and the policy that these files would make with the other sources."""
+        contributions = self._contributions | {files.NAME: files.contribution(loaded)}
+        endpoints, policy = _combined(contributions.values(), loaded.policy)
+        return loaded._replace(endpoints=endpoints, policy=policy)
 
     def on_host(self, local: Collection[bytes]) -> None:
         """Take over other addresses of this host."""
@@ -107,35 +215,59 @@ class Rulebook:
             self._local = local
             self._hand_over()
 
-    def _moved(self, address: bytes) -> None:
-        """Have the next query from an address find its endpoint anew."""
-        if self._exchange is not None:
-            self._exchange.clients.forget(address)
-
     async def add(self, document: Mapping[str, object], seconds: float) -> Endpoint:
         """Add the endpoint of a document for a time; DocumentError if it cannot be."""
         return await self.added.add(document, seconds, self._loaded.endpoints)
 
-    async def _apply_added(self) -> None:
-        """Put a change of the added endpoints in force; return when the kernel has it."""
-        former = set(self.force.endpoints.endpoints)
-        self._hand_over()
-        for endpoint in former.difference(self.force.endpoints.endpoints):
-            self.force.policy.forget(endpoint)
-        if self._manager is not None:
-            await self._manager.in_force()
-
     async def _apply_grants(self) -> None:
         """Put a change of the grants in force; return when the kernel has it, also for known addresses."""
         self._hand_over()
-        if self._manager is not None:
-            await self._manager.resync()
+        if self._enforcer is not None:
+            await self._enforcer.applied(elements=True)
 
-    def _hand_over(self) -> None:
-        self.force = self._made()
-        if self._manager is not None and self._exchange is not None:
-            self._manager.enforce(self.force)
-            self._exchange.enforce(self.force)
+    # -- the value in force -----------------------------------------------------------------------------
+
+    def _made(self, compiled: Policy) -> InForce:
+        section, contributions = self._section, self._contributions.values()
+        endpoints, policy = _combined(contributions, compiled)
+        if self._neighbours is None and any(endpoint.macs for endpoint in endpoints.endpoints):
+            self._follow_neighbours()
+        policy.grant(self.grants.for_policy())
+        return InForce(
+            policy,
+            endpoints.on_host(self._local, self._macs),
+            section.deny,
+            section.deny_ttl,
+            section.strip_private,
+            tuple(section.private),
+            dns_servers=frozenset().union(*(contribution.dns_servers for contribution in contributions)),
+        )
+
+    def _hand_over(self, compiled: Policy | None = None) -> None:
+        former, self.force = self.force, self._made(compiled or self.force.policy)
+        self._outdated = False
+        if self._enforcer is not None:
+            self._enforcer.apply(self.force)
+        if former.policy is not self.force.policy:
+            former.policy.retire()
+        for endpoint in set(former.endpoints.endpoints).difference(self.force.endpoints.endpoints):
+            self.force.policy.forget(endpoint)
+        if not self._awaited:
+            self.complete.set()
+
+    def ask_machine(self, address: bytes, then: Callable[[float], None]) -> bool:
+        """Find the MAC address of a client and call back with the time; False if that cannot be."""
+        return self._neighbours is not None and self._neighbours.ask(address, then)
+
+    def _follow_neighbours(self) -> None:
+        from dnsproxy.linux.neighbours import Neighbours  # noqa: PLC0415 - most do without
+
+        self._neighbours = Neighbours(self._macs, self._moved)
+        self._neighbours.start()
+
+    def _moved(self, address: bytes) -> None:
+        if self._enforcer is not None:
+            self._enforcer.moved(address)
 
     def owner(self, address: bytes) -> str | None:
         """Return the key of the endpoint that has a packed address; None for a stranger."""
@@ -151,3 +283,19 @@ class Rulebook:
         """Log the parts of the documents that are not enforced."""
         for note in self._loaded.notes:
             log.info("note", note=str(note))
+
+
+def _endpoints(contributions: Iterable[Contribution]) -> list[Endpoint]:
+    return [endpoint for contribution in contributions for endpoint in contribution.endpoints]
+
+
+def _combined(contributions: Collection[Contribution], compiled: Policy) -> tuple[EndpointTable, Policy]:
+    """Return the endpoints and the policy of all sources. That is `compiled` while no policy has changed."""
+    host, *others = _endpoints(contributions)
+    endpoints = EndpointTable((), host).beside(others)
+    statements = tuple(statement for contribution in contributions for statement in contribution.policies)
+    if statements == compiled.statements:
+        return endpoints, compiled
+    policy = Policy(statements, endpoints, compiled.enforcement)
+    policy.notes = compiled.notes
+    return endpoints, policy

@@ -130,11 +130,11 @@ class FaultError(ValueError):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Document:
-    """One YAML document, or the part of a document at the path `at`."""
+    """One YAML document, or the part of a document at the path `at`. Without a `node` it has no text."""
 
     file: str
     value: Any
-    node: yaml.Node
+    node: yaml.Node | None = None
     at: Path = ()
     index: dict[int, dict[str, Step]] = field(default_factory=dict, repr=False)
 
@@ -143,6 +143,8 @@ class Document:
 
         If a part of the path is missing, the nearest value above it counts.
         """
+        if self.node is None:
+            return 0, 0
         node = spot = self.node
         for part in path:
             step = self._step(node, part)
@@ -160,7 +162,7 @@ class Document:
         """Return the value at `path` as a document of its own."""
         node, value = self.node, self.value
         for part in path:
-            step = self._step(node, part)
+            step = (None, None) if node is None else self._step(node, part)
             if step is None:
                 raise KeyError(path)
             node, value = step[1], value[part]

@@ -139,6 +139,19 @@ def test_a_changed_policy_is_in_force_without_a_word(daemon):
     assert daemon.ask("www.demo.test").rcode() == dns.rcode.NXDOMAIN
 
 
+def test_a_cut_file_does_not_free_an_added_endpoint(daemon):
+    second = POLICY.split("---")[1].replace("me}", "ci}")
+    daemon.policy.write_text(f"{POLICY}---{second}")
+    daemon.said("policy in force")
+    added = run("endpoints", "add", "ci", "127.0.0.9", "--label", "app=ci", "-c", daemon.config)
+    assert added.returncode == 0, added.stderr
+    daemon.policy.write_text(POLICY)
+    assert "restricts default/ci no more" in daemon.said("have faults")["faults"]
+    query = dns.message.make_query("new.demo.test", "A")
+    reply = dns.query.udp(query, "127.0.0.1", port=daemon.port, source="127.0.0.9", timeout=PATIENCE)
+    assert reply.rcode() == dns.rcode.NXDOMAIN
+
+
 def test_a_folder_swapped_by_symlinks_as_kubelet_does_it(tmp_path):
     folder = tmp_path / "policies"
     with running(tmp_path) as daemon:
@@ -528,17 +541,20 @@ def test_a_start_loads_no_library_that_the_first_answer_does_not_need():
 
 BROKEN = """
 import sys
-from dnsproxy import __main__, app, domains, reload, succession, warmup
-from dnsproxy.cache import keeper
+from dnsproxy import __main__
+from dnsproxy.daemon import app, handover, reload
+from dnsproxy.dyndns import service
+from dnsproxy.proxy import warmup
+from dnsproxy.state import keeper
 from dnsproxy.namemanager import tracker
 
 async def broken(*_):
     raise RuntimeError("broken on purpose")
 
-for each in (domains.Domains, keeper.Keeper, reload.Reloader, tracker.Tracker, warmup.WarmUp):
+for each in (service.Domains, keeper.Keeper, reload.Reloader, tracker.Tracker, warmup.WarmUp):
     each.run = broken
 app.Proxy._follow_addresses = app.Proxy._watch_servers = broken
-succession.Succession.offer = reload.Reloader.follow = broken
+handover.Succession.offer = reload.Reloader.follow = broken
 sys.exit(__main__.main())
 """
 

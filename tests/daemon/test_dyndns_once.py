@@ -39,7 +39,7 @@ async def test_a_dry_run_sends_nothing_a_run_sends_once_and_the_next_one_nothing
     given, context = settings
     async with serving(reply(200, "good 93.184.216.34"), context) as web:
         write(tmp_path, web.port)
-        found = dyndns_once.parts.load_domains(given)
+        found = dyndns_once.load_domains(given)
         assert await dyndns_once._run(given, found, dry_run=True) == 1
         assert "would be sent: 93.184.216.34" in capsys.readouterr().out
         assert web.seen == []
@@ -55,7 +55,7 @@ async def test_a_refusal_is_explained_and_no_success(settings, tmp_path, capsys)
     given, context = settings
     async with serving(reply(200, "notfqdn"), context) as web:
         write(tmp_path, web.port)
-        assert await dyndns_once._run(given, dyndns_once.parts.load_domains(given), dry_run=False) == 1
+        assert await dyndns_once._run(given, dyndns_once.load_domains(given), dry_run=False) == 1
     assert "DynDNS is not enabled" in capsys.readouterr().out
 
 

@@ -1,0 +1,76 @@
+"""The seam between the core and all that knows endpoints or policies: files, the admin API, an engine.
+
+A source tells everything that it knows at once, as a `Contribution`, which replaces its last one. A source
+that cannot reach its server publishes nothing new, so its last contribution stays in force.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from dnsproxy.errors import Problem
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.statements import Statement
+
+
+@dataclass(frozen=True, slots=True)
+class Contribution:
+    """All that one source knows now.
+
+    Endpoints and policies compare by identity: keep the objects of unchanged ones, or their rules are made
+    anew. `errors` are shown by `status`. `dns_servers` are the packed addresses that the source's endpoints
+    ask by default. `snapshot` returns what `Source.restore` finds under `memo_key` after a restart.
+    """
+
+    endpoints: tuple[Endpoint, ...] = ()
+    policies: tuple[Statement, ...] = ()
+    dns_servers: frozenset[bytes] = frozenset()
+    errors: tuple[Problem, ...] = field(default=(), compare=False)
+    snapshot: Callable[[], bytes] | None = field(default=None, compare=False)
+
+
+Publish: TypeAlias = "Callable[[Contribution], Awaitable[None]]"
+
+
+class Source(Protocol):
+    """Knows endpoints and policies, and follows their changes."""
+
+    name: str
+
+    def restore(self, memo: Mapping[str, bytes]) -> Contribution | None:
+        """Return what is in force until the first `publish`, from the rows that the last process stored.
+
+        With None, the daemon leaves the kernel's rules as they are, and is not ready, until that `publish`.
+        """
+
+    async def run(self, publish: Publish) -> None:
+        """Publish each change. After an exception this is called again, with growing pauses.
+
+        `publish` returns when the kernel has the result. If the kernel refuses it, `publish` raises
+        DnsproxyError or OSError, and the daemon keeps trying.
+        """
+
+
+def memo_key(source: str) -> str:
+    """Return the key of a source's snapshot in the state on disk."""
+    return f"source/{source}"
+
+
+@dataclass(slots=True)
+class FixedSource:
+    """A source that never changes, such as the options of a command."""
+
+    name: str
+    contribution: Contribution
+
+    def restore(self, memo: Mapping[str, bytes]) -> Contribution:
+        """Return the contribution."""
+        del memo
+        return self.contribution
+
+    async def run(self, publish: Publish) -> None:
+        """Publish nothing."""
