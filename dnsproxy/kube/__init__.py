@@ -1,0 +1,1 @@
+"""A small client of the Kubernetes API: requests, list and watch, Events. Read `watch.py` first."""
