@@ -5,7 +5,7 @@ answers DNS itself, a carrier's NAT on the way. So there are these rules for eac
 
     a change    needs a quorum of sources that agree. That many are asked at once, and more of them after
                 failures or contradictions
-    no change   needs one answer and no contradiction
+    no change   needs a quorum too; if all other sources fail, one answer is enough
     behind      a source that failed or had another address than the quorum is asked last for a while
     witnesses   routers and interfaces know the line itself. They are always asked first, because only they
                 can see a carrier's NAT (100.64.0.0/10, RFC 6598) or DS-Lite (RFC 6333). Behind one there is
@@ -214,7 +214,7 @@ class Poll:
     def _agreed(self) -> bytes | None:
         votes = self._votes()
         enough = [address for address, sources in votes.items() if len(sources) >= self._quorum]
-        if not enough and not self._asked and list(votes) == [self._wanted.known]:
+        if not enough and not self._asked and not self._waiting and list(votes) == [self._wanted.known]:
             return self._wanted.known
         return enough[0] if enough else None
 

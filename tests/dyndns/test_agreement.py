@@ -143,10 +143,9 @@ def test_who_fails_is_replaced_and_goes_behind():
     assert asked.behind == {"a", "c"}
 
 
-def test_one_answer_confirms_what_is_known_if_nobody_contradicts():
-    asked, rounds = poll({"a": Fault("down"), "b": A, "c": A}, known=A)
+def test_one_answer_confirms_what_is_known_if_all_others_fail():
+    asked, _ = poll({"a": Fault("down"), "b": A, "c": Fault("down")}, known=A)
     assert asked.outcome == Known(A, ("b",))
-    assert len(rounds) == 1
 
 
 def test_what_is_known_is_not_confirmed_while_somebody_may_contradict():
@@ -308,6 +307,11 @@ def test_fewer_liars_than_the_quorum_get_nothing_in(honest, lies, data):
         assert asked.outcome.address == A or (A not in honest and asked.outcome.address == B)
     if honest.count(A) >= 2:
         assert asked.outcome == Known(A, asked.outcome.sources)
+
+
+def test_a_stale_source_after_a_dead_one_hides_no_change():
+    asked, _ = poll({"dead": Fault("down"), "stale": B, "c": A, "d": A}, known=B)
+    assert asked.outcome == Known(A, ("c", "d"))
 
 
 # --- standing
