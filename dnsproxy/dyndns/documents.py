@@ -62,6 +62,7 @@ class Domain:
     stop_on_abuse: bool
     fingerprint: str  # of the whole spec
     generation: int | None
+    files: frozenset[str] = field(default=frozenset(), compare=False)  # of the document and of its Secret
 
     @property
     def title(self) -> str:
@@ -89,6 +90,21 @@ class Documents(NamedTuple):
     notes: tuple[Problem, ...] = ()
     faults: tuple[Problem, ...] = ()
     broken: frozenset[str] = frozenset()  # without the files that may hold policies, too
+
+    def after(self, previous: Documents) -> Documents:
+        """Return these records, and the last good version of those that an error in their files took away."""
+        if not self.faults:
+            return self
+        failed = {problem.file for problem in self.faults}
+        domains = {domain.title: domain for domain in self.domains}
+        owners = {domain.hostname: domain.title for domain in self.domains}
+        for old in previous.domains:
+            new = domains.get(old.title)
+            lost = new is None or (new.enabled and isinstance(new.password, Missing))
+            renamed = owners.get(old.hostname, old.title) != old.title
+            if lost and not renamed and old.files & failed:
+                domains[old.title] = old
+        return self._replace(domains=tuple(domains.values()))
 
 
 class _Object(NamedTuple):
@@ -132,7 +148,7 @@ def load(texts: Iterable[tuple[str, str]]) -> Documents:
     secrets = {each.key: each.model for each in objects if isinstance(each.model, SecretDocument)}
     objects = _without(_secret_faults(objects, secrets), objects, faults)
     found = [
-        (each.document, _domain(each.model, secrets))
+        (each.document, _domain(each.model, secrets, _files(each.document, each.model, objects)))
         for each in objects
         if isinstance(each.model, DomainDocument)
     ]
@@ -227,7 +243,13 @@ def _absent(model: DomainDocument, key: tuple[str, str], secrets: _Secrets) -> s
     return f"the Secret {'/'.join(key)} is in no document, or has a fault: the record waits for it{hint}"
 
 
-def _domain(model: DomainDocument, secrets: _Secrets) -> Domain:
+def _files(document: Document, model: DomainDocument, objects: list[_Object]) -> frozenset[str]:
+    key = _secret_key(model)
+    secrets = (other for other in objects if isinstance(other.model, SecretDocument) and other.key == key)
+    return frozenset((document.file, *(secret.document.file for secret in secrets)))
+
+
+def _domain(model: DomainDocument, secrets: _Secrets, files: frozenset[str] = frozenset()) -> Domain:
     spec, hostname = model.spec, ascii_name(model.spec.fqdn)
     return Domain(
         namespace=model.namespace,
@@ -243,6 +265,7 @@ def _domain(model: DomainDocument, secrets: _Secrets) -> Domain:
         search=_search(spec),
         refresh=None if spec.refresh_days is None else spec.refresh_days * 86_400.0,
         stop_on_abuse=spec.after_abuse == "stop",
+        files=files,
         fingerprint=_fingerprint(spec),
         generation=model.metadata.generation if isinstance(model.metadata.generation, int) else None,
     )

@@ -445,7 +445,10 @@ def _target(row: dict[str, Any]) -> Target:
 
 def _hold(row: dict[str, Any], since: float) -> UpdateHold:
     until = None if row["until"] is None else since + (float(row["until"]) - float(row["since"]))
-    return UpdateHold(Code(row["code"]), since, until, row.get("document", ""), row.get("password", ""))
+    document, _, password = row.get("fingerprint", "").partition(".")  # state version 1 has both in one text
+    return UpdateHold(
+        Code(row["code"]), since, until, row.get("document", document), row.get("password", password)
+    )
 
 
 def is_outdated(state: RecordState, now: float) -> bool:

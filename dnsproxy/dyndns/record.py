@@ -181,7 +181,9 @@ class Record:
         """Tell whether the provider has refused this document with this password."""
         if halt.document != domain.fingerprint:
             return False
-        if self._refused is None and await self._shared.in_thread(password.fits, halt.password):
+        if self._refused is None and await self._shared.in_thread(
+            password.fits, halt.password, domain.hostname
+        ):
             self._refused = password  # of a former process; from now on it is compared without the thread
         return self._refused == password
 

@@ -41,8 +41,8 @@ class Domains:
         self._keeping: asyncio.Task[None] | None = None
 
     def update(self, found: Documents) -> None:
-        """Replace the list of records."""
-        self._documents = found
+        """Replace the list of records. One whose document has an error keeps its last good version."""
+        self._documents = found = found.after(self._documents)
         if found.domains or found.faults:
             self._due.set()
         if self.sync is not None:

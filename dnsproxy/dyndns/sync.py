@@ -83,7 +83,7 @@ class Sync:
         for fault in found.faults:
             if fault not in self._faults:
                 now = self._shared.clocks.wall()
-                message = f"{fault}; this document is left out"
+                message = f"{fault}; this document is left out, and its last good version, if any, stays"
                 self._shared.announcer.announce(Event(now, "Warning", "ConfigInvalid", "", "", message))
         self._faults = found.faults
         self._wanted = {domain.hostname: domain for domain in found.domains}

@@ -80,26 +80,46 @@ class Keeper:
         self._wall = wall
         self._released = False
         self._remembered: dict[str, bytes] = {}  # goes into each whole batch, since the file may be a new one
+        self._unstored: dict[str, bytes | None] = {}  # what `remember` has not written yet
         self._extended_at = -EXTENDED_PERIOD
         self._one = asyncio.Lock()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="state")
 
     async def load(self) -> Stored:
         """Return the state on disk."""
-        stored = await self._in_thread(self._store.load)
-        self.lost = self.lost or bool(stored.notes)
-        self._remembered = self._journal.values(stored)
-        return stored
+        async with self._one:
+            stored = await self._in_thread(self._store.load)
+            _apply(self._unstored, stored.memo)
+            if stored.notes:
+                self.lost = True
+            else:
+                self._remembered = self._journal.values(stored)
+            return stored
 
     async def remember(self, key: str, value: bytes | None) -> None:
-        """Store a value under a key at once; None deletes it. Raises DnsproxyError if that fails."""
+        """Store a value under a key at once; None deletes it.
+
+        If that fails, DnsproxyError says why, and each batch tries again until the value is on disk.
+        """
         async with self._one:
             if self._released:
                 raise DnsproxyError("the state is another instance's by now")
-            await self._in_thread(self._store.remember, key, value)
-            self._remembered.pop(key, None)
-            if value is not None:
-                self._remembered[key] = value
+            self._queue(key, value)
+            try:
+                await self._in_thread(self._store.remember, key, value)
+            except DnsproxyError as error:
+                self._say(str(error))
+                raise
+            del self._unstored[key]
+
+    async def remember_with_batch(self, key: str, value: bytes | None) -> None:
+        """Store a value with the next batch, in one transaction with the changes of the caches."""
+        async with self._one:
+            self._queue(key, value)
+
+    def _queue(self, key: str, value: bytes | None) -> None:
+        _apply({key: value}, self._remembered)
+        self._unstored[key] = value
 
     async def run(self, period: float = WRITE_PERIOD) -> None:
         """Write every `period` seconds until cancelled."""
@@ -116,18 +136,21 @@ class Keeper:
             batch = Batch(whole=self._store.whole_due, extended=extended, started=started)
             if batch.whole:
                 batch.memo.update(self._remembered)
+            batch.memo.update(self._unstored)
             if extended:
                 self._extended_at = started
             written = await self._written(batch)
             if written:
                 self.written_at = started
+                self._unstored.clear()
             del batch
             await self._in_thread(memory.trim)
             return written
 
     async def release(self) -> None:
         """Write the rest, and unlock the file. Nothing is written until `resume`."""
-        await self.flush()
+        if not await self.flush() and self._unstored:
+            log.error("changes were never stored; repeat them after the next start", keys=[*self._unstored])
         async with self._one:
             self._released = True
             await self._in_thread(self._store.close)
@@ -143,9 +166,10 @@ class Keeper:
         self._thread.shutdown()
 
     def status(self) -> dict[str, Any]:
-        """Return the age of the state on disk in seconds, the number of batches, and the present problem."""
+        """Return the age of the state in seconds, batches, the problem, and the values it holds up."""
         age = None if self.written_at is None else self._clock() - self.written_at
-        return {"age": age, "batches": self.batches, "problem": self.problem}
+        unstored = len(self._unstored) if self.problem else 0
+        return {"age": age, "batches": self.batches, "problem": self.problem, "unstored": unstored}
 
     async def _written(self, batch: Batch) -> bool:
         """Gather and write a batch. If that fails or is cancelled, the next batch has its changes."""
@@ -180,3 +204,11 @@ class Keeper:
         """Run a blocking call to its end, even if the caller is cancelled meanwhile."""
         running = asyncio.get_running_loop().run_in_executor(self._thread, call, *arguments)
         return await asyncio.shield(running)
+
+
+def _apply(changes: dict[str, bytes | None], values: dict[str, bytes]) -> None:
+    for key, value in changes.items():
+        if value is None:
+            values.pop(key, None)
+        else:
+            values[key] = value

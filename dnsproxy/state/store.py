@@ -16,6 +16,8 @@ costs a tenth of what it would cost as a row of its own, which SQLite has to fin
 content prevails, the next batch has to be a whole one, and the file begins anew. The rows are small enough
 that packing one does not hold up the event loop.
 
+*Versions.* A file of version 1 is read as it is, and converted in one transaction before the first write.
+
 All methods but `acquire` must be called from one thread, since SQLite's connections do not change threads.
 """
 
@@ -35,6 +37,7 @@ from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
+from dnsproxy.state import version1
 from dnsproxy.state.journal import KEY_COLUMNS, Stored
 
 if TYPE_CHECKING:
@@ -66,6 +69,7 @@ _UNSOUND: Final = {
 }
 _ADVICE: Final = {
     sqlite3.SQLITE_FULL: "free some space",
+    sqlite3.SQLITE_IOERR: "free some space, or check the disk",
     sqlite3.SQLITE_BUSY: "end the program that holds it",
     sqlite3.SQLITE_READONLY: "make it and its directory writable, or set state.directory to another",
     sqlite3.SQLITE_CANTOPEN: "make it and its directory writable, or set state.directory to another",
@@ -80,8 +84,8 @@ class _UnfitError(Exception):
         self.kind = kind
 
 
-# The errors that a file may cause. Damaged names and messages may be no UTF-8.
-_FAULTS: Final = (_UnfitError, sqlite3.Error, UnicodeDecodeError)
+# The errors that a file may cause. Damaged names and messages may be no UTF-8 (a ValueError).
+_FAULTS: Final = (_UnfitError, sqlite3.Error, ValueError)
 
 
 class Store:
@@ -97,6 +101,7 @@ class Store:
         self._lock: int | None = None
         self._connection: sqlite3.Connection | None = None
         self._inode = 0
+        self._unreadable = False  # the file may be sound, so it must not be overwritten
         self._room = 0  # octets of changes, until all is written anew
 
     # -- the lock
@@ -130,17 +135,34 @@ class Store:
                 raise _UnfitError("foreign", "is a symbolic link, which this program does not make")
             if not _is_readable(self.path):
                 return Stored()
-            with closing(self._connect("ro")) as connection:
-                return _read(connection)
+            return self._load()
         except OSError as error:
             return Stored(notes=[self._unread(error.strerror or str(error))])
-        except (*_FAULTS, MemoryError, TypeError, ValueError) as error:  # a value may have another type
+        except (*_FAULTS, MemoryError, TypeError) as error:  # a value may have another type
             unfit = _unfit(error)
             return Stored(notes=[self._unread(str(error)) if unfit is None else self._dispose(unfit)])
 
+    def _load(self) -> Stored:
+        try:
+            with closing(self._connect("ro")) as connection:
+                return _read(connection)
+        except sqlite3.OperationalError as error:
+            if _unfit(error) or _code(error) == sqlite3.SQLITE_BUSY or self._lock is None or self._connection:
+                raise
+        # Even a reader makes the files -wal and -shm, which fails on a full disk. Nobody writes now, so it
+        # can do without: it takes no locks, and has the index of a WAL in its own memory.
+        has_wal = Path(f"{self.path}-wal").exists()
+        with closing(self._connect("ro&vfs=unix-none" if has_wal else "ro&immutable=1")) as connection:
+            connection.execute("PRAGMA locking_mode = EXCLUSIVE")
+            return _read(connection)
+
     def _unread(self, reason: str) -> str:
+        note = f"{self.path}: cannot be read: {reason}"
+        if self._lock is None or self._connection is not None:
+            return note  # it is read again with the lock, or holds what this process wrote
+        self._unreadable = True
         return (
-            f"{self.path}: cannot be read: {reason}. Earlier leases are lost, and the file is written again"
+            f"{note}. Its content is not in force. It is set aside as {FILE}.unread-* before the first write"
         )
 
     def _dispose(self, unfit: _UnfitError) -> str:
@@ -167,6 +189,7 @@ class Store:
                 part = Path(f"{self.path}{suffix}")
                 if os.path.lexists(part):
                     part.rename(f"{place}{suffix}")
+        self._unreadable = False
         return place
 
     # -- writing
@@ -182,12 +205,7 @@ class Store:
                 raise DnsproxyError(f"{self.path}: is another file than before; all is written anew")
             if batch.whole:
                 connection.execute("DELETE FROM changes")
-            (last,) = connection.execute("SELECT max(number) FROM changes").fetchone()
-            size = 0  # in octets: one name may have thousands of addresses
-            for number, content in enumerate(_packed(batch), (last or 0) + 1):
-                row = (number, content, crc32(content, number))
-                connection.execute("INSERT INTO changes VALUES (?, ?, ?)", row)
-                size += len(content)
+            size = _append(connection, batch)
             _memorise(connection, batch.memo)
         self._room = SPARE + OUTDATED * size if batch.whole else self._room - size
         self.whole_due = self._room < 0
@@ -232,12 +250,18 @@ class Store:
         if self._connection is not None and self._is_replaced():
             self._forget_connection()
         if self._connection is None:
+            if self._unreadable:
+                self._set_aside("unread")
             made = os.open(self.path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             os.fchmod(made, 0o600)
             os.close(made)
             self._connection = self._connect("rw")
             self._inode = self.path.stat().st_ino
-            _prepare(self._connection)
+            try:
+                _prepare(self._connection)
+            except BaseException:
+                self._forget_connection()  # or the next write would take missing tables for damage
+                raise
         return self._connection
 
     def _is_replaced(self) -> bool:
@@ -303,22 +327,16 @@ def _is_readable(path: Path) -> bool:
 def _read(connection: sqlite3.Connection) -> Stored:
     """Read all tables as they are at one moment."""
     connection.execute("BEGIN")
-    made = _is_made(connection)
+    version = _version(connection)
     (result,) = connection.execute("PRAGMA quick_check(1)").fetchone()
     if result != "ok":  # also where nothing has been made yet: it would be made on top of it
         raise _UnfitError("damaged", f"is damaged ({result})")
-    if not made:
+    if not version:
         return Stored()
-    tables: dict[str, dict[Row, list[Row]]] = {table: {} for table in KEY_COLUMNS}
-    rows = connection.execute("SELECT number, content, seal FROM changes ORDER BY number")
-    for expected, (number, content, seal) in enumerate(rows, 1):
-        if number != expected or seal != crc32(content, number):
-            raise _UnfitError("damaged", "is damaged (a row of changes is not what was written)")
-        table, cleared, changed = marshal.loads(content)
-        known = tables[table]
-        for key in [key for key in known if key[0] in cleared] if cleared else ():
-            del known[key]
-        known.update(changed)
+    if version == 1:
+        tables = {table: changes.rows for table, changes in version1.read(connection).tables.items()}
+    else:
+        tables = _replay(connection)
     memo = connection.execute("SELECT key, value, seal FROM memo").fetchall()
     if any(seal != _seal(key, value) for key, value, seal in memo):
         raise _UnfitError("damaged", "is damaged (a row of memo is not what was written)")
@@ -332,16 +350,31 @@ def _read(connection: sqlite3.Connection) -> Stored:
     )
 
 
-def _is_made(connection: sqlite3.Connection) -> bool:
-    """Tell whether the file holds our tables; False if it holds nothing at all."""
+def _replay(connection: sqlite3.Connection) -> dict[str, dict[Row, list[Row]]]:
+    """Return the rows of each table by key, after all changes."""
+    tables: dict[str, dict[Row, list[Row]]] = {table: {} for table in KEY_COLUMNS}
+    rows = connection.execute("SELECT number, content, seal FROM changes ORDER BY number")
+    for expected, (number, content, seal) in enumerate(rows, 1):
+        if number != expected or seal != crc32(content, number):
+            raise _UnfitError("damaged", "is damaged (a row of changes is not what was written)")
+        table, cleared, changed = marshal.loads(content)
+        known = tables[table]
+        for key in [key for key in known if key[0] in cleared] if cleared else ():
+            del known[key]
+        known.update(changed)
+    return tables
+
+
+def _version(connection: sqlite3.Connection) -> int:
+    """Return the version of our tables in the file; 0 if it holds nothing at all."""
     application, schema = (
         _number(connection, f"PRAGMA {name}") for name in ("application_id", "user_version")
     )
-    if (application, schema) == (APPLICATION, SCHEMA):
-        return True
+    if application == APPLICATION and 1 <= schema <= SCHEMA:
+        return schema
     if application != APPLICATION:
         if not application and not schema and not _number(connection, "SELECT count(*) FROM sqlite_master"):
-            return False
+            return 0
         raise _UnfitError("foreign", "is a database of another program")
     if schema > SCHEMA:
         raise _UnfitError("newer", f"was written by a newer version (schema {schema}, known here: {SCHEMA})")
@@ -357,6 +390,16 @@ def _seal(key: str, value: bytes) -> int:
     return crc32(repr((key, value)).encode())
 
 
+def _append(connection: sqlite3.Connection, batch: Batch) -> int:
+    """Append the changes of a batch. Return their size in octets: a name may have thousands of addresses."""
+    (last,) = connection.execute("SELECT max(number) FROM changes").fetchone()
+    size = 0
+    for number, content in enumerate(_packed(batch), (last or 0) + 1):
+        connection.execute("INSERT INTO changes VALUES (?, ?, ?)", (number, content, crc32(content, number)))
+        size += len(content)
+    return size
+
+
 def _packed(batch: Batch) -> Iterator[bytes]:
     """Yield the content of rows: the name of a table, endpoints that lose everything there, and changes."""
     for table, changes in batch.tables.items():
@@ -367,15 +410,19 @@ def _packed(batch: Batch) -> Iterator[bytes]:
 
 
 def _prepare(connection: sqlite3.Connection) -> None:
-    """Prepare a connection for writing, and make our tables if the file has none."""
+    """Prepare a connection for writing, and make our tables or convert those of version 1."""
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("PRAGMA synchronous = NORMAL")
     connection.execute(f"PRAGMA journal_size_limit = {WAL_KEPT}")
     connection.execute("BEGIN IMMEDIATE")
     try:
-        if not _is_made(connection):
+        if (version := _version(connection)) != SCHEMA:
             for table, columns in _TABLES.items():
-                connection.execute(f"CREATE TABLE {table} ({columns})")
+                connection.execute(f"CREATE TABLE IF NOT EXISTS {table} ({columns})")
+            if version == 1:
+                _append(connection, version1.read(connection))
+                for table in version1.TABLES:
+                    connection.execute(f"DROP TABLE {table}")
             connection.execute(f"PRAGMA application_id = {APPLICATION}")
             connection.execute(f"PRAGMA user_version = {SCHEMA}")
         connection.execute("COMMIT")

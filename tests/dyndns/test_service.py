@@ -121,3 +121,28 @@ def test_the_real_thing_is_made_of_the_settings(tmp_path):
     made = make_sync(read("dyndns: {hook_command: [/bin/true]}", "dnsproxy.yaml"), None)
     made.update(documents.load([("domain.yaml", DOMAIN)]))
     assert made.problems() == []
+
+
+RECORD, SECRET = DOMAIN.replace("enabled: false", "enabled: true").split("---")
+TYPO = RECORD.replace("interval", "intervall")
+
+
+@pytest.mark.parametrize(
+    ("edited", "names"),
+    [
+        ({"record": TYPO, "secret": SECRET}, ["www"]),
+        ({"record": RECORD + "  ]", "secret": SECRET}, ["www"]),
+        ({"record": RECORD, "secret": SECRET.replace("stringData", "strinData")}, ["www"]),
+        ({"record": TYPO, "secret": SECRET, "other": RECORD.replace("name: www", "name: new")}, ["new"]),
+        ({"secret": SECRET, "other": TYPO.replace("www", "other")}, []),
+    ],
+    ids=["typo", "no YAML", "typo in the Secret", "renamed", "deleted beside an error"],
+)
+def test_an_edit_with_an_error_leaves_the_last_good_version_in_force(edited, names):
+    FakeSync.made = []
+    domains = Domains(FakeSync)
+    domains.sync = FakeSync()
+    for files in ({"record": RECORD, "secret": SECRET}, edited, edited):
+        domains.update(documents.load(files.items()))
+    assert [domain.name for domain in domains.sync.wanted] == names
+    assert all(domain.password.reveal() == b"hush" for domain in domains.sync.wanted)

@@ -94,14 +94,14 @@ async def test_nothing_is_written_when_nothing_changed(keeper, store):
     await keeper.flush()
     await keeper.flush()
     assert len(store.written) == 1
-    assert keeper.status() == {"age": 0.0, "batches": 1, "problem": None}
+    assert keeper.status() == {"age": 0.0, "batches": 1, "problem": None, "unstored": 0}
     await keeper.close()
 
 
 async def test_what_a_full_disk_did_not_take_goes_with_the_next_batch(keeper, journal, store):
     journal.changed, store.full = ["a"], True
     assert not await keeper.flush()
-    assert keeper.status() == {"age": None, "batches": 0, "problem": "the disk is full"}
+    assert keeper.status() == {"age": None, "batches": 0, "problem": "the disk is full", "unstored": 0}
     journal.changed.append("b")
     store.full = False
     assert await keeper.flush()

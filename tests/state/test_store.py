@@ -235,7 +235,7 @@ def change(statement):
             "newer",
             "was written by a newer version (schema 99, known here: 2)",
         ),
-        (change("PRAGMA user_version = 1"), "damaged", "is damaged (schema 1)"),
+        (change("PRAGMA user_version = 0"), "damaged", "is damaged (schema 0)"),
         (change("DROP TABLE memo"), "damaged", "is damaged (no such table: memo)"),
         (
             change("UPDATE changes SET content = x'04c6336401'"),

@@ -1,0 +1,34 @@
+"""Records the surface and a state file of a release: `cd tests && python -m releases.record COMMIT`."""
+
+import gzip
+import json
+import subprocess
+import sys
+import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from releases.scenario import HERE, Daemon
+from releases.surface import surface
+
+
+def record(commit, checkout, folder):
+    archive = subprocess.check_output(["git", "archive", commit, "dnsproxy"], cwd=HERE.parents[1])
+    subprocess.run(["tar", "-xC", checkout], input=archive, check=True)
+    release, daemon = HERE / commit, Daemon(folder, checkout)
+    release.mkdir(exist_ok=True)
+    with daemon.running():
+        daemon.live()
+        (release / "surface.txt").write_text("\n".join(sorted(surface(daemon))) + "\n")
+        state = {
+            "time": round(time.time()),
+            "provider": daemon.provider_port,
+            "knowledge": daemon.knowledge(),
+        }
+    (release / "state.json").write_text(json.dumps(state, indent=2) + "\n")
+    (release / "state.db.gz").write_bytes(gzip.compress((folder / "state" / "state.db").read_bytes()))
+
+
+if __name__ == "__main__":
+    with TemporaryDirectory() as checkout, TemporaryDirectory() as folder:
+        record(sys.argv[1], Path(checkout), Path(folder))

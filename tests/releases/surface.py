@@ -1,0 +1,96 @@
+"""Everything that a program can rely on, one fact a line, read off a running daemon of any version."""
+
+import json
+import re
+
+from patience import wait_for
+from prometheus_client.parser import text_string_to_metric_families
+
+# Runs with the version in question.
+DECLARED = """
+from dnsproxy import config
+from dnsproxy.cli.root import cli
+
+def commands(path, command):
+    print("command", path)
+    for option in command.params:
+        for flag in (*option.opts, *option.secondary_opts) if option.param_type_name == "option" else ():
+            for detail in ("", option.envvar or "", *getattr(option.type, "choices", ())):
+                print(f"flag {path} {flag} {detail}".strip())
+    for name, child in getattr(command, "commands", {}).items():
+        commands(f"{path} {name}", child)
+
+commands("dnsproxy", cli)
+for name, section in config.Config():
+    for key in getattr(type(section), "model_fields", [""]):
+        print(f"setting {name}.{key}".strip("."))
+for path in getattr(config, "REMOVED", ()):
+    print("setting", ".".join(path))
+"""
+COMMANDS = (
+    "status", "cache list", "names", "zombies", "zombies list", "endpoints list", "endpoints get host",
+    "sets list", "why 192.0.2.10", "why 192.0.2.30", "why denied.demo.test -e host", "grants list",
+    "domains list",
+)  # fmt: skip
+
+
+def surface(daemon):
+    declared = daemon.python("-c", DECLARED)
+    assert declared.returncode == 0, declared.stderr
+    return {*declared.stdout.splitlines(), *_routes(daemon), *_outputs(daemon), *_metrics(daemon)}
+
+
+def _routes(daemon):
+    document = daemon.get("/openapi.json")
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            route = f"{method.upper()} {path}"
+            yield f"route {route}"
+            for parameter in operation.get("parameters", ()):
+                yield f"parameter {route} {parameter['name']}"
+            for content in operation["responses"]["200"]["content"].values():
+                for key in _described(content["schema"], document["components"]["schemas"]):
+                    yield f"key {route} {key}"
+
+
+def _described(schema, shared):
+    """Yield the paths of all keys in a JSON schema."""
+    if "$ref" in schema:
+        schema = shared[schema["$ref"].rpartition("/")[2]]
+    for part in (*schema.get("anyOf", ()), *schema.get("oneOf", ()), *filter(None, [schema.get("items")])):
+        yield from _described(part, shared)
+    for name, part in schema.get("properties", {}).items():
+        yield name
+        yield from (f"{name}.{key}" for key in _described(part, shared))
+
+
+def _keys(value):
+    """Yield the paths of all keys in a JSON value."""
+    if isinstance(value, list):
+        for part in value:
+            yield from _keys(part)
+    elif isinstance(value, dict):
+        for name, part in value.items():
+            yield name
+            yield from (f"{name}.{key}" for key in _keys(part))
+
+
+def _outputs(daemon):
+    for line in COMMANDS:
+        if output := daemon.command(f"{line} -o json").stdout:
+            yield from (f"json {line}: {key}" for key in _keys(json.loads(output)))
+    yield from (f"key GET /v1/status {key}" for key in _keys(daemon.get("/v1/status")))
+    log = daemon.folder / "events"
+    wait_for(lambda: "AAAA" in log.read_text(), "the query log")
+    for line in log.read_text().split("\n")[:-1]:
+        yield from (f"log {key}" for key in _keys(json.loads(line)))
+    for name in re.findall(r"add element (\S+ \S+ \S+)", (daemon.folder / "out").read_text()):
+        yield f"set {name}"
+
+
+def _metrics(daemon):
+    for family in text_string_to_metric_families(daemon.get("/metrics")):
+        if family.name.startswith("dnsproxy_"):
+            yield f"metric {family.name} {family.type}"
+            for sample in family.samples:
+                yield f"series {sample.name}{{{','.join(sorted(sample.labels))}}}"
