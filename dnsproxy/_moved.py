@@ -47,7 +47,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "namemanager.declared": ("nftables.declarations",),
     "namemanager.elements": ("firewall.elements",),
     "namemanager.expressions": ("nftables.expressions",),
-    "namemanager.firewall": ("firewall.ruleset",),
+    "namemanager.firewall": ("firewall.ruleset", "firewall.endpoint", "firewall.maps", "firewall.settings"),
     "namemanager.interfaces": ("linux.interfaces",),
     "namemanager.kernel": ("namemanager.applied",),
     "namemanager.netlink": ("nftables.messages", "linux.netlink"),

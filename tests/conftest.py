@@ -62,7 +62,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """Fail a kernel test that was skipped although kernel tests are required; deep ones are not."""
     report = yield
     required = os.environ.get("DNSPROXY_KERNEL_TESTS") == "required" and not item.get_closest_marker("deep")
-    if required and report.skipped and item.get_closest_marker("kernel"):
+    if (
+        required
+        and report.skipped
+        and item.get_closest_marker("kernel")
+        and "needs Linux" not in _reason(report.longrepr)
+    ):
         report.outcome = "failed"
         report.longrepr = f"a kernel test was skipped where all are required: {_reason(report.longrepr)}"
     return report

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
 
 _CLONE_NEWNET = 0x40000000
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -32,3 +35,13 @@ def network_namespace():
 def _check(result):
     if result:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def linux_from(major, minor):
+    """Tell whether the kernel has at least this version."""
+    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (major, minor)
+
+
+def needs_linux(major, minor, feature):
+    """Skip a test on older kernels; also where kernel tests are required."""
+    return pytest.mark.skipif(not linux_from(major, minor), reason=f"needs Linux {major}.{minor}: {feature}")

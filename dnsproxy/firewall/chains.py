@@ -27,7 +27,8 @@ class Match:
     differs: bool = False
 
     def __str__(self) -> str:
-        return f"{self.field} {'!= ' if self.differs else ''}{self.value}"
+        negation = f"& {self.value} != " if self.field == "tcp flags" else "!= "
+        return f"{self.field} {negation if self.differs else ''}{self.value}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +38,30 @@ class Lookup:
     fields: tuple[str, ...]
     name: str
     verdicts: bool = False
+    differs: bool = False
 
     def __str__(self) -> str:
-        return f"{' . '.join(self.fields)} {'vmap ' if self.verdicts else ''}@{self.name}"
+        return f"{' . '.join(self.fields)} {'vmap ' if self.verdicts else '!= ' * self.differs}@{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Update:
+    """Put fields of the packet into the set or map `name`."""
+
+    name: str
+    key: tuple[str, ...]
+    value: str = ""
+
+    def __str__(self) -> str:
+        return f"update @{self.name} {{ {' . '.join(self.key)}{self.value and ' : '}{self.value} }}"
+
+
+@dataclass(frozen=True, slots=True)
+class Counter:
+    """Count the packet."""
+
+    def __str__(self) -> str:
+        return "counter"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,15 +111,21 @@ class Tproxy:
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """Set a bit of the packet's mark, or go on only if it is set. The mark never leaves this host."""
+    """Switch a bit of a mark `on` or off (`sets`), or go on only if it is so.
+
+    The mark is that `of` the packet ("meta") or of its connection ("ct"). It never leaves this host.
+    """
 
     bit: int
     sets: bool = False
+    of: str = "meta"
+    on: bool = True
 
     def __str__(self) -> str:
-        if self.sets:
-            return f"meta mark set meta mark | 0x{self.bit:08x}"
-        return f"meta mark & 0x{self.bit:08x} == 0x{self.bit:08x}"
+        if not self.sets:
+            return f"{self.of} mark & 0x{self.bit:08x} == 0x{self.bit * self.on:08x}"
+        change = f"| 0x{self.bit:08x}" if self.on else f"& 0x{0xFFFFFFFF - self.bit:08x}"
+        return f"{self.of} mark set {self.of} mark {change}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +149,9 @@ class Verdict:
         return f"{self.word} {self.chain}".rstrip()
 
 
-Statement: TypeAlias = Match | Lookup | Limit | Log | Redirect | Tproxy | Mark | Zone | Verdict
+Statement: TypeAlias = (
+    Match | Lookup | Update | Counter | Limit | Log | Redirect | Tproxy | Mark | Zone | Verdict
+)
 Rule: TypeAlias = tuple[Statement, ...]
 
 ACCEPT, DROP, RETURN = Verdict("accept"), Verdict("drop"), Verdict("return")
@@ -132,7 +162,7 @@ class Hook(NamedTuple):
     """Where the kernel calls a chain, and in which order; every other chain needs a rule that leads to it."""
 
     kind: str  # filter, nat
-    place: str  # prerouting, input, forward, output
+    place: str  # prerouting, input, forward, output, postrouting
     priority: int
 
     def __str__(self) -> str:

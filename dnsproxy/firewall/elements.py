@@ -16,6 +16,7 @@ from functools import lru_cache
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from dnsproxy.rules import icmp
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import to_text
 
@@ -97,6 +98,8 @@ def key_types(spec: SetSpec) -> tuple[str, ...]:
 
 def key_suffix(protocol: int, port: int) -> bytes:
     """Return the second part of a key with ports: protocol and port."""
+    if protocol in icmp.TYPES:
+        port <<= 8  # the type, and code 0
     return bytes((protocol, 0, 0, 0)) + port.to_bytes(2, "big") + b"\x00\x00"
 
 
@@ -123,7 +126,10 @@ def key_text(key: bytes) -> str:
 def ports_text(ports: Iterable[tuple[int, int]]) -> list[str]:
     """Return (protocol, port) as people write them, ports in a row as a range: `80-82/tcp`, `443/udp`."""
     rows = groupby(enumerate(sorted(ports)), key=lambda each: (each[1][0], each[1][1] - each[0]))
-    runs = [[pair for _, pair in row] for _, row in rows]
+    runs: list[list[tuple[int, int]]] = []
+    for (protocol, _), row in rows:
+        pairs = [pair for _, pair in row]
+        runs += [pairs] if protocol in PROTOCOLS else [[pair] for pair in pairs]
     return [port_text(protocol, first, last) for first, last, protocol in sorted(map(_run, runs))]
 
 
@@ -134,7 +140,12 @@ def _run(pairs: list[tuple[int, int]]) -> tuple[int, int, int]:
 
 
 def port_text(protocol: int, first: int, last: int) -> str:
-    """Return a range of ports, such as `80-82/tcp`, or one port, such as `443/tcp`."""
+    """Return a range of ports, such as `80-82/tcp`, or one port, such as `443/tcp`; or `ping`."""
+    if protocol in icmp.TYPES:
+        version = "v6" * (protocol == icmp.ICMPV6)
+        return f"ping{version[1:]}" if (protocol, first) in icmp.PINGS else f"ICMP{version} type {first}"
+    if protocol not in PROTOCOLS:
+        return f"protocol {protocol}"
     return f"{first}{'' if first == last else f'-{last}'}/{PROTOCOLS.get(protocol, protocol)}"
 
 

@@ -21,60 +21,41 @@ proves nothing.)
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from functools import lru_cache
-from hashlib import blake2b
 from itertools import chain as chained
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.firewall import intercept
+from dnsproxy.firewall import common, intercept
 from dnsproxy.firewall.chains import (
-    ACCEPT,
-    DROP,
-    PROHIBITED,
-    RESET,
     Chain,
     Hook,
-    Limit,
-    Log,
-    Lookup,
     Mark,
-    Match,
-    Verdict,
     block,
     chain_text,
 )
-from dnsproxy.firewall.elements import VERSIONS, SetSpec, TableId, endpoint_set, key_types, kind_text
-from dnsproxy.firewall.settings import EVENTS, Settings
-from dnsproxy.rules.peers import EVERY_KIND
-from dnsproxy.wire.addresses import to_text
+from dnsproxy.firewall.elements import SetSpec, TableId, endpoint_set, key_types
+from dnsproxy.firewall.endpoint import endpoint_rules
+from dnsproxy.firewall.maps import (
+    CLIENTS,
+    MACS,
+    MAPS,
+    ORIGINALS,
+    Key,
+    Owned,
+    disjoint,
+    key_text,
+    map_text,
+    neighbour_sets,
+    network_sets,
+    owned,
+)
+from dnsproxy.firewall.settings import Settings as Settings  # noqa: PLC0414, TC001 - a released name
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
-    from dnsproxy.firewall.chains import Rule
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.peers import Access, Connections, Peers, SetKind
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.snapshot import InForce
-    from dnsproxy.wire.addresses import Network
-
-LOG_GROUP = 53  # the number that a listener of refused packets binds to
-AUDITED = 500  # the same in audit mode: `dnsproxy learn` needs the first packet of every connection
-
-MACS, CLIENTS = "dnsproxy/macs", {4: "dnsproxy/clients4", 6: "dnsproxy/clients6"}
-MAPS = {MACS: "ether_addr", CLIENTS[4]: "ipv4_addr", CLIENTS[6]: "ipv6_addr"}  # name -> type of its keys
-
-
-def key_type(name: str) -> str:
-    """Return the type of the keys of a map, or of a set of networks."""
-    return MAPS.get(name) or {"4": "ipv4_addr", "6": "ipv6_addr"}[name[-1]]
-
-
-# The first address of a range and the one after it, which is b"" at the end of all addresses; or a MAC
-# address and b"".
-Key: TypeAlias = tuple[bytes, bytes]
-# The first address of a prefix, its length, the address after it (as in a key), and the chain or word for it.
-Owned: TypeAlias = tuple[bytes, int, bytes, str]
 
 
 class Share(NamedTuple):
@@ -124,207 +105,9 @@ class Change(NamedTuple):
     unmade: Sequence[str] = ()
 
 
-# --- The rules ---
-
-
-# The sysctl bridge-nf-call-iptables, which Docker sets, brings packets between two ports of a bridge to the
-# chains for routed ones. They look the same there, so a table of the family "bridge" marks them on their
-# way.
-_BRIDGED = 0x10000000
-
-
-def _each(match: str, *values: str) -> tuple[Rule, ...]:
-    return tuple((Match(match, value), ACCEPT) for value in values)
-
-
-@lru_cache(1024)
-def _by_name(kind: SetKind) -> tuple[Rule, ...]:
-    """Return the rules that accept the addresses in one of an endpoint's sets.
-
-    An address counts if the packet goes there, or if the client used it before another table's DNAT. Of a
-    port, only the one that the packet goes to can be looked up: nft 1.0.6 could not load a saved `ct
-    original proto-dst`.
-    """
-    address, name = "ip daddr" if kind.version == 4 else "ip6 daddr", f"ep.{{}}.{kind_text(*kind)}"
-    if kind.ports:
-        return ((Lookup((address, "meta l4proto", "th dport"), name), ACCEPT),)
-    return (Lookup((address,), name), ACCEPT), (Lookup((f"ct original {address}",), name), ACCEPT)
-
-
-def _log(prefix: str, rate: int = EVENTS) -> Rule:
-    """Report a refused packet; one to everybody on the link (mDNS, SSDP) is no news."""
-    return Match("meta pkttype", "host"), Limit(rate), Log(prefix, LOG_GROUP)
-
-
-_REFUSE = Verdict("goto", "dnsproxy/refuse")
-_REPLY: Rule = (Match("ct state", "established,related"), Match("ct direction", "reply"), ACCEPT)
-# A client tells a server by ICMP that an answer came too late. It does not try to connect: no report.
-_ERROR: Rule = (Match("ct state", "related"), _REFUSE)
-_TO_US: Rule = (Match("fib daddr type", "local"), ACCEPT)
-_DISCOVERY = ("nd-neighbor-solicit", "nd-neighbor-advert", "nd-router-solicit")
-_LISTENERS = ("mld-listener-report", "mld-listener-done", "mld2-listener-report")
-
-
-@lru_cache(1024)
-def endpoint_rules(
-    connections: Connections, kinds: tuple[SetKind, ...] = EVERY_KIND, log_rate: int = EVENTS
-) -> tuple[Rule, ...]:
-    """Return the rules of an endpoint's chain; endpoints with equal connections share the object."""
-    if connections.audited:  # of a connection that goes on, only the first packet is news
-        refused: tuple[Rule, ...] = (Match("ct state", "new"), *_log("{}", max(AUDITED, log_rate))), (ACCEPT,)
-        rest = refused
-    else:
-        refused = _log("{}", log_rate), (_REFUSE,)
-        rest = _ERROR, *refused
-    denied = [match + rule for access in connections.denied for match in _to(access) for rule in refused]
-    if not connections.restricted:
-        return (*denied, (ACCEPT,))
-    opened = [(*match, ACCEPT) for access in connections.opened for match in _to(access)]
-    return (*denied, *chained.from_iterable(map(_by_name, kinds)), *opened, *rest)
-
-
-@lru_cache(1024)
-def network_sets(peers: Peers) -> Mapping[str, Mapping[Key, str]]:
-    """Return a set of ranges for each family. Its name stands for the content, which never changes."""
-    found = {}
-    for version in VERSIONS:
-        ranges = _ranges([each for each in peers.networks if each[0].version == version])
-        if ranges:
-            content = blake2b(repr(ranges).encode(), digest_size=8).hexdigest()
-            found[f"dnsproxy/{content}.{version}"] = dict.fromkeys(ranges, "")
-    return found
-
-
-def _ranges(networks: Iterable[tuple[Network, Iterable[Network]]]) -> list[Key]:
-    """Return the addresses of some networks, each without its exceptions, as ranges that do not touch."""
-    found: list[Key] = []
-    for first, after in sorted(
-        key
-        for network, without in networks
-        for key, owner in disjoint([owned(network, "in"), *(owned(each, "out") for each in without)]).items()
-        if owner == "in"
-    ):
-        if found and (not found[-1][1] or first <= found[-1][1]):
-            before, end = found.pop()
-            found.append((before, end and after and max(end, after)))
-        else:
-            found.append((first, after))
-    return found
-
-
-def _to(access: Access) -> Iterator[Rule]:
-    """Yield statements that match the packets to some ports of some peers."""
-    for peer in _peers(access.peers):
-        if access.every_port:
-            yield peer
-            continue
-        for protocol, first, last in access.ports:
-            word = _PROTOCOLS[protocol]
-            every = (first, last) == (0, 65535)
-            ports = str(first) if first == last else f"{first}-{last}"
-            yield *peer, Match("meta l4proto", word) if every else Match(f"{word} dport", ports)
-
-
-def _peers(peers: Peers) -> Iterator[Rule]:
-    """Yield statements that match packets to peers; the address before another table's DNAT counts, too."""
-    if peers.anyone:
-        yield ()
-        return
-    yield from (_ENTITIES[each] for each in peers.entities)
-    for name in network_sets(peers):
-        address = {"4": "ip daddr", "6": "ip6 daddr"}[name[-1]]
-        yield (Lookup((address,), name),)
-        yield (Lookup((f"ct original {address}",), name),)
-
-
-_PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}
-_OUTSIDE = Match("fib daddr type", "local", differs=True)
-_ENTITIES: dict[str, Rule] = {
-    "host": _TO_US[:1],
-    "world": (_OUTSIDE,),
-    "world-ipv4": (Match("meta nfproto", "ipv4"), _OUTSIDE),
-    "world-ipv6": (Match("meta nfproto", "ipv6"), _OUTSIDE),
-}
-
-_FORGED: Rule = (Match("fib saddr . iif oif", "missing"), Verdict("goto", "dnsproxy/forged"))
-
-_COMMON = {
-    "dnsproxy/clients": Chain(
-        (
-            _FORGED,
-            _REPLY,
-            (Lookup(("ether saddr",), MACS, verdicts=True),),
-            (Lookup(("ip saddr",), CLIENTS[4], verdicts=True),),
-            (Lookup(("ip6 saddr",), CLIENTS[6], verdicts=True),),
-            (Verdict("goto", "dnsproxy/stranger"),),
-        )
-    ),
-    "dnsproxy/stranger": Chain((_log("stranger"), (_REFUSE,))),
-    "dnsproxy/forged": Chain((_log("forged"), (DROP,))),
-    "dnsproxy/refuse": Chain(
-        (
-            # The kernel does not translate back the reset of a connection that does not exist yet.
-            (Match("ct state", "new"), Match("ct status", "dnat"), PROHIBITED),
-            (Match("meta l4proto", "tcp"), RESET),
-            (PROHIBITED,),
-        )
-    ),
-}
-
-
-def _inside(settings: Settings) -> dict[str, Chain]:
-    """Return the chains that see packets of clients."""
-    bridged = Mark(_BRIDGED), Match("meta oifkind", '"bridge"'), ACCEPT
-    ports = intercept.ports(settings)
-    return _COMMON | {
-        "dnsproxy/forward": Chain(
-            (bridged, *_from_inside(settings, "dnsproxy/clients")), hook=Hook("filter", "forward", 0)
-        ),
-        "dnsproxy/input": Chain(_from_inside(settings, "dnsproxy/services"), hook=Hook("filter", "input", 0)),
-        "dnsproxy/services": Chain(
-            (
-                *_each("udp dport", "67", "547"),  # a client without an address sends from 0.0.0.0 or ::
-                *_each("icmpv6 type", *_DISCOVERY, *_LISTENERS),
-                *_each("meta l4proto", "igmp"),
-                _FORGED,
-                *_each("udp dport", *ports),
-                *_each("tcp dport", *ports),
-                *_each("icmp type", "echo-request"),
-                *_each("icmpv6 type", "echo-request"),
-                (Verdict("goto", "dnsproxy/clients"),),
-            )
-        ),
-    }
-
-
-def _from_inside(settings: Settings, chain: str) -> tuple[Rule, ...]:
-    return tuple((Match("iifname", f'"{name}"'), Verdict("goto", chain)) for name in settings.inside)
-
-
-def _host(settings: Settings, host: Endpoint) -> dict[str, Chain]:
-    """Return the chains that see packets of this host's own programs."""
-    errors = ("destination-unreachable", "time-exceeded", "parameter-problem")
-    output = (
-        _TO_US,
-        *intercept.exempt(settings),
-        _REPLY,
-        *((Match("udp sport", own), Match("udp dport", other), ACCEPT) for own, other in _DHCP),
-        *_each("icmpv6 type", *_DISCOVERY, "nd-router-advert", *_LISTENERS, *errors, "packet-too-big"),
-        *_each("icmp type", *errors),
-        *_each("meta l4proto", "igmp"),
-        (Verdict("goto", chain_name(host)),),
-    )
-    return {
-        "dnsproxy/refuse": _COMMON["dnsproxy/refuse"],
-        "dnsproxy/output": Chain(output, hook=Hook("filter", "output", 0)),
-    }
-
-
-_DHCP = (("68", "67"), ("67", "68"), ("546", "547"), ("547", "546"))  # as a client and as a server
-
-
 _EFFECTS = {
     "dnsproxy/forward": "clients reach every address outside",
+    "dnsproxy/arriving": "forged packets pass, and so do those of revoked UDP flows",
     "dnsproxy/input": "clients reach every service of this host",
     "dnsproxy/prerouting": "DNS of clients goes past the proxy",
     "dnsproxy/output": "this host reaches every address",
@@ -347,12 +130,10 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     known = former.shares if former and former.grants is grants else {}
     endpoints = force.endpoints.endpoints if settings.inside else (force.endpoints.host,)
     shares = {each: known.get(each) or _share(policy, each, settings.log_rate) for each in endpoints}
-    chains = _inside(settings) if settings.inside else {}
-    if settings.host:
-        chains |= _host(settings, force.endpoints.host)
+    chains = common.chains(settings, chain_name(force.endpoints.host))
     maps: dict[str, dict[Key, str]] = {name: {} for name in MAPS}
     networks: dict[str, list[Owned]] = {}
-    opened: dict[str, Mapping[Key, str]] = {}
+    opened: dict[str, Mapping[Key, str]] = {name: {} for name in ORIGINALS} | neighbour_sets((), {})
     for share in shares.values():
         chains[share.name] = share.chain
         opened.update(share.opened)
@@ -391,42 +172,13 @@ def bridged(firewall: Firewall) -> Firewall:
     table = ("bridge", firewall.table[1])
     if "dnsproxy/forward" not in firewall.chains:
         return Firewall(table, maps={})
-    chain = Chain(((Mark(_BRIDGED, sets=True),),), hook=Hook("filter", "forward", -200))
+    chain = Chain(((Mark(common.BRIDGED, sets=True),),), hook=Hook("filter", "forward", -200))
     return Firewall(table, {"dnsproxy/bridged": chain}, {})
 
 
 def chain_name(endpoint: Endpoint) -> str:
     """Return the name of an endpoint's chain. All chains of ours have a slash in their names."""
     return f"ep.{endpoint.key}"
-
-
-def owned(prefix: Network, owner: str) -> Owned:
-    """Return a prefix with its owner, as `disjoint` takes it."""
-    bits, first = prefix.max_prefixlen, int(prefix.network_address)
-    after = first + (1 << bits - prefix.prefixlen)
-    end = b"" if after >> bits else after.to_bytes(bits // 8)
-    return first.to_bytes(bits // 8), prefix.prefixlen, end, owner
-
-
-def disjoint(prefixes: Iterable[Owned]) -> dict[Key, str]:
-    """Return ranges that do not overlap: each address belongs to the longest prefix that has it."""
-    found: dict[Key, str] = {}
-    outer: list[tuple[bytes, str]] = []  # the prefixes around the present address: end and owner
-    at = b""
-    for first, _, after, owner in [*sorted(prefixes), (_END, 0, b"", "")]:
-        while outer and (outer[-1][0] or _END) <= first:
-            end, inner = outer.pop()
-            if at != end:
-                found[at, end] = inner
-            at = end
-        if outer and at != first:
-            found[at, first] = outer[-1][1]
-        at = first
-        outer.append((after, owner))
-    return found
-
-
-_END = b"\xff" * 17  # greater than every address
 
 
 def sets_of(table: TableId, name: str, chain: Chain) -> list[SetSpec]:
@@ -533,29 +285,9 @@ def text(firewall: Firewall) -> str:
 
 
 def _table_text(firewall: Firewall) -> str:
-    blocks = [_map_text(name, elements) for name, elements in firewall.maps.items()]
+    blocks = [map_text(name, elements) for name, elements in firewall.maps.items()]
     for name, chain in firewall.chains.items():
         sets = sets_of(firewall.table, name, chain)
         blocks += [block(f"set {spec.name}", [f"type {' . '.join(key_types(spec))}"]) for spec in sets]
         blocks.append(chain_text(name, chain))
     return "\n".join(block(f"table {' '.join(firewall.table)}", chained.from_iterable(blocks))) + "\n"
-
-
-def _map_text(name: str, elements: Mapping[Key, str]) -> Sequence[str]:
-    kind, verdict = ("map", " : verdict") if name in MAPS else ("set", "")
-    lines = [f"type {key_type(name)}{verdict}", *(["flags interval"] if name != MACS else [])]
-    leading = [key_text(name, key) + (f" : goto {chain}" if chain else "") for key, chain in elements.items()]
-    return block(f"{kind} {name}", [*lines, *([f"elements = {{ {', '.join(leading)} }}"] if leading else [])])
-
-
-def key_text(name: str, key: Key) -> str:
-    """Return a MAC address, an address, a prefix or a range as nft writes it."""
-    first, after = key
-    if name == MACS:
-        return first.hex(":")
-    start = int.from_bytes(first)
-    size = (int.from_bytes(after) if after else 1 << 8 * len(first)) - start
-    if size & (size - 1) or start % size:
-        return f"{to_text(first)}-{to_text((start + size - 1).to_bytes(len(first)))}"
-    length = 8 * len(first) + 1 - size.bit_length()
-    return to_text(first) if size == 1 else f"{to_text(first)}/{length}"

@@ -17,7 +17,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import KernelError
-from dnsproxy.firewall.chains import Limit, Log, Lookup, Mark, Match, Redirect, Tproxy, Verdict, Zone
+from dnsproxy.firewall.chains import (
+    Counter,
+    Limit,
+    Log,
+    Lookup,
+    Mark,
+    Match,
+    Redirect,
+    Tproxy,
+    Update,
+    Verdict,
+    Zone,
+)
 from dnsproxy.firewall.elements import comment
 from dnsproxy.linux.netlink import attributes, nested
 from dnsproxy.nftables import declarations
@@ -31,7 +43,7 @@ if TYPE_CHECKING:
     from dnsproxy.nftables.declarations import Tree
 
 _WITH_ADDRESS, _WITH_PORT = "NF_NAT_RANGE_MAP_IPS", "NF_NAT_RANGE_PROTO_SPECIFIED"
-_VERDICTS = {"drop": 0, "accept": 1, "goto": -4, "return": -5}
+_VERDICTS = {"drop": 0, "accept": 1, "jump": -3, "goto": -4, "return": -5}
 _REJECTS = {
     "reject with tcp reset": {"type": 1},
     "reject with icmpx admin-prohibited": {"type": 2, "icmp_code": 3},
@@ -72,6 +84,7 @@ _PROTOCOLS = {"icmp": 1, "igmp": 2, "tcp": 6, "udp": 17, "ipv6-icmp": 58, "sctp"
 
 FIELDS = {
     "iifname": _meta(6, 16),
+    "oifname": _meta(7, 16),
     "meta iiftype": _meta(8, 2, little=True, ether=1),
     "meta nfproto": _meta(15, 1, ipv4=2, ipv6=10),
     "meta l4proto": Field("meta", {"key": 16}, 1, values=_PROTOCOLS),
@@ -83,6 +96,7 @@ FIELDS = {
     "ip daddr": _header(1, 16, 4, _IP),
     "ip6 saddr": _header(1, 8, 16, _IP6),
     "ip6 daddr": _header(1, 24, 16, _IP6),
+    "th sport": _header(2, 0, 2),
     "th dport": _header(2, 2, 2),
     "tcp dport": _header(2, 2, 2, ("meta l4proto", "tcp")),
     "tcp flags": _header(2, 13, 1, ("meta l4proto", "tcp"), syn=2),
@@ -90,15 +104,23 @@ FIELDS = {
     "sctp dport": _header(2, 2, 2, ("meta l4proto", "sctp")),
     "udp sport": _header(2, 0, 2, ("meta l4proto", "udp")),
     "icmp type": _header(2, 0, 1, _IP, ("meta l4proto", "icmp"), **_UNREACHABLE),
+    "icmp code": _header(2, 1, 1, _IP, ("meta l4proto", "icmp")),
     "icmpv6 type": _header(2, 0, 1, _IP6, ("meta l4proto", "ipv6-icmp"), **_ICMPV6),
     "ct state": Field(
         "ct", {"key": 0}, 4, values={"invalid": 1, "established": 2, "related": 4, "new": 8}, little=True
     ),
     "ct status": Field("ct", {"key": 2}, 4, values={"dnat": 0x20}, little=True),
-    "ct direction": Field("ct", {"key": 1}, 1, values={"reply": 1}),
+    "ct direction": Field("ct", {"key": 1}, 1, values={"original": 0, "reply": 1}),
     "ct original zone": Field("ct", {"key": 0x11, "direction": 0}, 2, little=True),
     "ct original ip daddr": Field("ct", {"key": 0x14, "direction": 0}, 4),
     "ct original ip6 daddr": Field("ct", {"key": 0x16, "direction": 0}, 16),
+    "ct original ip saddr": Field("ct", {"key": 0x13, "direction": 0}, 4),
+    "ct original ip6 saddr": Field("ct", {"key": 0x15, "direction": 0}, 16),
+    "ct original proto-src": Field("ct", {"key": 0x0B, "direction": 0}, 2),
+    "ct original proto-dst": Field("ct", {"key": 0x0C, "direction": 0}, 2),
+    "ct reply ip saddr": Field("ct", {"key": 0x13, "direction": 1}, 4),
+    "ct reply ip6 saddr": Field("ct", {"key": 0x15, "direction": 1}, 16),
+    "ct reply proto-src": Field("ct", {"key": 0x0B, "direction": 1}, 2),
     "fib daddr type": Field("fib", {"result": 3, "flags": 0x02}, 4, values={"local": 2}, little=True),
     "fib saddr . iif oif": Field("fib", {"result": 1, "flags": 0x29}, 4, values={"missing": 0}, little=True),
 }
@@ -145,14 +167,10 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:
     match statement:
         case Match():
             yield from _compared(statement)
-        case Lookup(fields, name, verdicts):
-            words = 0
-            for each in map(field, fields):
-                yield _load(each, _register(words))
-                words += -(-each.octets // 4)
-            verdict = {"dreg": 0} if verdicts else {}
-            found = {"set": name.replace("{}", endpoint), "sreg": 1, **verdict, "flags": ()}
-            yield expression("lookup", found)
+        case Lookup() | Update():
+            yield from _with_set(statement, endpoint)
+        case Counter():
+            yield expression("counter", {})  # without numbers, so that any count is the same rule
         case Limit(rate):
             yield expression("limit", {"rate": rate, "unit": 1, "burst": rate, "type": 0, "flags": 0})
         case Log(prefix, group, octets):
@@ -175,6 +193,26 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:
                 yield expression("immediate", {"dreg": 0, "data": verdict_of(word, chain)})
 
 
+def _with_set(statement: Lookup | Update, endpoint: str) -> Iterator[Tree]:
+    """Yield the loads of some fields into registers in a row, and the use of them."""
+    registers, words = [], 0
+    for name in (
+        statement.fields if isinstance(statement, Lookup) else filter(None, (*statement.key, statement.value))
+    ):
+        registers.append(_register(words))
+        yield _load(field(name), registers[-1])
+        words += -(-field(name).octets // 4)
+    if isinstance(statement, Update):
+        value = {"sreg_data": registers[-1]} if statement.value else {}
+        yield expression("dynset", {"sreg_key": 1, **value, "op": 1, "set_name": statement.name})
+        return
+    verdict = {"dreg": 0} if statement.verdicts else {}
+    flags = ("NFT_LOOKUP_F_INV",) * statement.differs
+    yield expression(
+        "lookup", {"set": statement.name.replace("{}", endpoint), "sreg": 1, **verdict, "flags": flags}
+    )
+
+
 def _redirected(to: Redirect) -> Iterator[Tree]:
     port = {"data": value_of(to.port.to_bytes(2, "big"))}
     if not to.address:
@@ -193,13 +231,14 @@ def _marked(mark: Mark) -> Iterator[Tree]:
     """Yield the expressions that set a bit of the mark, or compare it."""
     bit = mark.bit.to_bytes(4, sys.byteorder)
     others = (0xFFFFFFFF - mark.bit).to_bytes(4, sys.byteorder)
-    yield expression("meta", {"key": 3, "dreg": 1})
+    value = bit if mark.on else bytes(4)
+    yield expression(mark.of, {"key": 3, "dreg": 1})
     if mark.sets:
-        yield _bits(others, bit)
-        yield expression("meta", {"key": 3, "sreg": 1})
+        yield _bits(others, value)
+        yield expression(mark.of, {"key": 3, "sreg": 1})
     else:
         yield _bits(bit, bytes(4))
-        yield _cmp(bit)
+        yield _cmp(value)
 
 
 def _bits(mask: bytes, xor: bytes) -> Tree:
@@ -216,7 +255,7 @@ def _compared(match: Match) -> Iterator[Tree]:
     """Yield a load and its comparison. Of several bits, one is enough."""
     each = field(match.field)
     yield _load(each, 1)
-    if match.field.endswith(" dport") and "-" in match.value:
+    if match.field.endswith((" dport", " proto-dst")) and "-" in match.value:
         first, last = match.value.split("-")
         yield _cmp(_octets(each, first), 5)
         yield _cmp(_octets(each, last), 3)
@@ -224,7 +263,7 @@ def _compared(match: Match) -> Iterator[Tree]:
     value = _octets(each, match.value)
     if match.field in ("ct state", "ct status", "tcp flags"):  # sets of bits
         yield _bits(value, bytes(len(value)))
-        yield _cmp(bytes(len(value)), 1)
+        yield _cmp(value if match.differs else bytes(len(value)), 1)
         return
     yield _cmp(value, int(match.differs))
 
@@ -258,7 +297,7 @@ def _octets(each: Field, value: str) -> bytes:
         return name[:-1] if name.endswith(b"*") else name.ljust(each.octets, b"\0")
     if "." in value or ":" in value:
         return addresses.from_text(value)
-    number = sum(each.values[word] for word in value.split(",")) if each.values else int(value)
+    number = int(value) if value.isdigit() else sum(each.values[word] for word in value.split(","))
     return number.to_bytes(each.octets, sys.byteorder if each.little else "big")
 
 

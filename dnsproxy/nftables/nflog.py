@@ -10,10 +10,13 @@ import asyncio
 import errno
 import os
 import socket
+from contextlib import closing
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import FirewallError
-from dnsproxy.firewall.ruleset import LOG_GROUP
+from dnsproxy.firewall.elements import SetSpec, TableId
+from dnsproxy.firewall.endpoint import LOG_GROUP
+from dnsproxy.firewall.maps import ORIGINAL_ADDRESSES, ORIGINAL_PORTS, TRANSLATIONS
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import (
     ACK,
@@ -26,9 +29,14 @@ from dnsproxy.linux.netlink import (
     messages,
     text_of,
 )
+from dnsproxy.nftables import packing
+from dnsproxy.nftables.connection import Connection
+from dnsproxy.nftables.messages import ELEMENT_LIST
+from dnsproxy.rules import icmp
+from dnsproxy.rules.compiled import version_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 _NETLINK_NETFILTER = 12  # linux/netlink.h
 _CONFIGURE = 0x0401  # NFULNL_MSG_CONFIG; linux/netfilter/nfnetlink_log.h
@@ -43,6 +51,7 @@ class Refused(NamedTuple):
 
     `sender` is `namespace.name` of an endpoint, `stranger` or `forged`. Addresses are packed, also the MAC
     address, which is empty for an interface without any. `port` is 0 where the protocol has none.
+    Behind DNAT, `target` and `port` are those that the client used, and `translated` the final ones.
     """
 
     sender: str
@@ -51,15 +60,21 @@ class Refused(NamedTuple):
     target: bytes
     protocol: int
     port: int
+    translated: tuple[bytes, int] | None = None
+    icmp_type: int = 0
 
 
-async def follow(tell: Callable[[Refused, float], None], listening: socket.socket | None = None) -> None:
+async def follow(
+    tell: Callable[[Refused, float], None],
+    listening: socket.socket | None = None,
+    table: TableId = ("inet", "dnsproxy"),
+) -> None:
     """Call `tell` for each refused packet, with the time of the loop, until this is cancelled.
 
     FirewallError if another program listens to the log group.
     """
     loop = asyncio.get_running_loop()
-    with listening or _listening() as reports:
+    with listening or _listening() as reports, closing(Connection()) as connection:
         while True:
             try:
                 datagram = await loop.sock_recv(reports, 1 << 16)
@@ -69,7 +84,7 @@ async def follow(tell: Callable[[Refused, float], None], listening: socket.socke
                 continue
             for message in messages(datagram):
                 if message.kind != DONE:  # it ends a datagram with several packets
-                    tell(read(message.body), loop.time())
+                    tell(_before_dnat(message.body, connection, table), loop.time())
             await asyncio.sleep(0)  # queries have their turn between two reports
 
 
@@ -115,8 +130,43 @@ def read(body: bytes) -> Refused:
     packet, hardware = found[_PACKET], found.get(_MAC, b"")
     mac = hardware[4 : 4 + int.from_bytes(hardware[:2])]
     if packet[0] >> 4 == 4:
-        protocol, source, target, at = packet[9], packet[12:16], packet[16:20], packet[0] % 16 * 4
+        protocol, source, target = packet[9], packet[12:16], packet[16:20]
     else:
-        protocol, source, target, at = packet[6], packet[8:24], packet[24:40], 40
-    port = int.from_bytes(packet[at + 2 : at + 4]) if protocol in _PORTS else 0
-    return Refused(text_of(found[_PREFIX]), mac, source, target, protocol, port)
+        protocol, source, target = packet[6], packet[8:24], packet[24:40]
+    header = _transport_header(packet)
+    port = int.from_bytes(header[2:4]) if protocol in _PORTS else 0
+    icmp_type = int.from_bytes(header[:1]) if protocol in icmp.TYPES else 0
+    return Refused(text_of(found[_PREFIX]), mac, source, target, protocol, port, icmp_type=icmp_type)
+
+
+def _transport_header(packet: bytes) -> bytes:
+    return packet[packet[0] % 16 * 4 if packet[0] >> 4 == 4 else 40 :]
+
+
+def _before_dnat(body: bytes, connection: Connection, table: TableId) -> Refused:
+    """Return a refused packet with the destination that the chain dnsproxy/original has noted for it."""
+    refused, header = read(body), _transport_header(packet_of(body))
+    has_ports = refused.protocol in _PORTS
+    ports = (header[:2], header[2:4]) if has_ports else (header[4:6],) * 2  # conntrack takes a ping's ID
+    version = version_of(refused.target)
+
+    def look_up(name: str, *parts: bytes) -> bytes | None:
+        spec = SetSpec(*table, name, version, ports=True, ours=True)
+        key = b"".join(part.ljust(4, b"\0") for part in parts)
+        return connection.find([packing.get_element(spec, key)], _read_value).get(name)
+
+    address = look_up(ORIGINAL_ADDRESSES[version], *ports)
+    port = address and look_up(ORIGINAL_PORTS[version], *ports)
+    if not (address and port):
+        return refused
+    if look_up(TRANSLATIONS[version], refused.source, ports[0], refused.target, address, port) is None:
+        return refused
+    number = int.from_bytes(port) if has_ports else 0
+    return refused._replace(target=address, port=number, translated=(refused.target, refused.port))
+
+
+def _read_value(body: bytes) -> Iterator[tuple[str, bytes]]:
+    """Yield the name of a map, and the value of the element that was asked for; b"" in a set."""
+    found = attributes(body)
+    for element in netlink.nested(found[ELEMENT_LIST]):
+        yield text_of(found[2]), attributes(attributes(element, 0).get(2, b""), 0).get(1, b"")

@@ -20,9 +20,8 @@ from functools import lru_cache
 from struct import Struct
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.elements import comment
-from dnsproxy.firewall.ruleset import MACS, MAPS
+from dnsproxy.firewall.maps import DYNAMIC_SECONDS, DYNAMIC_SIZE, Key, shape
 from dnsproxy.linux.netlink import CREATE, DUMP, Request, attribute
 from dnsproxy.nftables import declarations, expressions
 from dnsproxy.nftables.messages import (
@@ -53,18 +52,25 @@ if TYPE_CHECKING:
 
     from dnsproxy.firewall.chains import Chain, Hook
     from dnsproxy.firewall.elements import Element, SetSpec, TableId
-    from dnsproxy.firewall.ruleset import Firewall, Key
+    from dnsproxy.firewall.ruleset import Firewall
 
 _LIST_LIMIT = 60_000  # octets of elements in one request; the attribute ends at 65,535
 _ORDER = Struct("=I")
-_MAP_KEYS = {"ether_addr": (9, 6), "ipv4_addr": (7, 4), "ipv6_addr": (8, 16)}
+_MAP_KEYS = {
+    "ether_addr": (9, 6),
+    "ipv4_addr": (7, 4),
+    "ipv6_addr": (8, 16),
+    "inet_proto": (12, 1),
+    "inet_service": (13, 2),
+    "verdict": (0xFFFFFF00, 16),
+}
 _FLAGS = {
     **dict.fromkeys((NEW_TABLE, NEW_SET, NEW_CHAIN, NEW_ELEMENTS), CREATE),
     **dict.fromkeys((GET_TABLES, GET_CHAINS, GET_RULES, GET_SETS, GET_ELEMENTS), DUMP),
     NEW_RULE: CREATE | 0x800,  # append
 }
 
-HOOKS = {"prerouting": 0, "input": 1, "forward": 2, "output": 3}
+HOOKS = {"prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
 
 
 # --- Sets and their elements ---
@@ -232,19 +238,32 @@ def delete_table(table: TableId) -> Request:
 
 
 def new_map(table: TableId, name: str) -> Request:
-    """Return the request that creates a map from addresses to chains, or a set of networks."""
-    key_type, key_length = _MAP_KEYS[ruleset.key_type(name)]
-    verdicts = name in MAPS
-    attributes = [
+    """Return the request that creates a map or a set of the ruleset."""
+    types = shape(name)
+    flags = ("NFT_SET_MAP",) * bool(types.value) + ("NFT_SET_INTERVAL",) * types.interval
+    attributes: list[tuple[str, object]] = [
         ("NFTA_SET_TABLE", table[1]),
         ("NFTA_SET_NAME", name),
-        ("NFTA_SET_FLAGS", ("NFT_SET_MAP",) * verdicts + ("NFT_SET_INTERVAL",) * (name != MACS)),
-        ("NFTA_SET_KEY_TYPE", key_type),
-        ("NFTA_SET_KEY_LEN", key_length),
-        *((("NFTA_SET_DATA_TYPE", 0xFFFFFF00), ("NFTA_SET_DATA_LEN", 16)) if verdicts else ()),
+        ("NFTA_SET_FLAGS", flags + ("NFT_SET_TIMEOUT", "NFT_SET_EVAL") * types.dynamic),
+        *zip(("NFTA_SET_KEY_TYPE", "NFTA_SET_KEY_LEN"), _concatenated(types.key), strict=True),
         ("NFTA_SET_ID", 1),
     ]
+    if types.value:
+        attributes += zip(
+            ("NFTA_SET_DATA_TYPE", "NFTA_SET_DATA_LEN"), _concatenated(types.value), strict=True
+        )
+    if types.dynamic:
+        attributes.append(("NFTA_SET_TIMEOUT", DYNAMIC_SECONDS * 1000))
+        attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_SIZE", DYNAMIC_SIZE)]}))
     return _about(f"map {name} of table", table, NEW_SET, declarations.packed(declarations.Set, attributes))
+
+
+def _concatenated(types: Sequence[str]) -> tuple[int, int]:
+    """Return nft's number and the length of some types in a row. Of several, each takes whole words."""
+    packed = length = 0
+    for number, octets in map(_MAP_KEYS.__getitem__, types):
+        packed, length = packed << 6 | number, length + (octets if len(types) == 1 else octets + 3 & ~3)
+    return packed, length
 
 
 def new_chain(table: TableId, name: str, hook: Hook | None) -> Request:
@@ -295,7 +314,9 @@ def _rules_of(chain: str, table: str) -> bytes:
 def listing(kind: int, table: TableId, name: str = "") -> Request:
     """Return the request that lists tables, chains, rules or sets of a table, or the elements of a map."""
     body = b""
-    if kind == GET_RULES:
+    if kind == GET_RULES and name:  # of one chain
+        body = declarations.patched(_rules_of, name, table[1])
+    elif kind == GET_RULES:
         body = declarations.packed(declarations.Rule, [("NFTA_RULE_TABLE", table[1])])
     elif kind == GET_SETS:
         body = declarations.packed(declarations.Set, [("NFTA_SET_TABLE", table[1])])

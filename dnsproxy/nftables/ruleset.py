@@ -19,8 +19,10 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from dnsproxy.errors import FirewallError
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import Chain, Hook
+from dnsproxy.firewall.common import COUNTED
 from dnsproxy.firewall.elements import SetSpec
-from dnsproxy.firewall.ruleset import MACS, MAPS, Firewall
+from dnsproxy.firewall.maps import MAPS, Key, shape
+from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.nftables import expressions, messages, packing
 from dnsproxy.nftables.connection import Refusal
@@ -39,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from dnsproxy.firewall.elements import TableId
-    from dnsproxy.firewall.ruleset import Change, Key
+    from dnsproxy.firewall.ruleset import Change
     from dnsproxy.linux.netlink import Request
     from dnsproxy.nftables.connection import Connection
     from dnsproxy.nftables.sets import NftSets
@@ -99,6 +101,10 @@ class NftFirewall:
         found = await self._sets.run(self._main.check, wanted)
         return found + await self._sets.run(self._bridges.check, ruleset.bridged(wanted))
 
+    async def refused(self) -> dict[str, int]:
+        """Return the kernel's numbers of refused and of forged packets."""
+        return {reason: await self._sets.run(self._main.count, chain) for reason, chain in COUNTED.items()}
+
     async def remove(self) -> bool:
         """Delete the tables with everything in them; tell whether there was something."""
         found = await self._sets.run(self._main.remove)
@@ -130,7 +136,7 @@ class _Table:
             try:
                 self._connection.transact([*renewed, packing.new_table(self.id, _OWNER | _PERSIST), *maps])
             except Refusal as refusal:
-                if refusal.number != errno.EOPNOTSUPP:
+                if refusal.number not in (errno.EOPNOTSUPP, errno.EINVAL):  # the latter before Linux 5.12
                     raise
                 self._owned = False
         if not self._owned:
@@ -181,6 +187,15 @@ class _Table:
         self._there = self._read(wanted)
         return ruleset.differences(self._there, wanted)
 
+    def count(self, chain: str) -> int:
+        """Return the packets that the counters of a chain have seen."""
+        rules = self._list(GET_RULES, _read_rule, chain).values()
+        parts = (attributes(part, 0) for rule in rules for part in nested(rule))
+        # Of an expression, 1 is the name and 2 the data; of a counter, 2 are the packets.
+        return sum(
+            int.from_bytes(attributes(part[2], 0)[2]) for part in parts if text_of(part[1]) == "counter"
+        )
+
     def remove(self) -> bool:
         """Delete the table with our firewall; a table with sets only stays. Tell whether it was deleted."""
         self._there = None
@@ -200,7 +215,7 @@ class _Table:
             rules.setdefault(chain, []).append(packed)
         chains = {name: _recognised(name, hook, rules[name], wanted) for name, hook in hooks.items()}
         maps = {
-            name: _ranges(name, self._list(GET_ELEMENTS, _read_element, name))
+            name: {} if shape(name).dynamic else _ranges(name, self._list(GET_ELEMENTS, _read_element, name))
             for name in self._list(GET_SETS, _read_map)
         }
         return Firewall(self.id, chains, maps)
@@ -302,7 +317,7 @@ def _read_element(body: bytes) -> Iterator[tuple[tuple[bytes, bool], str]]:
 def _ranges(name: str, elements: dict[tuple[bytes, bool], str]) -> dict[Key, str]:
     """Return the elements of a map with the end of each interval."""
     found = sorted(elements.items())
-    if name == MACS:
+    if not shape(name).interval:
         return {(key, b""): chain for (key, _), chain in found}
     ends = [key for (key, _), _ in found[1:]] + [b""]
     return {(key, end): chain for ((key, starts), chain), end in zip(found, ends, strict=False) if starts}

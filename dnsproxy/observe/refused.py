@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.firewall.elements import comment
-from dnsproxy.firewall.ruleset import EVENTS
+from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.proxy.events import ConnectionEvent
 from dnsproxy.proxy.seen import NAMES as KNOWN
 

@@ -103,7 +103,7 @@ def test_networks_become_ranges_that_do_not_touch(networks, without, ranges):
 
 def test_endpoints_with_the_same_networks_share_one_set():
     found = wanted(force(TV, CI, restricted=["tv"], denied=(to("10.0.0.0/8", "fd00::/8"),)), INSIDE)
-    assert len(found.maps.keys() - ruleset.MAPS.keys()) == 2
+    assert len(found.maps.keys() - wanted(force(TV, CI), INSIDE).maps.keys()) == 2
 
 
 def test_only_restricted_endpoints_have_sets():

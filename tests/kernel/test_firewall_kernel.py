@@ -32,7 +32,7 @@ from firewall_world import (
     force,
     world,
 )
-from netns import network_namespace
+from netns import linux_from, needs_linux, network_namespace
 
 from dnsproxy.demo.lab import wait_for
 from dnsproxy.errors import FirewallError
@@ -93,7 +93,7 @@ def element(name, address, port=None, kind="tcp"):
 async def daemon(net):
     made = Daemon(net)
     try:
-        assert await made.firewall.claim()
+        assert await made.firewall.claim() or not linux_from(6, 9)
         yield made
         await made.firewall.remove()
     finally:
@@ -191,7 +191,7 @@ async def test_other_networks_take_the_place_of_the_former_ones(net, daemon):
         found = [ask(net.tv, each[version]) for each in (SERVER, OTHER) for version in (4, 6)]
         assert found == (["web"] * 2 + ["refused"] * 2)[:: 1 if reached is SERVER else -1]
     await follow(daemon, {"allow": []})
-    assert not re.search(r"set dnsproxy/", net.router.run("nft", "list", "ruleset").stdout)
+    assert not re.search(r"set dnsproxy/\w+\.", net.router.run("nft", "list", "ruleset").stdout)
 
 
 @asynccontextmanager
@@ -552,6 +552,7 @@ def ask_as_proxy(group, ns, *place):
 
 
 @families
+@needs_linux(5, 13, "firewall.host")
 async def test_a_restricted_host_still_tells_a_server_that_its_answer_is_too_big(net, daemon, group, version):
     host = Settings(inside=("br0",), host=True, cgroup=f"/{group.name}")
     await daemon.enforce(THE_TV, restricted=["host"], settings=host)
@@ -572,6 +573,7 @@ async def test_a_restricted_host_still_tells_a_server_that_its_answer_is_too_big
 
 @families
 @kinds
+@needs_linux(5, 13, "firewall.host")
 async def test_this_host_is_a_client_like_others_and_the_proxy_is_exempt(net, daemon, group, version, kind):
     host = Settings(inside=("br0",), host=True, port=5353, cgroup=f"/{group.name}")
     await daemon.enforce(THE_TV, restricted=["host", "tv"], settings=host)
@@ -601,6 +603,9 @@ async def test_services_of_this_host_are_reached_by_link_local_addresses_too(net
 # --- The kernel keeps it ---
 
 
+owned_tables = needs_linux(6, 9, "tables that the kernel keeps for their owner")
+
+
 def governs(net):
     return [ask(net.tv, SERVER[4]), ask(net.tv, OTHER[4]), ask(net.odd, SERVER[6])] == [
         "web",
@@ -609,6 +614,7 @@ def governs(net):
     ]
 
 
+@owned_tables
 async def test_flushing_the_ruleset_lets_no_packet_pass(net, daemon):
     await daemon.enforce(THE_TV, restricted=["tv"])
     await daemon.open("tv", SERVER[4])
@@ -621,6 +627,7 @@ async def test_flushing_the_ruleset_lets_no_packet_pass(net, daemon):
     assert await daemon.firewall.check(daemon.wanted) == []
 
 
+@owned_tables
 async def test_it_governs_without_its_writer_and_the_next_one_takes_it_over_as_it_is(net, daemon):
     await daemon.enforce(THE_TV, restricted=["tv"])
     await daemon.open("tv", SERVER[4])
@@ -637,6 +644,7 @@ async def test_it_governs_without_its_writer_and_the_next_one_takes_it_over_as_i
     daemon.__dict__.update(after.__dict__)
 
 
+@owned_tables
 async def test_a_second_daemon_is_refused_unless_it_is_given_the_socket(net, daemon):
     await daemon.enforce(THE_TV, restricted=["tv"])
     second = Daemon(net)
@@ -734,9 +742,14 @@ def nft(*arguments, text=None):
 
 def lines(listed):
     """Return what nft lists without order and comments."""
-    return sorted(line for each in listed.split("\n") if (line := each.partition(" # ")[0].strip()))
+    return sorted(
+        line
+        for each in re.sub(r"packets \d+ bytes \d+", "", listed).split("\n")
+        if (line := each.partition(" # ")[0].strip())
+    )
 
 
+@needs_linux(5, 13, "firewall.host")
 async def test_the_text_is_what_nft_lists_and_both_can_be_loaded(net, daemon, group):
     """So a saved ruleset with our table in it loads at the next boot.
 
@@ -748,7 +761,9 @@ async def test_the_text_is_what_nft_lists_and_both_can_be_loaded(net, daemon, gr
     networks = ((ip_network("10.0.0.0/8"), (ip_network("10.1.0.1"),)), (ip_network("::/0"), ()))
     peers = Peers(networks=networks, entities=ENTITIES)
     ports = PortRange(6, 80, 80), PortRange(17, 8000, 8010), PortRange(132, 0, 65535)
+    ports += PortRange(1, 8, 8), PortRange(58, 128, 128), PortRange(47, 0, 65535)
     more = {"denied": (Access(None, EVERY_PORT, peers),), "opened": (Access(None, ports, peers),)}
+    more["protocols"] = frozenset({1, 58, 132})
     await daemon.enforce(THE_TV, THE_CI, rest, restricted=["ci"], settings=everywhere, **more)
     taken = re.compile(r"flags owner|socket cgroupv2 level 1 \S+")
     listed = taken.sub("", net.router.run("nft", "list", "ruleset").stdout)

@@ -13,7 +13,7 @@ import threading
 import time
 
 import pytest
-from netns import network_namespace
+from netns import linux_from, needs_linux, network_namespace
 
 from dnsproxy.errors import Cause, RightsError, SetError
 from dnsproxy.firewall.elements import (
@@ -34,6 +34,11 @@ from dnsproxy.nftables.sets import NftSets
 from dnsproxy.wire import names
 
 pytestmark = pytest.mark.kernel
+
+destroying = needs_linux(6, 3, "DESTROYSETELEM")
+both_ways = pytest.mark.parametrize(
+    "destroys", [pytest.param(True, marks=destroying), False], ids=["destroy", "before-6.3"]
+)
 
 FOUR = SetSpec("inet", "dnsproxy", "github4", 4, ports=False, ours=True)
 SIX = SetSpec("inet", "dnsproxy", "github6", 6, ports=False, ours=True)
@@ -247,7 +252,7 @@ async def test_in_a_set_with_a_default_timeout_our_elements_do_not_expire(sets):
     assert await sets.read(USERS) == {four(1).key: "a.example."}  # the others may vanish at any moment
 
 
-@pytest.mark.parametrize("destroys", [True, False], ids=["destroy", "before-6.3"])
+@both_ways
 async def test_the_kernel_ends_the_elements_of_a_grant_and_they_are_read_back_until_then(sets, destroys):
     end = int(time.clock_gettime(time.CLOCK_BOOTTIME)) + 600
     spec = endpoint_set(("inet", "dnsproxy"), "default/ci", 4, ports=False, until=end)
@@ -261,7 +266,7 @@ async def test_the_kernel_ends_the_elements_of_a_grant_and_they_are_read_back_un
     assert 500 < element["elem"]["expires"] <= element["elem"]["timeout"] <= 600
 
 
-@pytest.mark.parametrize("destroys", [True, False], ids=["destroy", "before-6.3"])
+@both_ways
 async def test_an_element_that_others_gave_a_timeout_stays_once_it_is_ours(sets, destroys):
     load("table inet fw4 { set github { type ipv4_addr; flags timeout; }\n }")
     nft("add", "element", *str(USERS).split(), "{ 192.0.2.1 timeout 1h }")
@@ -274,7 +279,7 @@ async def test_an_element_that_others_gave_a_timeout_stays_once_it_is_ours(sets,
     assert listed(USERS) == [{"elem": {"val": "192.0.2.1", "comment": "a.example."}}]
 
 
-@pytest.mark.parametrize("destroys", [True, False], ids=["destroy", "before-6.3"])
+@both_ways
 async def test_a_permanent_element_of_the_users_keeps_its_comment_in_a_set_with_timeouts(sets, destroys):
     load("table inet fw4 { set github { type ipv4_addr; flags timeout; }\n }")
     nft(
@@ -378,10 +383,10 @@ async def test_the_commands_that_stand_for_a_change_make_the_same_change(sets):
         assert listed(spec) == []
 
 
-@pytest.mark.parametrize("destroys", [True, False], ids=["destroy", "before-6.3"])
+@both_ways
 async def test_what_is_missing_is_deleted_and_what_exists_is_added_without_error(sets, destroys):
     await sets.ensure(OURS)
-    assert sets._destroys is True, "these kernels have DESTROYSETELEM"
+    assert sets._destroys or not linux_from(6, 3)
     sets._destroys = destroys
     await sets.commit([], [four(1), four(1), four(2)])
     await sets.commit([four(2), four(2), four(3)], [four(1, "other.example."), four(4)])
@@ -391,7 +396,7 @@ async def test_what_is_missing_is_deleted_and_what_exists_is_added_without_error
     assert [listed(spec) for spec in OURS[1:]] == [[], [], [], []]
 
 
-@pytest.mark.parametrize("destroys", [True, False], ids=["destroy", "before-6.3"])
+@both_ways
 async def test_deletes_come_before_adds(sets, destroys):
     await sets.ensure([FOUR])
     sets._destroys = destroys
@@ -445,7 +450,7 @@ def longest(count: int) -> list[Element]:
     return [Element(SIX_PORTS, key_of(n.to_bytes(16, "big"), 6, 443), "x" * 127) for n in range(count)]
 
 
-@pytest.mark.parametrize("destroys", [True, False], ids=["destroy", "before-6.3"])
+@both_ways
 async def test_a_thousand_of_the_longest_elements_go_and_come_in_one_transaction(sets, destroys):
     await sets.ensure([SIX_PORTS])
     sets._destroys = destroys
@@ -593,7 +598,7 @@ FOREIGN = {
     "flush set": lambda: nft("flush", "set", "inet", "dnsproxy", "github4"),
     "delete element": lambda: nft("delete", "element", "inet", "dnsproxy", "github4", "{ 192.0.2.1 }"),
     "add element": lambda: nft("add", "element", "inet", "dnsproxy", "github4", "{ 192.0.2.7 }"),
-    "destroy element": destroy_by_another_program,
+    "destroy element": pytest.param(destroy_by_another_program, marks=destroying),
 }
 
 

@@ -34,7 +34,7 @@ def test_a_packet_of_ipv4_is_read_also_behind_options(options, protocol, port):
         + bytes(options)
     )
     found = nflog.read(message(head + b"\x12\x34\x01\xbb"))
-    assert found == Refused("default.tv", MAC, one, other, protocol, port)
+    assert found == Refused("default.tv", MAC, one, other, protocol, port, icmp_type=18 * (protocol == 1))
 
 
 def test_a_packet_of_ipv6_from_an_interface_without_mac_addresses_is_read():

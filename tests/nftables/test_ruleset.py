@@ -8,6 +8,7 @@ from dnsproxy.firewall.ruleset import Firewall, Settings, changes, endpoint_rule
 from dnsproxy.linux.netlink import attribute, attributes
 from dnsproxy.nftables import expressions, messages, ruleset
 from dnsproxy.nftables.connection import Refusal
+from dnsproxy.rules.fields import PortRange
 from dnsproxy.rules.peers import EVERY_KIND, Access, Connections, Peers, SetKind
 
 # What the kernel does with it is tested in tests/kernel/test_firewall_kernel.py.
@@ -61,7 +62,7 @@ def test_rules_that_nobody_knows_are_no_rules_of_ours():
 def test_the_sets_of_an_endpoint_that_is_gone_are_found_by_its_rules():
     """It went while no daemon ran, so nobody knows its policy any more."""
     goal = wanted(force(), SETTINGS)
-    networks = Access(None, ((6, 80, 80),), Peers(anyone=True))
+    networks = Access(None, (PortRange(6, 80, 80),), Peers(anyone=True))
     for connections, kinds, count in (
         (Connections(True, opened=(networks,)), EVERY_KIND, 4),
         (Connections(True), (SetKind(True, 6),), 1),

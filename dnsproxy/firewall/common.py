@@ -1,0 +1,214 @@
+"""The chains that all endpoints share: the way of a packet up to its endpoint's chain, and the refusal."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dnsproxy.firewall import intercept
+from dnsproxy.firewall.chains import (
+    ACCEPT,
+    DROP,
+    PROHIBITED,
+    RESET,
+    Chain,
+    Counter,
+    Hook,
+    Lookup,
+    Mark,
+    Match,
+    Update,
+    Verdict,
+)
+from dnsproxy.firewall.endpoint import BEHIND_DNAT, IP, REFUSE, report
+from dnsproxy.firewall.maps import (
+    BINDINGS,
+    BOUND,
+    CLIENTS,
+    MACHINES,
+    MACS,
+    NEIGHBOURS,
+    ORIGINAL_ADDRESSES,
+    ORIGINAL_PORTS,
+    TRANSLATIONS,
+)
+
+if TYPE_CHECKING:
+    from dnsproxy.firewall.chains import Rule
+    from dnsproxy.firewall.settings import Settings
+
+# Bits of a packet's mark.
+# The sysctl bridge-nf-call-iptables, which Docker sets, brings packets between two ports of a bridge to the
+# chains for routed ones. They look the same there, so a table of the family "bridge" marks them on their way.
+BRIDGED = 0x10000000
+# No route leads back to the sender through its interface. Before Linux 5.19 only prerouting can test that,
+# and there DHCP and bridged packets must not be dropped yet.
+UNROUTABLE = 0x20000000
+
+# Bits of a connection's mark. An ordinary allowed connection has none of them.
+MIDSTREAM = 0x10000000  # TCP that was first seen after its handshake: nobody knows who opened it
+REVOKED = 0x20000000  # it was allowed once, and is not any more
+LOGIN = 0x40000000  # a stranger had it open to this host when the daemon started
+
+COUNTED = {"refused": "dnsproxy/refuse", "forged": "dnsproxy/forged"}  # chains that begin with a counter
+
+_BEFORE_MANGLE, _LAST = -160, 1000  # priorities: no usual chain can overwrite UNROUTABLE between the two
+
+
+def _accept(field: str, *values: str) -> tuple[Rule, ...]:
+    return tuple((Match(field, value), ACCEPT) for value in values)
+
+
+def _goto(chain: str) -> Verdict:
+    return Verdict("goto", f"dnsproxy/{chain}")
+
+
+_NEW, _ESTABLISHED = Match("ct state", "new"), Match("ct state", "established")
+_NO_SYN = Match("tcp flags", "syn", differs=True)
+_PICKED_UP: Rule = (_NEW, _NO_SYN, Mark(MIDSTREAM, sets=True, of="ct"))
+_REPLY: Rule = (
+    Match("ct state", "established,related"),
+    Match("ct direction", "reply"),
+    Mark(MIDSTREAM, of="ct", on=False),
+    ACCEPT,
+)
+_FORGED: Rule = (Mark(UNROUTABLE), _goto("forged"))
+_NOTE_ORIGINAL: Rule = (*BEHIND_DNAT, Verdict("jump", "dnsproxy/original"))
+_DISCOVERY = ("nd-neighbor-solicit", "nd-neighbor-advert", "nd-router-solicit")
+_LISTENERS = ("mld-listener-report", "mld-listener-done", "mld2-listener-report")
+_DHCP = (("68", "67"), ("67", "68"), ("546", "547"), ("547", "546"))  # as a client and as a server
+
+
+def chains(settings: Settings, host_chain: str) -> dict[str, Chain]:
+    """Return the shared chains; `host_chain` is that of the endpoint of this host."""
+    arriving = (
+        (Mark(REVOKED, of="ct"), Match("ct direction", "reply"), Match("meta l4proto", "udp"), DROP),
+        *_on("iifname", settings, (Match("fib saddr . iif oif", "missing"), Mark(UNROUTABLE, sets=True))),
+    )
+    # A packet of the client has passed, so the flow is allowed again.
+    allowed = (
+        Mark(REVOKED, of="ct"),
+        _ESTABLISHED,
+        Match("ct direction", "original"),
+        Mark(REVOKED, sets=True, of="ct", on=False),
+    )
+    picked_up = [(Match("iifname", '"lo"', differs=True), *_PICKED_UP)] if settings.host else []
+    refuse = (
+        (Counter(),),
+        (_ESTABLISHED, Mark(REVOKED, sets=True, of="ct"), *_NOTE_ORIGINAL),
+        # The kernel does not translate back the reset of a connection that does not exist yet.
+        (_NEW, Match("ct status", "dnat"), PROHIBITED),
+        (Match("meta l4proto", "tcp"), RESET),
+        (PROHIBITED,),
+    )
+    return {
+        "dnsproxy/arriving": Chain(arriving, hook=Hook("filter", "prerouting", _LAST)),
+        "dnsproxy/leaving": Chain((allowed,), hook=Hook("filter", "postrouting", 0)),
+        "dnsproxy/refuse": Chain(refuse),
+        "dnsproxy/original": Chain(_originals()),
+        **(_inside(settings) if settings.inside else {}),
+        "dnsproxy/input": Chain(
+            (*picked_up, *_on("iifname", settings, (_goto("services"),))),
+            hook=Hook("filter", "input", _BEFORE_MANGLE),
+        ),
+        **(_host(settings, host_chain) if settings.host else {}),
+    }
+
+
+def _on(field: str, settings: Settings, rule: Rule) -> tuple[Rule, ...]:
+    """Return a rule once for each inside interface."""
+    return tuple((Match(field, f'"{name}"'), *rule) for name in settings.inside)
+
+
+def _originals() -> tuple[Rule, ...]:
+    """Return the rules that note the destination before DNAT, for events.
+
+    A report has the translated packet only, and a refused connection never enters conntrack's table.
+    """
+    rules = []
+    for version, ip in IP.items():
+        ports = "ct original proto-src", "ct reply proto-src"
+        address, port = f"ct original {ip} daddr", "ct original proto-dst"
+        whole = f"ct original {ip} saddr", ports[0], f"ct reply {ip} saddr", address, port
+        updates = (
+            Update(TRANSLATIONS[version], whole),
+            Update(ORIGINAL_ADDRESSES[version], ports, address),
+            Update(ORIGINAL_PORTS[version], ports, port),
+        )
+        protocols = "tcp", "udp", "sctp", "icmp" if version == 4 else "ipv6-icmp"
+        rules += [(Match("meta l4proto", protocol), *updates) for protocol in protocols]
+    return tuple(rules)
+
+
+def _inside(settings: Settings) -> dict[str, Chain]:
+    """Return the chains that see packets of clients."""
+    forward = (
+        (Mark(BRIDGED), Match("meta oifkind", '"bridge"'), ACCEPT),
+        *_on("oifname", settings, _PICKED_UP),
+        *_on("iifname", settings, (_goto("clients"),)),
+    )
+    ports = intercept.ports(settings)
+    services = (
+        *_accept("udp dport", "67", "547"),  # a client without an address sends from 0.0.0.0 or ::
+        *_accept("icmpv6 type", *_DISCOVERY, *_LISTENERS),
+        *_accept("meta l4proto", "igmp"),
+        _FORGED,
+        *(
+            (Match(f"{protocol} dport", port), _goto("query"))
+            for protocol in ("udp", "tcp")
+            for port in ports
+        ),
+        *_accept("icmp type", "echo-request"),
+        *_accept("icmpv6 type", "echo-request"),
+        (_goto("clients"),),
+    )
+    # The proxy knows a machine by its address. So a query must come from the machine that has this address.
+    borrowed = (
+        (Lookup((f"{ip} saddr",), addresses[version]), wrong_sender, _goto("forged"))
+        for version, ip in IP.items()
+        for addresses, wrong_sender in (
+            (BOUND, Lookup((f"{ip} saddr", "ether saddr"), BINDINGS[version], differs=True)),
+            (NEIGHBOURS, Lookup(("ether saddr",), MACHINES)),
+        )
+    )
+    # Any router on the way, with or without an endpoint, may tell the server that its packets are too big.
+    about_allowed = Match("ct state", "related"), Mark(REVOKED, of="ct", on=False)
+    clients = (
+        _FORGED,
+        _REPLY,
+        (*about_allowed, Match("icmp type", "destination-unreachable"), Match("icmp code", "4"), ACCEPT),
+        (*about_allowed, Match("icmpv6 type", "packet-too-big"), ACCEPT),
+        (_NEW, *_NOTE_ORIGINAL),
+        (Lookup(("ether saddr",), MACS, verdicts=True),),
+        *((Lookup((f"{ip} saddr",), CLIENTS[version], verdicts=True),) for version, ip in IP.items()),
+        (_goto("stranger"),),
+    )
+    return {
+        "dnsproxy/forward": Chain(forward, hook=Hook("filter", "forward", _BEFORE_MANGLE)),
+        "dnsproxy/services": Chain(services),
+        "dnsproxy/query": Chain((*borrowed, (ACCEPT,))),
+        "dnsproxy/clients": Chain(clients),
+        "dnsproxy/stranger": Chain(((Mark(LOGIN, of="ct"), _NO_SYN, ACCEPT), report("stranger"), (REFUSE,))),
+        "dnsproxy/forged": Chain(((Counter(),), report("forged"), (DROP,))),
+    }
+
+
+def _host(settings: Settings, host_chain: str) -> dict[str, Chain]:
+    """Return the chains that see packets of this host's own programs."""
+    errors = ("destination-unreachable", "time-exceeded", "parameter-problem")
+    output = (
+        *_accept("fib daddr type", "local"),
+        *intercept.exempt(settings),
+        _REPLY,
+        (
+            Mark(MIDSTREAM, of="ct"),
+            Match("ct state", "related"),
+            ACCEPT,
+        ),  # our own refusal of such a connection
+        *((Match("udp sport", own), Match("udp dport", other), ACCEPT) for own, other in _DHCP),
+        *_accept("icmpv6 type", *_DISCOVERY, "nd-router-advert", *_LISTENERS, *errors, "packet-too-big"),
+        *_accept("icmp type", *errors),
+        *_accept("meta l4proto", "igmp"),
+        (_NEW, *_NOTE_ORIGINAL),
+        (Verdict("goto", host_chain),),
+    )
+    return {"dnsproxy/output": Chain(output, hook=Hook("filter", "output", 0))}

@@ -1,0 +1,182 @@
+"""The sets and maps that are part of the ruleset: names, types and keys. Learned addresses: elements.py."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from hashlib import blake2b
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+from dnsproxy.firewall.chains import block
+from dnsproxy.firewall.elements import VERSIONS
+from dnsproxy.rules.compiled import version_of
+from dnsproxy.wire.addresses import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.peers import Peers
+    from dnsproxy.wire.addresses import Network
+
+MACS, CLIENTS = "dnsproxy/macs", {4: "dnsproxy/clients4", 6: "dnsproxy/clients6"}
+MAPS = {MACS: "ether_addr", CLIENTS[4]: "ipv4_addr", CLIENTS[6]: "ipv6_addr"}  # name -> type of its keys
+
+# The neighbour table as the proxy has it. MACHINES are the MAC addresses of endpoints, BOUND the addresses
+# that they have now, BINDINGS both together, and NEIGHBOURS the addresses of all other machines.
+MACHINES = "dnsproxy/machines"
+NEIGHBOURS = {version: f"dnsproxy/neighbours{version}" for version in VERSIONS}
+BOUND = {version: f"dnsproxy/bound{version}" for version in VERSIONS}
+BINDINGS = {version: f"dnsproxy/bindings{version}" for version in VERSIONS}
+_NEIGHBOUR_SETS = (MACHINES, *NEIGHBOURS.values(), *BOUND.values(), *BINDINGS.values())
+
+# The kernel notes connections behind DNAT here, for events. Two maps lead from both ports after DNAT to the
+# original destination. Ports are not unique, so TRANSLATIONS confirms the result: it has the sender, the
+# final and the original destination. One map would do, but nft 1.0.6 cannot load a rule that fills it.
+TRANSLATIONS = {version: f"dnsproxy/translations{version}" for version in VERSIONS}
+ORIGINAL_ADDRESSES = {version: f"dnsproxy/original-address{version}" for version in VERSIONS}
+ORIGINAL_PORTS = {version: f"dnsproxy/original-port{version}" for version in VERSIONS}
+ORIGINALS = (*TRANSLATIONS.values(), *ORIGINAL_ADDRESSES.values(), *ORIGINAL_PORTS.values())
+DYNAMIC_SIZE, DYNAMIC_SECONDS = 65_535, 5
+
+# The first address of a range and the one after it, which is b"" at the end of all addresses; or a whole
+# key and b"".
+Key: TypeAlias = tuple[bytes, bytes]
+# The first address of a prefix, its length, the address after it (as in a key), and the chain or word for it.
+Owned: TypeAlias = tuple[bytes, int, bytes, str]
+
+
+class Shape(NamedTuple):
+    """The types of a set's key, and of a map's value. A `dynamic` one is filled by rules."""
+
+    key: tuple[str, ...]
+    value: tuple[str, ...] = ()
+    interval: bool = False
+    dynamic: bool = False
+
+
+def key_type(name: str) -> str:
+    """Return the type of the addresses in a map or set."""
+    if name == MACHINES:
+        return "ether_addr"
+    return MAPS.get(name) or {"4": "ipv4_addr", "6": "ipv6_addr"}[name[-1]]
+
+
+def shape(name: str) -> Shape:
+    """Return the types of a map or set."""
+    address, port = key_type(name), "inet_service"
+    if name in MAPS:
+        return Shape((address,), ("verdict",), interval=address != "ether_addr")
+    if name in TRANSLATIONS.values():
+        return Shape((address, port, address, address, port), dynamic=True)
+    if name in ORIGINALS:
+        value = port if name in ORIGINAL_PORTS.values() else address
+        return Shape((port, port), (value,), dynamic=True)
+    if name in BINDINGS.values():
+        return Shape((address, "ether_addr"))
+    return Shape((address,), interval=name not in _NEIGHBOUR_SETS)
+
+
+def neighbour_sets(
+    endpoints: Iterable[Endpoint], macs: Mapping[bytes, bytes]
+) -> dict[str, Mapping[Key, str]]:
+    """Return the sets for a neighbour table, which has the MAC address of each packed address."""
+    sets: dict[str, dict[Key, str]] = {name: {} for name in _NEIGHBOUR_SETS}
+    owners = {mac: endpoint for endpoint in endpoints for mac in endpoint.macs}
+    sets[MACHINES] = {(mac, b""): "" for mac in owners}
+    for address, mac in macs.items():
+        version, owner = version_of(address), owners.get(mac)
+        sets[(BOUND if owner else NEIGHBOURS)[version]][address, b""] = ""
+        for sibling in owner.macs if owner else ():  # a laptop may answer ARP on one link and send on another
+            sets[BINDINGS[version]][address + sibling + bytes(2), b""] = ""  # padded to whole words
+    return {**sets}
+
+
+@lru_cache(1024)
+def network_sets(peers: Peers) -> Mapping[str, Mapping[Key, str]]:
+    """Return a set of ranges for each family. Its name stands for the content, which never changes."""
+    found = {}
+    for version in VERSIONS:
+        ranges = _ranges([each for each in peers.networks if each[0].version == version])
+        if ranges:
+            content = blake2b(repr(ranges).encode(), digest_size=8).hexdigest()
+            found[f"dnsproxy/{content}.{version}"] = dict.fromkeys(ranges, "")
+    return found
+
+
+def _ranges(networks: Iterable[tuple[Network, Iterable[Network]]]) -> list[Key]:
+    """Return the addresses of some networks, each without its exceptions, as ranges that do not touch."""
+    found: list[Key] = []
+    for first, after in sorted(
+        key
+        for network, without in networks
+        for key, owner in disjoint([owned(network, "in"), *(owned(each, "out") for each in without)]).items()
+        if owner == "in"
+    ):
+        if found and (not found[-1][1] or first <= found[-1][1]):
+            before, end = found.pop()
+            found.append((before, end and after and max(end, after)))
+        else:
+            found.append((first, after))
+    return found
+
+
+def owned(prefix: Network, owner: str) -> Owned:
+    """Return a prefix with its owner, as `disjoint` takes it."""
+    bits, first = prefix.max_prefixlen, int(prefix.network_address)
+    after = first + (1 << bits - prefix.prefixlen)
+    end = b"" if after >> bits else after.to_bytes(bits // 8)
+    return first.to_bytes(bits // 8), prefix.prefixlen, end, owner
+
+
+def disjoint(prefixes: Iterable[Owned]) -> dict[Key, str]:
+    """Return ranges that do not overlap: each address belongs to the longest prefix that has it."""
+    found: dict[Key, str] = {}
+    outer: list[tuple[bytes, str]] = []  # the prefixes around the present address: end and owner
+    at = b""
+    for first, _, after, owner in [*sorted(prefixes), (_END, 0, b"", "")]:
+        while outer and (outer[-1][0] or _END) <= first:
+            end, inner = outer.pop()
+            if at != end:
+                found[at, end] = inner
+            at = end
+        if outer and at != first:
+            found[at, first] = outer[-1][1]
+        at = first
+        outer.append((after, owner))
+    return found
+
+
+_END = b"\xff" * 17  # greater than every address
+
+
+def map_text(name: str, elements: Mapping[Key, str]) -> Sequence[str]:
+    """Return the lines that declare a map or set."""
+    types = shape(name)
+    lines = ["type " + " : ".join(" . ".join(part) for part in (types.key, types.value) if part)]
+    if types.interval:
+        lines.append("flags interval")
+    if types.dynamic:
+        lines += [f"size {DYNAMIC_SIZE}", "flags dynamic,timeout", f"timeout {DYNAMIC_SECONDS}s"]
+    if elements:
+        texts = (
+            key_text(name, key) + (f" : goto {chain}" if chain else "") for key, chain in elements.items()
+        )
+        lines.append(f"elements = {{ {', '.join(texts)} }}")
+    return block(f"{'map' if types.value else 'set'} {name}", lines)
+
+
+def key_text(name: str, key: Key) -> str:
+    """Return a MAC address, an address, a prefix or a range as nft writes it."""
+    first, after = key
+    if key_type(name) == "ether_addr":
+        return first.hex(":")
+    if name in BINDINGS.values():
+        return f"{to_text(first[:-8])} . {first[-8:-2].hex(':')}"
+    if not shape(name).interval:
+        return to_text(first)
+    start = int.from_bytes(first)
+    size = (int.from_bytes(after) if after else 1 << 8 * len(first)) - start
+    if size & (size - 1) or start % size:
+        return f"{to_text(first)}-{to_text((start + size - 1).to_bytes(len(first)))}"
+    length = 8 * len(first) + 1 - size.bit_length()
+    return to_text(first) if size == 1 else f"{to_text(first)}/{length}"
