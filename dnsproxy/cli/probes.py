@@ -17,8 +17,8 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from dnsproxy.demo.lab import inside
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux.netns import inside
 from dnsproxy.util import tls
 
 if TYPE_CHECKING:

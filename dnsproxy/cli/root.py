@@ -29,6 +29,7 @@ from dnsproxy.cli import (
     ui,
     why,
 )
+from dnsproxy.cli.exec import exec_
 from dnsproxy.errors import DnsproxyError, DocumentError
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ A DNS proxy that enforces names: the addresses in an allowed answer are in nftab
 \b
 Start here:
   dnsproxy demo                            see it work, in network namespaces of its own
+  dnsproxy exec --allow NAME -- COMMAND    one command that reaches only these names
   dnsproxy check                           check the settings and all policies
   dnsproxy why NAME -e ENDPOINT --files    would this name be allowed?
   dnsproxy firewall show                   the firewall rules that this leads to
@@ -180,6 +182,6 @@ for command in (
     check.check, firewall.firewall, status.status, health.health, state.reload,
     monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
     cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,
-    domains.domains, domains.dyndns,
+    domains.domains, domains.dyndns, exec_,
 ):  # fmt: skip
     cli.add_command(command)

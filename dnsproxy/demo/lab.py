@@ -14,7 +14,6 @@ user namespace (`as_root`).
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import signal
@@ -22,12 +21,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from dnsproxy.demo import holder
 from dnsproxy.errors import DnsproxyError, RightsError
+from dnsproxy.linux.netns import inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -43,7 +42,6 @@ PACKAGES = {
     "nsenter": "util-linux",
     "unshare": "util-linux",
 }  # program -> its Debian package
-_CLONE_NEWNET = 0x40000000  # linux/sched.h
 _GRACE = 3.0  # seconds between SIGTERM and SIGKILL for a process of the lab
 _PATH = os.pathsep.join((os.environ.get("PATH", ""), "/usr/sbin", "/sbin"))  # a user's own lacks the last two
 
@@ -89,20 +87,6 @@ def as_root(command: Sequence[str]) -> None:
 
 def _environment() -> dict[str, str]:
     return os.environ | {"PATH": _PATH}
-
-
-def inside(net: Path, function: Callable[[], T]) -> T:
-    """Call a function in a network namespace. A socket that it makes belongs to that namespace for good."""
-    with ThreadPoolExecutor(max_workers=1) as thread:  # only the thread enters the namespace, and then ends
-        return thread.submit(_entered, net, function).result()
-
-
-def _entered(net: Path, function: Callable[[], T]) -> T:
-    libc = ctypes.CDLL(None, use_errno=True)  # os.setns comes with Python 3.12
-    with net.open() as namespace:
-        if libc.setns(namespace.fileno(), _CLONE_NEWNET):
-            raise DnsproxyError(f"{net} cannot be entered: {os.strerror(ctypes.get_errno())}; it takes root")
-    return function()
 
 
 class Namespace:

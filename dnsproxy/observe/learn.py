@@ -206,13 +206,13 @@ def alike(endpoint: Endpoint, others: Iterable[Endpoint]) -> list[str]:
     ]
 
 
-def document(endpoint: Endpoint, lines: Lines, path: Path, *, audit: bool = False) -> str:
+def document(endpoint: Endpoint, lines: Lines, path: Path, *, audit: bool = False, head: str = "") -> str:
     """Return the text of an endpoint's learned policy: the text in its file, if there is one, and new lines.
 
     With `audit`, a new policy refuses nothing by itself. DocumentError says that the file was changed so that
-    lines cannot be added to it.
+    lines cannot be added to it. `head` replaces the beginning of a new file, up to `allow:`.
     """
-    before = read_text(path) if path.exists() else _head(endpoint, audit=audit)
+    before = read_text(path) if path.exists() else head or _head(endpoint, audit=audit)
     shown = [
         (_entry(subject, ports, {each for need in behind for each in need.private}), _reason(subject, behind))
         for (subject, ports), behind in sorted(lines.items(), key=_by_domain)

@@ -1,0 +1,125 @@
+"""`dnsproxy exec`: one command that reaches only the allowed names."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import Any, NoReturn
+
+import click
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.sandbox.options import FAILED, Options
+
+_PATH = click.Path(path_type=Path, readable=False)
+_OUTPUT = click.Path(path_type=Path, readable=False, writable=True, dir_okay=False)
+
+
+class _Wrapper(click.Command):
+    """A command that runs another: our options end at its name, and the usual exit codes are its own."""
+
+    allow_interspersed_args = False
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            error.show()
+            ctx.exit(FAILED)
+
+
+def _network(text: str) -> str:
+    from dnsproxy.wire.addresses import network
+
+    return str(network(text))
+
+
+def _socket(text: str) -> Path:
+    if not (os.access(text, os.F_OK) and Path(text).is_socket()):
+        raise ValueError(f"{text!r} is not a Unix socket")
+    return Path(text)
+
+
+def _creatable(_context: click.Context, _option: click.Parameter, path: Path | None) -> Path | None:
+    if path and not (os.access(path, os.F_OK) or os.access(f"{path.parent}/", os.W_OK | os.X_OK)):
+        raise click.BadParameter(f"{path.parent} is not a writable directory")
+    return path
+
+
+@click.command("exec", cls=_Wrapper)
+@click.option(
+    "--allow", metavar="ENTRY", multiple=True, help="A name, pattern or address, with a port or not."
+)
+@click.option(
+    "--allow-file", "allow_files", metavar="FILE", type=_PATH, multiple=True, help="One entry a line."
+)
+@click.option(
+    "--policy", "policies", metavar="FILE", type=_PATH, multiple=True, help="Policies, ours or Cilium's."
+)
+@click.option(
+    "--private",
+    metavar="CIDR",
+    type=_network,
+    multiple=True,
+    help="A private network that names may lead to.",
+)
+@click.option(
+    "--host-port",
+    "host_ports",
+    metavar="PORT",
+    type=click.IntRange(1, 65535),
+    multiple=True,
+    help="Share a port of the host's loopback.",
+)
+@click.option("--socket", "sockets", metavar="PATH", type=_socket, multiple=True, help="Share a Unix socket.")
+@click.option(
+    "--strict-sockets", is_flag=True, help="Also refuse Unix sockets that appear later (Linux 7.1)."
+)
+@click.option("--no-tls-check", is_flag=True, help="Do not check the TLS name on port 443.")
+@click.option(
+    "--report",
+    metavar="FILE",
+    type=_OUTPUT,
+    callback=_creatable,
+    help="Write all that was reached and refused, as JSON.",
+)
+@click.option(
+    "--learn",
+    metavar="FILE",
+    type=_OUTPUT,
+    callback=_creatable,
+    help="Refuse nothing, and write a policy for --policy.",
+)
+@click.argument("command", nargs=-1, required=True)
+def exec_(**options: Any) -> NoReturn:  # noqa: ANN401 - click's own
+    """Run one command that reaches only the allowed names. Needs no root and no daemon.
+
+    \b
+      dnsproxy exec --allow github.com --allow '*.pypi.org:443' -- make
+      dnsproxy exec --learn egress.yaml -- make
+      dnsproxy exec --policy egress.yaml -- make
+
+    It restricts the network, not files. The exit code is the command's, or else 125: dnsproxy failed,
+    126: the command cannot be run, 127: it was not found.
+    """
+    from dnsproxy.sandbox.process import exit_like
+    from dnsproxy.sandbox.run import run
+
+    code = FAILED
+    try:
+        code = run(Options(**options))
+    except Exception as error:
+        _show(error)
+    sys.stderr.flush()
+    exit_like(code)
+
+
+def _show(error: Exception) -> None:
+    if isinstance(error, ExceptionGroup):
+        for part in error.exceptions:
+            _show(part)
+    elif isinstance(error, DnsproxyError | OSError):
+        print(f"dnsproxy: {error}", file=sys.stderr)
+    else:
+        sys.excepthook(type(error), error, error.__traceback__)

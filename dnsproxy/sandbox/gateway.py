@@ -1,0 +1,148 @@
+"""Runs the daemon and the relay around a command, in this process and on one loop."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import socket
+import sys
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING
+
+from dnsproxy.config import Config
+from dnsproxy.daemon import app, eventloop, logs
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.sandbox import policy, remedies
+from dnsproxy.sandbox.addresses import GATEWAY
+from dnsproxy.sandbox.inspector import Inspector
+from dnsproxy.sandbox.network import INSIDE
+from dnsproxy.sandbox.record import ENTRIES, Record
+from dnsproxy.sandbox.relay import STALLED, Relay
+from dnsproxy.sandbox.report import Report
+from dnsproxy.sources.source import FixedSource
+from dnsproxy.wire.addresses import DNS_PORT
+
+if TYPE_CHECKING:
+    from dnsproxy.sandbox.network import Network
+    from dnsproxy.sandbox.options import Options
+    from dnsproxy.sandbox.process import Command
+    from dnsproxy.sandbox.resolver import Resolver
+    from dnsproxy.sandbox.sockets import Address
+
+_LOOPBACK = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
+
+
+class Gateway:
+    """Everything between a command and the host's network. DocumentError if the options are bad."""
+
+    def __init__(self, options: Options, network: Network, resolver: Resolver) -> None:
+        self._options, self._network, self._resolver = options, network, resolver
+        self._contribution = policy.contribution(options)
+        self._record = Record()
+        self._learned = None
+        if options.learn:
+            from dnsproxy.sandbox.learning import LearnedPolicy  # noqa: PLC0415 - few runs learn
+
+            self._learned = LearnedPolicy(options.learn)
+        # The daemon asks these addresses of the gateway, and the relay leads them to the host's servers.
+        self._upstreams = {
+            f"127.0.1.{number}": server
+            for number, server in enumerate(network.host.call(resolver.servers), 1)
+        }
+        self._config = Config.model_validate(
+            {
+                "listen": list(GATEWAY[: len(network.families)]),
+                "upstream": {"servers": list(self._upstreams), "resolv_conf": None},
+                "policy": {
+                    "private": list(options.private),
+                    "enforcement": "audit" if options.learn else "always",
+                },
+                "firewall": {"inside": [INSIDE], "log_rate": 1000},
+                "cache": {"answers": 1000, "names_per_endpoint": ENTRIES},
+                "state": {"directory": None},
+                "admin": {"socket": None, "listen": None},
+            }
+        )
+
+    def run(self, command: Command) -> int:
+        """Start the command when the rules are in the kernel; report at its end, and return its exit code."""
+        logs.configure("critical", "text")  # standard error is the command's while it runs
+        _say(*(f"note: {note}" for note in self._contribution.errors))
+        return eventloop.run(self._serve(command))
+
+    async def _serve(self, command: Command) -> int:
+        async with AsyncExitStack() as stack:
+            proxy = await self._start_daemon(stack)
+            rules, (endpoint,) = proxy.rules.force.policy, self._contribution.endpoints
+            with remedies.step("start the relay"):
+                relay = self._start_relay(
+                    Inspector(rules, endpoint, self._record, check_tls=not self._options.no_tls_check)
+                )
+                self._network.set_forwarding(enabled=True)
+            gc.freeze()
+            gc.enable()
+            code = await asyncio.to_thread(command.run)
+            await self._drain(relay, proxy)
+            report = Report(
+                self._record, rules.connections(endpoint), self._resolver.search, self._config.policy.private
+            )
+            self._write(report, code)
+        return code
+
+    async def _start_daemon(self, stack: AsyncExitStack) -> app.Proxy:
+        source = FixedSource(policy.SOURCE, self._contribution)
+        try:
+            proxy = await stack.enter_async_context(app.running(self._config, [source]))
+        except DnsproxyError as error:
+            problem = str(error)
+        else:
+            if proxy.manager.ready.is_set() and not proxy.manager.problem:
+                proxy.exchange.set_events(self._record)
+                proxy.refused.set_events(self._record)
+                return proxy
+            problem = str(proxy.manager.problem or "timeout")
+        raise DnsproxyError(f"cannot load the firewall: {problem}\n{remedies.MODULES}")
+
+    def _start_relay(self, inspector: Inspector) -> Relay:
+        network = self._network
+        relay = Relay(network, inspector)
+        for address, server in self._upstreams.items():
+            relay.forward(network.gateway, (address, DNS_PORT), [server])
+        for port in set(self._options.host_ports):
+            # We accept before we connect here, so the client would not try the other family by itself.
+            loopbacks: list[Address] = [(_LOOPBACK[family], port) for family in network.families]
+            for loopback in loopbacks:
+                relay.forward(network.command, loopback, list(dict.fromkeys([loopback, *loopbacks])))
+        return relay
+
+    async def _drain(self, relay: Relay, proxy: app.Proxy) -> None:
+        """Wait for the last data of the command, and for the kernel's last reports."""
+        if not await relay.drain():
+            _say(f"the last data of the command was lost: a server took nothing for {STALLED:g} s")
+        counted = None
+        while counted != (counted := proxy.refused.counts.total()):
+            for _ in range(8):  # turns of the loop, of which one report takes three
+                await asyncio.sleep(0)
+        if relay.tcp.overflows:
+            _say(f"{relay.tcp.overflows} connections were reset: at most {relay.limit} can be open at a time")
+        if self._record.truncated:
+            _say(f"only the first {ENTRIES:,} names and connections were recorded")
+
+    def _write(self, report: Report, code: int) -> None:
+        if lines := report.lines():
+            _say("\n".join(lines))
+        if self._learned:
+            _say(*self._learned.write(self._record))
+        if path := self._options.report:
+            document = {"exit-code": code if code >= 0 else 128 - code, **report.document()}
+            try:
+                path.write_text(json.dumps(document, indent=2) + "\n")
+            except OSError as error:
+                raise DnsproxyError(f"{path} cannot be written: {error.strerror}") from None
+
+
+def _say(*messages: str) -> None:
+    with suppress(OSError):  # a closed standard error must not change the exit code
+        for message in messages:
+            print(f"dnsproxy: {message}", file=sys.stderr, flush=True)

@@ -1,0 +1,27 @@
+"""What the user asks of one run."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127  # exit codes, as those of env(1)
+
+
+class Options(NamedTuple):
+    """The command, and the options of `dnsproxy exec`."""
+
+    command: Sequence[str]
+    allow: Sequence[str] = ()
+    allow_files: Sequence[Path] = ()
+    policies: Sequence[Path] = ()
+    private: Sequence[str] = ()
+    host_ports: Sequence[int] = ()
+    sockets: Sequence[Path] = ()
+    strict_sockets: bool = False
+    no_tls_check: bool = False
+    report: Path | None = None
+    learn: Path | None = None

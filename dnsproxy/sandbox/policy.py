@@ -1,0 +1,90 @@
+"""The options of `exec` -> the command's endpoint and its policies."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from ipaddress import ip_network
+from typing import TYPE_CHECKING
+
+from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules import documents
+from dnsproxy.rules.endpoints import Endpoint, built_in_host
+from dnsproxy.rules.statements import labels_of, statements
+from dnsproxy.sandbox.addresses import COMMAND
+from dnsproxy.sources.source import Contribution
+from dnsproxy.util import files
+from dnsproxy.util.yamldoc import Document, check, parse
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from pathlib import Path
+
+    from dnsproxy.rules.statements import Statement
+    from dnsproxy.sandbox.options import Options
+
+SOURCE = "exec"
+_COMMENT = re.compile(r"(^|\s)#.*")
+
+
+def contribution(options: Options) -> Contribution:
+    """Return what the options allow, with notes on what is not enforced as `errors`. DocumentError if bad."""
+    policies, notes = read_policies(options.policies)
+    endpoint = selected_by(policies)
+    # This one is always there, so that no file can leave the command unrestricted by default.
+    allowed = {
+        "apiVersion": "dnsproxy/v1",
+        "kind": "EgressPolicy",
+        "metadata": {"name": "allow", "namespace": endpoint.namespace},
+        "spec": {"endpointSelector": {}, "allow": _checked(_entries(options))},
+    }
+    own, _ = statements(documents.read(Document("--allow", allowed)))
+    return Contribution((endpoint,), (*own, *policies), errors=tuple(notes))
+
+
+def read_policies(paths: Iterable[Path]) -> tuple[list[Statement], list[Problem]]:
+    """Return the policies in files and folders, and notes on the parts that are not enforced."""
+    parsed = (document for file, text in files.read_paths(paths) for document in parse(text, file))
+    return statements(found for document in parsed for found in documents.read(document))
+
+
+def selected_by(policies: Sequence[Statement]) -> Endpoint:
+    """Return the command's endpoint, with the namespace and the labels that the policies select."""
+    namespace = next((policy.namespace for policy in policies if policy.namespace), "default")
+    labels: dict[str, str] = {}
+    for operator in "In", "Exists":
+        for requirement in (requirement for policy in policies for requirement in policy.requirements):
+            if requirement.operator == operator:
+                labels.setdefault(requirement.key, (requirement.values or [""])[0])
+    endpoint = Endpoint(namespace, "command", labels, tuple(map(ip_network, COMMAND)), source=SOURCE)
+    message = "is for a node, or for another workload than the policies before it: pass those of one workload"
+    others = [
+        policy for policy in policies if not policy.selects(endpoint, labels_of(endpoint), built_in_host())
+    ]
+    if others:
+        raise DocumentError([replace(policy.place, message=message) for policy in others])
+    return endpoint
+
+
+def _entries(options: Options) -> Iterator[tuple[str, int, str]]:
+    """Yield the origin, the line and the text of each entry."""
+    for entry in options.allow:
+        yield f"--allow {entry!r}", 0, entry
+    for path in options.allow_files:
+        for number, line in enumerate(files.read_text(path).splitlines(), 1):
+            if entry := _COMMENT.sub("", line).strip():
+                yield str(path), number, entry
+
+
+def _checked(entries: Iterable[tuple[str, int, str]]) -> list[str]:
+    """Check each entry alone, so that an error names the place where the user wrote it."""
+    texts, problems = [], []
+    for origin, line, text in entries:
+        texts.append(text)
+        try:
+            check(Document(origin, text), documents.Allow)
+        except DocumentError as error:
+            problems += [Problem(origin, line, 1, "", problem.message) for problem in error.problems]
+    if problems:
+        raise DocumentError(problems)
+    return texts

@@ -1,0 +1,120 @@
+"""The supervisor's side of the command: the caller sees only us, so we pass on signals, stops and the end."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import resource
+import select
+import signal
+import socket
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux import libc
+from dnsproxy.sandbox import init
+
+if TYPE_CHECKING:
+    from dnsproxy.sandbox.options import Options
+
+_PR_SET_CHILD_SUBREAPER = 36
+_FORWARDED = {
+    signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2,
+    signal.SIGALRM, signal.SIGWINCH, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT,
+}  # fmt: skip
+
+
+class Command:
+    """A command in its namespaces, which does not run before `run`. Create it before any thread."""
+
+    def __init__(self, options: Options, resolv_conf: str) -> None:
+        self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._alarm, alarm = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._pidfd: int | None = None
+        self._starting = threading.Lock()
+        libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # process 1 is born as our grandchild
+        if not (child := os.fork()):
+            self._channel.close()
+            init.main(options, resolv_conf, theirs, alarm)
+        theirs.close()
+        os.close(alarm)
+        os.waitpid(child, 0)
+        _, _, (self._init, self.network) = self._receive()
+        # Process 1 cannot signal us. The kernel does it instead, when this pipe is written to or closed.
+        fcntl.fcntl(self._alarm, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(self._alarm, fcntl.F_SETSIG, signal.SIGCONT)
+        fcntl.fcntl(self._alarm, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+        if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _FORWARDED)
+        threading.Thread(target=self._forward_signals, name="signals", daemon=True).start()
+
+    def run(self) -> int:
+        """Start the command and wait for its exit code, which is negative for a signal."""
+        with self._starting:
+            self._channel.send(b"1")
+            _, _, (self._pidfd,) = self._receive()
+        while True:
+            word, value, _ = self._receive()
+            if word == "exited":
+                os.waitid(os.P_PIDFD, self._init, os.WEXITED | os.WNOWAIT)  # and all that it has left behind
+                _reclaim_terminal()
+                self._pidfd = None
+                return int(value)
+            if word == "stopped" and not select.select([self._channel], [], [], 0)[0]:
+                with suppress(BlockingIOError):
+                    os.read(self._alarm, 4096)
+                _raise(int(value))
+
+    def close(self) -> None:
+        """Kill all that still runs in the sandbox, and wait until it is gone."""
+        with suppress(ProcessLookupError):
+            signal.pidfd_send_signal(self._init, signal.SIGKILL)
+        os.waitid(os.P_PIDFD, self._init, os.WEXITED)
+
+    def _receive(self) -> tuple[str, str, list[int]]:
+        message, descriptors, _, _ = socket.recv_fds(self._channel, 8192, 2)
+        word, _, value = os.fsdecode(message).partition(" ")
+        if word in ("", "error"):
+            raise DnsproxyError(value or "process 1 of the sandbox was killed, and the command with it")
+        return word, value, descriptors
+
+    def _forward_signals(self) -> None:
+        while True:
+            info = signal.sigwaitinfo(_FORWARDED)
+            # The terminal signals the whole process group, but only the session leader when it hangs up.
+            ours_alone = info.si_code <= 0 or (info.si_signo == signal.SIGHUP and os.getsid(0) == os.getpid())
+            with self._starting, suppress(ProcessLookupError):
+                if (command := self._pidfd) is None:
+                    _raise(info.si_signo)
+                elif ours_alone:
+                    signal.pidfd_send_signal(command, info.si_signo)
+
+
+def _raise(number: int) -> None:
+    """Take the default action of a signal, even of a blocked one."""
+    mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
+    signal.raise_signal(number)
+    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _reclaim_terminal() -> None:
+    """Take the terminal from a dead process group: a shell inside cannot name ours to give it back."""
+    with suppress(OSError), Path("/dev/tty").open("rb") as terminal:
+        try:
+            os.killpg(os.tcgetpgrp(terminal.fileno()), 0)
+        except ProcessLookupError:
+            os.tcsetpgrp(terminal.fileno(), os.getpgrp())
+
+
+def exit_like(code: int) -> NoReturn:
+    """End as the command did. A shell leaves its loop only if we die of the same signal."""
+    if code < 0:
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # ours would replace the command's
+        if -code != signal.SIGKILL:
+            signal.signal(-code, signal.SIG_DFL)
+        _raise(-code)
+    os._exit(code if code >= 0 else 128 - code)

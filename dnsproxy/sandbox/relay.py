@@ -1,0 +1,106 @@
+"""The only way out of a sandbox: from sockets in its namespaces to ordinary sockets of the host."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+from socket import AF_INET, SOCK_DGRAM, SOCK_STREAM
+from typing import TYPE_CHECKING
+
+from dnsproxy.firewall.chains import ACCEPT, DROP, PROHIBITED, RESET, Chain, Hook, Log, Mark, Match, Tproxy
+from dnsproxy.linux import netlink
+from dnsproxy.nftables import nflog, packing
+from dnsproxy.nftables.connection import Connection, Refusal
+from dnsproxy.sandbox.network import FROM_GATEWAY
+from dnsproxy.sandbox.sockets import REFUSE, Poller, bound
+from dnsproxy.sandbox.tcp import TcpRelay, read_syn
+from dnsproxy.sandbox.udp import UdpRelay
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dnsproxy.linux.netns import Namespace
+    from dnsproxy.sandbox.inspector import Inspector
+    from dnsproxy.sandbox.network import Network
+    from dnsproxy.sandbox.sockets import Address
+
+FLOWS = 2048  # TCP connections, and as many UDP flows
+STALLED = 10.0  # seconds without progress after which the last data of the command is given up
+
+_PORT, _GROUP, _SYN_OCTETS = 1, 1, 4096
+_TABLE = ("inet", "relay")
+_SYN = Match("tcp flags", "syn")
+_DIVERT = Chain(
+    (
+        (_SYN, Match("iifname", f'"{FROM_GATEWAY}"'), Log("syn", _GROUP, _SYN_OCTETS), DROP),
+        (Mark(REFUSE), ACCEPT),
+        (_SYN, Tproxy(_PORT), ACCEPT),
+        (Match("meta l4proto", "udp"), Tproxy(_PORT), ACCEPT),
+    ),
+    hook=Hook("filter", "prerouting", -150),
+)
+_REJECT = Chain(
+    (
+        (_SYN, Mark(REFUSE), RESET),
+        # The uplink would answer for any address, even a dead one.
+        (Match("icmp type", "echo-request"), PROHIBITED),
+        (Match("icmpv6 type", "echo-request"), PROHIBITED),
+    ),
+    hook=Hook("filter", "input", 0),
+)
+
+
+class Relay:
+    """Carries all that reaches the uplink, on the running loop, for as long as the process lives."""
+
+    def __init__(self, network: Network, inspector: Inspector) -> None:
+        _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
+        self.limit = min(FLOWS, descriptors // 5)  # two sockets a flow, two protocols, and some for the proxy
+        self._poller = Poller()
+        self.tcp = TcpRelay(self._poller, network, inspector, self.limit)
+        self._udp = UdpRelay(self._poller, network, inspector, self.limit)
+        self._nftables = network.uplink.call(Connection)  # stays open: closing it waits for the kernel
+        self._load_rules()
+        self._syns = network.uplink.call(nflog.listen, _GROUP, _SYN_OCTETS)
+        self._poller.watch(self._syns, self._on_syns)
+        for family in network.families:
+            self.forward(network.uplink, ("0.0.0.0" if family == AF_INET else "::", _PORT))
+
+    def forward(self, namespace: Namespace, address: Address, targets: Sequence[Address] = ()) -> None:
+        """Lead an address in a namespace to `targets` of the host. TCP tries all of them, UDP the first."""
+        self.tcp.serve(bound(namespace, SOCK_STREAM, address), targets)
+        self._udp.serve(namespace, bound(namespace, SOCK_DGRAM, address), targets[0] if targets else None)
+
+    async def drain(self) -> bool:
+        """Pass on what the command has sent before its end; False if a server does not take it."""
+        clock = asyncio.get_running_loop().time
+        before, deadline = 0, clock() + STALLED
+        while clock() < deadline:
+            busy = self._poller.dispatch()
+            sending = [stream.up.octets for stream in self.tcp.streams if not stream.up.finished]
+            if not (busy or sending):
+                return True
+            if sum(sending) != before:
+                before, deadline = sum(sending), clock() + STALLED
+            await asyncio.sleep(0.002)
+        return False
+
+    def _load_rules(self) -> None:
+        requests = [packing.new_table(_TABLE)]
+        for name, chain in ("divert", _DIVERT), ("reject", _REJECT):
+            requests += packing.new_chain(_TABLE, name, chain.hook), *packing.new_rules(_TABLE, name, chain)
+        try:
+            self._nftables.transact(requests)
+        except Refusal as refusal:
+            raise OSError(refusal.number, os.strerror(refusal.number)) from None
+
+    def _on_syns(self, _: int) -> None:
+        try:
+            datagram = self._syns.recv(1 << 16)
+        except OSError:  # the log has overflowed; a lost SYN is sent again
+            return
+        for message in netlink.messages(datagram):
+            if message.kind != netlink.DONE and (syn := read_syn(nflog.packet_of(message.body))):
+                self.tcp.on_syn(syn)

@@ -1,0 +1,140 @@
+"""A record as the user reads it: lines on what was refused, and JSON of everything.
+
+The command chooses the names. They are escaped, and suggested only if an entry would mean just that name.
+"""
+
+from __future__ import annotations
+
+from shlex import join
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import TYPE_CHECKING, Any
+
+from dnsproxy.rules.compiled import Destination, Flow, decide
+from dnsproxy.rules.pattern import is_sayable
+from dnsproxy.sandbox.addresses import GATEWAY
+from dnsproxy.sandbox.record import Refusal
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from dnsproxy.rules.peers import Connections
+    from dnsproxy.sandbox.record import Connection, Record
+    from dnsproxy.wire.addresses import Network
+
+SHOWN = 100  # lines
+_PROTOCOLS = {IPPROTO_TCP: "tcp", IPPROTO_UDP: "udp", 1: "icmp", 58: "icmpv6", 132: "sctp"}
+_KINDS = {
+    Refusal.POLICY: "connection",
+    Refusal.TLS_NAME: "TLS name",
+    Refusal.NO_TLS_NAME: "no TLS name",
+    Refusal.QUIC: "QUIC",
+}
+
+
+class Report:
+    """`search` are the resolver's search domains, `private` the networks that names may lead to."""
+
+    def __init__(
+        self, record: Record, rules: Connections, search: Sequence[str] = (), private: Sequence[Network] = ()
+    ) -> None:
+        self._record, self._rules, self._search, self._private = record, rules, search, tuple(private)
+
+    def lines(self) -> list[str]:
+        """Return the report for standard error, which is empty if nothing was refused."""
+        rows = list(dict.fromkeys(self._refused()))
+        width = min(max((len(subject) for _, subject, _ in rows), default=0), 50)
+        lines = [f"  {kind:11}  {subject:{width}}  {advice}" for kind, subject, advice in rows[:SHOWN]]
+        if len(rows) > SHOWN:
+            lines.append(f"  and {len(rows) - SHOWN} more: see --report FILE")
+        return ["refused:", *lines] if lines else []
+
+    def document(self) -> dict[str, Any]:
+        """Return the content of `--report`."""
+        reached: list[dict[str, Any]] = []
+        refused: list[dict[str, Any]] = []
+        for name, lookup in self._record.lookups.items():
+            row = {"type": "name", "name": _text(name), "count": lookup.queries}
+            if lookup.refused:
+                refused.append(row | {"reason": Refusal.POLICY.value, "allow": self._name_entry(name)})
+            else:
+                reached.append(row)
+        for connection, count in self._record.connections.items():
+            row = {
+                "type": "connection",
+                "address": addresses.to_text(connection.address),
+                "protocol": _protocol(connection),
+                "port": connection.port,
+                "names": list(map(_text, connection.names)),
+                "count": count,
+            }
+            if connection.refusal:
+                refused.append(row | {"reason": connection.refusal.value, "allow": self._entry(connection)})
+            else:
+                reached.append(row)
+        return {"reached": reached, "refused": refused, "truncated": self._record.truncated}
+
+    def _refused(self) -> Iterator[tuple[str, str, str]]:
+        asked = set(map(_text, self._record.lookups))
+        for name, lookup in self._record.lookups.items():
+            if lookup.refused and not self._is_by_product(_text(name), asked):
+                yield "name", _text(name), _advice(self._name_entry(name))
+        for connection in self._record.connections:
+            if connection.refusal is None:
+                continue
+            advice = _advice(self._entry(connection))
+            if connection.refusal in (Refusal.NO_TLS_NAME, Refusal.QUIC):
+                advice += " or --no-tls-check"
+            elif connection.names and self._is_private(connection):
+                advice += " (a private address, see --private)"
+            host = _text(connection.names[-1]) if connection.names else addresses.to_text(connection.address)
+            yield _KINDS[connection.refusal], _with_port(host, connection), advice
+
+    def _is_by_product(self, name: str, asked: set[str]) -> bool:
+        """Tell whether the resolver has tried this name only beside the one that the user means."""
+        if "." not in name:
+            return any(f"{name}.{domain}" in asked for domain in self._search)
+        stems = {name.removesuffix(f".{domain}") for domain in self._search} - {name}
+        return name.endswith((".in-addr.arpa", ".ip6.arpa")) or any("." in stem for stem in stems & asked)
+
+    def _name_entry(self, name: bytes) -> str | None:
+        denied_by_rule = self._record.lookups[name].verdict.rule is not None
+        return _text(name) if is_sayable(names.to_text(name)) and not denied_by_rule else None
+
+    def _entry(self, connection: Connection) -> str | None:
+        """Return the entry that would allow a connection, if one would."""
+        host = addresses.to_text(connection.address)
+        flow = Flow(Destination(connection.address, (connection.protocol, connection.port)))
+        denied_by_rule = decide(self._rules, flow).rule is not None
+        if denied_by_rule or connection.protocol not in (IPPROTO_TCP, IPPROTO_UDP) or host in GATEWAY:
+            return None
+        by_name = connection.refusal in (Refusal.POLICY, Refusal.TLS_NAME) and not self._is_private(
+            connection
+        )
+        if by_name and connection.names and is_sayable(names.to_text(connection.names[-1])):
+            host = _text(connection.names[-1])
+        return _with_port(host, connection)
+
+    def _is_private(self, connection: Connection) -> bool:
+        permitted = addresses.is_public(connection.address) or addresses.inside(
+            connection.address, self._private
+        )
+        return connection.refusal is Refusal.POLICY and not permitted
+
+
+def _text(name: bytes) -> str:
+    return names.to_text(name).removesuffix(".") or "."
+
+
+def _protocol(connection: Connection) -> str:
+    return _PROTOCOLS.get(connection.protocol, str(connection.protocol))
+
+
+def _with_port(host: str, connection: Connection) -> str:
+    if connection.protocol not in (IPPROTO_TCP, IPPROTO_UDP):
+        return f"{host} ({_protocol(connection)})"
+    return f"{addresses.with_port(host, connection.port)}/{_protocol(connection)}"
+
+
+def _advice(entry: str | None) -> str:
+    return "(no --allow permits this)" if entry is None else join(["--allow", entry])

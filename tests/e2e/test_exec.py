@@ -1,0 +1,99 @@
+"""`dnsproxy exec` as root. tests/system/test_exec.py has the ordinary user and real clients."""
+
+import json
+import os
+
+import pytest
+from exec_host import Host
+from exec_peers import OTHER, SIX, WWW
+
+from dnsproxy.demo.lab import Lab
+
+pytestmark = pytest.mark.kernel
+REFUSED, RESET = "ConnectionRefusedError", "ConnectionResetError"
+
+
+@pytest.fixture(scope="module")
+def host():
+    with Lab() as lab:
+        yield Host(lab)
+
+
+def test_allowed_names_work_in_both_families_and_nothing_is_said(host):
+    probes = {}
+    for name in "www.example.test", "six.example.test":
+        probes |= {
+            f"tcp {name} 7000": "hello",
+            f"udp {name} 7000": "hello",
+            f"tls {name} {name}": "TLSv1.3",
+            f"tcp {name} 7999": REFUSED,
+            f"udp {name} 7999": REFUSED,
+            f"tcp {name} 7002": RESET,
+            f"echo {name}": "True",
+        }
+    assert host.probe("--allow *.example.test", probes) == []
+
+
+def test_each_refusal_is_reported_once_and_its_advice_works(host):
+    allowed = "--allow www.example.test:443"
+    probes = {  # without the advice, and with it
+        "tcp other.test 7000": ("gaierror", "hello"),
+        "udp other.test 7000": ("gaierror", "hello"),
+        "tcp www.example.test 7000": (REFUSED, "hello"),
+        f"tcp {SIX} 7000": (REFUSED, "hello"),
+        f"udp {OTHER} 67": ("OSError", "hello"),
+        "tls www.example.test neighbour.example.test": (RESET, "TLSv1.3"),
+        "tls www.example.test": (RESET, "TLSv1.3"),
+        "udp www.example.test 443": (REFUSED, "hello"),
+        "tls www.example.test www.example.test": ("TLSv1.3", "TLSv1.3"),
+    }
+    before = len(host.queries.read_text())
+    lines = host.probe(
+        f"{allowed} --report report.json", {probe: result for probe, (result, _) in probes.items()}
+    )
+    assert lines == [
+        "dnsproxy: refused:",
+        "name other.test --allow other.test",
+        "connection www.example.test:7000/tcp --allow www.example.test:7000/tcp",
+        f"connection [{SIX}]:7000/tcp --allow '[{SIX}]:7000/tcp'",
+        f"connection {OTHER}:67/udp --allow {OTHER}:67/udp",
+        "TLS name neighbour.example.test:443/tcp --allow neighbour.example.test:443/tcp",
+        f"no TLS name www.example.test:443/tcp --allow {WWW}:443/tcp or --no-tls-check",
+        f"QUIC www.example.test:443/udp --allow {WWW}:443/udp or --no-tls-check",
+    ]
+    upstream = host.queries.read_text()[before:].lower()
+    assert "www.example.test" in upstream
+    assert "other.test" not in upstream
+    report = json.loads((host.home / "report.json").read_text())
+    assert report["reached"][-1] == {
+        "type": "connection", "address": WWW, "protocol": "tcp", "port": 443, "names": ["www.example.test"],
+        "count": 1,
+    }  # fmt: skip
+    (host.home / "advice").write_text("\n".join(row["allow"] for row in report["refused"]))
+    assert not host.probe(
+        f"{allowed} --allow-file advice", {probe: result for probe, (_, result) in probes.items()}
+    )
+
+
+def test_a_learned_policy_grows_with_each_run_and_replays_no_more_than_was_used(host):
+    first = {"tls www.example.test www.example.test": "TLSv1.3", "tcp none.test 1": "gaierror"}
+    second = {"udp six.example.test 7000": "hello", f"tcp {OTHER} 7000": "hello"}
+    assert host.probe("--learn learned.yaml", first) == ["dnsproxy: learned.yaml: 1 new entry"]
+    assert host.probe("--learn learned.yaml", first | second) == ["dnsproxy: learned.yaml: 2 new entries"]
+    others = {"tcp six.example.test 7000": REFUSED, "tcp other.test 7000": "gaierror"}
+    host.probe("--policy learned.yaml", first | second | others)
+
+
+def test_root_keeps_its_files_but_cannot_change_the_sandbox(host):
+    secret = host.home / "of-another-user"
+    secret.touch(0o600)
+    os.chown(secret, 4321, 4321)
+    script = f"""
+        id -u; cat {secret} && stat -c %u {secret}
+        for change in 'nft add table t' 'ip link del eth0' 'umount -l /run' 'unshare -m umount -l /run'; do
+            $change 2>/dev/null && echo $change
+        done
+        exit 7
+    """
+    done = host.exec("sh", "-c", script)
+    assert (done.returncode, done.stdout, done.stderr) == (7, "0\n4321\n", "")

@@ -1,0 +1,98 @@
+"""A host for `dnsproxy exec`: a stub resolver on its loopback, its own /run, and servers one link away."""
+
+import shutil
+import socket
+import subprocess
+import sys
+
+import exec_peers
+import trustme
+from exec_peers import ADDRESSES, OTHER, SIX, WWW
+
+from dnsproxy.demo.lab import wait_for
+
+PRIVATE = ("--private", "203.0.113.0/24", "--private", "2001:db8::/32")
+DEAD = "2001:db8:2::10"  # the far side drops its packets
+
+
+class Host:
+    """`user` is put before each command, and `python` has dnsproxy installed."""
+
+    def __init__(self, lab, python=sys.executable, user=()):
+        self.python, self.user = str(python), user
+        self.home = lab.directory / "home"
+        self.home.mkdir()
+        lab.directory.chmod(0o755)
+        self.near, self.far = lab.namespace("near"), lab.namespace("far")
+        lab.link(self.near, self.far, ["192.0.2.2/24", "2001:db8::2/64"], ["192.0.2.1/24", "2001:db8::1/64"])
+        self.far.address("near", *ADDRESSES)
+        self.far.run("ip", "route", "add", "blackhole", DEAD)
+        for router in "192.0.2.1", "2001:db8::1":
+            self.near.route("default", router)
+        self._start_resolver()
+        authority = trustme.CA()
+        authority.cert_pem.write_to_path(self.home / "ca.pem")
+        certificate = authority.issue_cert("*.example.test")
+        certificate.private_key_and_cert_chain_pem.write_to_path(self.home / "server.pem")
+        shutil.copy(exec_peers.__file__, self.home)
+        for namespace, addresses in (self.far, ADDRESSES), (self.near, ["127.0.0.1"]):
+            self.serve(namespace, "ready", self.python, "exec_peers.py", "serve", *addresses)
+
+    def _start_resolver(self):
+        """Set it up as systemd-resolved does, with /etc/resolv.conf as a link into /run."""
+        script = """
+            mount -n -t tmpfs -o mode=755 run /run; mkdir /run/etc /run/work /run/resolve
+            mount -n -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work etc /etc
+            printf 'nameserver 127.0.0.53\nsearch lan.test\n' >/run/resolve/stub.conf
+            ln -sf /run/resolve/stub.conf /etc/resolv.conf
+            echo 'hosts: files dns' >/etc/nsswitch.conf
+        """
+        for namespace in self.near, self.far:
+            namespace.run("sh", "-ec", script)
+        records = [f"{name}.example.test,{WWW}" for name in ("www", "git", "db", "neighbour")]
+        records += [f"six.example.test,{SIX}", f"dual.example.test,{WWW},{DEAD}", f"other.test,{OTHER}"]
+        options = ("-dqRhz", "-C/dev/null", "-a127.0.0.53", "--local=/#/")
+        zone = (f"--host-record={record}" for record in records)
+        self.queries = self.serve(self.near, "started", "dnsmasq", *options, *zone)
+
+    def serve(self, namespace, ready, *command):
+        """Start a server, wait until it says `ready`, and return its log."""
+        log = self.home.parent / f"{namespace.name}-{len(namespace.processes)}.log"
+        namespace.popen("env", "-C", str(self.home), *command, log=log)
+        wait_for(lambda: ready in log.read_text(), 60, command[0])
+        return log
+
+    def listen(self, path):
+        """Return a Unix socket of the host that anybody may connect to."""
+        sock = self.near.call(lambda: socket.socket(socket.AF_UNIX))
+        place = f"/proc/{self.near.pid}/root{path}" if path.startswith("/run/") else path
+        sock.bind(place.replace("@", "\0"))
+        sock.listen()
+        if "@" not in path:
+            self.near.run("chmod", "666", path)
+        return sock
+
+    def enter(self, *command):
+        clean = ("env", "-i", "-C", self.home, "PATH=/usr/bin:/usr/sbin:/bin:/sbin", f"HOME={self.home}")
+        return self.near.enter(*map(str, (*self.user, *clean, *command)))
+
+    def dnsproxy(self, *arguments):
+        return [self.python, "-m", "dnsproxy", "exec", *PRIVATE, *arguments]
+
+    def run(self, *command, stdin=""):
+        return subprocess.run(
+            self.enter(*command), input=stdin, capture_output=True, text=True, timeout=100, check=False
+        )
+
+    def exec(self, *arguments, **options):
+        return self.run(*self.dnsproxy(*arguments), **options)
+
+    def probe(self, options, expected, before=()):
+        """Check the result of each probe in one sandbox; return the lines of its standard error."""
+        done = self.run(
+            *before, *self.dnsproxy(*options.split(), self.python, "-S", "exec_peers.py", *expected)
+        )
+        assert done.returncode == 0, done.stderr
+        results = dict(zip(expected, done.stdout.splitlines(), strict=True))
+        assert results == expected, (results.items() - expected.items(), done.stderr)
+        return [" ".join(line.split()) for line in done.stderr.splitlines()]
