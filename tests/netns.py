@@ -32,6 +32,14 @@ def network_namespace():
         os.close(before)
 
 
+@contextmanager
+def entered(path):
+    """Run the body in the network namespace at a path, such as /proc/PID/ns/net."""
+    with network_namespace(), Path(path).open() as namespace:
+        _check(_libc.setns(namespace.fileno(), _CLONE_NEWNET))
+        yield
+
+
 def _check(result):
     if result:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
