@@ -106,8 +106,8 @@ class Namespace:
     def enter(self, *command: str) -> list[str]:
         """Return the arguments that run a command here, in the present working directory."""
         namespaces = f"/proc/{self.pid}/ns"
-        entering = [f"--net={namespaces}/net", f"--mount={namespaces}/mnt", f"--wdns={Path.cwd()}"]
-        return ["nsenter", *entering, "--", *command]
+        entering = [f"--net={namespaces}/net", f"--mount={namespaces}/mnt"]
+        return ["nsenter", *entering, "--", "env", f"--chdir={Path.cwd()}", *command]
 
     def run(
         self, *command: str, check: bool = True, timeout: float = 15.0, stdin: str = ""
