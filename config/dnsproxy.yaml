@@ -19,6 +19,20 @@ upstream:
   attempt: 1.0
   # The firewall mark of the proxy's own queries, for rules of your own. 0: none.
   mark: 53
+  # Whether a server is asked in random letter case, against forged answers: {192.0.2.53: false}. Without an entry, servers in
+  # private networks are not, since some of them look names up by case.
+  random_case: {}
+
+dns:
+  # Whose queries to other servers the firewall brings to the proxy. selected: only of clients that a policy selects, which is
+  # the better choice for a new set-up. all: everybody's, as in earlier releases.
+  intercept: all
+  # Servers that get the allowed queries which were sent to them. Queries to others go to `upstream`.
+  servers: []
+  # Whether every server does, as in Cilium. Off: a client that chooses its server can have any address opened.
+  any_server: false
+  # Zones whose answers keep loopback and private addresses, such as the block lists of a mail server.
+  unfiltered: []
 
 policy:
   # The folder with the Endpoint and policy documents.
@@ -71,6 +85,8 @@ firewall:
   inside: []
   # Whether the programs of this machine have to follow the policy of the endpoint `host`.
   host: false
+  # With host: the users of upstream servers on this machine, such as [unbound]. Their DNS passes, so that there is no loop.
+  resolver_users: []
   # Whether nothing from the clients is forwarded until the daemon starts. Off: a broken daemon cuts off nobody.
   closed_at_boot: false
   # Refused packets a second that each endpoint may report. Further ones are refused without an event.

@@ -7,6 +7,7 @@ Nothing here opens a file.
 
 from __future__ import annotations
 
+import re
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, Self, TypeVar
@@ -40,6 +41,7 @@ REMOVED: dict[tuple[str, ...], str] = {
     ("state", "preload"): "another program's cache is not read; names are learned when they are asked for",
 }
 
+_ZONE = re.compile(r"[\w.@-]{1,15}", re.ASCII)  # the name of an interface
 _Value = TypeVar("_Value")
 
 
@@ -74,8 +76,7 @@ def socket_address(text: str, default: int = DNS_PORT) -> SocketAddress:
     `default` is the port of an address without one.
     """
     address, port = _split(text, default)
-    if "%" in address:
-        raise ValueError(f"{text!r} has a zone (%...), which is not supported; use an address without one")
+    address, percent, zone = address.partition("%")
     try:
         packed = addresses.unmapped(addresses.from_text(address))
     except ValueError:
@@ -84,7 +85,9 @@ def socket_address(text: str, default: int = DNS_PORT) -> SocketAddress:
         ) from None
     if not (port.isascii() and port.isdigit() and 1 <= int(port) <= 65535):
         raise ValueError(f"{text!r} has the port {port!r}; expected 1 to 65535")
-    return SocketAddress(addresses.to_text(packed), int(port))
+    if percent and not (len(packed) == 16 and ip_address(packed).is_link_local and _ZONE.fullmatch(zone)):
+        raise ValueError(f"{text!r} has a zone; only a link-local IPv6 address takes one, as in fe80::1%eth0")
+    return SocketAddress(addresses.to_text(packed) + percent + zone, int(port))
 
 
 def _split(text: str, default: int) -> tuple[str, str]:
@@ -115,6 +118,13 @@ def _server(text: str) -> ServerAddress:
     return ServerAddress(*server, (name.lower().removesuffix(".") or server.address) if over_tls else "")
 
 
+def _address(text: str) -> str:
+    try:
+        return addresses.to_text(addresses.from_text(text))
+    except ValueError:
+        raise ValueError(f"{text!r} is not a single IP address without a port, such as 192.0.2.53") from None
+
+
 def _loopback(text: str) -> SocketAddress:
     found = socket_address(text)
     if not ip_address(found.address).is_loopback:
@@ -131,7 +141,7 @@ def _page(text: str) -> SocketAddress:
 def _suffix(text: str) -> str:
     if "*" in text:
         raise ValueError(
-            f"{text!r} has a star; a route is for a domain and all below it: write the domain alone"
+            f"{text!r} has a star; this is for a domain and all below it: write the domain alone"
         )
     names.from_text(text)
     return text  # as written, since that is how the text is pointed at
@@ -178,6 +188,7 @@ Listener = Annotated[SocketAddress, _from_text(socket_address, "an address and a
 Server = Annotated[
     ServerAddress, _from_text(_server, "an address, with a port if it is not 53, or tls://ADDRESS#NAME")
 ]
+Address = Annotated[str, _from_text(_address, "an IP address")]
 Loopback = Annotated[SocketAddress, _from_text(_loopback, "a loopback address and a port")]
 Page = Annotated[SocketAddress, _from_text(_page, "a loopback address, with a port or without")]
 Suffix = Annotated[str, _from_text(_suffix, "a domain name")]
@@ -200,6 +211,7 @@ class UpstreamSection(yamldoc.Model):
     timeout: Seconds = 4.0
     attempt: Seconds = 1.0
     mark: Annotated[int, Field(ge=0, le=0xFFFF_FFFF)] = 53
+    random_case: dict[Address, bool] = Field(default={})
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
@@ -216,6 +228,15 @@ class UpstreamSection(yamldoc.Model):
                 f"{self.attempt:g} s do not fit into the `timeout` of {self.timeout:g} s", "attempt"
             )
         return self
+
+
+class DnsSection(yamldoc.Model):
+    """Queries that clients send to other servers than the proxy, and answers that pass whole."""
+
+    intercept: Literal["all", "selected"] = "all"
+    servers: Annotated[list[Address], Field(max_length=64)] = Field(default=[])
+    any_server: bool = False
+    unfiltered: list[Suffix] = Field(default=[])
 
 
 class PolicySection(yamldoc.Model):
@@ -315,6 +336,7 @@ class FirewallSection(yamldoc.Model):
 
     inside: list[Interface] = Field(default=[])
     host: bool = False
+    resolver_users: list[Annotated[int, Field(ge=0, lt=0xFFFF_FFFF)] | str] = Field(default=[])
     closed_at_boot: bool = False
     log_rate: Annotated[int, Field(ge=1, le=10_000)] = 5
 
@@ -355,6 +377,7 @@ class Config(yamldoc.Model):
         min_length=1,
     )
     upstream: UpstreamSection = yamldoc.empty()
+    dns: DnsSection = yamldoc.empty()
     policy: PolicySection = yamldoc.empty()
     cache: CacheSection = yamldoc.empty()
     zombies: ZombiesSection = yamldoc.empty()
@@ -391,9 +414,6 @@ class Config(yamldoc.Model):
             raise FaultError(
                 "the firewall needs a table for both address families: inet NAME", "sets", "table"
             )
-        if self.firewall.inside and all(ip_address(each.address).is_loopback for each in self.listen):
-            message = 'clients cannot reach a loopback address: listen on "0.0.0.0:53" and "[::]:53"'
-            raise FaultError(message, "listen")
         return self
 
     @property

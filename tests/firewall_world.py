@@ -21,6 +21,7 @@ from ipaddress import ip_network
 from dnsproxy.demo.lab import Lab
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.peers import EVERY_KIND, Connections
+from dnsproxy.rules.resolvers import resolvers_of
 from dnsproxy.rules.snapshot import InForce
 
 SERVER = {4: "198.51.100.10", 6: "2001:db8::10"}
@@ -225,6 +226,15 @@ class Restricting:
 
     def connections(self, endpoint):
         return Connections(endpoint.name in self.names, **self.more)
+
+    def restricts(self, endpoint):
+        return endpoint.name in self.names
+
+    def selecting(self, endpoint):
+        return ()
+
+    def resolvers(self, endpoint):
+        return resolvers_of(())
 
     def kinds(self, endpoint):
         return EVERY_KIND if endpoint.name in self.names else ()

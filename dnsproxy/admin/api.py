@@ -199,7 +199,7 @@ async def _clean(call: Call) -> Steps | ForgottenRow:
 
     for _ in state.exchange.answers.forget(chosen.name):
         await asyncio.sleep(0)
-    state.plan.opened.packets.clear()
+    state.exchange.packets.clear()
     try:
         pairs = await forget(
             caches.expire(chosen.name, state.clock(), state.keys(key), connections=connections)

@@ -58,6 +58,11 @@ class Aliases:
             if not aliases:
                 del self._endpoints[largest]
 
+    def age(self, seconds: float) -> None:
+        """Let all aliases end earlier."""
+        for alias in self:
+            self.add(alias._replace(expiry=alias.expiry - seconds))
+
     def restore(self, aliases: Iterable[tuple[str, bytes, float, bytes]]) -> None:
         """Take over the aliases of an earlier process. Those learned since then are newer and stay."""
         for alias in map(Alias._make, aliases):

@@ -1,4 +1,4 @@
-"""Two caches of answers. Both are asked after the policy has allowed the name.
+"""Two caches of answers. Both are asked after the policy has allowed the name, and keep servers apart.
 
     query -> packet cache    by the octets of the query behind its ID: the reply is sent as it is
           -> answer cache    by question, flags and EDNS: judged and learned for this client, like an answer
@@ -30,6 +30,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 from zlib import crc32
 
+from dnsproxy.cache.failures import Failures
 from dnsproxy.wire import message
 from dnsproxy.wire.names import end_of
 
@@ -47,8 +48,10 @@ STEP: Final = 1_000  # answers looked at in one step
 STALE_TTL: Final = 30  # seconds, RFC 8767 section 4
 SILENCE: Final = 30.0  # seconds for which a name that no server has answered for is not waited for
 RETRY: Final = 0.8  # seconds between two questions for such a name
+LONGEST_RETRY: Final = 25.0  # the same after back-off; below SILENCE, so that no client waits in between
 
 _WITHOUT_EDNS: Final = 10  # a key without a part for EDNS is so much shorter than header and question
+_SERVER: Final = 0x80  # more than the length of any label
 _ENTRY = Struct("=dIB")  # when the answer came, its TTL, its share
 
 
@@ -58,6 +61,18 @@ Packet: TypeAlias = tuple[Any, ...]
 Four times the reply without its ID, in one or several orders of its addresses; when it needs another TTL;
 when the answer ends; and the events of the query and its response, if events are recorded.
 """
+
+
+PacketKey: TypeAlias = bytes | tuple[bytes, bytes]  # a query without its ID; with its server, if it keeps one
+
+
+def at_server(server: bytes, key: bytes) -> bytes:
+    """Return the key of a question at a named server. No name starts so, so no query can imitate it."""
+    return bytes((_SERVER | len(server),)) + server + key
+
+
+def _without_server(key: bytes) -> bytes:
+    return key[1 + key[0] - _SERVER :] if key[0] > _SERVER else key
 
 
 def packet_of(replies: Sequence[bytes], renew_at: float, expiry: float, events: tuple[Any, ...]) -> Packet:
@@ -76,7 +91,7 @@ def _size(packet: Packet) -> int:
     return 1 + sum(map(len, {*packet[:4]})) // 1_024
 
 
-class Replies(dict[bytes, Packet]):
+class Replies(dict[PacketKey, Packet]):
     """The packet cache of one endpoint. `size` counts a large packet as several."""
 
     __slots__ = ("size",)
@@ -85,7 +100,7 @@ class Replies(dict[bytes, Packet]):
         super().__init__()
         self.size = 0
 
-    def enter(self, query: bytes, packet: Packet) -> int:
+    def enter(self, query: PacketKey, packet: Packet) -> int:
         """Enter the packet for a query without its ID. Return its size."""
         size = _size(packet)
         self.size += size - (_size(self[query]) if query in self else 0)
@@ -110,7 +125,7 @@ class Packets:
         """Return the packet cache of an endpoint, which is always the same object."""
         return self._endpoints.setdefault(endpoint, Replies())
 
-    def put(self, packets: Replies, query: bytes, packet: Packet) -> None:
+    def put(self, packets: Replies, query: PacketKey, packet: Packet) -> None:
         """Enter the replies to a query without its ID. If there is no room, the largest cache is emptied."""
         if self._entered >= self.most:
             self._entered = sum(each.size for each in self._endpoints.values())
@@ -180,13 +195,17 @@ class Answers:
 
     def __init__(self, most: int, *, stale: float = 86_400.0) -> None:
         self.most = most
+        self.failures = Failures()
         self.octets = 0
         self._stale = stale
         self._entries: dict[bytes, bytes] = {}
         self._shares = [_Share() for _ in range(SHARES)] if most else []
         self._outdated_at = -inf  # answers to earlier questions are stale
         self._refreshed: set[bytes] = set()  # fresh answers for which a server was asked again
-        self._silent: dict[bytes, float] = {}  # when servers were last asked in vain
+        self._silent: dict[bytes, tuple[float, float]] = {}  # when last asked in vain, and the next pause
+        self._slept = (
+            0.0  # seconds that the monotonic clock has not counted; entries have their times with it
+        )
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -197,6 +216,7 @@ class Answers:
         if entry is None:
             return None
         came, ttl, _ = _ENTRY.unpack_from(entry)
+        now += self._slept
         left = came + ttl - now if came > self._outdated_at else min(came + ttl, self._outdated_at) - now
         if left < 1 and (left + self._stale <= 0 or not self._stale):
             return None
@@ -206,15 +226,23 @@ class Answers:
     def keep(self, query: Asked, answer: bytes, now: float) -> None:
         """Keep a server's answer to a query, if a cache may keep it and these servers still count.
 
-        If a cache may not keep it, the former answer ends, also as a stale one.
+        If a cache may not keep it, the former answer ends, also as a stale one. A blank answer does not end
+        it: routers give these while their uplink is down.
         """
         key = query.key
         self._silent.pop(key, None)
-        if not key or query.started <= self._outdated_at:
+        if not key or query.started + self._slept <= self._outdated_at:
             return
-        ttl, octets = message.keepable(answer, query.end, plain=len(key) == query.end - _WITHOUT_EDNS)
+        if answer[3] & 15 == message.SERVFAIL:
+            self.failures.add(key, "", now)
+            return
+        self.failures.discard(key)
+        plain = len(_without_server(key)) == query.end - _WITHOUT_EDNS
+        ttl, octets = message.keepable(answer, query.end, plain=plain)
         former = self._entries.get(key)
-        if not ttl and (former is None or answer[2] & message.TRUNCATED):
+        if not ttl and (
+            former is None or answer[2] & message.TRUNCATED or message.is_blank(answer, query.end)
+        ):
             return
         self._refreshed.discard(key)
         if former is None:
@@ -224,19 +252,27 @@ class Answers:
         else:
             number = former[_ENTRY.size - 1]
             self._count(number, -len(former))
-        entry = self._entries[key] = _ENTRY.pack(now if ttl else -inf, ttl, number) + octets
+        entry = self._entries[key] = _ENTRY.pack(now + self._slept if ttl else -inf, ttl, number) + octets
         self._count(number, len(entry))
         while len(self._entries) > self.most or self.octets > self.most * ANSWER:
             self._make_room()
 
     def outdate(self, now: float) -> None:
         """Make all answers stale: other servers count from now on."""
-        self._outdated_at = now
+        self._outdated_at = now + self._slept
+        self.failures.clear()
+
+    def age(self, seconds: float) -> None:
+        """Make all answers older: the host has slept."""
+        self._slept += seconds
+        self.failures.clear()
 
     def forget(self, matches: Callable[[bytes], bool]) -> Iterator[None]:
         """Drop the answers to questions for the matching names, in steps."""
+        self.failures.clear()
         for number, key in enumerate(list(self._entries), 1):
-            if matches(key[: end_of(key)]):
+            question = _without_server(key)
+            if matches(question[: end_of(question)]):
                 self._drop(key)
             if number % STEP == 0:
                 yield
@@ -245,22 +281,26 @@ class Answers:
 
     def is_silent(self, key: bytes, now: float) -> bool:
         """Tell whether servers were asked in vain a moment ago, so that no client should wait for them."""
-        return now - self._silent.get(key, -inf) < SILENCE
+        return key in self._silent and now - self._silent[key][0] < SILENCE
 
     def note_silence(self, key: bytes, now: float) -> None:
         """Note that servers were asked in vain. They may be asked again at once."""
         if not self.is_silent(key, now):
-            self._silent[key] = now - RETRY
+            self._silent[key] = now, 0.0
 
-    def may_refresh(self, key: bytes, known: Known, now: float) -> bool:
-        """Tell whether to ask a server for an answer in use: once while it is fresh, then every RETRY s."""
+    def may_refresh(self, key: bytes, known: Known, now: float, *, back_off: bool = False) -> bool:
+        """Tell whether to ask a server for an answer in use: once while it is fresh, then every RETRY s.
+
+        With `back_off` the pauses grow: the server works, and only this name is dead.
+        """
         if known.left >= 1:
             if known.due:
                 self._refreshed.add(key)
             return known.due
-        if now - self._silent.get(key, -inf) < RETRY:
+        asked_at, pause = self._silent.get(key, (-inf, 0.0))
+        if now - asked_at < (pause if back_off else min(pause, RETRY)):
             return False
-        self._silent[key] = now
+        self._silent[key] = now, min(max(2 * pause, RETRY), LONGEST_RETRY) if back_off else RETRY
         return True
 
     def _count(self, number: int, octets: int) -> None:

@@ -22,6 +22,10 @@ class Lookup(NamedTuple):
     looked_up: float
     ttl: int
 
+    def aged(self, seconds: float) -> Lookup:
+        """Return the same lookup, made so many seconds earlier."""
+        return Lookup(self.expiry - seconds, self.looked_up - seconds, self.ttl)
+
 
 class Record(NamedTuple):
     """One lookup of a name, with the addresses that still have it."""
@@ -119,6 +123,12 @@ class Entry:
             if former is None or former < lookup:
                 known[address] = lookup
         return new
+
+    def age(self, seconds: float) -> None:
+        """Let all leases end earlier."""
+        self.lookup = self.lookup.aged(seconds)
+        if isinstance(self.addresses, dict):
+            self.addresses = {address: lookup.aged(seconds) for address, lookup in self.addresses.items()}
 
     def remove(self, address: bytes) -> None:
         """Remove a known address."""

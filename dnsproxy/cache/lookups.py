@@ -312,6 +312,13 @@ class LookupCache(Journaled):
             removed += self._evict(entry)
         return Collected(removed, spent, bool(self.departures or self._entries), unreported)
 
+    def age(self, seconds: float, now: float) -> None:
+        """Let all leases end earlier. Not in steps: a new lookup must not lose against an old one."""
+        self._schedule = Schedule()
+        for entry in self._list:
+            entry.age(seconds)
+            entry.bucket = self._schedule.add(entry.name, entry.earliest, now)
+
     def force(self, name: bytes, before: float) -> int:
         """Remove the addresses that were looked up before a time. Return their number."""
         entry = self._entries.get(name)

@@ -55,6 +55,8 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     objects = [each for document in documents for each in flat(document)]
     if settings and settings.firewall.inside:
         notes += _forgotten(settings, objects, table, policy)
+    if settings and settings.firewall.governs:
+        notes += _detours(settings, table, policy)
     _report(len(documents), objects, table, [*notes, *policy.notes])
 
 
@@ -72,7 +74,7 @@ def checked_settings(settings: Config) -> tuple[list[Problem], list[Problem]]:
     faults: list[Problem] = []
     notes = list(settings.notes)
     steps: list[Callable[[Config], Iterable[Problem] | None]] = [
-        _check_loops, _check_zone, _check_resolv_conf,
+        _check_loops, _check_zone, _check_resolv_conf, _check_users,
     ]  # fmt: skip
     for (section, key), (right, step) in PRIVATE.items():
         path = getattr(getattr(settings, section), key)
@@ -110,14 +112,26 @@ def _check_zone(settings: Config) -> None:
 
 
 def _check_resolv_conf(settings: Config) -> list[Problem]:
-    path = settings.upstream.resolv_conf
-    if settings.upstream.zone is not None or settings.upstream.servers or path is None:
-        return []
-    from dnsproxy.config import upstreams_of
-    from dnsproxy.util import files
+    from dnsproxy.daemon.resolvconf import default_servers
 
-    _, notes = upstreams_of(settings, files.read_text(path), str(path), inputs.local_addresses(settings))
-    return notes
+    return default_servers(settings, inputs.local_addresses(settings)).notes
+
+
+def _check_users(settings: Config) -> None:
+    from dnsproxy.daemon.interception import resolver_users
+
+    resolver_users(settings)
+
+
+def _detours(settings: Config, table: EndpointTable, policy: Policy) -> Iterator[Problem]:
+    from dnsproxy.daemon.resolvconf import all_servers
+    from dnsproxy.linux import host
+    from dnsproxy.observe import detours
+    from dnsproxy.rules.snapshot import InForce
+
+    local = host.read()
+    force = InForce(policy, table.with_host_addresses(local))
+    return detours.notes(settings, force, all_servers(settings, local))
 
 
 def _check_events(settings: Config) -> None:

@@ -372,16 +372,9 @@ def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Find
 
 
 def _upstreams(given: Config) -> list[ServerAddress]:
-    from dnsproxy.config import upstreams_of
-    from dnsproxy.util import files
+    from dnsproxy.daemon.resolvconf import all_servers
 
-    if given.upstream.zone is not None:
-        return []
-    path, servers = given.upstream.resolv_conf, list(given.upstream.servers)
-    if not servers and path is not None:
-        servers, _ = upstreams_of(given, files.read_text(path), str(path), inputs.local_addresses(given))
-    routed = (server for group in given.upstream.routes.values() for server in group)
-    return list(dict.fromkeys([*servers, *routed]))
+    return all_servers(given, inputs.local_addresses(given))
 
 
 def _ways(given: Config) -> Iterator[tuple[ServerAddress, bool, str]]:

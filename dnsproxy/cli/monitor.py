@@ -92,6 +92,8 @@ def _grant(event: Row) -> tuple[str, str]:
 def _query(event: Row) -> tuple[str, str]:
     """Return outcome and text of a request that is denied, or of a response."""
     asked = f"{(event['name'] or '-').removesuffix('.') or '.'} {event['qtype']}"
+    if "sent_to" in event:
+        asked += f" @{event['sent_to']}"
     if event["type"] == "request":
         return event["verdict"], f"{asked} ({event['reason']})"
     if event["cause"]:

@@ -25,11 +25,14 @@ from dnsproxy.admin.state import State as Shown
 from dnsproxy.cache.gc import Collector
 from dnsproxy.daemon import build, eventloop, logs
 from dnsproxy.daemon.handover import Succession
+from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.linux import host, memory
+from dnsproxy.linux.suspend import SleepMeter
 from dnsproxy.linux.systemd import notify, reassure_watchdog
+from dnsproxy.observe import detours
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.warmup import WarmUp, targets
 from dnsproxy.sources.files import load_documents, no_documents, watched
@@ -38,6 +41,7 @@ from dnsproxy.state import journal
 from dnsproxy.state.storage import SharedStorage
 from dnsproxy.util import files
 from dnsproxy.util.waiting import first
+from dnsproxy.wire.addresses import ServerAddress
 
 if TYPE_CHECKING:
     import socket
@@ -123,17 +127,18 @@ async def _open(
         stack.callback(lock.close)
     sets = await build.open_sets(config, handed)
     stack.push_async_callback(sets.close)
-    firewall = await _open_firewall(config, sets)
-    proxy = Proxy(config, path, sets, firewall, loaded, upstream, store, token, lock, sources)
+    ports = open_ports(config, handed, stack)
+    firewall = await _open_firewall(config, sets, ports)
+    proxy = Proxy(config, path, sets, firewall, loaded, upstream, store, token, lock, sources, ports)
     return proxy, partial(proxy.run, listening, seen, former)
 
 
-async def _open_firewall(config: Config, sets: Sets) -> FirewallBackend | None:
+async def _open_firewall(config: Config, sets: Sets, ports: OwnPorts) -> FirewallBackend | None:
     if not sets.enforces:
         return None
     from dnsproxy.daemon import firewall as plane  # noqa: PLC0415 - it loads pyroute2
 
-    return await plane.open_plane(config, cast("NftSets", sets))
+    return await plane.open_plane(config, cast("NftSets", sets), ports)
 
 
 class Proxy:
@@ -151,7 +156,10 @@ class Proxy:
         token: bytes,
         lock: socket.socket | None,
         sources: Sequence[Source] = (),
+        ports: OwnPorts | None = None,
     ) -> None:
+        self._ports = ports or OwnPorts(0, 0)
+        self._addresses = config.listen  # until `run` has the sockets
         self.ready = asyncio.Event()
         self._path = path
         self._config = config
@@ -179,7 +187,7 @@ class Proxy:
         )
         self.refused = RefusedConnections(self.plan, self.exchange.seen, config.firewall.log_rate)
         self._writer, self.events = build.make_events(config, self.exchange, self.refused, rules.grants)
-        self._listeners = build.make_listeners(config, self.exchange, self.rules.owner)
+        self._listeners = build.make_listeners(config, self.exchange, self.rules.owner, self._ports.server)
         self._companions = Companions()
         self._administration = AsyncExitStack()
         self._administer = partial(self._serve_admin, Shown(self), token)
@@ -208,6 +216,8 @@ class Proxy:
         if self._standalone:
             self._handle_signals()
         former_tables = await self._restore()
+        self._addresses = build.addresses_of(sockets)
+        self._intercept()
         if former is not None:
             self.manager.pause_deletions()
         async with asyncio.TaskGroup() as tasks, self._companions:
@@ -259,11 +269,12 @@ class Proxy:
             await self._restore()
         else:
             await self._administer(replace=False)
-        self.served = list(map(str, build.addresses_of(sockets)))
-        await self._listeners.serve(sockets)
+        self.served = list(map(str, self._addresses))
+        all_sockets = [*sockets, *self._ports.sockets]
+        await self._listeners.serve(all_sockets)
         if former is not None:
-            former.confirm(sockets)
-        self._start_late(sockets, former)
+            former.confirm(all_sockets)
+        self._start_late(all_sockets, former)
         if self._standalone:
             _start_collector()
             notify("READY=1")
@@ -403,9 +414,12 @@ class Proxy:
     # -- tasks ------------------------------------------------------------------------------------------
 
     async def _keep_time(self) -> None:
-        """End attempts and queries whose time is over."""
+        """End attempts and queries whose time is over; let the time count that the host has slept."""
+        sleep = SleepMeter()
         while True:
             await asyncio.sleep(TICK)
+            if slept := sleep.take():
+                self.exchange.age(slept, asyncio.get_running_loop().time())
             for sink, wire, peer in self.exchange.expire(asyncio.get_running_loop().time()):
                 sink.send(wire, peer)
 
@@ -417,7 +431,7 @@ class Proxy:
             now = {server for server in self._servers.current if server.is_down}
             for server in now - silent:
                 hint = "see that it runs and that this host can reach it; until it answers it is asked last"
-                reason = server.problem or "no answer"
+                reason = self.exchange.problem if server.loops else server.problem or "no answer"
                 log.warning("upstream does not answer", server=str(server), reason=reason, hint=hint)
             for server in silent - now:
                 log.info("upstream answers again", server=str(server))
@@ -440,11 +454,23 @@ class Proxy:
     def _ask(self, routes: Routes) -> None:
         if not routes.same_as(self._servers.current):
             self.exchange.answers.outdate(asyncio.get_running_loop().time())
-            self.plan.opened.packets.clear()
+            self.exchange.packets.clear()
         self._servers.current = routes
         self._sockets.update(tuple(routes))
         self.exchange.flights.set_routes(routes)
         log.info("upstreams in force", servers=[str(server) for server in routes])
+        self._intercept()
+
+    def _intercept(self) -> None:
+        """Tell the rules of the servers and listeners; log the ways of DNS around the proxy, and loops."""
+        config, servers = self.reloader.config, self._servers
+        upstreams = [ServerAddress(server.address, server.port) for server in servers.current]
+        if config.upstream.zone is not None:  # it is served by this process
+            upstreams = []
+        addresses = (server.address for server in upstreams)
+        self.rules.set_dns(dns_settings(config, self._addresses, addresses, of_resolved=servers.of_resolved))
+        for note in detours.notes(config, self.rules.force, upstreams):
+            log.info("note", note=str(note))
 
     # -- the log ------------------------------------------------------------------------------------------
 

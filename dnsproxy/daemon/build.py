@@ -13,6 +13,7 @@ import structlog
 from dnsproxy import config as settings
 from dnsproxy.cache.answers import Answers
 from dnsproxy.cache.caches import Caches
+from dnsproxy.daemon import resolvconf
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.errors import DocumentError, KernelError, NetworkError, RightsError
 from dnsproxy.linux import conntrack
@@ -25,7 +26,8 @@ from dnsproxy.nftables.show import ShowSets
 from dnsproxy.observe.querylog import EventWriter, Fan, Ring
 from dnsproxy.proxy.exchange import Exchange
 from dnsproxy.proxy.flights import Flights
-from dnsproxy.proxy.servers import Routes, Server
+from dnsproxy.proxy.named import NamedServers
+from dnsproxy.proxy.servers import Routes, Server, wants_random_case
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.state.journal import Journal
 from dnsproxy.state.keeper import Keeper
@@ -34,7 +36,6 @@ from dnsproxy.transport.listeners import Listeners
 from dnsproxy.transport.sockets import bound
 from dnsproxy.transport.tcp import Streams
 from dnsproxy.transport.upstream import Upstreams
-from dnsproxy.util import files
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import ServerAddress
 
@@ -80,7 +81,12 @@ async def open_store(
 
 def addresses_of(sockets: Iterable[socket.socket]) -> list[settings.SocketAddress]:
     """Return the addresses that sockets are bound to, each once."""
-    return list(dict.fromkeys(settings.SocketAddress(*sock.getsockname()[:2]) for sock in sockets))
+    return list(dict.fromkeys(map(_address_of, sockets)))
+
+
+def _address_of(sock: socket.socket) -> settings.SocketAddress:
+    address, port = socket.getnameinfo(sock.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
+    return settings.SocketAddress(address, int(port))  # unlike `getsockname`, with the zone
 
 
 def open_listeners(
@@ -102,7 +108,9 @@ def open_listeners(
                 addresses=[str(each) for each in missing],
             )
         return sockets
-    former = {(sock.type, *sock.getsockname()[:2]): sock for sock in handed}
+    former = {
+        (sock.type, *_address_of(sock)): sock for sock in handed if sock.family not in (AF_NETLINK, AF_UNIX)
+    }
     for address, port in config.listen:
         for kind in (SOCK_DGRAM, SOCK_STREAM):
             if (taken := former.get((kind, address, port))) is not None:
@@ -206,7 +214,12 @@ def make_exchange(
     return Exchange(
         force=force,
         ask_machine=ask_machine,
-        flights=Flights(routes, timeout=config.upstream.timeout, attempt=config.upstream.attempt),
+        flights=Flights(
+            routes,
+            timeout=config.upstream.timeout,
+            attempt=config.upstream.attempt,
+            named=NamedServers(config.upstream.random_case),
+        ),
         plan=plan,
         holds=manager,
         hold=config.sets.hold,
@@ -219,7 +232,10 @@ def make_exchange(
 
 def make_upstreams(config: Config, routes: Routes, exchange: Exchange) -> Upstreams:
     """Return the sockets towards the upstream servers."""
-    return Upstreams(tuple(routes), exchange, asyncio.get_running_loop(), mark=config.upstream.mark)
+    upstreams = Upstreams(tuple(routes), exchange, asyncio.get_running_loop(), mark=config.upstream.mark)
+    named = exchange.flights.named
+    named.connect, named.disconnect = upstreams.connect, upstreams.disconnect
+    return upstreams
 
 
 def make_keeper(store: Store, plan: Plan, exchange: Exchange) -> Keeper:
@@ -255,7 +271,9 @@ def make_events(config: Config, *sources: EventSource) -> tuple[EventWriter | No
     return writer, Fan(record, ring if file else None)
 
 
-def make_listeners(config: Config, exchange: Exchange, owner: Callable[[bytes], str | None]) -> Listeners:
+def make_listeners(
+    config: Config, exchange: Exchange, owner: Callable[[bytes], str | None], server_port: int = 0
+) -> Listeners:
     """Return the listeners. They count the connections of each `owner`, the endpoint of an address."""
     limits = config.limits
     streams = Streams(
@@ -264,7 +282,7 @@ def make_listeners(config: Config, exchange: Exchange, owner: Callable[[bytes], 
         idle=limits.tcp_idle,
         owner=owner,
     )
-    return Listeners(exchange, asyncio.get_running_loop(), streams)
+    return Listeners(exchange, asyncio.get_running_loop(), streams, server_port, config.upstream.mark)
 
 
 class UpstreamSource:
@@ -277,6 +295,7 @@ class UpstreamSource:
 
     def __init__(self, local: frozenset[bytes]) -> None:
         self.local = local
+        self.of_resolved = False  # the default servers are those of systemd-resolved
         self._known: dict[ServerAddress, Server] = {}
         self._zone: ServerAddress | None = None
 
@@ -291,26 +310,26 @@ class UpstreamSource:
             self._zone = ServerAddress("127.0.0.1", port)
 
     def watched(self, config: Config) -> list[Path]:
-        """Return the file that is followed, if one is."""
-        path = config.upstream.resolv_conf
-        return [path] if path is not None and self._zone is None and not config.upstream.servers else []
+        """Return the files that are followed."""
+        return resolvconf.watched(config)
 
     def routes(self, config: Config) -> Routes:
         """Return the servers as the settings and files say now; DocumentError if there is none."""
-        default = [self._zone] if self._zone else list(config.upstream.servers) or self._from_file(config)
+        default = [self._zone] if self._zone else self._default(config)
         routes = {names.from_text(suffix): servers for suffix, servers in config.upstream.routes.items()}
         wanted = dict.fromkeys([*default, *(server for servers in routes.values() for server in servers)])
-        self._known = {address: self._known.get(address) or Server(*address) for address in wanted}
+        self._known = {
+            address: self._known.get(address)
+            or Server(*address, random_case=wants_random_case(address.address, config.upstream.random_case))
+            for address in wanted
+        }
         return Routes(
             [self._known[address] for address in default],
             {suffix: [self._known[address] for address in servers] for suffix, servers in routes.items()},
         )
 
-    def _from_file(self, config: Config) -> list[ServerAddress]:
-        path = config.upstream.resolv_conf
-        if path is None:
-            return []
-        servers, notes = settings.upstreams_of(config, files.read_text(path), str(path), self.local)
+    def _default(self, config: Config) -> list[ServerAddress]:
+        servers, notes, self.of_resolved = resolvconf.default_servers(config, self.local)
         for note in notes:
             log.warning("resolv.conf", note=str(note))
         return servers

@@ -9,9 +9,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
-from dnsproxy.daemon import build
+from dnsproxy.daemon import build, resolvconf
+from dnsproxy.daemon.interception import OwnPorts, dns_settings, resolver_users
 from dnsproxy.errors import FirewallError, NetworkError
 from dnsproxy.firewall import ruleset
+from dnsproxy.linux import host
 from dnsproxy.linux.interfaces import numbers, problems
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
@@ -65,7 +67,7 @@ class Plane:
         return numbers(self._settings.inside)
 
 
-async def open_plane(config: Config, sets: NftSets) -> Plane | None:
+async def open_plane(config: Config, sets: NftSets, ports: OwnPorts | None = None) -> Plane | None:
     """Claim the table of our sets for the firewall; FirewallError says why it cannot be had.
 
     Without settings for it there is none. That of former settings is removed: it would follow no change.
@@ -73,7 +75,7 @@ async def open_plane(config: Config, sets: NftSets) -> Plane | None:
     if not config.firewall.governs:
         await leave(sets, config.sets.table)
         return None
-    settings, kept = settings_of(config), NftFirewall(sets, config.sets.table)
+    settings, kept = settings_of(config, own=ports), NftFirewall(sets, config.sets.table)
     if not await kept.claim():
         log.warning(
             "this kernel lets every program remove the firewall; it is repaired within a second",
@@ -91,7 +93,7 @@ async def leave(sets: NftSets, table: TableId) -> None:
         log.warning("the firewall of former settings stays, and follows no change", reason=str(error))
 
 
-def settings_of(config: Config, cgroup: str | None = None) -> ruleset.Settings:
+def settings_of(config: Config, cgroup: str | None = None, own: OwnPorts | None = None) -> ruleset.Settings:
     """Return the settings of the firewall; `cgroup` is that of this process unless it is given.
 
     FirewallError if this process has none for itself, and the programs of this host are clients.
@@ -102,6 +104,7 @@ def settings_of(config: Config, cgroup: str | None = None) -> ruleset.Settings:
             "firewall.host needs a control group for the proxy alone, or its own queries would be refused: "
             "start it as a systemd service"
         )
+    own = own or OwnPorts()
     ports = [address.port for address in config.listen if not ip_address(address.address).is_loopback]
     port = DNS_PORT if DNS_PORT in ports else (ports or [config.listen[0].port])[0]
     return ruleset.Settings(
@@ -110,6 +113,9 @@ def settings_of(config: Config, cgroup: str | None = None) -> ruleset.Settings:
         port=port,
         listeners=tuple(address.address for address in config.listen if address.port == port),
         cgroup=cgroup,
+        server_port=own.server,
+        spare_port=own.spare,
+        resolver_users=resolver_users(config),
         log_rate=config.firewall.log_rate,
         table=config.sets.table,
     )
@@ -124,7 +130,11 @@ def _control_group() -> str:
 def text(config: Config) -> str:
     """Return the firewall that settings and documents ask for, as nft writes it."""
     loaded = load_documents(config)
-    force = InForce(loaded.policy, loaded.endpoints)
+    local = host.read()
+    upstreams = (server.address for server in resolvconf.all_servers(config, local))
+    of_resolved = resolvconf.default_servers(config, local).of_resolved
+    dns = dns_settings(config, config.listen, upstreams, of_resolved=of_resolved)
+    force = InForce(loaded.policy, loaded.endpoints.with_host_addresses(local), dns=dns)
     return ruleset.text(ruleset.wanted(force, settings_of(config, cgroup=SERVICE)))
 
 
@@ -146,7 +156,11 @@ def close(config: Config) -> None:
     async def close_all(kept: NftFirewall) -> None:
         await kept.claim()
         endpoints, policy = load([])
-        await kept.enforce(ruleset.wanted(InForce(policy, endpoints), settings_of(config)))
+        await kept.enforce(
+            ruleset.wanted(
+                InForce(policy, endpoints, dns=dns_settings(config, config.listen, ())), settings_of(config)
+            )
+        )
 
     asyncio.run(_with_firewall(config, close_all))
 

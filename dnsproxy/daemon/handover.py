@@ -51,7 +51,7 @@ PREPARE, TAKE, CONFIRM = b"P", b"T", b"C"
 CONNECT_TIMEOUT: Final = 5.0  # seconds; an instance that has just started does not listen yet
 STEP_TIMEOUT: Final = 120.0  # seconds that the old instance waits for a step and deletes no elements
 ANSWER_TIMEOUT: Final = 30.0  # seconds that the new instance waits; a large state takes a while to write
-DESCRIPTORS: Final = 64  # in one message; the kernel takes 253
+DESCRIPTORS: Final = 128  # in one message; the kernel takes 253
 
 log = structlog.get_logger("dnsproxy")
 

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from dnsproxy.sources.files import Loaded
 
 READ_AGAIN = {
+    "dns": ("intercept", "servers", "any_server", "unfiltered"),
     "policy": ("directory", "enforcement", "deny", "deny_ttl", "private", "strip_private"),
     "upstream": ("servers", "routes", "resolv_conf"),
 }

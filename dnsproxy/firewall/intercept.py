@@ -1,55 +1,212 @@
-"""The rules that bring DNS to the proxy."""
+"""The rules that bring DNS to the proxy. rules/destinations.py decides whose queries, and for which servers.
+
+    dnsproxy/intercept ──> dnsproxy/dns, by sender ──> dnsproxy/dns.*, by server ─┬─> accept: untouched
+    dnsproxy/host-intercept ─────────────────────────> the host's                 ├─> dnsproxy/dns-keep
+                                                                                  └─> dnsproxy/dns-proxy
+
+These chains see every packet to port 53 before conntrack does, and only choose its conntrack zone. The number
+of the zone is the port that the NAT chains then redirect it to. NAT alone would decide once for each flow,
+and not at all for packets that another table exempts from tracking (NodeLocal DNSCache). With zones, a flow
+from before a policy is a new flow at its next packet, and a later `notrack` has no effect.
+
+Queries that keep their server go to `server_port`. The others go to a listener, or to `spare_port` in a
+family in which the client can reach none. While the proxy is down these ports are closed, so nothing falls
+through to the real server. docs/design/interception.md compares this with TPROXY.
+"""
 
 from __future__ import annotations
 
+from functools import lru_cache
+from hashlib import blake2b
 from ipaddress import ip_address
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall.chains import ACCEPT, RETURN, Chain, Hook, Match, Redirect, Verdict
+from dnsproxy.firewall.chains import ACCEPT, DROP, Chain, Hook, Lookup, Mark, Match, Redirect, Verdict, Zone
+from dnsproxy.firewall.maps import CLIENTS, DNS_MAPS, MACS
+from dnsproxy.rules.destinations import is_selected, named_servers, passes
+from dnsproxy.wire.addresses import RESOLVED_STUBS, to_text
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
     from dnsproxy.firewall.chains import Rule
     from dnsproxy.firewall.settings import Settings
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.snapshot import InForce
+
+_BEFORE_RAW, _AFTER_CONNTRACK, _BEFORE_DNAT = -310, -190, -110  # priorities
+_PROTOCOLS: Final = ("udp", "tcp")
+_LOCAL: Final = Match("fib daddr type", "local")
+_KEEP, _PROXY, _HOST_PROXY = (
+    Verdict("goto", f"dnsproxy/dns-{name}") for name in ("keep", "proxy", "host-proxy")
+)
+
+# With bridge-nf-call-iptables, packets for a neighbour on a bridge come to our chains like routed ones. Only
+# a chain of the family "bridge" still sees that they are for another MAC address.
+_NEIGHBOUR: Final = 0x08000000
+BRIDGE_CHAINS: Final = {
+    "dnsproxy/neighbours": Chain(
+        tuple(
+            (Match("meta pkttype", "other"), Match(f"{protocol} dport", "53"), Mark(_NEIGHBOUR, sets=True))
+            for protocol in _PROTOCOLS
+        ),
+        hook=Hook("filter", "prerouting", -200),
+    )
+}
 
 
 def ports(settings: Settings) -> list[str]:
     """Return the ports of this host at which DNS queries arrive."""
-    return sorted({"53", str(settings.port)})
+    return sorted(map(str, {53, settings.port, settings.server_port, settings.spare_port}))
 
 
 def exempt(settings: Settings) -> tuple[Rule, ...]:
-    """Return the rules that accept the proxy's own packets."""
+    """Return the rules that accept the proxy's own packets, and the DNS of the resolver that it asks."""
     cgroup = settings.cgroup.strip("/")
-    return ((Match(f"socket cgroupv2 level {cgroup.count('/') + 1}", f'"{cgroup}"'), ACCEPT),)
+    resolvers = (
+        (Match("meta skuid", str(user)), Match(f"{protocol} dport", port), ACCEPT)
+        for user in settings.resolver_users
+        for protocol, port in (("udp", "53"), ("tcp", "53"), ("tcp", "853"))
+    )
+    return (Match(f"socket cgroupv2 level {cgroup.count('/') + 1}", f'"{cgroup}"'), ACCEPT), *resolvers
 
 
-def chains(settings: Settings) -> dict[str, Chain]:
-    """Return the chains that redirect port 53."""
-    found = {}
-    if settings.inside:
-        entry = ((Match("iifname", f'"{name}"'), Verdict("goto", "dnsproxy/dns")) for name in settings.inside)
-        found["dnsproxy/prerouting"] = Chain(tuple(entry), hook=Hook("nat", "prerouting", -110))
-        found["dnsproxy/dns"] = Chain(_redirects(settings, own=False))
-    if settings.host:
-        rules = (*exempt(settings), *_redirects(settings, own=True))
-        found["dnsproxy/host-dns"] = Chain(rules, hook=Hook("nat", "output", -110))
+def endpoint_chains(force: InForce, endpoints: Iterable[Endpoint]) -> dict[Endpoint, tuple[str, Chain]]:
+    """Return for each endpoint the chain for its DNS, with its name. Those with the same servers share it."""
+    special = {force.endpoints.host, *map(force.endpoints.find, force.dns.upstreams)}
+    found, made = {}, {}
+    for endpoint in endpoints:
+        alike = is_selected(force, endpoint), endpoint.managed, force.policy.resolvers(endpoint).named
+        key = endpoint if endpoint in special else alike
+        if key not in made:
+            made[key] = _chain_of(force, endpoint)
+        found[endpoint] = made[key]
     return found
 
 
-def _redirects(settings: Settings, *, own: bool) -> tuple[Rule, ...]:
-    """Return the rules that bring DNS for other servers to the proxy; a server on this host is left alone.
+def _chain_of(force: InForce, endpoint: Endpoint) -> tuple[str, Chain]:
+    if passes(force, endpoint):
+        return _shared_chain(((ACCEPT,),))
+    rules: list[Rule] = [
+        (_address("daddr", server), _KEEP) for server in sorted(named_servers(force, endpoint))
+    ]
+    if not is_selected(force, endpoint):
+        upstreams = [(_address("saddr", server), ACCEPT) for server in sorted(force.dns.upstreams)]
+        rules = [*upstreams, (_LOCAL, ACCEPT), *rules]
+    others = _HOST_PROXY if endpoint is force.endpoints.host else _PROXY
+    return _shared_chain((*rules, (_KEEP if force.dns.any_server else others,)))
 
-    Packets of this host itself (`own`) reach loopback addresses. A family without a listener is left alone.
-    """
-    rules: list[Rule] = [(Match("fib daddr type", "local"), RETURN)]
-    for version, family in ((4, "ipv4"), (6, "ipv6")):
-        there = [each for each in map(ip_address, settings.listeners) if each.version == version]
-        reached = [each for each in there if own or not each.is_loopback]
-        if reached:
-            anywhere = any(each.is_unspecified or each.is_loopback for each in reached)
-            to = Redirect(settings.port, "" if anywhere else str(reached[0]))
-            rules += [
-                (Match("meta nfproto", family), Match(f"{protocol} dport", "53"), to)
-                for protocol in ("udp", "tcp")
-            ]
-    return tuple(rules)
+
+@lru_cache(1024)
+def _shared_chain(rules: tuple[Rule, ...]) -> tuple[str, Chain]:
+    return f"dnsproxy/dns.{blake2b(repr(rules).encode(), digest_size=8).hexdigest()}", Chain(rules)
+
+
+def chains(force: InForce, settings: Settings) -> dict[str, Chain]:
+    """Return the chains that all endpoints share."""
+    found = {
+        _KEEP.chain: Chain(((Zone(settings.server_port), ACCEPT),)),
+        _PROXY.chain: _to_proxy(settings, own=False),
+        _HOST_PROXY.chain: _to_proxy(settings, own=True),
+        "dnsproxy/own-ports": Chain(tuple(_only_redirected(settings)), hook=Hook("filter", "input", -1)),
+    }
+    if settings.inside:
+        found |= _inside(force, settings)
+    if settings.host:
+        found |= _host(force, settings)
+    return found
+
+
+def _inside(force: InForce, settings: Settings) -> dict[str, Chain]:
+    interfaces = [Match("iifname", f'"{name}"') for name in settings.inside]
+    neighbour = Mark(_NEIGHBOUR), ACCEPT
+    entry = (
+        rule for interface in interfaces for rule in _port_53(interface, Verdict("goto", "dnsproxy/dns"))
+    )
+    fields = {"ether saddr": MACS, "ip saddr": CLIENTS[4], "ip6 saddr": CLIENTS[6]}
+    senders = ((Lookup((field,), DNS_MAPS[name], verdicts=True),) for field, name in fields.items())
+    # NAT leaves invalid packets alone, such as those of an older connection with nf_conntrack_tcp_loose=0.
+    invalid = (
+        (Match("tcp dport", "53"), Match("ct state", "invalid"), interface, DROP) for interface in interfaces
+    )
+    return {
+        "dnsproxy/intercept": Chain(tuple(entry), hook=Hook("filter", "prerouting", _BEFORE_RAW)),
+        "dnsproxy/dns": Chain((neighbour, *_for_listeners(force), *senders, (_KEEP,))),
+        "dnsproxy/dns-invalid": Chain(
+            (neighbour, *invalid), hook=Hook("filter", "prerouting", _AFTER_CONNTRACK)
+        ),
+        "dnsproxy/prerouting": Chain(
+            tuple(_redirects(settings, own=False)), hook=Hook("nat", "prerouting", _BEFORE_DNAT)
+        ),
+    }
+
+
+def _host(force: InForce, settings: Settings) -> dict[str, Chain]:
+    # systemd-resolved has names of its own, and nss-resolve reaches it without a packet. So programs may ask
+    # it, and its own queries are judged.
+    stubs = ((_address("daddr", stub), ACCEPT) for stub in RESOLVED_STUBS)
+    by_server = Verdict("goto", _chain_of(force, force.endpoints.host)[0])
+    return {
+        "dnsproxy/host-intercept": Chain(
+            _port_53(Verdict("goto", "dnsproxy/dns-host")), hook=Hook("filter", "output", _BEFORE_RAW)
+        ),
+        "dnsproxy/dns-host": Chain((*exempt(settings), *stubs, *_for_listeners(force), (by_server,))),
+        "dnsproxy/host-dns": Chain(
+            tuple(_redirects(settings, own=True)), hook=Hook("nat", "output", _BEFORE_DNAT)
+        ),
+    }
+
+
+def _port_53(*statements: Match | Verdict) -> tuple[Rule, ...]:
+    return tuple((Match(f"{protocol} dport", "53"), *statements) for protocol in _PROTOCOLS)
+
+
+def _address(field: str, address: bytes) -> Match:
+    return Match(f"{'ip' if len(address) == 4 else 'ip6'} {field}", to_text(address))
+
+
+def _family(version: int) -> Match:
+    return Match("meta nfproto", f"ipv{version}")
+
+
+def _for_listeners(force: InForce) -> Iterator[Rule]:
+    """Yield the rules that leave queries alone which are sent to the proxy anyway."""
+    for address in sorted(force.dns.listeners):
+        if any(address):
+            yield _address("daddr", address), ACCEPT
+        else:
+            yield _family(ip_address(address).version), _LOCAL, ACCEPT
+
+
+def _listener(settings: Settings, version: int, *, own: bool) -> Redirect:
+    """Return the way to a listener. Only packets of this host itself (`own`) reach loopback addresses."""
+    addresses = (address for address in map(ip_address, settings.listeners) if address.version == version)
+    reached = [
+        address for address in addresses if (own or not address.is_loopback) and "%" not in str(address)
+    ]
+    if not reached:
+        return Redirect(settings.spare_port)
+    if any(address.is_unspecified or str(address) in ("127.0.0.1", "::1") for address in reached):
+        return Redirect(settings.port)
+    return Redirect(settings.port, str(reached[0]))
+
+
+def _to_proxy(settings: Settings, *, own: bool) -> Chain:
+    zones = ((version, Zone(_listener(settings, version, own=own).port)) for version in (4, 6))
+    return Chain(tuple((_family(version), zone, ACCEPT) for version, zone in zones))
+
+
+def _redirects(settings: Settings, *, own: bool) -> Iterable[Rule]:
+    for version in (4, 6):
+        listener = _listener(settings, version, own=own)
+        for target in (listener, Redirect(settings.server_port, listener.address)):
+            zone = Match("ct original zone", str(target.port))
+            yield from ((_family(version), zone, *rule, target) for rule in _port_53())
+
+
+def _only_redirected(settings: Settings) -> Iterator[Rule]:
+    """Yield the rules that keep everybody else from our own ports, which are open on all addresses."""
+    for port in map(str, (settings.server_port, settings.spare_port)):
+        for protocol in _PROTOCOLS:
+            yield Match(f"{protocol} dport", port), Match("ct original zone", port), ACCEPT
+            yield Match(f"{protocol} dport", port), DROP

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
 MACS, CLIENTS = "dnsproxy/macs", {4: "dnsproxy/clients4", 6: "dnsproxy/clients6"}
 MAPS = {MACS: "ether_addr", CLIENTS[4]: "ipv4_addr", CLIENTS[6]: "ipv6_addr"}  # name -> type of its keys
+# For each of them, the map with the same keys that leads to the chain for the sender's DNS (intercept.py).
+DNS_MAPS = {name: name.replace("/", "/dns-") for name in MAPS}
+MAPS |= {DNS_MAPS[name]: key for name, key in MAPS.items()}
 
 # The neighbour table as the proxy has it. MACHINES are the MAC addresses of endpoints, BOUND the addresses
 # that they have now, BINDINGS both together, and NEIGHBOURS the addresses of all other machines.

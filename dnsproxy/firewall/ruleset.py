@@ -36,6 +36,7 @@ from dnsproxy.firewall.elements import SetSpec, TableId, endpoint_set, key_types
 from dnsproxy.firewall.endpoint import endpoint_rules
 from dnsproxy.firewall.maps import (
     CLIENTS,
+    DNS_MAPS,
     MACS,
     MAPS,
     ORIGINALS,
@@ -106,6 +107,8 @@ class Change(NamedTuple):
 
 
 _EFFECTS = {
+    "dnsproxy/intercept": "DNS of clients goes past the proxy",
+    "dnsproxy/host-intercept": "DNS of this host goes past the proxy",
     "dnsproxy/forward": "clients reach every address outside",
     "dnsproxy/arriving": "forged packets pass, and so do those of revoked UDP flows",
     "dnsproxy/input": "clients reach every service of this host",
@@ -144,7 +147,11 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     for name, around in networks.items():  # without any, no two prefixes overlap
         single = ((first, 8 * len(first), after, chain) for (first, after), chain in maps[name].items())
         maps[name] = disjoint([*around, *single])
-    chains |= intercept.chains(settings)
+    dns = intercept.endpoint_chains(force, shares)
+    chains |= intercept.chains(force, settings) | dict(dns.values())
+    dns_of = {shares[endpoint].name: name for endpoint, (name, _) in dns.items()}
+    for name, twin in DNS_MAPS.items():
+        maps[twin] = {key: dns_of[chain] for key, chain in maps[name].items()}
     return Firewall(settings.table, chains, {**maps, **opened}, shares, grants)
 
 
@@ -173,7 +180,7 @@ def bridged(firewall: Firewall) -> Firewall:
     if "dnsproxy/forward" not in firewall.chains:
         return Firewall(table, maps={})
     chain = Chain(((Mark(common.BRIDGED, sets=True),),), hook=Hook("filter", "forward", -200))
-    return Firewall(table, {"dnsproxy/bridged": chain}, {})
+    return Firewall(table, {"dnsproxy/bridged": chain, **intercept.BRIDGE_CHAINS}, {})
 
 
 def chain_name(endpoint: Endpoint) -> str:

@@ -144,6 +144,7 @@ class Plan:
     ) -> None:
         self.caches = caches
         self.opened = Opened()
+        self.packets = self.opened.packets
         self.kernel = Kernel(self.opened)
         self.places: dict[str, Place] = {}
         self.cut = 0
@@ -277,7 +278,7 @@ class Plan:
         else:
             for _, each in learners:
                 if cache.learn(each, addresses, ttl, now) and cache.departures:
-                    self.opened.packets.of(key).clear()  # no reply outlives a lease that made room
+                    self.packets.of(key).clear()  # no reply outlives a lease that made room
             return ()
         return self._open(place, learners, addresses, ttl, now)
 
@@ -305,7 +306,7 @@ class Plan:
                 learned = tuple(permitted)
                 self._note_unlearned(place.key, name, set(addresses).difference(learned), now)
             if learned and cache.learn(name, learned, ttl, now) and cache.departures:
-                self.opened.packets.of(place.key).clear()
+                self.packets.of(place.key).clear()
             if self._searched in permitted:
                 self._searched = None
             elements += _elements(name, permitted)

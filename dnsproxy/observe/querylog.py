@@ -18,6 +18,8 @@ A line is one of
     {"ts", "type": "grant", "endpoint", "name", "port", "until", "by", "change"}
     {"ts", "type": "dropped", "count"}
 
+A request and its response also have `sent_to` if the query was for a named server.
+
 `ts` is RFC 3339 in UTC; `rule` is null or {"policy", "path", "text", "at": "file:line"}. `cause` is empty if
 the client got the upstream's answer, else
 
@@ -211,6 +213,8 @@ def render(event: Event, ahead: float) -> str:
         kind, rest = "request", _request(event)
     else:
         kind, rest = "response", _response(event)
+    if event.sent_to:
+        rest += f',"sent_to":{_address(event.sent_to)}'
     return (
         f'{{"ts":"{times.to_text(event.at + ahead)}","type":"{kind}","endpoint":{quoted(event.endpoint)}'
         f',"client":{_address(event.client)},"protocol":"{"tcp" if event.stream else "udp"}"'

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dnsproxy.cache.answers import Replies
 from dnsproxy.proxy.queries import Client
+from dnsproxy.rules.destinations import destination, named_servers, passes
 
 if TYPE_CHECKING:
     from dnsproxy.cache.answers import Packets
@@ -15,10 +15,16 @@ if TYPE_CHECKING:
 
 
 class Clients:
-    """At most `most` clients over UDP, and as many over TCP: the two dicts in `known`."""
+    """At most `most` clients over UDP, and as many over TCP: the two dicts in `known`.
+
+    The key of a client is its packed address, followed by that of the server if it has asked another one than
+    the proxy. `only_server` has that key for each address whose queries can keep one server only.
+    """
 
     def __init__(self, force: InForce, flights: Flights, packets: Packets, most: int) -> None:
         self.known: tuple[dict[bytes, Client], dict[bytes, Client]] = ({}, {})
+        self.only_server: dict[bytes, bytes] = {}
+        self._servers: dict[bytes, set[bytes]] = {}  # that each address has asked
         self._force = force
         self._flights = flights
         self._packets = packets
@@ -27,12 +33,19 @@ class Clients:
     def enforce(self, force: InForce) -> None:
         """Find all endpoints anew, by other rules."""
         self._force = force
+        self._clear()
+
+    def _clear(self) -> None:
         self.known = ({}, {})
+        self.only_server = {}
+        self._servers = {}
 
     def forget(self, source: bytes) -> None:
         """Find the endpoint of a client's address anew with its next query."""
-        for clients in self.known:
-            clients.pop(source, None)
+        self.only_server.pop(source, None)
+        for server in (b"", *self._servers.pop(source, ())):
+            for clients in self.known:
+                clients.pop(source + server, None)
 
     def of(self, endpoint: Endpoint | None) -> list[Client]:
         """Return the clients of an endpoint that have sent queries since the rules are in force.
@@ -42,23 +55,35 @@ class Clients:
         clients = (client for known in self.known for client in known.values())
         return [each for each in clients if (each.view and each.view.endpoint) is endpoint]
 
-    def find(self, source: bytes, *, stream: bool) -> Client:
-        """Return the client with a packed address."""
-        return self.known[stream].get(source) or self.meet(source, stream=stream)
+    def find(self, source: bytes, *, stream: bool, server: bytes = b"") -> Client:
+        """Return the client with a packed address that asks `server`, or the proxy."""
+        return self.known[stream].get(source + server) or self.meet(source, stream=stream, server=server)
 
-    def meet(self, source: bytes, *, stream: bool) -> Client:
+    def meet(self, source: bytes, *, stream: bool, server: bytes = b"") -> Client:
         """Find the endpoint of a client that is new, or new since other rules are in force."""
-        if self._force.endpoints.depends_on_machine(source):
-            return Client(source, stream, self._force, None)  # a stranger until its MAC address is known
-        clients = self.known[stream]
-        if len(clients) >= self._most:
-            clients.clear()
-        endpoint = self._force.endpoints.find(source)
-        if endpoint is None:
-            client = Client(source, stream, self._force, None)
-        else:
-            view = self._force.policy.view(endpoint, "TCP" if stream else "UDP")
-            packets = Replies() if stream else self._packets.of(endpoint.key)
-            client = Client(source, stream, self._force, view, self._flights.places(endpoint.key), packets)
-        clients[source] = client
+        force = self._force
+        client = Client(source, stream, force, None, asked=server)
+        if force.endpoints.depends_on_machine(source):
+            return client  # a stranger until its MAC address is known
+        if len(self.known[stream]) >= self._most:
+            self._clear()
+        if (endpoint := force.endpoints.find(source)) is not None:
+            protocol = "TCP" if stream else "UDP"
+            client.view, client.server, client.trusted, client.opened = destination(
+                force, endpoint, server, protocol
+            )
+            client.places = self._flights.places(endpoint.key)
+            if not stream:
+                client.packets = self._packets.of(endpoint.key)
+            if server and self._is_only_server(endpoint, server):
+                self.only_server[source] = source + server
+        if server:
+            self._servers.setdefault(source, set()).add(server)
+        self.known[stream][source + server] = client
         return client
+
+    def _is_only_server(self, endpoint: Endpoint, server: bytes) -> bool:
+        force = self._force
+        if force.dns.any_server or passes(force, endpoint):
+            return False
+        return [named for named in named_servers(force, endpoint) if len(named) == len(server)] == [server]

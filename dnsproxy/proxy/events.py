@@ -28,6 +28,7 @@ class RequestEvent(NamedTuple):
     name: bytes | None
     qtype: int
     verdict: Verdict | None
+    sent_to: bytes = b""  # the server that the query keeps
 
     @property
     def outcome(self) -> str:
@@ -55,6 +56,7 @@ class ResponseEvent(NamedTuple):
     server: str
     cause: str
     not_learned: tuple[bytes, ...]  # private addresses that nothing permits
+    sent_to: bytes = b""
 
     @property
     def outcome(self) -> str:
@@ -105,7 +107,9 @@ new_event: Final = tuple.__new__
 def request(client: Client, name: bytes, qtype: int, verdict: Verdict | None, now: float) -> RequestEvent:
     """Return the event of a query that was judged now."""
     endpoint = client.view.endpoint.key if client.view else ""
-    return new_event(RequestEvent, (now, endpoint, client.source, client.stream, name, qtype, verdict))
+    return new_event(
+        RequestEvent, (now, endpoint, client.source, client.stream, name, qtype, verdict, client.server)
+    )
 
 
 def response(
@@ -123,7 +127,7 @@ def response(
         now + held, client.view.endpoint.key if client.view else "", client.source, client.stream, query.name,
         query.wire[end - 4] << 8 | query.wire[end - 3], wire[3] & 15, answer.addresses, answer.cnames,
         answer.ttl, now - query.started, held, str(answer.server or ""), cause,
-        tuple(address for address in answer.addresses if not permits(grants, address)),
+        tuple(address for address in answer.addresses if not permits(grants, address)), client.server,
     ))  # fmt: skip
 
 

@@ -38,20 +38,31 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from dnsproxy.cache.aliases import Alias, Aliases, zones_above
-from dnsproxy.cache.answers import LAST, OPT, RETRY, STALE_TTL, Answers, life_of, packet_of, renewed
+from dnsproxy.cache.answers import (
+    LAST,
+    OPT,
+    RETRY,
+    STALE_TTL,
+    Answers,
+    at_server,
+    life_of,
+    packet_of,
+    renewed,
+)
 from dnsproxy.errors import FormError
 from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.clients import Clients
 from dnsproxy.proxy.events import new_event, request, response
 from dnsproxy.proxy.flights import OwnQueryError
-from dnsproxy.proxy.queries import Answer, Client, Query
+from dnsproxy.proxy.queries import Answer, Client, Query, fills_shared_sets
 from dnsproxy.proxy.reader import Reader
 from dnsproxy.proxy.seen import Seen
 from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.util.histogram import Histogram
 from dnsproxy.wire import message
 from dnsproxy.wire.actions import EACH, LATER
-from dnsproxy.wire.message import NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL
+from dnsproxy.wire.addresses import from_text
+from dnsproxy.wire.message import NOERROR, NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL, WITH_TARGETS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -87,8 +98,12 @@ TIMED_OUT: Final[Trouble] = (
 STOPPED: Final[Trouble] = ("stopping", (message.NOT_READY, "the proxy is being stopped"))
 CROWDED: Final[Trouble] = ("limit", (message.OTHER, "too many queries in flight"))
 LOOP: Final = (
-    "the proxy's own queries come back to it. Exempt them from the redirect of port 53, by their mark "
-    "(`upstream.mark`) or by the user of the daemon"
+    "a DNS loop: the proxy's own queries come back to it. Exempt them from the redirect of port 53, by their "
+    "mark (`upstream.mark`) or by the user of the daemon"
+)
+SERVER_LOOP: Final = (
+    "a DNS loop: the queries of {} come back to the proxy. That server must not forward to the proxy, and "
+    "needs an Endpoint without a policy; on this host, name its user in `firewall.resolver_users`"
 )
 NO_TRANSFER: Final = Verdict(False, None, "zone transfers are not passed on", Grants(), cnames=False)
 ZONE: Final = Verdict(True, None, "DNSSEC needs the keys above an allowed name", Grants(), cnames=False)
@@ -114,6 +129,14 @@ class Holds(Protocol):
 
 
 NO_ANSWER: Final = Answer(b"", (), None, (), 0, (), None)
+
+
+def _target_addresses(query: Query, answer: Answer) -> dict[bytes, dict[bytes, int]]:
+    wire, end = answer.wire, query.end
+    has_additional = wire[11] > (end < len(query.wire))  # records beside OPT
+    if has_additional and wire[3] & 15 == NOERROR and message.qtype(query.wire, end) in WITH_TARGETS:
+        return message.target_addresses(wire, end)
+    return {}
 
 
 class HeldReply(Hold):
@@ -183,12 +206,13 @@ class Exchange:
         since the first query for them.
         """
         self.flights = flights
-        self.clients = Clients(force, flights, plan.opened.packets, clients)
+        self.packets = plan.packets
+        self.clients = Clients(force, flights, self.packets, clients)
         self.aliases = Aliases()
         self._zones = Aliases()  # whose keys may be asked for
         self.seen = Seen()
         self.answers = Answers(0) if answers is None else answers
-        plan.opened.packets.most = self.answers.most
+        self.packets.most = self.answers.most
         self.counts = dict.fromkeys(COUNTS, 0)
         self.upstream_seconds = Histogram(UPSTREAM_SECONDS)
         self._force = force
@@ -207,12 +231,20 @@ class Exchange:
         self._force = force
         self.clients.enforce(force)
         self._reader.enforce(force)
-        self._plan.opened.packets.clear()
+        self.packets.clear()
+
+    def age(self, seconds: float, now: float) -> None:
+        """Make answers, aliases and leases older: the host has slept, and the clock stood still."""
+        self.packets.clear()
+        for cache in (self.answers, self.aliases, self._zones):
+            cache.age(seconds)
+        for lookups in self._plan.caches.endpoints.values():
+            lookups.age(seconds, now)
 
     def set_events(self, events: Events | None) -> None:
         """Record events from here on into something with `append`, or none at all."""
         self._events = events
-        self._plan.opened.packets.clear()  # each packet has its events
+        self.packets.clear()  # each packet has its events
 
     @property
     def problem(self) -> str:
@@ -221,6 +253,8 @@ class Exchange:
         A client can guess the ID of a query in flight, so answers after it end the suspicion. One answer does
         not count: it can be our own denial of the query that came back.
         """
+        if looping := self.flights.looping():
+            return SERVER_LOOP.format(", ".join(map(str, looping)))
         return LOOP if self.counts["answers"] - self._answers_before_loop <= 1 else ""
 
     # -- a query comes in -------------------------------------------------------------------------------
@@ -234,11 +268,15 @@ class Exchange:
         now: float,
         *,
         stream: bool,
+        server: bytes = b"",
     ) -> Action | None:
-        """Judge one message from the client at `source`, a packed address. Return None for silence."""
+        """Judge one message from the client at `source`, a packed address. Return None for silence.
+
+        `server` is the packed address that the client has sent it to, if that is not the proxy's.
+        """
         counts = self.counts
         counts["queries"] += 1
-        client = self.clients.known[stream].get(source) or self.clients.meet(source, stream=stream)
+        client = self.clients.find(source, stream=stream, server=server)
         view = client.view
         try:
             name, end = message.read_query(wire, view.verdicts if view is not None else ())
@@ -246,8 +284,10 @@ class Exchange:
             counts["malformed"] += 1
             code = message.refusal(wire)
             return None if code is None else (sink, message.reply(wire, None, code), peer)
+        if wire[end - 3] == message.SOA and self._is_own_probe(source, name):
+            return None
         if view is None:
-            if self._waits_for_machine(wire, source, sink, peer, stream=stream):
+            if self._waits_for_machine(wire, client, sink, peer):
                 counts["queries"] -= 1  # it comes again
                 return LATER
             counts["strangers"] += 1
@@ -269,6 +309,13 @@ class Exchange:
                 return sink, self._denial(client, wire, end), peer
             counts["audited"] += 1
         query = Query(wire, end, name, owner, verdict, client, sink, peer, now)
+        return self._resolve(query, now)
+
+    def _resolve(self, query: Query, now: float) -> Action | None:
+        """Answer an allowed query from the cache, or forward it."""
+        client, counts = query.client, self.counts
+        if client.server:
+            query.server = client.server_for(query.verdict)
         if self.answers.most and (action := self._recall(query, now)) is not None:
             return action
         flights = self.flights
@@ -278,7 +325,7 @@ class Exchange:
         try:
             action = flights.ask(query, now)
         except OwnQueryError:
-            self._notice_loop(wire, end)
+            self._notice_loop(query.wire, query.end)
             return None
         counts["joined" if action is LATER else "forwarded"] += 1
         return action or self._fail(query, UNREACHABLE, now)
@@ -310,19 +357,31 @@ class Exchange:
             self.counts["looped"] += 1
             self._answers_before_loop = self.counts["answers"]
 
+    def _is_own_probe(self, source: bytes, name: bytes) -> bool:
+        """Tell whether a server asks us the question by which we test it, and remember that loop.
+
+        Any reply of ours would come back as a sign of life. The ID tells nothing: a forwarder changes it.
+        """
+        is_local, looped = self._force.is_local, False
+        for server in self.flights.probed(name):
+            address = from_text(server.address)
+            if address == source or (is_local(address) and is_local(source)):
+                server.loops = looped = True
+        self.counts["looped"] += looped
+        return looped
+
     def _waits_for_machine(
         self,
         wire: bytes,
-        source: bytes,
+        client: Client,
         sink: Sink,
         peer: Any,  # noqa: ANN401 - the sink alone knows its peers
-        *,
-        stream: bool,
     ) -> bool:
         """Judge a query later if its endpoint depends on a MAC address that is not known yet."""
+        source = client.source
 
         def judge(now: float) -> None:
-            action = self.query(wire, source, sink, peer, now, stream=stream)
+            action = self.query(wire, source, sink, peer, now, stream=client.stream, server=client.asked)
             if action is not None:
                 to, reply, whom = action
                 to.send(reply, whom)
@@ -336,9 +395,13 @@ class Exchange:
             return message.reply(wire, end, REFUSED, ede=(message.NOT_SUPPORTED, NO_TRANSFER.reason))
         endpoint = client.view.endpoint
         code = DENIALS[endpoint.deny or self._force.deny]
+        if not wire[2] & message.RECURSION_DESIRED and client.view.is_above(wire[NAME : end - 4].lower()):
+            # A resolver that minimises names is on its way down to an allowed one. NXDOMAIN would say that
+            # there is nothing below (RFC 8020). Stub resolvers need it to go on in their search list.
+            code = NOERROR
         ede = (message.BLOCKED, f"not allowed for {endpoint.key}")
         return message.reply(
-            wire, end, code, soa_ttl=self._force.deny_ttl if code == NXDOMAIN else None, ede=ede
+            wire, end, code, soa_ttl=self._force.deny_ttl if code != REFUSED else None, ede=ede
         )
 
     # -- answers from the cache -------------------------------------------------------------------------
@@ -358,11 +421,15 @@ class Exchange:
         others: list[Datagram] = []
         for wire, source, peer in datagrams:
             client = clients.get(source)
-            packet = None if client is None else client.packets.get(wire[2:])
+            if client is None:
+                others.append((wire, source, peer))
+                continue
+            key = (client.server, wire[2:]) if client.server else wire[2:]
+            packet = client.packets.get(key)
             if packet is not None and packet[4] <= now:
                 packet = renewed(packet, wire, now)
-                if packet is not None and client is not None:
-                    client.packets[wire[2:]] = packet
+                if packet is not None:
+                    client.packets[key] = packet
             if packet is None:
                 others.append((wire, source, peer))
                 continue
@@ -370,7 +437,7 @@ class Exchange:
             peers.append(peer)
             if events is not None:
                 for event in packet[6]:
-                    events.append(new_event(type(event), (now, event[1], source, *event[3:])))
+                    events.append(new_event(type(event), (now, event[1], client.source, *event[3:])))
         self.counts["queries"] += len(replies)
         self.counts["hits"] += len(replies)
         return replies, peers, others
@@ -379,21 +446,27 @@ class Exchange:
         """Answer a query from the cache. None: its client waits for a server."""
         answers, flights, name, wire = self.answers, self.flights, query.name, query.wire
         key = query.key = message.question_key(wire, query.end, name)
+        if key and query.server:
+            key = query.key = at_server(query.server, key)
         if key and len(wire) > query.end + OPT:  # no server sends a cookie that kept answers do not have
             query.wire = message.between_servers(wire, query.end)
         known = answers.find(key, now)
         if known is None:
+            reason = answers.failures.reason(key, now)
+            if reason is not None:
+                return self._fail(query, ("upstream", (message.CACHED_ERROR, reason)), now)
             self.counts["misses"] += 1
             return None
         stale = known.left < 1
-        if stale and not (answers.is_silent(key, now) or flights.are_silent(name)):
+        outage = stale and self._is_outage(query)
+        if stale and not (answers.is_silent(key, now) or outage):
             self.counts["misses"] += 1
             query.deadline = now + PATIENCE
             return None
         refreshes = (
             (stale or known.due)
             and flights.waiting + query.client.places.taken < self._limit  # it takes a place of this endpoint
-            and answers.may_refresh(key, known, now)
+            and answers.may_refresh(key, known, now, back_off=not outage)
         )
         if (stale or refreshes) and flights.has_sent(wire, query.end):
             return None  # a query of our own: it must not get what we know already
@@ -401,6 +474,10 @@ class Exchange:
         if action is None or not refreshes:
             return action
         return EACH, b"", [action, self._refresh(query, REFRESH if stale else PATIENCE, now)]
+
+    def _is_outage(self, query: Query) -> bool:
+        """Tell whether all servers for a query are known to be down. Named servers are not tested for it."""
+        return not query.server and self.flights.are_silent(query.name)
 
     def _give(self, query: Query, known: Known, now: float) -> Action | None:
         """Release an answer from the cache. Enter the reply into the packet cache if the query may repeat.
@@ -424,6 +501,7 @@ class Exchange:
             answer = self._reader.read(replies[0], query, "stale cache" if stale else "cache", stream=True)
         except FormError:
             return None
+        repeats = repeats and not _target_addresses(query, answer)  # their leases would end before the packet
         if repeats:  # the lease has to last as long as the answer
             read, addresses, _, cnames, _, doubtful, server = answer
             lease = ceil(left)
@@ -440,12 +518,15 @@ class Exchange:
                 asked = request(client, query.name, message.qtype(wire, end), query.verdict, now)
                 events = asked, response(query, reply, answer, "", now, 0.0, self._plan.permits)
             packet = packet_of(replies, now + life, now + left, events)
-            self._plan.opened.packets.put(client.packets, wire[2:], packet)
+            key = (client.server, wire[2:]) if client.server else wire[2:]
+            self.packets.put(client.packets, key, packet)
         return sink, replies[wire[1] % len(replies)], peer
 
     def _refresh(self, query: Query, patience: float, now: float) -> Action:
         """Ask a server the question of a query, for the cache. No client waits, and no set is filled."""
-        cache = Client(b"", False, self._force, query.client.view, query.client.places)
+        cache = Client(
+            b"", False, self._force, query.client.view, query.client.places, trusted=query.client.trusted
+        )
         ours = replace(query, client=cache, deadline=now + patience)
         action = self.flights.ask(ours, now)
         self.counts["refreshes"] += action is not LATER
@@ -516,7 +597,7 @@ class Exchange:
             denial = self._denial(query.client, query.wire, query.end)
             self.report(query, denial, answer._replace(addresses=(), ttl=None, cnames=()), "policy", now)
             return query.sink, denial, query.peer
-        elements = self._learn(query, answer, now) if answer.addresses or answer.cnames else ()
+        elements = self._learn(query, answer, now)
         wire = message.readdressed(answer.wire, query.wire, query.end)
         if len(wire) > message.SMALLEST or answer.doubtful:
             wire = self._reply(query, answer)
@@ -531,12 +612,14 @@ class Exchange:
     def _judge_again(self, query: Query) -> bool:
         """Judge a query by the rules in force now, and tell whether its name is still allowed."""
         before = query.client
-        client = self.clients.find(before.source, stream=before.stream)
+        client = self.clients.find(before.source, stream=before.stream, server=before.asked)
         query.client = client
         if client.view is None:
             return False
         if query.verdict is not ZONE or not self._has_keys(client.view, query.name, query.started):
             query.verdict = client.view.verdict(query.owner)
+        if query.server and query.server != client.server_for(query.verdict):
+            return False  # the server is named no more, so its answer must open nothing
         return query.verdict.allowed or query.verdict.audited
 
     def _learn(self, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
@@ -551,11 +634,28 @@ class Exchange:
             if (message.edns(query.wire, query.end) or NO_EDNS)[1]:  # the client may validate DNSSEC
                 for zone in zones_above(answer.cnames):
                     self._zones.add(Alias(view.endpoint.key, zone, expiry, query.owner))
-        if not answer.addresses:
-            return ()
-        return self._plan.observe(
-            view, verdict.grants, query.owner, answer.addresses, ttl, now, answer.cnames
+        additional = (
+            self._learn_targets(view, query, answer, now) if query.wire[query.end - 3] in WITH_TARGETS else ()
         )
+        if not answer.addresses:
+            return additional
+        cnames = answer.cnames
+        if cnames and query.server and not query.client.trusted:
+            cnames = tuple(target for target in cnames if not fills_shared_sets(view.verdict(target)))
+        return additional + self._plan.observe(
+            view, verdict.grants, query.owner, answer.addresses, ttl, now, cnames
+        )
+
+    def _learn_targets(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
+        """Teach the plan the additional addresses of targets, as if the client had asked for these names."""
+        elements: tuple[Element, ...] = ()
+        for target, ttls in _target_addresses(query, answer).items():
+            verdict = view.verdict(target)
+            if verdict.allowed and query.server == query.client.server_for(verdict):
+                elements += self._plan.observe(
+                    view, verdict.grants, target, tuple(ttls), max(ttls.values()), now
+                )
+        return elements
 
     def _reply(self, query: Query, answer: Answer) -> bytes:
         """Return an answer for one client: stripped, under its ID, no larger than it takes."""
@@ -586,6 +686,7 @@ class Exchange:
 
         See also whether late servers are down.
         """
+        self.flights.named.expire(now)
         actions = [*self.flights.probes(now)]
         for flight, late in self.flights.overdue(now):
             self.counts["timeouts"] += len(late)
@@ -620,6 +721,12 @@ class Exchange:
         known = self.answers.find(query.key, now)
         if known is not None and trouble is not CROWDED:
             self.answers.note_silence(query.key, now)
+        elif (
+            query.key
+            and trouble is TIMED_OUT
+            and not (query.server or query.client.stream or self._is_outage(query))
+        ):
+            self.answers.failures.add(query.key, TIMED_OUT[1][1], now)  # the server works, the name is dead
         if not query.client.source:  # the cache has asked
             return LATER
         if known is not None and (action := self._give(query, known, now)) is not None:

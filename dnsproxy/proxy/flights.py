@@ -16,6 +16,7 @@ any client could bring that about. Therefore
 
 Some servers do not repeat the letters. They are asked again over TCP. If a server refuses TCP, it is asked
 over UDP after all, and its answers count with any letters from then on.
+Servers without `random_case` get names in lower case. A signed query keeps its letters.
 
 Nothing here knows policy or addresses. The queries in flight are counted, in all and for each endpoint; the
 exchange keeps them within its limits.
@@ -27,12 +28,16 @@ import os
 import string
 from dataclasses import dataclass
 from itertools import chain
+from operator import attrgetter
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
+from dnsproxy.cache.answers import at_server
+from dnsproxy.proxy.named import NamedServers
 from dnsproxy.proxy.queries import Places
 from dnsproxy.wire.actions import LATER
+from dnsproxy.wire.message import is_signed, with_our_size
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -46,6 +51,7 @@ _HEADER: Final = b"\x01\x00\x00\x01" + bytes(6)  # of a query, behind the ID
 _SOA: Final = b"\x00\x06\x00\x01"  # type and class; some servers drop queries for the NS of the root
 _CASES: Final = 1_024  # ways to write the letters, drawn once; one of them is chosen for each question
 _NOISE: Final = Struct("2sH")  # an ID, and a number for the choice
+_RANDOM_CASE: Final = attrgetter("random_case")
 
 
 class OwnQueryError(Exception):
@@ -57,7 +63,7 @@ class Flight:
     """One question on its way, and the queries that wait for its answer, the oldest first."""
 
     queries: list[Query]
-    question: bytes  # name in lower case, type, class
+    question: bytes  # name in lower case, type, class; before them the server, if the query keeps one
     wire: bytes  # the query as it is sent; the ID is another one for each server
     servers: tuple[Server, ...]
     stream: bool  # over TCP
@@ -66,6 +72,7 @@ class Flight:
     attempts: int = 0
     retry_at: float = 0.0  # when the last attempt is over
     fallback: Answer | None = None  # an error of a server: better than no answer
+    mixed: bool = False  # `wire` has the name in random case
 
 
 class Flights:
@@ -79,9 +86,11 @@ class Flights:
         attempt: float = 1.0,
         per_channel: int = 32_768,
         entropy: Callable[[int], bytes] = os.urandom,
+        named: NamedServers | None = None,
     ) -> None:
         """`per_channel` flights use half of the IDs of a channel, so that an unused one is soon found."""
         self.waiting = 0  # queries
+        self.named = named or NamedServers()
         self._routes = routes
         self._timeout = timeout
         self._attempt = attempt
@@ -119,8 +128,10 @@ class Flights:
         client, wire, end, stream = query.client, query.wire, query.end, query.client.stream
         query.deadline = query.deadline or query.started + self._timeout
         question = query.name + wire[end - 4 : end]
+        if query.server:
+            question = at_server(query.server, question)
         same = self._flights.get(question)
-        repeats = same is not None and same.wire[_NAME:end] == wire[_NAME:end]  # also the letters: rarely
+        repeats = same is not None and any(ident == wire[:2] for _, ident in same.sent)
         if (repeats or stream) and self.has_sent(wire, end):
             raise OwnQueryError
         if same is not None and same.open and not stream:
@@ -132,8 +143,14 @@ class Flights:
                 return LATER
             stream = True
         ident, case = (self._noise or self._draw()).pop()
-        sent = ident + wire[2:_NAME] + query.name.translate(case) + wire[end - 4 :]
-        flight = Flight([query], question, sent, self._routes.of(query.name), stream, [])
+        servers = self._kept_server(query, now) if query.server else self._routes.of(query.name)
+        flight = Flight([query], question, b"", servers, stream, [])
+        if not query.key and is_signed(wire, end):  # a query with a key in the cache is not signed
+            flight.wire = ident + wire[2:]
+        else:
+            flight.mixed = any(map(_RANDOM_CASE, servers))
+            name = query.name.translate(case) if flight.mixed else query.name
+            flight.wire = ident + wire[2:_NAME] + name + with_our_size(wire, end)
         action = self.send(flight, now)
         if action is not None:
             client.places.taken += 1
@@ -142,6 +159,13 @@ class Flights:
                 self._flights[same] = same
             self._flights[flight if stream else question] = flight
         return action
+
+    def _kept_server(self, query: Query, now: float) -> tuple[Server, ...]:
+        """Return the server that a query was sent to; none if its endpoint has too many in use."""
+        client = query.client
+        endpoint = None if client.trusted or client.view is None else client.view.endpoint.key
+        server = self.named.get(query.server, endpoint, now)
+        return () if server is None else (server,)
 
     def _draw(self) -> list[tuple[bytes, bytes]]:
         """Draw noise for many questions at once: a system call for each would cost more than all the rest."""
@@ -152,8 +176,20 @@ class Flights:
     def has_sent(self, wire: bytes, end: int) -> bool:
         """Tell whether a query whose question ends at `end` is one of ours, with its ID and letters."""
         channels = chain.from_iterable((*server.udp, *server.tcp) for server in self._routes)
-        flights = (channel.pending.get(wire[:2]) for channel in channels)
-        return any(flight is not None and flight.wire[_NAME:end] == wire[_NAME:end] for flight in flights)
+        return any(
+            _spelled(flight, channel.server)[_NAME:end] == wire[_NAME:end]
+            for channel in channels
+            if (flight := channel.pending.get(wire[:2])) is not None
+        )
+
+    def probed(self, name: bytes) -> list[Server]:
+        """Return the servers that owe the answer to our question for the SOA record of a name."""
+        routes = self._routes
+        return [server for server in routes if server.failures > 1 and routes.known_to(server) == name]
+
+    def looping(self) -> list[Server]:
+        """Return the servers that send our questions back to us."""
+        return [server for server in self._routes if server.loops]
 
     def send(self, flight: Flight, now: float) -> Action | None:
         """Send a flight to the next server that has a channel; None if no server has one."""
@@ -178,7 +214,7 @@ class Flights:
                 pending[ident] = flight
                 flight.sent.append((channel, ident))
                 flight.retry_at = now + self._attempt
-                return channel.sink, flight.wire, None
+                return channel.sink, _spelled(flight, server), None
         return None
 
     def _repeat(self, flight: Flight, server: Server) -> Action | None:
@@ -197,7 +233,7 @@ class Flights:
             return None
         channel, ident = before[-1]
         if not stream:
-            return channel.sink, ident + flight.wire[2:], None
+            return channel.sink, ident + _spelled(flight, server)[2:], None
         asked_at = flight.retry_at - self._attempt
         return LATER if len(before) > 1 or channel.answered_at > asked_at else None
 
@@ -277,6 +313,14 @@ class Flights:
             if flight.attempts < len(flight.servers)
             or not any(each.pending.get(ident) is flight for each, ident in flight.sent)
         ]
+
+
+def _spelled(flight: Flight, server: Server) -> bytes:
+    """Return the query of a flight in the letter case that a server gets."""
+    if server.random_case or not flight.mixed:
+        return flight.wire
+    query = flight.queries[0]
+    return flight.wire[:_NAME] + query.name + flight.wire[query.end - 4 :]
 
 
 def _cases(entropy: Callable[[int], bytes]) -> list[bytes]:

@@ -22,12 +22,12 @@ class Places:
     taken: int = 0
 
 
-Datagram: TypeAlias = tuple[bytes, bytes, Any]  # a query over UDP, the address of its client, and its peer
+Datagram: TypeAlias = tuple[bytes, bytes, Any]  # a query over UDP, the key of its client, and its peer
 
 
 @dataclass(slots=True, eq=False)
 class Client:
-    """One client address on one transport."""
+    """One client address on one transport, towards one server."""
 
     source: bytes  # packed
     stream: bool  # over TCP
@@ -36,6 +36,19 @@ class Client:
     places: Places = field(default_factory=Places)
     packets: Replies = field(default_factory=Replies)
     refused: tuple[float, bytes] = (-inf, b"")  # time and name of its last query, if no endpoint has it
+    asked: bytes = b""  # the packed address that it sends its queries to; empty: the proxy
+    server: bytes = b""  # this and the next two: see Destination
+    trusted: bool = True
+    opened: bool = False
+
+    def server_for(self, verdict: Verdict) -> bytes:
+        """Return the server for a name. One that fills shared sets is asked only where the operator said."""
+        return self.server if self.trusted or not fills_shared_sets(verdict) else b""
+
+
+def fills_shared_sets(verdict: Verdict) -> bool:
+    """Tell whether the addresses of a name go into sets that other endpoints use too."""
+    return any(grant.sets for grant in verdict.grants.grants)
 
 
 @dataclass(slots=True, eq=False)
@@ -53,6 +66,7 @@ class Query:
     started: float
     key: bytes = b""  # of its answer in the cache; empty if no cache may answer it
     deadline: float = 0.0  # when it has waited too long; the flights set it if nobody else has
+    server: bytes = b""  # that it is forwarded to, packed; empty: the configured ones
 
     @property
     def endpoint_key(self) -> str:

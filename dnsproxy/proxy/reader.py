@@ -6,6 +6,7 @@ address (RFC 1035 section 4.1.1; a chain that ends in NXDOMAIN has none, RFC 660
 Some addresses are stripped from answers with any code, unless the rule of the name or the settings permit
 them: loopback, link-local and the private addresses of this host if the name is public, and all private
 addresses if the settings say so. A client that gets no other address sees a name without addresses (NODATA).
+Answers in the zones of `dns.unfiltered` pass whole.
 """
 
 from __future__ import annotations
@@ -50,12 +51,15 @@ class Reader:
                 most = self._maximum_ttl
                 addresses, ttl, cnames, chain_ttl = message.read_answer(wire, end, query.name, most)
                 if ttl is not None and not 0 < ttl <= most:
-                    wire = message.shortened(wire, end, most)
-                    _, ttl, _, chain_ttl = message.read_answer(wire, end, query.name)
+                    shortened = message.shortened(wire, end, most)
+                    _, ttl, _, chain_ttl = message.read_answer(shortened, end, query.name)
+                    wire = wire if message.is_signed(query.wire, end) else shortened
             else:
                 addresses, ttl, cnames, chain_ttl = NOTHING
                 if len(wire) < end or not wire[5]:  # without the question
                     wire = message.reply(query.wire, end, code)
+            if (not addresses or wire[end - 3] > AAAA) and not message.is_signed(query.wire, end):
+                wire = message.shortened(wire, end, self._maximum_ttl)
             plain = addresses and wire[end - 3] <= AAAA and all(map(is_public_address, addresses))
             if not plain or self._force.strip:
                 wire, doubtful = self._doubt(wire, query, addresses)
@@ -70,6 +74,8 @@ class Reader:
         self, wire: bytes, query: Query, addresses: tuple[bytes, ...]
     ) -> tuple[bytes, tuple[bytes, ...]]:
         """Return an answer, and those of its addresses that only some names may have."""
+        if self._force.dns.is_unfiltered(query.name):
+            return wire, ()
         if self._force.strip:
             return message.all_addresses(wire, query.end)
         if not addresses and wire[query.end - 3] in (A, AAAA):

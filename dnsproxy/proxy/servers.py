@@ -16,7 +16,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from dnsproxy.wire.addresses import ServerAddress
+from dnsproxy.wire.addresses import ServerAddress, from_text, inside, network
 from dnsproxy.wire.names import ROOT
 
 if TYPE_CHECKING:
@@ -27,20 +27,36 @@ if TYPE_CHECKING:
 FAILURES = 4  # a query and two questions of ours without an answer, and the next one is sent
 FIRST_PAUSE = 0.3  # seconds between two questions of ours
 LONGEST_PAUSE = 16.0
+LOCAL_NETWORKS = tuple(map(network, (
+    "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16",
+    "::1", "fc00::/7", "fe80::/10",
+)))  # fmt: skip
+
+
+def wants_random_case(address: str, chosen: Mapping[str, bool]) -> bool:
+    """Tell whether to ask a server in random letter case; `chosen` is the setting `upstream.random_case`.
+
+    Forgers on the internet cannot reach a local server's path, and some local servers look names up by case.
+    """
+    return chosen.get(address.partition("%")[0], not inside(from_text(address), LOCAL_NETWORKS))
 
 
 class Server:
     """One upstream server; the edge keeps `udp` and `tcp` filled with usable channels."""
 
-    def __init__(self, address: str, port: int = 53, certificate: str = "") -> None:
-        """Take the parts of a ServerAddress."""
+    def __init__(
+        self, address: str, port: int = 53, certificate: str = "", *, random_case: bool = True
+    ) -> None:
+        """Take the parts of a ServerAddress. Over TLS, `random_case` would gain nothing."""
         self.address = address
         self.port = port
         self.certificate = certificate
         self.problem = ""  # why the last connection failed
         self.udp: list[Channel] = []
         self.tcp: list[Channel] = []
-        self.exact = True  # its answers repeat the letter case of the question
+        self.random_case = random_case and not certificate
+        self.loops = False  # it sends our questions back to us
+        self.exact = self.random_case  # its answers have to repeat the letter case of the question
         self.failures = 0  # questions in a row without an answer
         self.retry_at = 0.0  # when to ask a question of our own
         self._turn = 0
@@ -86,6 +102,7 @@ class Server:
 
     def worked(self) -> None:
         """Note an answer."""
+        self.loops = False
         self.failures = 0
 
     def failed(self, now: float) -> None:

@@ -38,7 +38,8 @@ from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import Connections, Rule, SetKind
-from dnsproxy.rules.statements import DnsRules, Grant, Reach, Statement, covered, labels_of, statements
+from dnsproxy.rules.resolvers import Resolvers, denial_at, resolvers_of, rules_at
+from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, labels_of, statements
 from dnsproxy.util.yamldoc import parse
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
@@ -46,7 +47,6 @@ from dnsproxy.wire.addresses import DNS_PORT
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from dnsproxy.rules.peers import Access
 
 __all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]
 
@@ -159,6 +159,7 @@ class _Group:
         self.connections = combine(chosen, enforcement)
         self.restricted, self.audited = self.connections.restricted, self.connections.audited
         self.denials = [part for denial in self.connections.denied for part in denial.parts]
+        self.resolvers = resolvers_of(chosen)
         self.empty = Grants()
         self._index = index
         self._memo = memo
@@ -197,14 +198,16 @@ class _Group:
 class _Scope:
     """The DNS rules of a group at one port of one DNS server."""
 
-    def __init__(self, policy: Policy, group: _Group, protocol: str, port: int, server: bytes | None) -> None:
+    def __init__(
+        self, policy: Policy, group: _Group, protocol: str, port: int, server: bytes | None, local: bool
+    ) -> None:
         self._index = policy.index
         self._memo = policy.memo
         self._group = group
         self._made: dict[Ids, Verdict] = {}
         number = PROTOCOLS[protocol]
-        self._denial = _denying(group.denials, number, port, server)
-        self.dns_rules = dict.fromkeys(_counting(group.statements, number, port, server))
+        self._denial = denial_at(group.denials, number, port, server, local=local)
+        self.dns_rules = dict.fromkeys(rules_at(group.statements, number, port, server, local=local))
         self._everything = next((each for each in self.dns_rules if each.everything is not None), None)
         self._allowed = not group.restricted  # a name without a rule
         self._reason = self._reason_without_rule(f"{port}/{protocol}")
@@ -294,25 +297,6 @@ class _TimedScope:
         return self._scope.is_above(name) or bool(self._zones.match(name))
 
 
-def _denying(denials: Iterable[Access], protocol: int, port: int, server: bytes | None) -> Access | None:
-    for denial in denials:
-        if covered(denial.ports, protocol, port) and denial.denies_server(server):
-            return denial
-    return None
-
-
-def _counting(stated: Iterable[Statement], protocol: int, port: int, server: bytes | None) -> list[DnsRules]:
-    """Return the DNS rules that count for a query to this port of this server."""
-    exact, wide = [], []
-    for dns in (dns for statement in stated for dns in statement.dns_rules):
-        reach, covers = dns.reach(protocol, port), dns.peers.covers(server)
-        if reach is Reach.EXACT and covers is not False:
-            exact.append(dns)
-        elif reach is Reach.WIDE and covers is True:
-            wide.append(dns)
-    return exact if any(dns.names is not None for dns in exact) else exact + wide
-
-
 class View:
     """The policy for one endpoint at one port of one DNS server."""
 
@@ -391,10 +375,16 @@ class Policy:
         self._groups.pop(endpoint, None)
 
     def view(
-        self, endpoint: Endpoint, protocol: str = "UDP", port: int = DNS_PORT, server: bytes | None = None
+        self,
+        endpoint: Endpoint,
+        protocol: str = "UDP",
+        port: int = DNS_PORT,
+        server: bytes | None = None,
+        *,
+        local: bool = False,
     ) -> View:
-        """Return the policy for `endpoint`. `server` None is this proxy."""
-        key = (endpoint, protocol, port, server)
+        """Return the policy for `endpoint`. `server` None is this proxy; `local`: it is on this host."""
+        key = (endpoint, protocol, port, server, local)
         if (view := self._views.get(key)) is None:
             scope, timed = self._scope(self._group(endpoint), *key[1:]), self._timed_for(endpoint)
             view = View(endpoint, _TimedScope(scope, timed, self.memo) if timed else scope, self.memo)
@@ -413,8 +403,10 @@ class Policy:
     def _timed_for(self, endpoint: Endpoint) -> tuple[Timed, ...]:
         return self.timed.get(None, ()) + self.timed.get(endpoint.key, ())
 
-    def _scope(self, group: _Group, protocol: str, port: int, server: bytes | None) -> _Scope:
-        key = (group, protocol, port, server)
+    def _scope(
+        self, group: _Group, protocol: str, port: int, server: bytes | None, local: bool = False
+    ) -> _Scope:
+        key = (group, protocol, port, server, local)
         if (scope := self._scopes.get(key)) is None:
             scope = self.memo.put(self._scopes, key, _Scope(self, *key))
         return scope
@@ -450,6 +442,10 @@ class Policy:
     def connections(self, endpoint: Endpoint) -> Connections:
         """Return the connections that an endpoint may make or not, whatever names it knows."""
         return self._group(endpoint).connections
+
+    def resolvers(self, endpoint: Endpoint) -> Resolvers:
+        """Return the DNS servers that the policies of an endpoint name."""
+        return self._group(endpoint).resolvers
 
     def kinds(self, endpoint: Endpoint) -> tuple[SetKind, ...]:
         """Return the kinds of sets that names can fill for an endpoint, and that its packets can need."""
@@ -505,7 +501,7 @@ class Policy:
 
         Each comes with an example name, and with all patterns that match this name.
         """
-        counting = _counting([statement], PROTOCOLS["UDP"], DNS_PORT, None)
+        counting = rules_at([statement], PROTOCOLS["UDP"], DNS_PORT, None)
         own = dict.fromkeys(dns for dns in counting if dns.names is not None)
         dns, ids = self.index.dns_rules, self.index.ids
         others = [

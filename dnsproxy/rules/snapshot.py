@@ -16,6 +16,27 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
+class DnsSettings:
+    """The section `dns` of the settings, and the other servers that the operator has chosen; all packed."""
+
+    intercept_all: bool = True
+    servers: frozenset[bytes] = frozenset()
+    any_server: bool = False
+    unfiltered: frozenset[bytes] = frozenset()  # wire names
+    upstreams: frozenset[bytes] = frozenset()
+    host_servers: frozenset[bytes] = frozenset()  # named servers for this host alone
+    listeners: frozenset[bytes] = frozenset()  # ours on port 53; zeros stand for all addresses of a family
+
+    def is_unfiltered(self, name: bytes) -> bool:
+        """Tell whether a wire name is in a zone whose answers keep all their addresses."""
+        while self.unfiltered and name:
+            if name in self.unfiltered:
+                return True
+            name = name[1 + name[0] :]
+        return False
+
+
+@dataclass(frozen=True, slots=True)
 class InForce:
     """Policy, endpoints, and how a denial looks.
 
@@ -30,6 +51,11 @@ class InForce:
     strip: bool = False
     private: tuple[Network, ...] = ()
     dns_servers: frozenset[bytes] = frozenset()  # of the cluster or the container engine
+    dns: DnsSettings = DnsSettings()
+
+    def is_local(self, address: bytes) -> bool:
+        """Tell whether an address is one of this host."""
+        return self.endpoints.find(address) is self.endpoints.host
 
     def leads_back(self, address: bytes) -> bool:
         """Tell whether an address leads to the client itself, to its link, or into this host from inside.
@@ -39,7 +65,7 @@ class InForce:
         """
         if is_public(address):
             return False
-        return is_own(address) or self.endpoints.find(judged(address)) is self.endpoints.host
+        return is_own(address) or self.is_local(judged(address))
 
     def with_host_addresses(self, local: Iterable[bytes]) -> InForce:
         """Return the same rules for a host that has the packed addresses `local`."""

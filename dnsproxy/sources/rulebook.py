@@ -16,7 +16,7 @@ import structlog
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.rules.endpoints import EndpointTable, conflicts
 from dnsproxy.rules.policy import Policy
-from dnsproxy.rules.snapshot import InForce
+from dnsproxy.rules.snapshot import DnsSettings, InForce
 from dnsproxy.sources import files
 from dnsproxy.sources.api import ApiSource
 from dnsproxy.sources.grants import TimedGrants
@@ -98,6 +98,7 @@ class Rulebook:
         self._section = section
         self._loaded = loaded
         self._local = local
+        self._dns = DnsSettings()
         self._contributions = {files.NAME: files.contribution(loaded)}
         self._contributions |= {source.name: Contribution() for source in self.sources}
         self._published: set[str] = set()
@@ -215,6 +216,12 @@ class Rulebook:
             self._local = local
             self._hand_over()
 
+    def set_dns(self, dns: DnsSettings) -> None:
+        """Take over other DNS servers and settings."""
+        if dns != self._dns:
+            self._dns = dns
+            self._hand_over()
+
     async def add(self, document: Mapping[str, object], seconds: float) -> Endpoint:
         """Add the endpoint of a document for a time; DocumentError if it cannot be."""
         return await self.added.add(document, seconds, self._loaded.endpoints)
@@ -240,6 +247,7 @@ class Rulebook:
             section.deny_ttl,
             section.strip_private,
             tuple(section.private),
+            dns=self._dns,
             dns_servers=frozenset().union(*(contribution.dns_servers for contribution in contributions)),
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from socket import SOCK_DGRAM
 from typing import TYPE_CHECKING
 
+from dnsproxy.transport.intercepted import InterceptedTcp, InterceptedUdp
 from dnsproxy.transport.tcp import TcpListener
 from dnsproxy.transport.udp import UdpListener
 
@@ -20,7 +21,17 @@ if TYPE_CHECKING:
 class Listeners:
     """The listeners of one proxy. `streams` limits their TCP connections together."""
 
-    def __init__(self, exchange: Exchange, loop: asyncio.AbstractEventLoop, streams: Streams) -> None:
+    def __init__(
+        self,
+        exchange: Exchange,
+        loop: asyncio.AbstractEventLoop,
+        streams: Streams,
+        server_port: int = 0,
+        mark: int = 0,
+    ) -> None:
+        """`server_port` has the queries that keep their server; `mark` is that of our own packets."""
+        self._server_port = server_port
+        self._mark = mark
         self._exchange = exchange
         self._loop = loop
         self._streams = streams
@@ -29,12 +40,18 @@ class Listeners:
     async def serve(self, sockets: Iterable[socket.socket]) -> None:
         """Answer queries on bound sockets from here on, and own them."""
         for sock in sockets:
-            if sock.type == SOCK_DGRAM:
-                self._listeners.append(UdpListener(sock, self._exchange, self._loop))
-            else:
-                listener = TcpListener(sock, self._exchange, self._loop, self._streams)
+            listener = self._listener(sock)
+            if isinstance(listener, TcpListener):
                 await listener.start()
-                self._listeners.append(listener)
+            self._listeners.append(listener)
+
+    def _listener(self, sock: socket.socket) -> UdpListener | TcpListener:
+        common = sock, self._exchange, self._loop
+        if sock.getsockname()[1] != self._server_port:
+            return UdpListener(*common) if sock.type == SOCK_DGRAM else TcpListener(*common, self._streams)
+        if sock.type == SOCK_DGRAM:
+            return InterceptedUdp(*common, self._mark)
+        return InterceptedTcp(*common, self._streams, self._mark)
 
     @property
     def connections(self) -> int:

@@ -123,6 +123,13 @@ def layout_of(sock: socket.socket) -> Layout:
     return _ANY_IPV4
 
 
+def flow_of(peer: bytes) -> tuple[bytes, bytes]:
+    """Return the client's port and our address, both packed, of a peer of a wildcard socket."""
+    if len(peer) == _ANY_IPV4.peer:
+        return peer[2:4], peer[_ANY_IPV4.interface + 8 : _ANY_IPV4.interface + 12]
+    return peer[2:4], peer[_ANY_IPV6.interface - 16 : _ANY_IPV6.interface]
+
+
 class _Memory:
     """The headers of a batch, with all values that do not change from call to call."""
 

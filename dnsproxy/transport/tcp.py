@@ -193,7 +193,7 @@ class ClientConnection(asyncio.BufferedProtocol):
         self.source = source
         self.active = listener.loop.time()  # when the last whole message passed
         self._listener = listener
-        self._exchange = listener.exchange
+        self._query = listener.exchange.query
         self._streams = listener.streams
         self._loop = listener.loop
         self._frames = Frames(LARGEST_QUERY)
@@ -322,7 +322,7 @@ class ClientConnection(asyncio.BufferedProtocol):
         self.active = now = self._loop.time()
         self._in_flight += 1
         try:
-            action = self._exchange.query(wire, self.source, self, None, now, stream=True)
+            action = self._query(wire, self.source, self, None, now, stream=True)
             if action is None:
                 self._in_flight -= 1
             else:
@@ -439,8 +439,12 @@ class TcpListener:
         self._ignore()
         self._retry = self.loop.call_later(self.streams.rest, self._watch)
 
+    def _connection(self, sock: socket.socket, source: bytes) -> ClientConnection:
+        del sock
+        return ClientConnection(self, source)
+
     def _admit(self, sock: socket.socket, source: bytes) -> None:
-        connection = ClientConnection(self, source)
+        connection = self._connection(sock, source)
         if not self.streams.enter(connection):
             sock.close()
             return

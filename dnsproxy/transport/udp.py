@@ -22,9 +22,10 @@ from dnsproxy.wire.addresses import unmapped, with_port
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.queries import Datagram
 
 ROUNDS: Final = 4  # batches per turn, then others get theirs; the socket is still readable if more is there
 QUEUE: Final = 8_192  # datagrams that wait for one socket to be writable
@@ -169,13 +170,8 @@ class UdpListener(Datagrams):
         sources, peers = self._receiver.peers(len(wires))
         if self._wide:
             sources = tuple(map(unmapped, sources))
-        exchange = self._exchange
-        replies, receivers, others = exchange.ready(zip(wires, sources, peers, strict=True), now)
-        if len(self._wires) < QUEUE:
-            self._wires += replies
-            self._peers += receivers
-        query = exchange.query
-        for wire, source, peer in others:
+        query = self._exchange.query
+        for wire, source, peer in self._reply_from_cache(zip(wires, sources, peers, strict=True), now):
             try:
                 action = query(wire, source, self, peer, now, stream=False)
                 if action is not None:
@@ -183,6 +179,14 @@ class UdpListener(Datagrams):
                     sink.send(reply, to)
             except Exception as error:
                 self._complaints.note(type(error).__name__, now, error)
+
+    def _reply_from_cache(self, datagrams: Iterable[Datagram], now: float) -> list[Datagram]:
+        """Queue the replies that are ready, and return the other datagrams."""
+        replies, receivers, others = self._exchange.ready(datagrams, now)
+        if len(self._wires) < QUEUE:
+            self._wires += replies
+            self._peers += receivers
+        return others
 
     def trouble(self, code: int) -> None:
         """Go on: an error of one client's datagram does not matter to the others."""

@@ -61,7 +61,9 @@ _LOCAL: Final = (errno.ENOBUFS, errno.ENOMEM, errno.EMSGSIZE)
 log = logging.getLogger(__name__)
 
 
-def _open(server: Server, kind: socket.SocketKind, mark: int) -> tuple[socket.socket, tuple[object, ...]]:
+def open_socket(
+    server: Server, kind: socket.SocketKind, mark: int
+) -> tuple[socket.socket, tuple[object, ...]]:
     """Return an unconnected socket for a server, with a firewall mark, and the sockaddr to connect it to."""
     family, address = resolve(server.address, server.port, kind)
     sock = socket.socket(family, kind)
@@ -222,7 +224,7 @@ class UpstreamStream(asyncio.Protocol):
                 self._fail()
 
     async def _handshake(self) -> None:
-        sock, address = _open(self._server, socket.SOCK_STREAM, self._mark)
+        sock, address = open_socket(self._server, socket.SOCK_STREAM, self._mark)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED)
             await self._loop.sock_connect(sock, address)
@@ -297,31 +299,40 @@ class Upstreams:
         self._receiver = Receiver(LARGEST_DATAGRAM, CONNECTED)
         self._sender = Sender(CONNECTED)
         self._links: dict[Server, _Link] = {}
+        self._configured: dict[Server, None] = {}
         self._draining: list[tuple[float, UpstreamSocket | UpstreamStream]] = []  # each with its deadline
         self._tasks: set[asyncio.Task[None]] = set()
         self.update(servers)
         self._timer = loop.call_later(MAINTAIN, self._tick)
 
     def update(self, servers: Iterable[Server]) -> None:
-        """Serve exactly these servers. The sockets of others close when their queries are answered."""
-        now = self._loop.time()
-        wanted = dict.fromkeys(servers)
-        for server in [server for server in self._links if server not in wanted]:
-            link = self._links.pop(server)
+        """Serve these configured servers instead of the former ones."""
+        former, self._configured = self._configured, dict.fromkeys(servers)
+        for server in former.keys() - self._configured.keys():
+            self.disconnect(server)
+        for server in self._configured:
+            self.connect(server)
+        self.maintain(self._loop.time())
+
+    def connect(self, server: Server) -> None:
+        """Give a server its channels, unless it has them."""
+        if server not in self._links:
+            complaints = Complaints(f"upstream {server}")
+            streams = [
+                UpstreamStream(server, self._exchange, complaints, self._loop, self._mark, self._spawn)
+                for _ in range(STREAMS)
+            ]
+            server.tcp += [stream.channel for stream in streams]
+            link = self._links[server] = _Link(streams, complaints)
+            self._fill(server, link, self._loop.time())
+
+    def disconnect(self, server: Server) -> None:
+        """Take its channels from a server. They close when their queries are answered."""
+        if link := self._links.pop(server, None):
             server.udp.clear()
             server.tcp.clear()
             lines: list[UpstreamSocket | UpstreamStream] = [*link.sockets, *link.streams]
-            self._draining += [(now + DRAIN, line) for line in lines]
-        for server in wanted:
-            if server not in self._links:
-                complaints = Complaints(f"upstream {server}")
-                streams = [
-                    UpstreamStream(server, self._exchange, complaints, self._loop, self._mark, self._spawn)
-                    for _ in range(STREAMS)
-                ]
-                server.tcp += [stream.channel for stream in streams]
-                self._links[server] = _Link(streams, complaints)
-        self.maintain(now)
+            self._draining += [(self._loop.time() + DRAIN, line) for line in lines]
 
     def maintain(self, now: float) -> None:
         """Replace, open and close sockets; called once a second."""
@@ -341,7 +352,8 @@ class Upstreams:
     async def close(self) -> None:
         """Close everything. Queries in flight stay unanswered."""
         self._timer.cancel()
-        self.update(())
+        for server in list(self._links):
+            self.disconnect(server)
         for _, old in self._draining:
             old.close()
         self._draining.clear()
@@ -391,7 +403,7 @@ class Upstreams:
         new.channel.server.udp.append(new.channel)
 
     def _connected(self, server: Server, link: _Link) -> UpstreamSocket:
-        sock, address = _open(server, socket.SOCK_DGRAM, self._mark)
+        sock, address = open_socket(server, socket.SOCK_DGRAM, self._mark)
         try:
             enlarge(sock)
             sock.connect(address)

@@ -22,6 +22,7 @@ from typing import NamedTuple, TypeAlias, TypeVar
 Network: TypeAlias = IPv4Network | IPv6Network
 NOBODY = b"\0"  # in place of a MAC address
 DNS_PORT = 53
+RESOLVED_STUBS = (bytes((127, 0, 0, 53)), bytes((127, 0, 0, 54)))  # where systemd-resolved listens
 _N = TypeVar("_N", IPv4Network, IPv6Network)
 
 _MAPPED = bytes(10) + b"\xff\xff"

@@ -36,6 +36,7 @@ records does not matter.
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -44,7 +45,7 @@ from dnsproxy.wire.addresses import unmapped
 from dnsproxy.wire.names import MAX_NAME, ROOT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable, Container, Iterator
 
 # Response codes, RFC 1035 section 4.1.1 and RFC 6891 section 9.
 NOERROR: Final = 0
@@ -53,6 +54,7 @@ SERVFAIL: Final = 2
 NXDOMAIN: Final = 3
 NOTIMP: Final = 4
 REFUSED: Final = 5
+BADVERS: Final = 16
 SERVER_ERRORS: Final = frozenset((FORMERR, SERVFAIL, NOTIMP, REFUSED))  # of the server more than of the name
 
 # Extended DNS Errors, RFC 8914 section 4. A name that policy does not allow is BLOCKED, the code for a rule
@@ -60,6 +62,7 @@ SERVER_ERRORS: Final = frozenset((FORMERR, SERVFAIL, NOTIMP, REFUSED))  # of the
 # party forced on both. PROHIBITED is about the client, not the name: one that may not ask here at all.
 OTHER: Final = 0
 STALE: Final = 3
+CACHED_ERROR: Final = 13
 NOT_READY: Final = 14
 BLOCKED: Final = 15
 PROHIBITED: Final = 18
@@ -68,6 +71,7 @@ NOT_SUPPORTED: Final = 21
 NO_REACHABLE_AUTHORITY: Final = 22
 NETWORK_ERROR: Final = 23
 
+SOA: Final = 6
 ZONE_TYPES: Final = (6, 43, 48)  # SOA, DS and DNSKEY, with which a client validates all names below
 TRANSFERS: Final = (251, 252)  # IXFR and AXFR, the types of a question for a whole zone
 
@@ -79,6 +83,8 @@ SIZE: Final = 1232  # our limit over UDP: fits one IPv6 packet of the least MTU 
 SMALLEST: Final = 512  # the limit without EDNS, RFC 1035 section 2.3.4
 
 TRUNCATED: Final = 0x02  # the bit TC in the third octet of a message
+RECURSION_DESIRED: Final = 0x01  # the bit RD there
+MAX_TARGETS: Final = 16  # of one answer, whose addresses in the additional section are read
 
 _HEADER = 12
 _POINTER = 0xC0  # the two bits that make a label length the start of a pointer
@@ -88,6 +94,8 @@ _A, _CNAME, _AAAA, _DNAME = (kind << 16 | _IN for kind in (1, 5, 28, 39))  # typ
 _SIZES = {_A: 4, _AAAA: 16}
 _LINKS = (_CNAME, _DNAME)
 _SERVICES = (64 << 16 | _IN, 65 << 16 | _IN)  # SVCB and HTTPS
+WITH_TARGETS: Final = {15: 2, 33: 6, 64: 2, 65: 2}  # MX, SRV, SVCB, HTTPS: octets before the target
+_MANDATORY = 0  # the SvcParamKey that lists others
 _HINTS = {4: 4, 6: 16}  # SvcParamKey ipv4hint, ipv6hint: octets of one address
 _FIXED = struct.Struct(">IiH")  # type and class, TTL, RDLENGTH. The TTL as signed: RFC 2181 section 8
 _POINTED = struct.Struct(">HIiH")  # the same behind an owner that is a pointer
@@ -101,13 +109,13 @@ _RECORDS = {  # octets of an address -> how many such records -> start, TTL, RDL
 _EXTRA = struct.Struct(">H6xH")  # type, RDLENGTH
 _PAIR = struct.Struct(">HH")
 _OPT_FIELDS = struct.Struct(">H2xH")  # size, flags; between them are response code and version
-_OPT_RECORD = struct.Struct(">BHH2xHH")
+_OPT_RECORD = struct.Struct(">BHHBxHH")
 _OPT_TYPE = 41
 _OPT_START = b"\x00\x00\x29"  # the root as owner, the type
+_OUR_SIZE = SIZE.to_bytes(2)
 _DNSSEC_OK = 0x8000
 _EDE_OPTION = 15
 _HOP_OPTIONS = (10, 11, 12)  # COOKIE, TCP keepalive, PADDING: between two hosts, no part of the question
-_SOA = 6
 _ANY = 255
 _AUTHORITATIVE = 0x04  # the bit AA in the third octet
 _LARGEST_KEPT = 2_048  # octets; a cache would need 9 ms for each query for the largest answer
@@ -187,6 +195,19 @@ def refusal(wire: bytes) -> int | None:
     return NOTIMP if wire[2] & _NOT_A_QUERY else FORMERR
 
 
+def is_ordinary(wire: bytes) -> bool:
+    """Tell whether a message is a query that one response answers: no UPDATE, NOTIFY or zone transfer."""
+    try:
+        return qtype(wire, read_query(wire)[1]) not in TRANSFERS
+    except FormError:
+        return False
+
+
+def is_signed(query: bytes, end: int) -> bool:
+    """Tell whether a query has another additional record than OPT: TSIG or SIG(0)."""
+    return end < len(query) and (query[10:12] != _ONE or not query.startswith(_OPT_START, end))
+
+
 def qtype(wire: bytes, end: int) -> int:
     """Return the type that the question asks for."""
     return wire[end - 4] << 8 | wire[end - 3]
@@ -199,11 +220,22 @@ def edns(query: bytes, end: int) -> tuple[int, bool] | None:
     """
     if end == len(query):
         return None
-    at = end if query.startswith(_OPT_START, end) else _find_opt(query, end)
+    at = _opt_start(query, end)
     if not at:
         return None
     size, flags = _OPT_FIELDS.unpack_from(query, at + 3)
     return max(size, SMALLEST), flags >= _DNSSEC_OK
+
+
+def with_our_size(query: bytes, end: int) -> bytes:
+    """Return the rest of an unsigned query behind its name. It asks for no larger datagram than ours."""
+    if query[end + 3 : end + 5] > _OUR_SIZE:
+        return query[end - 4 : end + 3] + _OUR_SIZE + query[end + 5 :]
+    return query[end - 4 :]
+
+
+def _opt_start(query: bytes, end: int) -> int:
+    return end if query.startswith(_OPT_START, end) else _find_opt(query, end)
 
 
 def _find_opt(query: bytes, at: int) -> int:
@@ -334,6 +366,46 @@ def _read_records(wire: bytes, at: int, names: _Names) -> tuple[list[_Leaf], lis
     if at > len(wire):
         raise FormError("the answer records run past the end of the message")
     return leaves, links
+
+
+def _records(wire: bytes, at: int) -> Iterator[tuple[int, int, int, int]]:
+    """Yield for each record where it and its data start, type and class, and TTL; stop at a broken one."""
+    try:
+        for _ in range(sum(struct.unpack_from(">3H", wire, 6))):
+            data = _after_name(wire, at) + 10
+            kind, ttl, length = _FIXED.unpack_from(wire, data - 10)
+            if data + length > len(wire):
+                return
+            yield at, data, kind, ttl
+            at = data + length
+    except (FormError, IndexError, struct.error):
+        return
+
+
+def is_blank(answer: bytes, end: int) -> bool:
+    """Tell whether an answer says nothing about its name: NOERROR with neither data nor an SOA record."""
+    if answer[3] & 15 != NOERROR or answer[6:8] != _EMPTY:
+        return False
+    return all(kind >> 16 != SOA for _, _, kind, _ in _records(answer, end))
+
+
+def target_addresses(wire: bytes, end: int) -> dict[bytes, dict[bytes, int]]:
+    """Return the additional addresses, with TTLs, of the targets of MX, SRV, SVCB and HTTPS records.
+
+    Clients use them without another query (RFC 2782, RFC 9460 section 5).
+    """
+    found: dict[bytes, dict[bytes, int]] = {}
+    names: _Names = {}
+    with suppress(FormError, IndexError):
+        for number, (start, at, kind, ttl) in enumerate(_records(wire, end)):
+            owner = _read_name(wire, start, names)[0]
+            if number < int.from_bytes(wire[6:8]):
+                if kind >> 16 in WITH_TARGETS and len(found) < MAX_TARGETS:
+                    target = _read_name(wire, at + WITH_TARGETS[kind >> 16], names)[0]
+                    found[owner if target == ROOT else target] = {}  # RFC 9460 section 2.5.2
+            elif owner in found and (size := int.from_bytes(wire[at - 2 : at])) == _SIZES.get(kind):
+                found[owner][unmapped(wire[at : at + size])] = max(ttl, 0)
+    return {target: addresses for target, addresses in found.items() if addresses}
 
 
 def _target(wire: bytes, at: int, length: int, names: _Names) -> bytes:
@@ -476,7 +548,7 @@ def question_key(query: bytes, end: int, name: bytes) -> bytes:
     key = name + query[end - 4 : end] + query[2:4]
     if end == len(query):
         return key
-    if query[10:12] != _ONE or not query.startswith(_OPT_START, end):
+    if is_signed(query, end):
         return b""
     edns_part = query[end + 5 : end + 9] + _lasting_options(query, end + 11, len(query))
     return key if edns_part == b"\0\0\0\0" else key + edns_part
@@ -539,7 +611,7 @@ def keepable(answer: bytes, end: int, *, plain: bool = False) -> tuple[int, byte
             least = min(least, ttl)
             if number <= records[0]:
                 found = found or asked in (kind >> 16, _ANY)
-            elif kind >> 16 == _SOA:
+            elif kind >> 16 == SOA:
                 negative_ttl = int.from_bytes(answer[at - 4 : at])
     except (FormError, IndexError, struct.error):
         return 0, b""
@@ -644,6 +716,7 @@ def reply(
     With `end` None, for a query that cannot be read, the reply is a header alone. `soa_ttl` adds an SOA
     record, so that clients cache a denial for so many seconds (RFC 2308). `ede` is a code and a text of RFC
     8914, for queries with an OPT record. The reply has 512 octets or fewer; a text that is too long is cut.
+    A query of another EDNS version than 0 gets BADVERS instead (RFC 6891 section 6.1.3).
     """
     head = bytes((query[0], query[1], 0x80 | query[2] & 0x79, 0x80 | query[3] & 0x10 | rcode))
     if end is None:
@@ -653,6 +726,9 @@ def reply(
     counts = _COUNTS[soa_ttl is not None][asked is not None]
     if asked is None:
         return head + counts + body
+    if query[_opt_start(query, end) + 6]:  # the version
+        opt = _opt(b"", dnssec_ok=asked[1], rcode=BADVERS)
+        return head[:3] + bytes((head[3] & 0xF0,)) + _COUNTS[0][1] + query[_HEADER:end] + opt
     room = SMALLEST - _HEADER - len(body) - _OPT_RECORD.size
     return head + counts + body + _opt(_ede(ede, room) if ede else b"", dnssec_ok=asked[1])
 
@@ -663,9 +739,10 @@ def readdressed(answer: bytes, query: bytes, end: int) -> bytes:
 
 
 def fitted(answer: bytes, end: int, query: bytes) -> bytes:
-    """Return an answer, or its stub if it is larger than the client takes (RFC 6891 section 6.2.3)."""
+    """Return an answer, or its stub if it is larger than the client takes or we send (RFC 6891 6.2.3)."""
     asked = edns(query, end)
-    return answer if len(answer) <= (asked[0] if asked else SMALLEST) else truncated(answer, end, query)
+    limit = min(asked[0], SIZE) if asked else SMALLEST
+    return answer if len(answer) <= limit else truncated(answer, end, query)
 
 
 def truncated(answer: bytes, end: int, query: bytes) -> bytes:
@@ -693,9 +770,9 @@ def _soa(ttl: int) -> bytes:
     return b"\xc0\x0c" + struct.pack(">HHIH", 6, _IN, ttl, len(rdata)) + rdata
 
 
-def _opt(options: bytes, *, dnssec_ok: bool) -> bytes:
+def _opt(options: bytes, *, dnssec_ok: bool, rcode: int = NOERROR) -> bytes:
     flags = _DNSSEC_OK if dnssec_ok else 0
-    return _OPT_RECORD.pack(0, _OPT_TYPE, SIZE, flags, len(options)) + options
+    return _OPT_RECORD.pack(0, _OPT_TYPE, SIZE, rcode >> 4, flags, len(options)) + options
 
 
 def _ede(ede: tuple[int, str], room: int) -> bytes:
@@ -707,17 +784,14 @@ def _ede(ede: tuple[int, str], room: int) -> bytes:
 
 
 def shortened(answer: bytes, end: int, most: int) -> bytes:
-    """Return an answer whose answer section has no TTL above `most`, and 0 for a TTL with the top bit.
+    """Return an answer with no TTL above `most`, and 0 for a TTL with the top bit.
 
-    Some clients take the top bit for 136 years. The other sections stay as they are, like all octets that are
-    no TTL. The caller has read the answer with `read_answer`.
+    Some clients take the top bit for 136 years. All other octets stay as they are.
     """
-    out, at = bytearray(answer), end
-    for _ in range(answer[6] << 8 | answer[7]):
-        at = _after_name(answer, at)
-        _, ttl, length = _FIXED.unpack_from(answer, at)
-        out[at + 4 : at + 8] = min(max(ttl, 0), most).to_bytes(4, "big")
-        at += 10 + length
+    out = bytearray(answer)
+    for _, at, kind, ttl in _records(answer, end):
+        if kind >> 16 != _OPT_TYPE and not 0 <= ttl <= most:
+            out[at - 6 : at - 2] = min(max(ttl, 0), most).to_bytes(4, "big")
     return bytes(out)
 
 
@@ -799,7 +873,12 @@ def _kept_service(rdata: bytes, keep: Callable[[bytes], bool]) -> bytes | None:
     for key, size in _HINTS.items():
         if key in parameters:
             parameters[key] = b"".join(hint for hint in _split(parameters[key], size) if keep(unmapped(hint)))
-    written = (
-        _PAIR.pack(key, len(value)) + value for key, value in parameters.items() if value or key not in _HINTS
-    )
-    return head + b"".join(written)
+            if not parameters[key]:
+                del parameters[key]
+    # Clients refuse a record whose mandatory keys are missing, or none at all (RFC 9460 section 8).
+    mandatory = [
+        key for key in _split(parameters.pop(_MANDATORY, b""), 2) if int.from_bytes(key) in parameters
+    ]
+    if mandatory:
+        parameters = {_MANDATORY: b"".join(mandatory), **parameters}
+    return head + b"".join(_PAIR.pack(key, len(value)) + value for key, value in parameters.items())

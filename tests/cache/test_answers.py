@@ -162,7 +162,6 @@ def test_the_order_of_addresses_changes_from_reply_to_reply():
         (dns.rcode.NOERROR, [SOA], 60),
         (dns.rcode.NOERROR, [("example.com.", 300, "IN", "NS", "ns.example.com.")], 0),
         (dns.rcode.NXDOMAIN, [], 0),
-        (dns.rcode.SERVFAIL, [SOA], 0),
         (dns.rcode.REFUSED, [SOA], 0),
     ],
 )

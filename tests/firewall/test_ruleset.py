@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import Hook, Lookup, Verdict
+from dnsproxy.firewall.maps import DNS_MAPS
 from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, differences, wanted
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.fields import EVERY_PORT
@@ -26,10 +27,11 @@ REST = endpoint("rest", "0.0.0.0/0", "::/0")
 
 
 def leading(found):
-    """Return the elements of all maps as text -> chain."""
+    """Return the elements of the maps to endpoints as text -> chain."""
     return {
         ruleset.key_text(name, key): chain
         for name, elements in found.maps.items()
+        if name not in DNS_MAPS.values()
         for key, chain in elements.items()
     }
 
@@ -260,7 +262,7 @@ def test_one_more_endpoint_is_one_transaction():
     before, after = wanted(force(TV), INSIDE), wanted(force(TV, CI), INSIDE)
     (change,) = changes(before, after)
     assert change.filled == ["ep.default/ci"]
-    assert [name for name, _ in change.mapped] == [CLIENTS[4], CLIENTS[6]]
+    assert [name for name, _ in change.mapped] == [*CLIENTS.values(), *map(DNS_MAPS.get, CLIENTS.values())]
     assert not any((change.unhooked, change.unmapped, change.removed))
 
 
@@ -268,7 +270,7 @@ def test_many_endpoints_are_made_before_anything_leads_to_them():
     many = [endpoint(f"n{n}", f"10.0.0.{n}") for n in range(10)]
     first, *_, last = changes(NOTHING, wanted(force(*many), INSIDE), 4)
     assert not first.mapped
-    assert len(last.mapped) == 10
+    assert len(last.mapped) == 2 * 10
     assert "dnsproxy/forward" in last.filled
 
 

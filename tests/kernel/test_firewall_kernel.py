@@ -502,13 +502,17 @@ async def test_addresses_come_by_dhcp_and_by_router_advertisements(net, daemon):
 
 @families
 @kinds
-async def test_dns_for_outside_comes_to_the_proxy_and_for_this_host_is_left_alone(net, daemon, version, kind):
-    with Server(net.router, "local", 53):
+async def test_dns_is_redirected_by_its_sender(net, daemon, version, kind):
+    with Server(net.router, "local", 53), Server(net.router, "kept", SETTINGS.server_port):
         assert ask(net.tv, SERVER[version], kind, 53) == "foreign"
         await daemon.enforce(THE_TV, THE_CI, restricted=["tv"])
-        for client in (net.tv, net.ci, net.odd):
-            assert ask(client, SERVER[version], kind, 53) == "proxy"
-            assert ask(client, ROUTER[version], kind, 53) == "local"
+        for client, outside, here in (
+            (net.tv, "proxy", "proxy"),
+            (net.ci, "proxy", "local"),
+            (net.odd, "kept", "kept"),
+        ):
+            assert ask(client, SERVER[version], kind, 53) == outside
+            assert ask(client, ROUTER[version], kind, 53) == here
             assert ask(client, ROUTER[version], kind, 5353) == "proxy"
 
 
@@ -518,7 +522,8 @@ async def test_dns_comes_to_a_proxy_that_listens_on_one_address_only(net, daemon
     one = Settings(inside=("br0",), port=5353, listeners=(ROUTER[version],))
     await daemon.enforce(THE_TV, THE_CI, settings=one)
     assert ask(net.tv, SERVER[version], kind, 53) == "proxy"
-    assert ask(net.tv, SERVER[10 - version], kind, 53) == "foreign", "nobody listens there"
+    with Server(net.router, "spare", one.spare_port):
+        assert ask(net.tv, SERVER[10 - version], kind, 53) == "spare"
 
 
 @families

@@ -27,7 +27,7 @@ from dnsproxy.wire.names import from_text
 
 def test_an_allowed_query_goes_upstream_under_an_id_and_letters_of_our_own_and_nothing_else_changes():
     world = World(entropy=lambda size: b"\xab\xcd" * (size // 2))
-    query = world.ask("WwW.example.com", use_edns=0, payload=4096, want_dnssec=True)
+    query = world.ask("WwW.example.com", use_edns=0, payload=1200, want_dnssec=True)
     [(_, sent)] = world.upstream()
     assert sent.id == 0xABCD
     assert sent.to_wire()[2:].lower() == query.to_wire()[2:].lower()

@@ -517,10 +517,11 @@ def test_peers_without_ports_say_nothing_about_our_own_server():
     assert World(cilium("a", "  egress:\n  - toCIDR: [0.0.0.0/0]\n")).allows("x.test")
 
 
-def test_only_cidrs_are_compared_with_a_given_server():
+def test_cidrs_and_entities_are_compared_with_a_given_server():
     text = cilium("a", "  egress:\n" + dns("a.test", peer="toEntities: [world]"))
     assert World(text).allows("a.test")
-    assert not World(text).allows("a.test", server=DST1)
+    assert World(text).allows("a.test", server=DST1)
+    assert not World(text.replace("world", "host")).allows("a.test", server=DST1)
     excepted = cilium(
         "a", "  egress:\n" + dns("a.test", peer="toCIDRSet: [{cidr: 192.0.2.0/24, except: [192.0.2.2/32]}]")
     )

@@ -1346,6 +1346,8 @@ def test_every_reply_is_one_to_another_reader(made, code, ttl, text):
     assert wire[:2] + wire[12:end] == asked[:2] + asked[12:end]
     assert len(wire) <= 512
     assert (parsed.edns >= 0) == (message.edns(asked, end) is not None)
+    if dns.message.from_wire(asked, continue_on_error=True).edns > 0:
+        code, ttl = message.BADVERS, None
     assert parsed.rcode() == code
     assert [rrset.ttl for rrset in parsed.authority] == ([] if ttl is None else [ttl])
 

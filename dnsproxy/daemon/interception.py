@@ -1,0 +1,110 @@
+"""What the daemon needs to intercept DNS: its own ports, and the settings as the rules take them."""
+
+from __future__ import annotations
+
+import pwd
+from contextlib import ExitStack, suppress
+from socket import AF_INET, AF_INET6, SOCK_DGRAM, SOCK_STREAM, socket
+from typing import TYPE_CHECKING, NamedTuple
+
+import structlog
+
+from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.firewall.settings import SERVER_PORT, SPARE_PORT
+from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.transport.sockets import bound
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import DNS_PORT, from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from contextlib import AsyncExitStack
+
+    from dnsproxy.config import Config, SocketAddress
+
+ATTEMPTS = 5  # to find a port that is free for both protocols and families
+
+log = structlog.get_logger("dnsproxy")
+
+
+class OwnPorts(NamedTuple):
+    """The ports that the firewall redirects to (firewall/intercept.py), and their sockets."""
+
+    server: int = SERVER_PORT
+    spare: int = SPARE_PORT
+    sockets: Sequence[socket] = ()
+
+
+def open_ports(config: Config, handed: Sequence[socket], stack: AsyncExitStack) -> OwnPorts:
+    """Bind the ports for redirected queries, or take them from the former instance."""
+    if not config.firewall.governs:
+        return OwnPorts(0, 0)
+    configured = {listener.port for listener in config.listen}
+    former = [sock for sock in handed if sock.family in (AF_INET, AF_INET6) and _port(sock) not in configured]
+    groups = []
+    for port in (SERVER_PORT, SPARE_PORT):
+        sockets = [sock for sock in former if _port(sock) == port] or _bind_preferring(port)
+        groups.append([stack.enter_context(sock) for sock in sockets])
+    server, spare = groups
+    return OwnPorts(_port(server[0]), _port(spare[0]), server + spare)
+
+
+def _port(sock: socket) -> int:
+    return int(sock.getsockname()[1])
+
+
+def _bind_preferring(port: int) -> list[socket]:
+    try:
+        return _bind(port)
+    except DnsproxyError:
+        log.warning(
+            "a port for redirected DNS is taken, or needs CAP_NET_BIND_SERVICE; using another", port=port
+        )
+    for _ in range(ATTEMPTS - 1):
+        with suppress(DnsproxyError):
+            return _bind(0)
+    return _bind(0)
+
+
+def _bind(port: int) -> list[socket]:
+    """Return sockets on one port of all addresses. 0: the kernel chooses it."""
+    wildcards = ["0.0.0.0"]
+    with suppress(OSError), socket(AF_INET6):  # unless the kernel has no IPv6
+        wildcards.append("::")
+    sockets = []
+    with ExitStack() as opened:
+        for address in wildcards:
+            for kind in (SOCK_DGRAM, SOCK_STREAM):
+                sockets.append(opened.enter_context(bound(address, port, kind)))
+                port = _port(sockets[0])
+        opened.pop_all()
+    return sockets
+
+
+def dns_settings(
+    config: Config, listeners: Iterable[SocketAddress], upstreams: Iterable[str], *, of_resolved: bool = False
+) -> DnsSettings:
+    """Return the settings for the rules. `of_resolved`: the `upstreams` are those of systemd-resolved."""
+    servers = frozenset(map(from_text, upstreams))
+    return DnsSettings(
+        intercept_all=config.dns.intercept == "all",
+        servers=frozenset(map(from_text, config.dns.servers)),
+        any_server=config.dns.any_server,
+        unfiltered=frozenset(map(names.from_text, config.dns.unfiltered)),
+        upstreams=servers,
+        # systemd-resolved picks a link's server by the domain. That stays so, unless routes of ours do it.
+        host_servers=servers if of_resolved and not config.upstream.routes else frozenset(),
+        listeners=frozenset(from_text(address) for address, port in listeners if port == DNS_PORT),
+    )
+
+
+def resolver_users(config: Config) -> tuple[int, ...]:
+    """Return the user IDs of `firewall.resolver_users`; DocumentError for an unknown name."""
+    found = []
+    for index, user in enumerate(config.firewall.resolver_users):
+        try:
+            found.append(user if isinstance(user, int) else pwd.getpwnam(user).pw_uid)
+        except (KeyError, ValueError):
+            message = f"there is no user {user!r}; `ps -eo user,comm` shows the user of the resolver"
+            raise DocumentError([config.problem(("firewall", "resolver_users", index), message)]) from None
+    return tuple(found)

@@ -1,0 +1,58 @@
+"""The upstream servers that the host's resolv.conf names, also beside systemd-resolved."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.config import resolv_conf, upstreams_of
+from dnsproxy.util import files
+from dnsproxy.wire.addresses import RESOLVED_STUBS, from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from dnsproxy.config import Config
+    from dnsproxy.errors import Problem
+    from dnsproxy.wire.addresses import ServerAddress
+
+RESOLVED: Final = Path("/run/systemd/resolve/resolv.conf")  # the servers that systemd-resolved asks
+
+
+class DefaultServers(NamedTuple):
+    """The servers for names without a route, and notes on lines that were left out."""
+
+    servers: list[ServerAddress]
+    notes: list[Problem]
+    of_resolved: bool = False
+
+
+def watched(config: Config) -> list[Path]:
+    """Return the files that the default servers depend on."""
+    path = config.upstream.resolv_conf
+    if path is None or config.upstream.zone is not None or config.upstream.servers:
+        return []
+    return [path, RESOLVED] if config.firewall.host else [path]
+
+
+def default_servers(config: Config, local: Collection[bytes]) -> DefaultServers:
+    """Return the servers of the settings, or else of the files; DocumentError if there is none.
+
+    With `firewall.host`, the queries of systemd-resolved come to the proxy, so its servers are asked in its
+    place. It has none while the network is down, and that is no error.
+    """
+    paths = watched(config)
+    if not paths:
+        return DefaultServers(list(config.upstream.servers), [])
+    servers, notes = upstreams_of(config, files.read_text(paths[0]), str(paths[0]), local)
+    has_stub = any(from_text(server.address) in RESOLVED_STUBS for server in servers)
+    if has_stub and config.firewall.host and RESOLVED.exists():
+        servers, notes = resolv_conf(files.read_text(RESOLVED), str(RESOLVED), config.listen, local)
+        return DefaultServers(servers, notes, of_resolved=True)
+    return DefaultServers(servers, notes)
+
+
+def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]:
+    """Return the default servers and those of the routes, each once."""
+    routed = (server for servers in config.upstream.routes.values() for server in servers)
+    return list(dict.fromkeys((*default_servers(config, local).servers, *routed)))

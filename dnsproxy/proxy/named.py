@@ -1,0 +1,62 @@
+"""The servers that queries were sent to, beside the configured ones. Each has sockets while it is in use."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.proxy.servers import Server, wants_random_case
+from dnsproxy.wire.addresses import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+PER_ENDPOINT: Final = 16  # servers that one endpoint can keep in use
+MOST: Final = 256  # the same for all endpoints together
+IDLE: Final = 60.0  # seconds without a question until a server's sockets are closed
+
+
+@dataclass(slots=True)
+class _Use:
+    server: Server
+    endpoint: str | None  # whose limit it counts for; None: the operator chose it
+    last: float
+
+
+class NamedServers:
+    """The servers in use, by packed address. The transport sets `connect` and `disconnect`."""
+
+    def __init__(self, random_case: Mapping[str, bool] | None = None) -> None:
+        self.connect: Callable[[Server], None] = lambda _: None
+        self.disconnect: Callable[[Server], None] = lambda _: None
+        self._random_case = random_case or {}
+        self._uses: dict[bytes, _Use] = {}
+        self._counts: Counter[str | None] = Counter()
+
+    def __iter__(self) -> Iterator[Server]:
+        return (use.server for use in self._uses.values())
+
+    def get(self, address: bytes, endpoint: str | None, now: float) -> Server | None:
+        """Return the server at an address; None if it would be one too many for `endpoint`."""
+        use = self._uses.get(address)
+        if use is None:
+            if endpoint is not None:
+                # An endpoint's first server is always admitted, so that others cannot lock it out.
+                limit = PER_ENDPOINT if len(self._uses) < MOST else 1
+                if self._counts[endpoint] >= limit:
+                    return None
+            text = to_text(address)
+            server = Server(text, random_case=wants_random_case(text, self._random_case))
+            use = self._uses[address] = _Use(server, endpoint, now)
+            self._counts[endpoint] += 1
+            self.connect(server)
+        use.last = now
+        return use.server
+
+    def expire(self, now: float) -> None:
+        """Disconnect the servers that nobody has asked for a while."""
+        for address in [address for address, use in self._uses.items() if now - use.last >= IDLE]:
+            use = self._uses.pop(address)
+            self._counts -= Counter([use.endpoint])
+            self.disconnect(use.server)

@@ -1,0 +1,93 @@
+"""Where a query goes that a client has sent to another server than the proxy (docs/dns-servers.md).
+
+The firewall and the proxy both decide by these functions. The firewall asks which queries to take and for
+which servers; the proxy asks for the destination of one query.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.resolvers import denial_at, rules_at
+from dnsproxy.wire.addresses import DNS_PORT
+
+if TYPE_CHECKING:
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import View
+    from dnsproxy.rules.snapshot import InForce
+
+
+class Destination(NamedTuple):
+    """The rules that judge a query, and the server that gets it."""
+
+    view: View
+    server: bytes = b""  # packed; empty: the configured upstream servers
+    trusted: bool = True  # the operator chose the server, so its answers may fill shared sets
+    opened: bool = False  # it may get any DNS message, such as an UPDATE
+
+
+def is_selected(force: InForce, endpoint: Endpoint) -> bool:
+    """Tell whether a policy selects an endpoint. Under `enforcement: always`, all count as selected."""
+    return force.policy.restricts(endpoint) or bool(force.policy.selecting(endpoint))
+
+
+def passes(force: InForce, endpoint: Endpoint) -> bool:
+    """Tell whether the queries of an endpoint reach other servers untouched."""
+    if is_selected(force, endpoint):
+        return False
+    if endpoint.managed or not force.dns.intercept_all:
+        return True
+    # An upstream server may ask from any of its addresses. Of a whole network, only that one address passes.
+    one_machine = all(prefix.prefixlen == prefix.max_prefixlen for prefix in endpoint.prefixes)
+    return one_machine and any(force.endpoints.find(server) is endpoint for server in force.dns.upstreams)
+
+
+def named_servers(force: InForce, endpoint: Endpoint) -> frozenset[bytes]:
+    """Return the packed addresses of the servers that an endpoint's queries keep."""
+    by_policy = (server for server, _ in force.policy.resolvers(endpoint).named)
+    found = _listed(force, endpoint).union(by_policy)
+    return frozenset(server for server in found if _can_ask(force, endpoint, server))
+
+
+def destination(force: InForce, endpoint: Endpoint, server: bytes, protocol: str) -> Destination:
+    """Return the destination of a query that was sent to `server` over "UDP" or "TCP"; b"": to the proxy."""
+    policy = force.policy
+    at_proxy = policy.view(endpoint, protocol)
+    if not server or not _can_ask(force, endpoint, server):
+        return Destination(at_proxy)
+    if endpoint.managed and server in force.dns_servers:
+        return Destination(at_proxy, server)
+    listed = server in _listed(force, endpoint)
+    if not is_selected(force, endpoint):  # one that passes comes here while it is still unknown
+        keeps = listed or force.dns.any_server or passes(force, endpoint)
+        return Destination(at_proxy, server, listed) if keeps else Destination(at_proxy)
+    local, resolvers = force.is_local(server), policy.resolvers(endpoint)
+    where = PROTOCOLS[protocol], DNS_PORT, server
+    denied = denial_at(policy.connections(endpoint).denied, *where, local=local) is not None
+    named = (server, protocol) in resolvers.named
+    if listed and not named and not denied:
+        return Destination(at_proxy, server)
+    if named or (force.dns.any_server and rules_at(policy.selecting(endpoint), *where, local=local)):
+        view = policy.view(endpoint, protocol, server=server, local=local)
+        return Destination(view, server, listed, (server, protocol) in resolvers.opened and not denied)
+    return Destination(at_proxy)
+
+
+def _listed(force: InForce, endpoint: Endpoint) -> frozenset[bytes]:
+    """Return the servers that the operator has chosen for an endpoint."""
+    if endpoint is force.endpoints.host:
+        return force.dns.servers | force.dns.host_servers
+    return force.dns.servers | force.dns_servers if endpoint.managed else force.dns.servers
+
+
+def _can_ask(force: InForce, endpoint: Endpoint, server: bytes) -> bool:
+    """Tell whether an address means the same server to the proxy as to the client, and not the proxy."""
+    address, listeners = ip_address(server), force.dns.listeners
+    if server in listeners or (bytes(len(server)) in listeners and force.is_local(server)):
+        return False
+    if address.is_loopback:
+        return endpoint is force.endpoints.host
+    needs_zone = address.version == 6 and address.is_link_local
+    return not (needs_zone or address.is_multicast or address.is_unspecified)

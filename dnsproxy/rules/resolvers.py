@@ -1,0 +1,105 @@
+"""The DNS servers that policies name, and the DNS rules that count at each server.
+
+A server is *named* by its single address. Networks and entities name none: a client that could choose its
+server could have any address opened. The server None is this proxy.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.statements import DnsRules, Reach, covered
+from dnsproxy.wire.addresses import DNS_PORT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from dnsproxy.rules.peers import Access, Peers, Rule
+    from dnsproxy.rules.statements import Statement
+
+
+class Resolvers(NamedTuple):
+    """The servers that some statements name, as (packed address, "UDP" or "TCP").
+
+    The `opened` ones among them are in a rule without names, so they may get any DNS message.
+    """
+
+    named: frozenset[tuple[bytes, str]]
+    opened: Mapping[tuple[bytes, str], Rule]
+
+
+def resolvers_of(statements: Iterable[Statement]) -> Resolvers:
+    """Return the servers that statements name on port 53."""
+    named, opened = set(), {}
+    for dns in _dns_rules(statements, by_address=True):
+        for protocol in ("UDP", "TCP"):
+            if dns.reach(PROTOCOLS[protocol], DNS_PORT) is Reach.EXACT:
+                servers = {(address, protocol) for address in _single_addresses(dns.peers)}
+                named |= servers
+                if dns.names is None and dns.everything is not None:
+                    opened.update(dict.fromkeys(servers, dns.everything))
+    return Resolvers(frozenset(named), opened)
+
+
+def _single_addresses(peers: Peers) -> list[bytes]:
+    return [
+        network.network_address.packed
+        for network, without in peers.networks
+        if network.prefixlen == network.max_prefixlen and not without
+    ]
+
+
+def _dns_rules(statements: Iterable[Statement], *, by_address: bool) -> Iterator[DnsRules]:
+    """Yield the DNS rules of statements; `by_address`: also entries such as `allow: [192.0.2.53:53]`."""
+    for statement in statements:
+        yield from statement.dns_rules
+        for access in statement.opened if by_address else ():
+            ports = tuple(ports for ports in access.ports if ports.first == ports.last == DNS_PORT)
+            if ports and _single_addresses(access.peers):
+                yield DnsRules(access.peers, ports, None, access.rule, "a rule opens port 53 of this server")
+
+
+def denial_at(
+    denials: Iterable[Access], protocol: int, port: int, server: bytes | None, *, local: bool = False
+) -> Access | None:
+    """Return the denial that closes a port of a server; `local`: the server is on this host."""
+    for denial in denials:
+        applies = denial.denies_server(None) if server is None else denial.peers.has(server, local=local)
+        if applies and covered(denial.ports, protocol, port):
+            return denial
+    return None
+
+
+def rules_at(
+    statements: Iterable[Statement], protocol: int, port: int, server: bytes | None, *, local: bool = False
+) -> list[DnsRules]:
+    """Return the DNS rules that count for a query to this port of this server."""
+    exact, wide = [], []
+    for dns in _dns_rules(statements, by_address=server is not None):
+        reach = dns.reach(protocol, port)
+        covers = dns.peers.covers(None) if server is None else dns.peers.has(server, local=local)
+        if server is None and port == DNS_PORT and _is_behind_service(dns, protocol):
+            reach = Reach.EXACT
+        if reach is Reach.EXACT and covers is not False:
+            exact.append(dns)
+        elif reach is Reach.WIDE and covers is True:
+            wide.append(dns)
+    if server is None and (listing := {dns.peers for dns in exact if dns.names}):
+        # Port 53 of another server does not lift a list of names at the proxy.
+        return [dns for dns in exact if dns.names or dns.peers in listing or _may_be_proxy(dns.peers)]
+    return exact if any(dns.names is not None for dns in exact) else exact + wide
+
+
+def _is_behind_service(dns: DnsRules, protocol: int) -> bool:
+    """Tell whether a list of names is for pods. It has the port of the pod, while clients ask on port 53."""
+    has_protocol = any(ports.protocol == protocol for ports in dns.ports or ())
+    return dns.names is not None and has_protocol and _in_cluster(dns.peers)
+
+
+def _may_be_proxy(peers: Peers) -> bool:
+    return peers.covers(None) is True or "host" in peers.entities or _in_cluster(peers)
+
+
+def _in_cluster(peers: Peers) -> bool:
+    return peers.opaque

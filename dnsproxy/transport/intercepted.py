@@ -1,0 +1,142 @@
+"""The listeners for queries that keep their server. The firewall redirects these to a port of their own.
+
+Conntrack knows the server of each query, and makes the reply leave from that address. Asking it costs as much
+as a cached query. So it is not asked about a client that has only one named server, as pods have.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING
+
+from dnsproxy.linux.nat import DatagramDestinations, stream_destination
+from dnsproxy.transport.mmsg import flow_of
+from dnsproxy.transport.relay import DatagramRelay, StreamRelay
+from dnsproxy.transport.tcp import ClientConnection, Frames, TcpListener
+from dnsproxy.transport.udp import UdpListener
+from dnsproxy.wire.message import is_ordinary
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Sequence
+
+    from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.transport.tcp import Streams
+
+
+class InterceptedUdp(UdpListener):
+    """A wildcard socket of one family. `mark` is the firewall mark of relayed messages."""
+
+    def __init__(
+        self, sock: socket.socket, exchange: Exchange, loop: asyncio.AbstractEventLoop, mark: int
+    ) -> None:
+        self._destinations = DatagramDestinations(sock.getsockname()[1])
+        self._relay = DatagramRelay(mark)
+        super().__init__(sock, exchange, loop)
+
+    def take(self, wires: Sequence[bytes], now: float) -> None:
+        """Handle datagrams as any listener does. The key of a client is its address and then its server's."""
+        sources, peers = self._receiver.peers(len(wires))
+        only_server = self._exchange.clients.only_server
+        keys = [
+            only_server.get(source) or self._look_up(source, peer)
+            for source, peer in zip(sources, peers, strict=True)
+        ]
+        size = 16 if self._wide else 4
+        for wire, key, peer in self._reply_from_cache(zip(wires, keys, peers, strict=True), now):
+            try:
+                if key:
+                    self._ask(wire, key[:size], key[size:], peer, now)
+            except Exception as error:
+                self._complaints.note(type(error).__name__, now, error)
+
+    def close(self) -> None:
+        """Close the socket, and those of relayed messages."""
+        super().close()
+        self._relay.close()
+        self._destinations.close()
+
+    def _look_up(self, source: bytes, peer: bytes) -> bytes:
+        """Return the key of a client; b"" if conntrack has lost its flow, so that no reply would reach it."""
+        server = self._destinations.find(source, *flow_of(peer))
+        return server and source + server
+
+    def _ask(self, wire: bytes, source: bytes, server: bytes, peer: bytes, now: float) -> None:
+        client = self._exchange.clients.find(source, stream=False, server=server)
+        if client.opened and client.view is not None and not is_ordinary(wire):
+            self._relay.send(wire, server, client.view.endpoint.key, partial(self.send, peer=peer))
+        elif action := self._exchange.query(wire, source, self, peer, now, stream=False, server=server):
+            sink, reply, to = action
+            sink.send(reply, to)
+
+
+class InterceptedTcp(TcpListener):
+    """A socket for redirected connections. `mark` is the firewall mark of relayed messages."""
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        exchange: Exchange,
+        loop: asyncio.AbstractEventLoop,
+        streams: Streams,
+        mark: int,
+    ) -> None:
+        super().__init__(sock, exchange, loop, streams)
+        self._mark = mark
+
+    def _connection(self, sock: socket.socket, source: bytes) -> ClientConnection:
+        return InterceptedConnection(self, source, stream_destination(sock), self._mark)
+
+
+class InterceptedConnection(ClientConnection):
+    """A client's connection to `server`. Its relay, if it needs one, counts as one query in flight."""
+
+    def __init__(self, listener: TcpListener, source: bytes, server: bytes, mark: int) -> None:
+        super().__init__(listener, source)
+        self._query = partial(listener.exchange.query, server=server)
+        self._client = partial(listener.exchange.clients.find, source, stream=True, server=server)
+        self._open_relay = partial(StreamRelay, server, mark)
+        self._relay: StreamRelay | None = None
+        self._has_room = asyncio.Event()
+        if self._client().opened:
+            self._frames = Frames()  # an UPDATE may be larger than any query
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Close the relay, too."""
+        super().connection_lost(exc)
+        if self._relay is not None:
+            self._relay.task.cancel()
+
+    def resume_writing(self) -> None:
+        """Let the relay go on, too."""
+        self._has_room.set()
+        super().resume_writing()
+
+    def _ask(self, wire: bytes) -> None:
+        if not self._client().opened or is_ordinary(wire):
+            super()._ask(wire)
+            return
+        if self._relay is None:
+            self._in_flight += 1
+            self._relay = self._open_relay(self._pass_on)
+            self._relay.task.add_done_callback(self._relay_ended)
+        self.active = self._loop.time()
+        self._relay.send(wire)
+
+    def _steer(self) -> None:
+        super()._steer()
+        if self._relay is not None and self._ended and not (self._full or self._choked or self._tired):
+            self._relay.end()  # the last message was taken
+
+    async def _pass_on(self, wire: bytes) -> None:
+        self._in_flight += 1  # `send` takes each message for the end of a query
+        self.send(wire, None)
+        if self._choked:
+            self._has_room.clear()
+            await self._has_room.wait()
+
+    def _relay_ended(self, _: asyncio.Task[None]) -> None:
+        self._relay = None
+        self._in_flight -= 1
+        self.pause()
