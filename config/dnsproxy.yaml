@@ -104,6 +104,8 @@ limits:
 state:
   # Learned names and addresses are kept here over a restart. null: nowhere.
   directory: /var/lib/dnsproxy
+  # Coming from Cilium: the output of `cilium-dbg fqdn cache list -o json`, learned at the next start.
+  preload: null
 
 warm_up:
   # Seconds between queries for all names in your policies. null: off, because it tells these names to the servers.

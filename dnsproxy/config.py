@@ -38,7 +38,6 @@ REMOVED: dict[tuple[str, ...], str] = {
         "queries_per_client",
     ): "an endpoint may have as many queries in flight as there are free places",
     ("sets", "repair_interval"): "the sets are compared once a minute, and at once when others change them",
-    ("state", "preload"): "another program's cache is not read; names are learned when they are asked for",
 }
 
 _ZONE = re.compile(r"[\w.@-]{1,15}", re.ASCII)  # the name of an interface
@@ -278,6 +277,7 @@ class StateSection(yamldoc.Model):
     """The files that outlive the process."""
 
     directory: FilePath | None = Path("/var/lib/dnsproxy")
+    preload: FilePath | None = None
 
 
 class AdminSection(yamldoc.Model):
@@ -286,12 +286,6 @@ class AdminSection(yamldoc.Model):
     socket: FilePath | None = Path("/run/dnsproxy/admin.sock")
     listen: Page | None = SocketAddress("127.0.0.1", 0)
     token_file: FilePath | None = None
-
-    @model_validator(mode="after")
-    def _findable(self) -> Self:
-        if self.token_file is not None and self.listen is not None and not self.listen.port:
-            raise FaultError("programs with a token need a port that stays, such as 127.0.0.1:9353", "listen")
-        return self
 
 
 class MetricsSection(yamldoc.Model):
@@ -418,7 +412,7 @@ class Config(yamldoc.Model):
 
     @property
     def notes(self) -> list[Problem]:
-        """Notes on settings of former versions, which have no effect."""
+        """Notes on settings that have no effect."""
         return self._notes
 
     def placed_as(self, other: Config) -> Config:
@@ -446,6 +440,9 @@ def read(text: str, file: str) -> Config:
     config = yamldoc.check(document, Config) if document else Config()
     config = _placed(config, Path(file).parent)
     config._document, config._notes = document, notes  # noqa: SLF001 - this function is its constructor
+    if config.admin.token_file and not (config.admin.listen and config.admin.listen.port):
+        message = "programs with a token need a port that stays: set admin.listen, such as 127.0.0.1:9353"
+        notes.append(config.problem(("admin", "token_file"), message))
     return config
 
 

@@ -456,7 +456,6 @@ def test_an_address_to_listen_on_stands_once():
     [
         ("metrics: {listen: '192.0.2.1:9253'}", "metrics.listen: '192.0.2.1:9253' is no loopback address"),
         ("admin: {listen: '192.0.2.1:9353'}", "admin.listen: '192.0.2.1:9353' is no loopback address"),
-        ("admin: {token_file: token}", "admin.listen: programs with a token need a port that stays"),
         ("warm_up: {interval: 0}", "warm_up.interval"),
     ],
 )

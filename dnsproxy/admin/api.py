@@ -27,9 +27,11 @@ from pydantic import ValidationError
 
 from dnsproxy import __version__
 from dnsproxy.admin import domains, drafts, grants
+from dnsproxy.admin.address import AddressRow, holders
 from dnsproxy.admin.endpoints import EndpointDetail, EndpointRow, endpoint, endpoints, row
 from dnsproxy.admin.lookups import Filter, LookupRow, ZombieRow, lookups, zombies
 from dnsproxy.admin.metrics import exposed
+from dnsproxy.admin.names import Names, cilium_names
 from dnsproxy.admin.openapi import LINES, Operation, document
 from dnsproxy.admin.parameters import (
     OfAdded,
@@ -61,7 +63,7 @@ from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.observe.causes import read_client, read_target
 from dnsproxy.observe.querylog import render, render_lost
 from dnsproxy.proxy.events import ConnectionEvent
-from dnsproxy.wire import names
+from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -220,6 +222,15 @@ async def _why(call: Call) -> WhyRow:
         raise ApiError(404, str(error)) from None
 
 
+async def _address(call: Call) -> AddressRow:
+    text = call.request.match_info["address"]
+    try:
+        address = addresses.from_text(text)
+    except ValueError:
+        raise ApiError(400, f"{text!r} is not an IP address; /v1/why?target= also takes names") from None
+    return cast("AddressRow", await _last(holders(call.state, address, call.endpoint)))
+
+
 # -- sets, files, connections -------------------------------------------------------------------------------
 
 
@@ -255,7 +266,7 @@ async def _resync(call: Call) -> ResyncedRow:
         await manager.resync()
     except (DnsproxyError, OSError) as error:
         raise ApiError(409, f"the sets could not be repaired: {error}") from None
-    return ResyncedRow(manager.drift - drift)
+    return ResyncedRow(manager.drift - drift, problem=manager.problem)
 
 
 @dataclass
@@ -471,7 +482,9 @@ def _ready(call: Call) -> web.Response:
     return web.json_response(row, status=503 if row.failing else 200, dumps=_dump)
 
 
-def _metrics(call: Call) -> web.Response:
+async def _metrics(call: Call) -> web.Response:
+    for _ in call.state.plan.caches.count_global(call.state.clock()):
+        await asyncio.sleep(0)
     registry = cast("CollectorRegistry", call.request.app[REGISTRY])
     text, kind = exposed(registry, call.request.headers.get("Accept", ""))
     return web.Response(body=text, headers={"Content-Type": kind})
@@ -504,6 +517,8 @@ OPERATIONS: Final = (
               fails=(404, 409)),
     Operation("GET", "/v1/selectors", "List the selectors, and how much each matches",
               lambda call: selectors(call.state), list[SelectorRow]),
+    Operation("GET", "/v1/names", "List the selectors as Cilium does",
+              lambda call: cilium_names(call.state.plan.policy.selectors), Names),
     Operation("GET", "/v1/sets", "List the sets: wanted, applied, and the difference",
               lambda call: sets(call.state, call.endpoint), list[SetRow], OfEndpoint, fails=(404,)),
     Operation("GET", "/v1/sets/verify", "Read the sets back and compare",
@@ -517,6 +532,8 @@ OPERATIONS: Final = (
               list[SeenNameRow | SeenConnectionRow], OfSeen, fails=(404,)),
     Operation("GET", "/v1/why", "Why a client cannot reach a target, or can", _why, WhyRow, OfWhy,
               fails=(404,)),
+    Operation("GET", "/v1/why/{address}", "The names, leases and elements of an address", _address,
+              AddressRow, OfEndpoint, fails=(404,)),
     Operation("GET", "/v1/policy", "The policy in force, in numbers, and its notes",
               lambda call: policy(call.state), PolicyRow),
     Operation("GET", "/v1/policy/rules", "List the rules", lambda call: rules(call.state, call.endpoint),
@@ -572,16 +589,27 @@ async def _close(app: web.Application) -> None:
 
 def _handler(operation: Operation) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
     async def handle(request: web.Request) -> web.StreamResponse:
-        answer = operation.handler(Call(request, await _checked(operation.query, request)))
+        call = Call(request, await _checked(operation.query, request))
+        answer = operation.handler(call)
         if isawaitable(answer):
             answer = await answer
         if isinstance(answer, web.StreamResponse):
             return answer
         if isinstance(answer, Row | dict):
-            return web.json_response(answer, dumps=_dump)
+            return web.json_response(answer, dumps=_dump, headers=_warning(call))
         return await _streamed(request, answer if isinstance(answer, AsyncGenerator) else paced(answer))
 
     return handle
+
+
+def _warning(call: Call) -> dict[str, str]:
+    """Return the header that tells the caller of a change that a restart would undo it."""
+    if call.request.method == "GET" or not call.request.path.startswith(("/v1/grants", "/v1/endpoints")):
+        return {}
+    store = call.state.store()
+    if not store or not store.get("unstored"):
+        return {}
+    return {"Dnsproxy-Warning": "in force, not stored: a restart undoes this until the state can be written"}
 
 
 async def _checked(model: type[Parameters], request: web.Request) -> Parameters:

@@ -134,14 +134,20 @@ def _queries(state: State) -> Iterator[Metric]:
     )
 
 
+def _cache_size(name: str, help_: str, of_endpoints: int, distinct: int) -> Metric:
+    family = _gauge(name, help_, [({"cache": "endpoints"}, of_endpoints), ({"cache": "global"}, distinct)])
+    family.add_sample(family.name, {}, of_endpoints)  # both forms are released
+    return family
+
+
 def _caches(state: State) -> Iterator[Metric]:
     caches, table = state.plan.caches, state.endpoints()
     endpoints = caches.endpoints.values()
     yield _gauge("endpoints", "endpoints", len(table.endpoints))
     yield _gauge("fqdn_selectors", "selectors in force", len(state.plan.policy.selectors))
-    yield _gauge("cache_names", "names in the caches", sum(map(len, endpoints)))
-    pairs = sum(each.pairs for each in endpoints)
-    yield _gauge("cache_ips", "pairs of name and address in the caches", pairs)
+    names, pairs = sum(map(len, endpoints)), sum(each.pairs for each in endpoints)
+    yield _cache_size("cache_names", "names in the caches", names, caches.global_names)
+    yield _cache_size("cache_ips", "pairs of name and address in the caches", pairs, caches.global_pairs)
     deleted = state.collector.names_deleted
     yield _counter("fqdn_gc_deletions_total", "names that lost addresses in a collection", deleted)
     zombies = sum(map(len, caches.zombies.values()))

@@ -70,6 +70,8 @@ class ResyncedRow(Row):
     """A repair that was done; `drift` counts the elements that others had deleted or added."""
 
     drift: int
+    repaired: bool = True
+    problem: str | None = None
 
 
 class Difference:

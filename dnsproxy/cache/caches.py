@@ -8,18 +8,20 @@ from __future__ import annotations
 
 from collections import deque
 from itertools import chain, islice
+from math import inf
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.cache.leases import records
+from dnsproxy.cache.leases import Lookup, records
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.zombies import CHUNK, Passes, Zombies
 
 ADDRESSES: Final = 42_000  # of one endpoint, zombies included; a set has room for 8,000 that are leaving
+COUNT_RATE: Final = 5_000  # pairs a second, on average, that counting the global cache may look at
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
-    from dnsproxy.cache.leases import Lookup, Record
+    from dnsproxy.cache.leases import Record
 
 
 class Caches:
@@ -46,6 +48,8 @@ class Caches:
         self.passes = Passes()
         self.dropped: deque[tuple[str, LookupCache, Zombies]] = deque()  # the next round empties them
         self.chunk = chunk
+        self.global_names = self.global_pairs = 0  # as of the last `count_global`
+        self._count_at = -inf
         self._evicted = self._evicted_live = 0  # by endpoints that were dropped
         self._addresses = addresses_per_endpoint
         self._bounds = (minimum_ttl, addresses_per_name, names_per_endpoint)
@@ -71,17 +75,45 @@ class Caches:
     def everywhere(self, matches: Callable[[bytes], bool]) -> Iterator[list[Record]]:
         """Walk over the global cache: the lookups of each matching name, nothing for each other one.
 
-        Each address has its longest lease.
+        Each address has its longest lease; one that only connections keep has a TTL of 0.
         """
-        caches = list(self.endpoints.values())
-        for place, cache in enumerate(caches):
-            for name in cache.walk():
-                longest: dict[bytes, Lookup] = {}
-                if matches(name) and not any(each.addresses(name) for each in caches[:place]):
-                    for record in chain.from_iterable(each.records_of(name) for each in caches[place:]):
+        owners = [(cache, self.zombies[key]) for key, cache in self.endpoints.items()]
+        listed: set[bytes] = set()
+        for name, _ in self._walk():
+            longest: dict[bytes, Lookup] = {}
+            kept: dict[bytes, Lookup] = {}
+            if name not in listed and matches(name):
+                listed.add(name)
+                for cache, zombies in owners:
+                    for record in cache.records_of(name):
                         for address in record.addresses:
                             longest[address] = max(record.lookup, longest.get(address, record.lookup))
-                yield records(name, longest.items())
+                    for zombie in filter(None, map(zombies.of, zombies.addresses(name))):
+                        until = zombies.until(zombie) or zombie.pending_at
+                        kept[zombie.address] = Lookup(until, zombie.alive_at, 0)
+            yield records(name, (kept | longest).items())
+
+    def count_global(self, now: float) -> Iterator[None]:
+        """Update `global_names` and `global_pairs`, in steps. The larger the caches, the less often."""
+        if now < self._count_at:
+            return
+        self._count_at = now + sum(cache.pairs for cache in self.endpoints.values()) // COUNT_RATE
+        merged: dict[bytes, Collection[bytes]] = {}
+        pairs = 0
+        for number, (name, addresses) in enumerate(self._walk(), 1):
+            known = merged.get(name, ())
+            merged[name] = {*known, *addresses} if known and known != addresses else addresses
+            pairs += len(merged[name]) - len(known)
+            if number % self.chunk == 0:
+                yield
+        self.global_names, self.global_pairs = len(merged), pairs
+
+    def _walk(self) -> Iterator[tuple[bytes, tuple[bytes, ...]]]:
+        """Walk over the names of all caches and zombies, with addresses. A name may come several times."""
+        for cache in list(self.endpoints.values()):
+            yield from ((name, cache.addresses(name)) for name in cache.walk())
+        for zombie in chain.from_iterable(list(self.zombies.values())):
+            yield from [(name, (zombie.address,)) for name in zombie.names]
 
     def drop(self, key: str) -> None:
         """Drop an endpoint. The next round reports all its pairs."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.output import counted, moment, show
+from dnsproxy.cli.output import counted, moment, show, show_value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -120,7 +120,14 @@ def clean(
 
 
 @click.command()
+@options.output
 @options.asks_daemon
-def names(admin: Admin) -> None:
-    """List the selectors of the policies, and how many names and addresses each has matched."""
-    show(admin.get("/v1/selectors"), SELECTOR_COLUMNS, "table")
+def names(admin: Admin, output: str = "table") -> None:
+    """List the selectors of the policies, and how many names and addresses each has matched.
+
+    JSON and YAML have the shape of Cilium's `fqdn names`, without the numbers.
+    """
+    if output == "table":
+        show(admin.get("/v1/selectors"), SELECTOR_COLUMNS, output)
+    else:
+        show_value(admin.get("/v1/names"), output)

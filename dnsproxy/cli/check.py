@@ -151,6 +151,13 @@ def _check_state(settings: Config) -> None:
             raise DocumentError([settings.problem(("state", "directory"), message)])
 
 
+def _check_preload(settings: Config) -> None:
+    if settings.state.preload is not None:
+        from dnsproxy.state import preload
+
+        preload.read(settings.state.preload)
+
+
 def _check_token(settings: Config) -> None:
     if settings.admin.token_file is not None:
         from dnsproxy.admin.server import read_token
@@ -162,6 +169,7 @@ def _check_token(settings: Config) -> None:
 PRIVATE: Final = {
     ("events", "file"): (os.W_OK, _check_events),
     ("state", "directory"): (os.W_OK, _check_state),
+    ("state", "preload"): (os.R_OK, _check_preload),
     ("admin", "token_file"): (os.R_OK, _check_token),
 }
 

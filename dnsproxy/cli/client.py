@@ -6,6 +6,7 @@ import json
 import os
 import re
 import socket
+import sys
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partialmethod
@@ -94,6 +95,8 @@ class Admin:
                 raise self._unreachable(error) from None
             if response.status >= 400:
                 raise _refusal(response)
+            if warning := response.getheader("Dnsproxy-Warning"):
+                print(f"dnsproxy: warning: {warning}; see `dnsproxy status`", file=sys.stderr)
             yield response
 
     def _unreachable(self, error: Exception) -> DnsproxyError:

@@ -21,6 +21,7 @@ from dnsproxy.cli import (
     health,
     inputs,
     learn,
+    legacy,
     monitor,
     options,
     output,
@@ -183,5 +184,6 @@ for command in (
     monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
     cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,
     domains.domains, domains.dyndns, exec_,
+    legacy.policy, legacy.template, legacy.zombies,
 ):  # fmt: skip
     cli.add_command(command)

@@ -91,7 +91,8 @@ def _store(found: Row | None) -> str:
     if found is None:
         return "none: learned names end with the process"
     if found["problem"]:
-        return f"FAILING: {found['problem']}"
+        unstored = "changes are in force, not stored: " if found.get("unstored") else ""
+        return f"FAILING: {unstored}{found['problem']}"
     return "not written yet" if found["age"] is None else f"written {found['age']:.0f} s ago"
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 import click
@@ -48,6 +50,9 @@ def why(
         try:
             admin = client.connect(socket, config)
             found = admin.get("/v1/why", target=target, endpoint=endpoint or "")
+            if output != "table":
+                with suppress(ValueError, client.WrongError):  # no plain address, or an unknown client
+                    found |= admin.get("/v1/why", str(ip_address(target)), endpoint=endpoint)
         except NetworkError as error:
             found, code = _without_daemon(error, target, endpoint, config), error.exit_code
     if output == "table":

@@ -223,6 +223,10 @@ class Proxy:
         async with asyncio.TaskGroup() as tasks, self._companions:
             self._start_early(seen)
             if await self._sources_known():
+                if self._config.state.preload is not None:
+                    from dnsproxy.state import preload  # noqa: PLC0415 - few have one
+
+                    await preload.load(self._config.state.preload, self.plan, self.keeper)
                 core = [tasks.create_task(self.manager.run()), tasks.create_task(self._keep_time())]
                 await self._begin(sockets, former, former_tables)
                 await self._stop.wait()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -105,15 +106,12 @@ class AddedEndpoints:
                 await self._put_in_force(over)
 
     async def _put_in_force(self, changed: Iterable[str]) -> None:
-        try:
-            for key in changed:
-                row = None
-                if each := self._added.get(key):
-                    row = json.dumps((each.text, None if each.until == inf else each.until)).encode()
+        for key in changed:
+            row = None
+            if added := self._added.get(key):
+                row = json.dumps((added.text, None if added.until == inf else added.until)).encode()
+            with suppress(DnsproxyError):  # such as a full disk: the keeper reports it, and tries again
                 await self._remember(MEMO + key, row)
-        except DnsproxyError:  # such as a full disk: the change holds until a restart, and the caller is told
-            await self._enforce()
-            raise
         await self._enforce()
 
 

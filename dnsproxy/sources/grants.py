@@ -164,9 +164,7 @@ class TimedGrants:
         try:
             await self._remember(MEMO, json.dumps([self._boot, self._last, list(self)]).encode())
         except DnsproxyError as error:
-            log.warning(
-                "a restart will bring the former grants back: the new ones are not stored", error=str(error)
-            )
+            log.warning("the grants are in force, not stored; the write is tried again", error=str(error))
         await self._enforce()
 
     def _tell(self, change: str, grant: TimedGrant, by: str) -> None:

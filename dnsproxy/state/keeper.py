@@ -96,6 +96,10 @@ class Keeper:
                 self._remembered = self._journal.values(stored)
             return stored
 
+    def recall(self, key: str) -> bytes | None:
+        """Return the value that was loaded or remembered under a key."""
+        return self._remembered.get(key)
+
     async def remember(self, key: str, value: bytes | None) -> None:
         """Store a value under a key at once; None deletes it.
 

@@ -182,7 +182,7 @@ async def test_what_the_kernel_lost_is_found_and_repaired(tmp_path):
         assert (row["missing"], row["extra"]) == (1, 0)
         assert row["examples"][0]["name"] == "www.example.com."
         status, done = await call("POST", "/v1/sets/resync")
-        assert (status, done) == (200, {"drift": 1})
+        assert (status, done) == (200, {"drift": 1, "repaired": True, "problem": None})
         assert key in world.sets.kernel[spec]
 
 

@@ -62,6 +62,7 @@ def test_leases_come_first_then_connections_then_the_next_endpoint(world):
     assert listed(world, source="global") == [
         ("", "global", "new.example.com."),
         ("", "global", "a.example.org."),
+        ("", "global", "old.example.com."),
     ]
 
 

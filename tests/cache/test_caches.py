@@ -49,6 +49,8 @@ def test_the_global_cache_has_each_name_once_with_the_longest_lease_of_each_addr
     leased = {(name, address): lookup.ttl for name, lookup, addresses in found for address in addresses}
     assert leased == {(A, ONE): 90, (A, TWO): 60, (B, ONE): 30}
     assert len(found) == 3
+    list(these.count_global(0.0))
+    assert (these.global_names, these.global_pairs) == (2, 3)
 
 
 def test_a_cache_that_has_much_to_report_presses():

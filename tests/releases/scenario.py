@@ -1,5 +1,6 @@
 """One short life of the daemon that every version can lead: it fills each kind of state."""
 
+import gzip
 import json
 import os
 import ssl
@@ -63,6 +64,13 @@ spec:
 {apiVersion: v1, kind: Secret, metadata: {name: home}, stringData: {password: wrong}}
 """,
 }
+
+
+def unpack(release, folder):
+    """Put the state file of a release into a folder, and return what was recorded with it."""
+    folder.mkdir(exist_ok=True)
+    (folder / "state.db").write_bytes(gzip.decompress((HERE / release / "state.db.gz").read_bytes()))
+    return json.loads((HERE / release / "state.json").read_text())
 
 
 @contextmanager

@@ -28,9 +28,9 @@ for path in getattr(config, "REMOVED", ()):
     print("setting", ".".join(path))
 """
 COMMANDS = (
-    "status", "cache list", "names", "zombies", "zombies list", "endpoints list", "endpoints get host",
+    "status", "cache list", "names", "zombies", "zombies list", "endpoints list", "endpoints show host",
     "sets list", "why 192.0.2.10", "why 192.0.2.30", "why denied.demo.test -e host", "grants list",
-    "domains list",
+    "domains list", "domains show home", "sets verify",
 )  # fmt: skip
 
 
@@ -42,6 +42,7 @@ def surface(daemon):
 
 def _routes(daemon):
     document = daemon.get("/openapi.json")
+    yield from (f"key GET /openapi.json {key}" for key in document)
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             route = f"{method.upper()} {path}"
@@ -79,7 +80,8 @@ def _outputs(daemon):
     for line in COMMANDS:
         if output := daemon.command(f"{line} -o json").stdout:
             yield from (f"json {line}: {key}" for key in _keys(json.loads(output)))
-    yield from (f"key GET /v1/status {key}" for key in _keys(daemon.get("/v1/status")))
+    for path in ("/v1/status", "/v1/domains", "/v1/domains/{name}"):  # their schemas leave parts open
+        yield from (f"key GET {path} {key}" for key in _keys(daemon.get(path.format(name="home"))))
     log = daemon.folder / "events"
     wait_for(lambda: "AAAA" in log.read_text(), "the query log")
     for line in log.read_text().split("\n")[:-1]:
@@ -93,4 +95,4 @@ def _metrics(daemon):
         if family.name.startswith("dnsproxy_"):
             yield f"metric {family.name} {family.type}"
             for sample in family.samples:
-                yield f"series {sample.name}{{{','.join(sorted(sample.labels))}}}"
+                yield from (f"series {sample.name} {label}" for label in sample.labels or ["without labels"])

@@ -1,7 +1,5 @@
 """The state that a release wrote opens whole."""
 
-import gzip
-import json
 import signal
 import sqlite3
 import subprocess
@@ -10,7 +8,7 @@ from contextlib import closing
 
 import pytest
 from patience import PATIENCE, wait_for
-from releases.scenario import HERE, RELEASES, Daemon
+from releases.scenario import RELEASES, Daemon, unpack
 
 from dnsproxy.state.store import FILE, SCHEMA, Store
 
@@ -38,12 +36,6 @@ def traced(*arguments, **options):
 sqlite3.connect = traced
 Store(pathlib.Path(sys.argv[1])).remember("new", b"value")
 """
-
-
-def unpack(release, folder):
-    folder.mkdir(exist_ok=True)
-    (folder / FILE).write_bytes(gzip.decompress((HERE / release / "state.db.gz").read_bytes()))
-    return json.loads((HERE / release / "state.json").read_text())
 
 
 @pytest.mark.network

@@ -339,6 +339,20 @@ def test_what_is_no_file_is_told_and_not_waited_for(store):
     assert "not a regular file" in note
 
 
+def test_a_file_that_could_not_be_read_is_not_overwritten(store, tmp_path, monkeypatch):
+    store.write(batch(lookup(1), whole=True))
+    store.close()
+    before = store.path.read_bytes()
+    assert store.acquire()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "access", lambda *arguments, **options: False)
+        assert "cannot be read: Permission denied" in store.load().notes[0]
+    store.write(batch(lookup(2), whole=True))
+    (aside,) = damaged_files(tmp_path)
+    assert (tmp_path / aside).read_bytes() == before
+    assert read(tmp_path).tables["lookups"] == [lookup(2)]
+
+
 # Kill and corruption
 
 # Forks a writer for each line that it reads. The writer says its number, then that of each batch on disk.
