@@ -167,7 +167,7 @@ def test_an_address_survives_its_text(address, port):
 @pytest.mark.parametrize(
     "text",
     ["", "localhost", "192.0.2.1:", "192.0.2.1:0", "192.0.2.1:65536", "192.0.2.1:५३", "192.0.2.1:+53", "[::1",
-     "[::1]53x", "[::1]:", "::1:x", "192.0.2", "192.0.2.1:53:53", "fe80::1%eth0", "[fe80::1%eth0]:53"],
+     "[::1]53x", "[::1]:", "::1:x", "192.0.2", "192.0.2.1:53:53", "fe80::1%", "[fd00::1%eth0]:53"],
 )  # fmt: skip
 def test_what_is_no_address_is_refused_with_the_text_in_the_message(text):
     with pytest.raises(ValueError) as caught:
@@ -234,7 +234,7 @@ REFUSED = [
     ),
     ("sets: {table: inet a;b}", "1:15: sets.table: 'inet a;b' is not a table as FAMILY NAME, such as"),
     ("firewall: {inside: ['br0/1']}", "1:21: firewall.inside[0]: 'br0/1' is no interface such as br0"),
-    ("firewall: {inside: [br0]}", "1:1: listen: clients cannot reach a loopback address"),
+    ("dns: {servers: [10.0.0.0/8]}", "1:17: dns.servers[0]: '10.0.0.0/8' is not a single IP address"),
     (
         "listen: ['0.0.0.0:53']\nfirewall: {inside: [br0]}\nsets: {backend: show}",
         "3:17: sets.backend: only shows changes, so there would be no firewall",
@@ -387,10 +387,15 @@ def test_the_servers_of_a_resolv_conf_in_their_order_and_what_is_left_out():
         """
     )
     servers, notes = resolv_conf(text, "/etc/resolv.conf", [SocketAddress("127.0.0.1", 53)], LOCAL)
-    assert list(map(str, servers)) == ["192.0.2.1:53", "[2001:db8::1]:53", "192.0.2.3:53", "192.0.2.4:53"]
+    assert list(map(str, servers)) == [
+        "192.0.2.1:53",
+        "[2001:db8::1]:53",
+        "[fe80::1%eth0]:53",
+        "192.0.2.3:53",
+        "192.0.2.4:53",
+    ]
     assert list(map(str, notes)) == [
         "/etc/resolv.conf:8:1: left out: 127.0.0.1:53 is this proxy itself",
-        "/etc/resolv.conf:10:1: left out: 'nameserver fe80::1%eth0' names no address we can ask",
         "/etc/resolv.conf:11:1: left out: 'nameserver 192.0.2.2:5353' names no address we can ask",
         "/etc/resolv.conf:12:1: left out: 'nameserver' names no address we can ask",
     ]
