@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import libc, netns
 from dnsproxy.sandbox import mounts
 from dnsproxy.sandbox.options import FAILED, NOT_EXECUTABLE, NOT_FOUND
@@ -43,9 +44,11 @@ def main(options: Options, resolv_conf: str, channel: socket.socket, alarm: int)
             os._exit(0)
         with step("mount /proc"):
             mounts.mount_proc()
-        with step("hide the sockets of the host"):
+        try:
             mounts.hide(sockets, options.sockets, resolv_conf)
-            socket.send_fds(channel, [b"ready"], [os.pidfd_open(1), netns.current()])
+        except OSError as error:
+            raise DnsproxyError(f"cannot hide the sockets of the host: {error}") from None
+        socket.send_fds(channel, [b"ready"], [os.pidfd_open(1), netns.current()])
         if channel.recv(1):
             # The supervisor is our parent by now. If it has died before this call, the next send fails.
             libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -68,17 +71,16 @@ def _confine(options: Options) -> None:
         mounts.restrict_sockets(options.sockets)
 
 
-def _execute(command: Sequence[str], mask: Iterable[int]) -> NoReturn:
+def _execute(command: Sequence[str], mask: Iterable[int]) -> None:
     # Undo what Python has changed at its start: three signals, and LC_CTYPE in the C locale (PEP 538).
     for number in signal.SIGPIPE, signal.SIGXFSZ:
         signal.signal(number, signal.SIG_DFL)
     if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-    variables = (entry.partition(b"=") for entry in Path("/proc/self/environ").read_bytes().split(b"\0"))
-    environment = {name: value for name, _, value in variables if name}
+    environment = Path("/proc/self/environ").read_bytes().split(b"\0")[:-1]
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    try:
-        os.execvpe(command[0], list(command), environment)
+    try:  # unlike Python's, the C library's runs a script without #!
+        libc.call("execvpe", command[0], list(map(os.fsencode, command)), environment)
     except OSError as error:
         os.write(2, os.fsencode(f"dnsproxy: {command[0]}: {error.strerror}\n"))
         os._exit(NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE)

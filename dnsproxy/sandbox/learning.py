@@ -36,6 +36,8 @@ class LearnedPolicy:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        if path.is_file() and not path.stat().st_size:  # from mktemp
+            learn.write(path, _HEAD)
         policies, _ = read_policies([path] if path.exists() else [])
         self._endpoint = selected_by(policies)
         self._policy = Policy(policies, EndpointTable([self._endpoint], built_in_host()), "always")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-import os
+import shutil
 import sys
 from contextlib import contextmanager
 from pathlib import Path
@@ -60,7 +60,8 @@ def remedy(number: int | None, proc: Path = Path("/proc")) -> str:
     if any(path.startswith("/proc/") and not path.endswith(("/binfmt_misc", "/nfsd")) for path in mounts):
         return f"Parts of /proc are covered, as in a container. {_CONTAINER}"
     if _read(proc / "sys/kernel/apparmor_restrict_unprivileged_userns") == "1":
-        return _APPARMOR.format(launcher=os.path.realpath(sys.argv[0]))
+        launcher = shutil.which("dnsproxy") if sys.argv[0].endswith(".py") else sys.argv[0]  # python -m
+        return _APPARMOR.format(launcher=Path(launcher or "/usr/bin/dnsproxy").resolve())
     if _read(proc / "sys/kernel/unprivileged_userns_clone") == "0":
         return "Allow user namespaces with `sudo sysctl -w kernel.unprivileged_userns_clone=1`."
     if "Seccomp:\t2" in _read(proc / "self/status"):

@@ -1,18 +1,23 @@
 """Carries one TCP connection between two sockets.
 
 Data is peeked at, sent, and only then taken from its socket. What the receiver has no room for stays in the
-kernel and slows the sender, so a connection needs no buffer here.
+kernel and slows the sender, so a connection needs no buffer here. Bulk data takes a pipe while one is free.
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
+import os
 import socket
 import struct
+from contextlib import suppress
 from functools import partial
 from select import EPOLLERR, EPOLLET, EPOLLIN, EPOLLOUT, EPOLLRDHUP
+from termios import FIONREAD, TIOCOUTQ
 from typing import TYPE_CHECKING
 
+from dnsproxy.sandbox import pipes
 from dnsproxy.sandbox.sockets import BATCH
 from dnsproxy.wire import clienthello
 
@@ -21,7 +26,11 @@ if TYPE_CHECKING:
 
     from dnsproxy.sandbox.sockets import Poller
 
+_LINGER = 5.0  # seconds that a reset waits for a receiver that takes nothing
+_TCP_CLOSE = b"\7"  # the state in TCP_INFO
 _BUFFER = memoryview(bytearray(256 * 1024))
+_PIPES = pipes.Pipes()
+_BULK = 16 * 1024  # octets in one read
 _PEEK, _DISCARD = int(socket.MSG_PEEK), int(socket.MSG_TRUNC)
 
 
@@ -35,6 +44,9 @@ class Direction:
         self.readable = self.hung_up = self.finished = False
         self.writable = True
         self.octets = 0
+        self._bulk = False
+        self._pipe: tuple[int, int] | None = None
+        self._piped = 0  # octets in it
 
     @property
     def ready(self) -> bool:
@@ -43,6 +55,33 @@ class Direction:
 
     def move(self) -> None:
         """Move one piece of data, or the end of it. OSError if the connection is broken or refused."""
+        if not (self._bulk and self._splice()):
+            self._copy()
+
+    def _splice(self) -> bool:
+        """Return False if nothing came. Only `_copy` can tell why: splice also stops at urgent data."""
+        self._pipe = self._pipe or _PIPES.take()
+        if self._pipe is None:
+            return False
+        with suppress(BlockingIOError):
+            self._piped = self._piped or os.splice(self.source.fileno(), self._pipe[1], pipes.SIZE)
+        if found := self._piped:
+            try:
+                self._piped -= os.splice(self._pipe[0], self.sink.fileno(), found)
+            except BlockingIOError:
+                self.writable = False
+            self.octets += found - self._piped
+        if not self._piped:
+            self.release_pipe()
+        return bool(found)
+
+    def release_pipe(self) -> None:
+        """Give the pipe back, with whatever it holds."""
+        if self._pipe is not None:
+            _PIPES.give_back(self._pipe, self._piped)
+        self._pipe, self._piped = None, 0
+
+    def _copy(self) -> None:
         try:
             size = self.source.recv_into(_BUFFER, 0, _PEEK)
         except BlockingIOError:
@@ -62,16 +101,25 @@ class Direction:
                     self.readable = False
                     return
                 name = None
-            check, self.check = self.check, None
-            if not check(name):
+            if not self.check(name):
                 raise ConnectionRefusedError
+            self.check = None
         try:
             sent = self.sink.send(_BUFFER[:size])
         except BlockingIOError:
             self.writable = False
             return
-        self.writable = sent == size
+        self._bulk = size >= _BULK
         self.octets += self.source.recv_into(_BUFFER, sent, _DISCARD)
+
+    def flush(self) -> int:
+        """Move data of a broken connection, but not its end. Return the octets that can still arrive."""
+        if self.sink.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == _TCP_CLOSE:
+            return 0
+        if self._piped or _queued(self.source, FIONREAD):
+            with suppress(OSError):
+                self.move()
+        return self._piped + _queued(self.source, FIONREAD) + _queued(self.sink, TIOCOUTQ)
 
 
 class Stream:
@@ -86,7 +134,7 @@ class Stream:
         closed: Callable[[Stream], None],
     ) -> None:
         self._poller, self._closed = poller, closed
-        self._scheduled = False
+        self._scheduled = self._broken = False
         self.up, self.down = Direction(inner, outer, check), Direction(outer, inner)
         for reading, writing in (self.up, self.down), (self.down, self.up):
             reading.source.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -97,9 +145,8 @@ class Stream:
         reading.readable |= bool(events & EPOLLIN)
         reading.hung_up |= bool(events & EPOLLRDHUP)
         writing.writable |= bool(events & EPOLLOUT)
-        if events & EPOLLERR and reading.finished:  # no read is left that would find the error
-            self._close(reset=True)
-        elif not self._scheduled:
+        self._broken |= bool(events & EPOLLERR)
+        if not self._scheduled:
             self._pump(reading, writing)
 
     def _pump(self, *directions: Direction) -> None:
@@ -110,21 +157,39 @@ class Stream:
                     if not direction.ready:
                         break
                     direction.move()
-        except OSError:  # a reset stays a reset, or half a download would look whole
-            self._close(reset=True)
-            return
-        if self.up.finished and self.down.finished:
+        except OSError:
+            self._broken = True
+        if self._broken:
+            self._reset()
+        elif self.up.finished and self.down.finished:
             self._close()
         elif self.up.ready or self.down.ready:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._pump, *directions)
 
+    def _reset(self, before: int = 0, deadline: float = 0.0) -> None:
+        """Pass on a reset, or half a download would look whole; but first the data that came before it."""
+        loop = asyncio.get_running_loop()
+        left = 0 if self.up.check is not None else self.up.flush() + self.down.flush()
+        if left != before:
+            deadline = loop.time() + _LINGER
+        if left and loop.time() < deadline:
+            self._scheduled = True
+            loop.call_later(0.01, self._reset, left, deadline)
+        else:
+            self._close(reset=True)
+
     def _close(self, *, reset: bool = False) -> None:
-        for sock in self.up.source, self.down.source:
-            if reset and sock.fileno() >= 0:
-                reset_on_close(sock)
-            self._poller.close(sock)
+        for direction in self.up, self.down:
+            if reset:
+                reset_on_close(direction.source)
+            direction.release_pipe()
+            self._poller.close(direction.source)
         self._closed(self)
+
+
+def _queued(sock: socket.socket, request: int) -> int:
+    return int(struct.unpack("i", fcntl.ioctl(sock, request, bytes(4)))[0])
 
 
 def reset_on_close(sock: socket.socket) -> None:

@@ -1,0 +1,144 @@
+"""From options to decisions, and from decisions to the report."""
+
+import pytest
+
+from dnsproxy.errors import DocumentError
+from dnsproxy.proxy.events import RequestEvent, ResponseEvent
+from dnsproxy.rules.endpoints import EndpointTable, built_in_host
+from dnsproxy.rules.policy import Policy
+from dnsproxy.sandbox.inspector import Inspector
+from dnsproxy.sandbox.learning import LearnedPolicy
+from dnsproxy.sandbox.options import Options
+from dnsproxy.sandbox.policy import contribution
+from dnsproxy.sandbox.record import Record, Refusal
+from dnsproxy.sandbox.report import Report
+from dnsproxy.wire import addresses, names
+
+ADDRESS = "203.0.113.1"
+CILIUM = """
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: APP, namespace: builds, annotations: {dnsproxy/mode: MODE}}
+spec:
+  endpointSelector: {matchLabels: {"k8s:app": APP}}
+  egress:
+  - toEndpoints: [{matchLabels: {"k8s:io.kubernetes.pod.namespace": kube-system, k8s-app: kube-dns}}]
+    toPorts: [{ports: [{port: "53"}], rules: {dns: [{matchPattern: "*.test"}]}}]
+  - toFQDNs: [{matchName: a.test}]
+  egressDeny: [{toCIDR: [10.9.0.0/16]}]
+"""
+
+
+class Run:
+    def __init__(self, enforcement="always", limit=100, **options):
+        found = contribution(Options(["true"], **options))
+        (endpoint,) = found.endpoints
+        policy = Policy(found.policies, EndpointTable([endpoint], built_in_host()), enforcement)
+        self.view, self.record = policy.view(endpoint), Record(limit)
+        self.inspector = Inspector(policy, endpoint, self.record, check_tls=True)
+        self.report = Report(self.record, policy.connections(endpoint), ["lan"])
+
+    def ask(self, text):
+        name = names.from_labels(text.encode().split(b"."))
+        head, verdict = (0, "", b"", False, name, 1), self.view.verdict(name)
+        self.record.append(RequestEvent(*head, verdict))
+        if answered := verdict.allowed or verdict.audited:
+            self.record.append(
+                ResponseEvent(*head, 0, (addresses.from_text(ADDRESS),), (), 1, 0, 0, "", "", ())
+            )
+        return answered
+
+    def tls(self, name):
+        check = self.inspector.connected((ADDRESS, 443))
+        return check is None or check(name and names.from_text(name))
+
+    def lines(self):
+        return [" ".join(line.split()) for line in self.report.lines()[1:]]
+
+
+def cilium(folder, app="ci", mode="enforce"):
+    (folder / f"{app}.yaml").write_text(CILIUM.replace("APP", app).replace("MODE", mode))
+    return folder / f"{app}.yaml"
+
+
+def test_a_list_may_have_comments_and_its_errors_have_their_lines(tmp_path):
+    path = tmp_path / "list"
+    path.write_text("\ufeff# sources\r\n\r\n  a.test:443  # why\r\n*.b.test\r\n")
+    assert list(map(Run(allow_files=[path]).ask, ["a.test", "x.b.test", "b.test"])) == [True, True, False]
+    path.write_text("a.test\n\nb.test:99999\n")
+    with pytest.raises(DocumentError) as raised:
+        Run(allow=["c d"], allow_files=[path])
+    places = [(problem.file, problem.line) for problem in raised.value.problems]
+    assert places == [("--allow 'c d'", 0), (str(path), 3)]
+
+
+@pytest.mark.parametrize("mode", ["enforce", "audit"])
+def test_the_command_is_the_workload_that_the_file_selects_and_never_free(tmp_path, mode):
+    run = Run(policies=[cilium(tmp_path, mode=mode)], allow=["more.example"])
+    assert list(map(run.ask, ["a.test", "b.test", "more.example", "a.example"])) == [True, True, True, False]
+    assert list(map(run.tls, ["a.test", "b.test"])) == [True, False]
+
+
+def test_policies_of_two_workloads_are_not_added_up(tmp_path):
+    with pytest.raises(DocumentError, match=r"web\.yaml.*another workload"):
+        Run(policies=[cilium(tmp_path), cilium(tmp_path, "web")])
+
+
+def test_a_tls_name_needs_port_443_unless_the_address_itself_is_allowed():
+    run = Run(allow=["a.test:443", "b.test:22"])
+    assert list(map(run.tls, ["a.test", "b.test", None])) == [True, False, False]
+    assert all(map(Run(allow=[ADDRESS]).tls, ["b.test", None]))
+
+
+def test_the_report_leaves_out_the_search_list_and_suggests_no_wildcard():
+    run = Run()
+    for name in (
+        "a.test",
+        "a.test",
+        "a.test.lan",
+        "db.lan",
+        "db",
+        "1.0.0.10.in-addr.arpa",
+        "*.com",
+        "\x1b.test",
+    ):
+        run.ask(name)
+    assert run.lines() == [
+        "name a.test --allow a.test",
+        "name db.lan --allow db.lan",
+        "name *.com (no --allow permits this)",
+        r"name \027.test (no --allow permits this)",
+    ]
+
+
+def test_the_advice_knows_private_addresses_and_denials(tmp_path):
+    run = Run(policies=[cilium(tmp_path)])
+    run.ask("a.test")
+    for address in ADDRESS, "10.9.0.1":
+        run.record.add(addresses.from_text(address), 6, 22, Refusal.POLICY)
+    assert run.lines() == [
+        f"connection a.test:22/tcp --allow {ADDRESS}:22/tcp (a private address, see --private)",
+        "connection 10.9.0.1:22/tcp (no --allow permits this)",
+    ]
+
+
+def test_a_full_record_says_so_and_changes_no_verdict():
+    run = Run(limit=2, allow=["c.test"])
+    assert [run.ask(name) and run.tls(name) for name in ("a.test", "b.test", "c.test")] == [
+        False,
+        False,
+        True,
+    ]
+    assert (len(run.record.lookups), run.report.document()["truncated"]) == (2, True)
+
+
+@pytest.mark.parametrize("name", ["a.test", "never-asked.test", None])
+def test_what_was_learned_passes_the_tls_check(tmp_path, name):
+    path, run = tmp_path / "learned.yaml", Run("audit")
+    path.touch()
+    list(LearnedPolicy(path).write(run.record))
+    assert not Run(policies=[path]).ask("a.test")
+    assert (run.ask("a.test"), run.tls(name)) == (True, True)
+    list(LearnedPolicy(path).write(run.record))
+    replay = Run(policies=[path])
+    assert (replay.ask("a.test"), replay.tls(name), replay.tls("b.test")) == (True, True, name is None)
