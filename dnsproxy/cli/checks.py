@@ -409,6 +409,15 @@ def _bypassed(case: Case, where: str, whose: str, reply: probes.DnsReply | str) 
     return Finding(FAIL, f"{whose} can ask {where} itself, around the proxy", _advice(case))
 
 
+def sandbox(_: Case) -> Iterator[Finding]:
+    """Try `dnsproxy exec`. The daemon does not need it, so a failure is a warning."""
+    if error := probes.sandbox_error():
+        reason, *remedy = map(str.strip, error.splitlines())
+        yield Finding(WARN, f"`dnsproxy exec` does not work: {reason}", " ".join(remedy))
+    else:
+        yield Finding(OK, "`dnsproxy exec` can start a command")
+
+
 CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "settings": settings,
     "daemon": daemon,
@@ -420,6 +429,7 @@ CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "resolver": resolver,
     "upstream": upstream,
     "bypass": bypass,
+    "exec": sandbox,
 }
 
 

@@ -7,6 +7,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 import time
 from functools import partial
 from pathlib import Path
@@ -209,3 +210,15 @@ def nft(*arguments: str, stdin: str = "") -> str:
     if done.returncode:
         raise DnsproxyError(done.stderr.strip().partition("\n")[0] or "nft failed")
     return done.stdout
+
+
+def sandbox_error() -> str:
+    """Return the message of `dnsproxy exec` if it cannot run an empty command."""
+    command = [sys.executable, "-Pm", "dnsproxy", "exec", "--", sys.executable, "-Sc", ""]
+    try:
+        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=60, check=False)
+    except subprocess.TimeoutExpired:
+        return "it did not end within a minute"
+    if done.returncode == 0:
+        return ""
+    return done.stderr.removeprefix("dnsproxy: ").strip() or f"exit code {done.returncode}"
