@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from dnsproxy.nftables.declarations import Tree
 
 _WITH_ADDRESS, _WITH_PORT = "NF_NAT_RANGE_MAP_IPS", "NF_NAT_RANGE_PROTO_SPECIFIED"
+_PACKED: dict[str, bytes] = {}
 _VERDICTS = {"drop": 0, "accept": 1, "jump": -3, "goto": -4, "return": -5}
 _REJECTS = {
     "reject with tcp reset": {"type": 1},
@@ -142,12 +143,16 @@ def packed(rules: tuple[Rule, ...], endpoint: str) -> list[bytes]:
 
 @lru_cache(1024)
 def _samples(rules: tuple[Rule, ...], endpoint: str) -> tuple[bytes, ...]:
-    return tuple(
-        declarations.packed(declarations.Rule, [("NFTA_RULE_EXPRESSIONS", list(_program(rule, endpoint)))])[
-            4:
-        ]
-        for rule in rules
-    )
+    return tuple(b"".join(map(_packed_expression, _program(rule, endpoint))) for rule in rules)
+
+
+def _packed_expression(tree: Tree) -> bytes:
+    """Pack each distinct expression once: most rules share most of theirs, and pyroute2 is slow."""
+    if (found := _PACKED.get(key := repr(tree))) is None:
+        if len(_PACKED) >= 1024:
+            _PACKED.clear()
+        found = _PACKED[key] = declarations.packed(declarations.Rule, [("NFTA_RULE_EXPRESSIONS", [tree])])[4:]
+    return found
 
 
 def _program(rule: Rule, endpoint: str) -> Iterator[Tree]:
