@@ -94,6 +94,7 @@ class Server(threading.Thread):
             stream.send(self.word)
         else:
             self._selector.unregister(stream)
+            stream.close()
 
     def _datagram(self, made):
         data, asked, _, peer = made.recvmsg(2000, 100)

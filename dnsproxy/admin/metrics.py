@@ -192,6 +192,11 @@ def _refused(state: State) -> Iterator[Metric]:
     for (sender, verdict), count in state.refused.items():
         totals[sender if sender in REASONS else "endpoint", verdict] += count
     yield _counter(
+        "refused_packets_total",
+        "all packets that the firewall refused or took for forged, from the kernel's counters",
+        [({"reason": reason}, state.refused_packets.get(reason, 0)) for reason in ("refused", "forged")],
+    )
+    yield _counter(
         "refused_connections_total",
         "refused packets that the firewall reported, at most firewall.log_rate a second of each rule",
         [({"sender": sender, "verdict": verdict}, count) for (sender, verdict), count in totals.items()],

@@ -20,6 +20,7 @@ from pydantic import WithJsonSchema
 
 from dnsproxy.linux import host
 from dnsproxy.observe.reach import reach
+from dnsproxy.observe.surroundings import Surroundings
 from dnsproxy.util import times
 from dnsproxy.wire import names
 
@@ -126,6 +127,9 @@ class State:
         self.reach, self.link = reach, host.link_of
         self.clock, self.wall = time.monotonic, time.time
         self.source_problems: Callable[[], Iterable[str]] = tuple
+        self.refused_packets: Mapping[str, int] = {}
+        self.surroundings = Surroundings()
+        self.probed: dict[str, set[bytes]] = {}  # names that `why` has asked for endpoints that were silent
         if daemon is not None:
             self._look_at(daemon)
         vars(self).update(replaced)
@@ -140,6 +144,9 @@ class State:
         self.add, self.remove, self.grants = rules.add, rules.added.remove, rules.grants
         self.source_problems = rules.problems
         self.reload = files.now
+        self.refused_packets = daemon.refused.packets
+        if daemon.manager.governor.firewall is not None:
+            self.surroundings = Surroundings(files.config.sets.table, daemon.refused.latest)
         self.endpoints: Callable[[], EndpointTable] = lambda: rules.force.endpoints
         self.listening: Callable[[], Sequence[str]] = lambda: daemon.served
         self.faults: Callable[[], Mapping[str, str]] = lambda: files.faults

@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from dnsproxy.admin.rules import accesses
+from dnsproxy.admin.asking import ask_as
 from dnsproxy.admin.state import Row, State
 from dnsproxy.admin.status import SETS_ONLY, SOUND, sets_status
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.firewall.elements import VERSIONS, Element, key_suffix, key_text, name_in, port_text
-from dnsproxy.observe import probe
+from dnsproxy.firewall.elements import VERSIONS, Element, key_suffix, key_text, name_in
+from dnsproxy.observe import judge
 from dnsproxy.observe.causes import (
     Facts,
     Finding,
@@ -25,6 +26,8 @@ from dnsproxy.observe.causes import (
     explain,
     freedom,
     judged,
+    new_policy,
+    on_port,
     opening_rules,
     policy_of,
     read_client,
@@ -32,8 +35,9 @@ from dnsproxy.observe.causes import (
 )
 from dnsproxy.proxy.seen import SeenConnection, SeenName
 from dnsproxy.proxy.warmup import address_of
+from dnsproxy.rules import icmp
+from dnsproxy.rules.compiled import HOST_SERVICES, Destination, Flow, Port, version_of
 from dnsproxy.rules.policy import Grants
-from dnsproxy.rules.statements import covered
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses, names
 
@@ -42,12 +46,14 @@ if TYPE_CHECKING:
 
     from dnsproxy.namemanager.plan import Place
     from dnsproxy.observe.causes import Reply
+    from dnsproxy.observe.surroundings import Obstacle
     from dnsproxy.proxy.queries import Client
     from dnsproxy.rules.endpoints import Endpoint
 
 Refusal: TypeAlias = SeenName | SeenConnection
 
 RECENT: Final = 3_600.0  # seconds in which a refusal counts for the answer
+JUST: Final = 120.0  # seconds in which the refusal of something else may be the cause
 SHOWN: Final = 8  # lines of one kind, and endpoints that are looked at
 LINK_LOCAL: Final = b"\xfe\x80"  # begins addresses that may be on any link
 NAMES: Final = 100  # of one address that are looked at
@@ -157,16 +163,34 @@ async def _last_refusal(state: State, who: Endpoint | None) -> tuple[Place, Targ
     if not last:
         return None
     refusal, place = max(last, key=lambda each: each[0].last)
+    return place, _target_of(state, refusal)
+
+
+def _target_of(state: State, refusal: Refusal) -> Target:
     if isinstance(refusal, SeenName):
-        return place, Target(name=refusal.name)
-    return place, Target(address=refusal.address, port=(refusal.protocol, refusal.port))
+        return Target(name=refusal.name)
+    return Target(address=refusal.address, port=_port_of(state, refusal))
+
+
+def _port_of(state: State, refusal: SeenConnection) -> Port:
+    if refusal.protocol in icmp.TYPES:
+        return refusal.protocol, state.surroundings.icmp_type(refusal.address, refusal.protocol)
+    return refusal.protocol, refusal.port
+
+
+def _same_port(refusal: SeenConnection, port: Port | None) -> bool:
+    return (
+        port is None
+        or port == (refusal.protocol, refusal.port)
+        or {port[0], refusal.protocol} <= icmp.TYPES.keys()
+    )
 
 
 def _is_about(refusal: Refusal, target: Target) -> bool:
     if isinstance(refusal, SeenName):
         return refusal.name == target.name
     same = refusal.address == target.address or target.name in refusal.names
-    return same and target.port in (None, (refusal.protocol, refusal.port))
+    return same and _same_port(refusal, target.port)
 
 
 async def _search(state: State, target: Target) -> WhyRow:
@@ -236,6 +260,7 @@ class Case:
         self._tried: SeenConnection | None = None
         self._address = target.address
         self._port = target.port
+        self._translated: Destination | None = None
 
     async def explain(self) -> tuple[Finding, list[str]]:
         """Return the finding and the evidence."""
@@ -243,12 +268,18 @@ class Case:
         facts = judged(state.plan.policy, table, endpoint, self._name) if self._name else {}
         known = [client.source for client in islice(state.exchange.clients.of(endpoint), SHOWN)]
         source, *_ = sources = known or table.neighbours_of(endpoint) or [address_of(endpoint, table) or b""]
-        if self._target.name and source and not facts["denied"]:
-            self._reply = await probe.Client(state.exchange, source, state.clock).ask(self._name)
+        silent = endpoint.key not in state.exchange.clients.heard and self._is_silent()
+        # In audit mode, `learn` would take a question outside of the policy for the client's own.
+        if self._target.name and source and self._place.view.verdict(self._name).allowed:
+            self._reply = await ask_as(state, endpoint, source, self._name)
         found = self._reply.addresses if self._reply else (self._address,) if self._address else self._before
         self._tried = tried = self._last_attempt(found)
         self._address = self._address or (tried.address if tried else (*found, b"")[0])
-        self._port = self._target.port or ((tried.protocol, tried.port) if tried else None)
+        self._port = self._target.port or (_port_of(state, tried) if tried else None)
+        decided, obstacles = await self._decide(source)
+        if self._target.address and decided["allowed"]:
+            facts |= {"denied": "", "stray": ""}  # the address is open, whatever has become of its name
+        private, *more_private = self._private(found) or [""]
         explained = Facts(
             client=endpoint.key,
             port=self._port,
@@ -260,24 +291,103 @@ class Case:
             link=self._link(sources),
             reply=self._reply,
             servers=tuple(map(str, state.servers())),
-            private=self._private(found),
+            private=private,
+            more_private=tuple(more_private),
+            obstacle=next((obstacle for obstacle in obstacles if obstacle.certain), None),
+            silent=_claims(endpoint) if silent else "",
             failing=self._failing(),
             alias=self._denied_alias(),
             **facts,
             **self._of_address(),
-            **await _firewall(state, endpoint),
+            **await _firewall(state, endpoint) | decided,
         )
         finding = explain(explained)
         if finding.fine and (reason := await self._unreachable(explained)):
             finding = explain(replace(explained, down=reason))
-        return finding, [*_for_now(finding, explained), *self._evidence()]
+        evidence = [
+            *_for_now(finding, explained),
+            *new_policy(finding, state.plan.policy, endpoint),
+            *self._evidence(),
+        ]
+        evidence += [
+            f"beside   {found.problem}" for found in obstacles if found.problem not in finding.answer
+        ]
+        return await self._with_suspects(finding, evidence)
+
+    async def _decide(self, source: bytes) -> tuple[dict[str, Any], list[Obstacle]]:
+        """Return the decision of the compiled policy as facts, and what else stands in the way."""
+        state, endpoint, own = self._state, self._endpoint, self._grants.grants
+        plan, table = state.plan, state.endpoints()
+        connections = judge.enforced(plan.policy.connections(endpoint), governed=plan.governs(endpoint))
+        if not self._address:
+            decision, _ = judge.of_name(connections, endpoint.versions, self._port, own)
+            return judge.facts_of(decision, own, self._port), []
+        self._port = judge.in_family(self._port, version_of(self._address))
+        original = Destination(self._address, self._port)
+        self._translated = await state.surroundings.translation(original)
+        final = self._translated or original
+        flow = Flow(original, self._translated, local=table.find(final.address) is table.host)
+        if flow.local and endpoint is table.host:
+            return {"allowed": True, "free": "this host may reach itself"}, []
+        decision = judge.of_flow(connections, flow, partial(plan.grants_of, endpoint.key), own)
+        facts = judge.facts_of(
+            decision,
+            own
+            if plan.permits(self._grants, self._address) and self._place.holds(self._name, self._address)
+            else (),
+            self._port,
+        )
+        if flow.local and final.port in HOST_SERVICES:
+            facts["free"] = "everybody inside may ping this host, and ask it for DHCP"
+        likely = self._port or min((port for grant in own for port in grant.ports or ()), default=None)
+        flow = flow._replace(original=Destination(self._address, likely))
+        return facts, await state.surroundings.obstacles(source, flow, from_host=endpoint is table.host)
+
+    def _is_silent(self) -> bool:
+        """Tell whether the endpoint has left no trace but those of our own questions."""
+        key, seen = self._endpoint.key, self._state.exchange.seen
+        ours = self._state.probed.get(key, set())
+        learned = any(name not in ours for name in self._place.cache.walk())
+        gone = next(iter(self._place.zombies), None) or self._place.zombies.departed
+        return not (learned or (gone and not ours) or seen.names(key) or seen.connections(key))
+
+    async def _with_suspects(self, finding: Finding, evidence: list[str]) -> tuple[Finding, list[str]]:
+        """Add what may break the application although the target is open."""
+        state = self._state
+        if saved := state.surroundings.saved():
+            evidence.append(f"beside   {saved.problem}")
+        if not (finding.fine and self._target.name):
+            return finding, evidence
+        for refusal in _refusals(state, self._endpoint.key)[:SHOWN]:  # a redirect's target, a fixed address
+            if refusal.last >= state.clock() - JUST and self._is_suspect(refusal):
+                other, _ = await Case(state, self._place, _target_of(state, refusal)).explain()
+                if not other.fine:
+                    answer = f"{finding.answer}; but it was just refused {_refusal_text(state, refusal)}"
+                    evidence += _refusal_lines(state, self._endpoint.key, None)
+                    return Finding(answer, other.advice, fine=True), list(dict.fromkeys(evidence))
+        if saved:
+            return Finding(f"{finding.answer}; but {saved.problem}", saved.fix, fine=True), evidence[:-1]
+        return finding, evidence
+
+    def _is_suspect(self, refusal: Refusal) -> bool:
+        if isinstance(refusal, SeenConnection):
+            return not _is_about(refusal, self._target)
+        verdict = self._place.view.verdict(refusal.name)
+        # A resolver also tries the name with each domain of its search list, and asks for reverse names.
+        harmless = refusal.name.startswith(self._name[:-1]) or refusal.name.endswith(b"\4arpa\0")
+        return not (verdict.allowed or verdict.audited or harmless)
 
     def _link(self, sources: Iterable[bytes]) -> str:
         """Return the interface that has the address and all sources of the client on its link, or "".
 
         They need no router then, and our firewall lets them pass. A refused connection proves the contrary.
         """
-        if not self._address or self._tried or not self._state.plan.governs(self._endpoint):
+        if (
+            not self._address
+            or self._tried
+            or self._translated
+            or not self._state.plan.governs(self._endpoint)
+        ):
             return ""
         clients = [each for each in sources if not each.startswith(LINK_LOCAL)] or [b""]
         links = {self._state.link(each) if each else "" for each in (self._address, *clients)}
@@ -286,9 +396,11 @@ class Case:
     async def _unreachable(self, facts: Facts) -> str:
         """Return why this host cannot connect to the target, or "" if it can, or has a policy of its own."""
         plan, host = self._state.plan, self._state.endpoints().host
-        if not facts.address or facts.service is None or (plan.governs(host) and plan.policy.restricts(host)):
+        limited = plan.policy.restricts(host) or plan.policy.connections(host).denied
+        if not facts.address or facts.service is None or (plan.governs(host) and limited):
             return ""
-        reason = await self._state.reach(facts.address, facts.service)
+        address, port = self._translated or (self._address, None)  # DNAT may not hold for this host
+        reason = await self._state.reach(addresses.to_text(address), port[1] if port else facts.service)
         return reason and f"{facts.address} port {facts.service}: {reason}"
 
     def _name_of(self, address: bytes) -> bytes:
@@ -315,24 +427,26 @@ class Case:
         """Return the last refused connection to the target, or to one of the addresses found for it."""
         since = self._state.clock() - RECENT
         for each in self._state.exchange.seen.connections(self._endpoint.key):
-            about = _is_about(each, self._target) or each.address in found
+            about = _is_about(each, self._target) or (
+                each.address in found and _same_port(each, self._target.port)
+            )
             if about and not each.audited and each.last >= since:
                 return each
         return None
 
-    def _private(self, found: Iterable[bytes]) -> str:
-        """Return a private address of the name if it has no other one.
+    def _private(self, found: Iterable[bytes]) -> list[str]:
+        """Return the private addresses of the name if it has no others.
 
-        If it was taken out of the answer, only the plan remembers it.
+        If they were taken out of the answer, only the plan remembers them.
         """
         plan, key = self._state.plan, self._endpoint.key
         if not self._name or any(plan.permits(self._grants, each) for each in found):
-            return ""
+            return []
         removed = (
             each for (who, each), (_, name) in plan.unlearned.items() if (who, name) == (key, self._name)
         )
-        private = next((each for each in (*found, *removed) if not plan.permits(self._grants, each)), None)
-        return addresses.to_text(private) if private else ""
+        private = (address for address in (*found, *removed) if not plan.permits(self._grants, address))
+        return [addresses.to_text(address) for address in dict.fromkeys(private)]
 
     def _failing(self) -> str:
         """Return why a set does not take the addresses of the name."""
@@ -356,26 +470,11 @@ class Case:
         facts = {
             "address": addresses.to_text(self._address),
             "written": any(self._elements(self._address)),
-            "barred": next(self._ruled("deny"), ""),
-            "opened": next(self._ruled("connect"), ""),
         }
         gone = self._place.zombies.departed.get(self._address)
         if gone and self._address not in self._before and (self._tried or self._target.address):
             facts |= {"closed": relative(self._state.clock() - gone.when), "reason": gone.cause}
         return facts
-
-    def _ruled(self, kind: str) -> Iterator[str]:
-        """Yield the rules that open or deny the address whatever its names, if the daemon enforces them."""
-        policy, table = self._state.plan.policy, self._state.endpoints()
-        if not self._state.plan.governs(self._endpoint):
-            return
-        local, port = table.find(self._address) is table.host, self._port
-        for statement in policy.selecting(self._endpoint):
-            silent = kind == "deny" and (statement.audit or policy.connections(self._endpoint).audited)
-            for access, rule in () if silent else accesses(statement):
-                counts = access.every_port if port is None else covered(access.ports, *port)
-                if rule.kind == kind and counts and access.peers.has(self._address, local=local):
-                    yield f"{rule.policy} {rule.path} ({rule.at})"
 
     def _elements(self, address: bytes) -> Iterator[Element]:
         """Yield the elements with an address in the sets of the endpoint, and in those that rules name."""
@@ -402,6 +501,11 @@ class Case:
             alias = f" as {', '.join(map(_plain, self._reply.cnames))}" if self._reply.cnames else ""
             reason = f" ({self._reply.reason})" if self._reply.reason else ""
             yield f"answer   {_listed(self._reply.addresses) or self._reply.code}{alias}{reason}"
+        if self._translated and self._translated.port:
+            final = addresses.to_text(self._translated.address)
+            yield f"DNAT     to {final} {on_port(self._translated.port)}"
+        if self._name and place.view.verdict(self._name).audited:
+            yield f"audit    it would be denied: {place.view.verdict(self._name).reason}"
         if self._name:
             yield from opening_rules(state.plan.policy, self._endpoint, self._name)
             for _, lookup, found in islice(place.cache.records_of(self._name), SHOWN):
@@ -425,7 +529,7 @@ class Case:
 def _for_now(finding: Finding, facts: Facts) -> Iterator[str]:
     """Yield the command that opens a name for a time if a rule is all that it lacks."""
     if facts.name and finding.advice.startswith('- "'):
-        port = f":{facts.port[1]}" if facts.port else ""
+        port = f":{facts.port[1]}" if facts.port and facts.port[0] in (6, 17) else ""
         yield f"for now  dnsproxy allow {facts.name}{port} -e {facts.client}"
 
 
@@ -450,13 +554,21 @@ def _refusal_lines(state: State, key: str, target: Target | None) -> Iterator[st
     """Yield the last refusals of an endpoint, or those about a target."""
     found = (each for each in _refusals(state, key) if target is None or _is_about(each, target))
     for each in islice(found, SHOWN):
-        if isinstance(each, SeenName):
-            told = _plain(each.name)
-        else:
-            port = port_text(each.protocol, each.port, each.port)
-            told = f"{addresses.to_text(each.address)} on port {port}"
+        told = _refusal_text(state, each)
         times = "once" if each.times == 1 else f"{each.times} times, last"
         yield f"refused  {told}, {times} {relative(state.clock() - each.last)}"
+
+
+def _refusal_text(state: State, refusal: Refusal) -> str:
+    if isinstance(refusal, SeenName):
+        return _plain(refusal.name)
+    return f"{addresses.to_text(refusal.address)} {on_port(_port_of(state, refusal))}"
+
+
+def _claims(endpoint: Endpoint) -> str:
+    """Return the first addresses of an endpoint."""
+    prefixes = (str(prefix if prefix.num_addresses > 1 else prefix[0]) for prefix in endpoint.prefixes)
+    return ", ".join([*prefixes, *(mac.hex(":") for mac in endpoint.macs)][:SHOWN])
 
 
 def _plain(name: bytes) -> str:

@@ -33,6 +33,7 @@ def why(
     \b
       dnsproxy why api.example.com             nobody reaches it; which part is broken?
       dnsproxy why 192.0.2.1:443 -e ci-runner  may this client connect to this address?
+      dnsproxy why 192.0.2.1:ping              may clients ping it?
       dnsproxy why ci-runner                   what was refused to it last?
       dnsproxy why                             what was refused last?
 
@@ -104,14 +105,8 @@ def _judged(target: str, endpoint: str | None, config: Path) -> Row:
             f"{endpoint!r} is unknown; there are: {keys}" if endpoint else f"name the client, one of {keys}"
         )
         raise click.BadParameter(wrong, param_hint="--endpoint")
-    facts = causes.judged(policy, table, who, name)
-    finding = causes.explain(
-        causes.Facts(
-            client=who.key,
-            port=port,
-            free=causes.freedom(policy, who),
-            place=causes.policy_of(policy, who),
-            **facts,
-        )
+    governed = settings.firewall.host if who is table.host else bool(settings.firewall.inside)
+    finding, evidence = causes.by_policy(
+        policy, table, who, causes.Target(name, port=port), governed=governed
     )
-    return finding._asdict() | {"evidence": list(causes.opening_rules(policy, who, name))}
+    return finding._asdict() | {"evidence": evidence}

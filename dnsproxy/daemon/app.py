@@ -27,6 +27,7 @@ from dnsproxy.daemon import build, eventloop, logs
 from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.reload import Reloader
+from dnsproxy.daemon.tasks import REFUSALS as REFUSALS  # noqa: PLC0414 - a released name
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.linux import host, memory
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config, PolicySection
     from dnsproxy.daemon.build import UpstreamSource
+    from dnsproxy.daemon.firewall import Plane
     from dnsproxy.daemon.handover import Handover
     from dnsproxy.firewall.elements import TableId
     from dnsproxy.namemanager.governor import FirewallBackend
@@ -64,7 +66,6 @@ if TYPE_CHECKING:
 
 TICK = 0.05  # seconds between two looks at what is overdue
 FIRST_REPAIR = 20.0  # seconds that the start waits for the first repair: enough for 10,000 endpoints
-REFUSALS = "log of refused connections"  # a companion
 LAST_ANSWERS = 2.0  # seconds that a stop waits for queries in flight
 
 log = structlog.get_logger("dnsproxy")
@@ -189,6 +190,9 @@ class Proxy:
         self._writer, self.events = build.make_events(config, self.exchange, self.refused, rules.grants)
         self._listeners = build.make_listeners(config, self.exchange, self.rules.owner, self._ports.server)
         self._companions = Companions()
+        self._firewall_tasks = (
+            cast("Plane", firewall).companions(rules, self.plan, manager, self.refused) if firewall else {}
+        )
         self._administration = AsyncExitStack()
         self._administer = partial(self._serve_admin, Shown(self), token)
         self._succession: Succession | None = None
@@ -306,7 +310,7 @@ class Proxy:
             self._follow(source)
         start("snapshots", self.rules.keep_stored)
         start("grants", self.rules.grants.run)
-        self._follow_refusals()
+        self._tend_firewall()
         if self.keeper is not None and self._succession is not None:
             start("state", self.keeper.run)
             start("handover", partial(self._succession.offer, sockets, self._stop.set))
@@ -381,22 +385,21 @@ class Proxy:
         """Serve the admin API as soon as the other instance has let go of its addresses."""
         self._companions.start("administration", partial(self._administer, replace=True))
 
-    def _follow_refusals(self) -> None:
-        """Have the kernel report refused packets, if the daemon keeps the firewall."""
-        if self._config.firewall.governs:
-            from dnsproxy.nftables import nflog  # noqa: PLC0415 - few gateways, many hosts
-
-            self._companions.start(REFUSALS, partial(nflog.follow, self.refused.add))
+    def _tend_firewall(self) -> None:
+        """Start the tasks of the firewall, if the daemon keeps one."""
+        for name, work in self._firewall_tasks.items():
+            self._companions.start(name, work)
 
     async def _let_go(self) -> None:
         """Close everything that only one instance can have open, for a newer one."""
         await self._administration.aclose()
-        await self._companions.stop(REFUSALS)
+        for name in self._firewall_tasks:
+            await self._companions.stop(name)
 
     def _take_back(self) -> None:
         """Open it again, since the newer instance did not stay."""
         self._administer_again()
-        self._follow_refusals()
+        self._tend_firewall()
 
     async def _wind_down(self) -> None:
         """Take no more queries, and answer those that were taken."""

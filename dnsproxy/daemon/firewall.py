@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
-from dnsproxy.daemon import build, resolvconf
+from dnsproxy.daemon import build, logins, resolvconf, revocation
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, resolver_users
-from dnsproxy.errors import FirewallError, NetworkError
+from dnsproxy.daemon.tasks import REFUSALS
+from dnsproxy.errors import DnsproxyError, FirewallError, NetworkError
 from dnsproxy.firewall import ruleset
-from dnsproxy.linux import host
+from dnsproxy.firewall.maps import neighbour_sets
+from dnsproxy.linux import host, interfaces, version
 from dnsproxy.linux.interfaces import numbers, problems
+from dnsproxy.nftables import nflog
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.policy import load
@@ -27,11 +33,16 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.firewall.elements import TableId
+    from dnsproxy.namemanager.manager import NameManager
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.observe.refused import RefusedConnections
+    from dnsproxy.sources.rulebook import Rulebook
 
 T = TypeVar("T")
 
 CONTROL_GROUP = Path("/proc/self/cgroup")
 SERVICE = "system.slice/dnsproxy.service"  # its control group, for people who read the rules
+COUNT_PERIOD = 2.0  # seconds between two readings of the counters
 
 log = structlog.get_logger("dnsproxy")
 
@@ -43,24 +54,71 @@ class Plane:
         self._kept = kept
         self._settings = settings
         self._last: ruleset.Firewall | None = None
+        self._force: InForce | None = None  # the last one that was enforced
+        self._macs: dict[bytes, bytes] = {}
+        self._writing = asyncio.Lock()
 
     def _wanted(self, force: InForce) -> ruleset.Firewall:
         self._last = ruleset.wanted(force, self._settings, self._last)
-        return self._last
+        bindings = neighbour_sets(force.endpoints.endpoints, self._macs)
+        return replace(self._last, maps={**self._last.maps, **bindings})
 
     async def enforce(self, force: InForce) -> None:
-        """Put the firewall for these rules in force; return when the kernel has it.
-
-        FirewallError if it governs nobody behind one of the interfaces.
-        """
-        await self._kept.enforce(self._wanted(force))
-        if found := await asyncio.to_thread(problems, self._settings.inside):
-            raise FirewallError("; ".join(found))
+        """Put the firewall for these rules in force; return when the kernel has it."""
+        async with self._writing:
+            if self._force is None:
+                await asyncio.to_thread(logins.keep, force.endpoints, self._settings)
+            self._force = force
+            await self._kept.enforce(self._wanted(force))
 
     async def check(self, force: InForce) -> list[str]:
-        """Read the firewall back; return a sentence for each part that is not in force."""
-        missing = await self._kept.check(self._wanted(force))
-        return missing + await asyncio.to_thread(problems, self._settings.inside)
+        """Read the firewall back; return a sentence for each part that is not in force.
+
+        FirewallError if all is there, but clients behind one of the interfaces are not governed.
+        """
+        async with self._writing:
+            missing = await self._kept.check(self._wanted(force))
+        if not missing and (found := await asyncio.to_thread(problems, self._settings.inside)):
+            raise FirewallError("; ".join(found))
+        return missing
+
+    def companions(
+        self, rules: Rulebook, plan: Plan, manager: NameManager, refused: RefusedConnections
+    ) -> dict[str, Callable[[], Awaitable[None]]]:
+        """Return the tasks that belong to the firewall, by name. Only one instance may run them."""
+
+        def report(packet: nflog.Refused, now: float) -> None:
+            if packet.sender == "forged":  # or the address has a new owner that has not said so by ARP
+                rules.verify_machine(packet.source)
+            refused.add(packet, now)
+
+        async def repair() -> None:
+            with suppress(DnsproxyError, OSError):  # the manager reports it
+                await manager.resync()
+
+        return {
+            REFUSALS: partial(nflog.follow, report, table=self._settings.table),
+            "packet counters": partial(self._count, refused),
+            "revocation of UDP flows": partial(revocation.follow, plan, self._settings, manager.rejudge),
+            "interfaces": partial(interfaces.watch, self._settings.inside, repair),
+            "neighbours": partial(self._bind, rules, manager),
+        }
+
+    async def _count(self, refused: RefusedConnections) -> None:
+        while True:
+            with suppress(DnsproxyError):  # without the table there is nothing to count
+                refused.packets.update(await self._kept.refused())
+            await asyncio.sleep(COUNT_PERIOD)
+
+    async def _bind(self, rules: Rulebook, manager: NameManager) -> None:
+        """Give the kernel the neighbour table by which the proxy tells machines apart."""
+        while True:
+            await rules.neighbours_changed.wait()
+            rules.neighbours_changed.clear()
+            async with self._writing:
+                former, self._macs = self._macs, rules.machines()
+                if self._force is not None and former != self._macs and not manager.governor.paused:
+                    await self._kept.enforce(self._wanted(self._force))
 
     def interfaces(self) -> list[int]:
         """Return the numbers of the interfaces behind which clients are, 0 for a missing one."""
@@ -75,6 +133,10 @@ async def open_plane(config: Config, sets: NftSets, ports: OwnPorts | None = Non
     if not config.firewall.governs:
         await leave(sets, config.sets.table)
         return None
+    if config.firewall.host and (reason := version.too_old("host")):
+        raise FirewallError(f"{reason}: upgrade the kernel, or remove the setting")
+    if reason := version.too_old("inside"):  # a vendor's kernel may have all that it takes
+        log.warning("the kernel may refuse the firewall", reason=reason)
     settings, kept = settings_of(config, own=ports), NftFirewall(sets, config.sets.table)
     if not await kept.claim():
         log.warning(

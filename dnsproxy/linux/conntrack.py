@@ -117,7 +117,7 @@ def read_here(
     for _ in range(DUMPS):
         owners: dict[bytes, str | None] = {}
         entries, whole = 0, True
-        for message in _dump(connect or open_socket, abandoned):
+        for message in dump(connect or open_socket, abandoned):
             whole = whole and not message.flags & _INTERRUPTED
             if message.kind != _NEW:
                 continue
@@ -153,7 +153,7 @@ def open_socket(protocol: int = _NETLINK_NETFILTER) -> socket.socket:
         raise KernelError(f"{_NO_CONNTRACK} (netlink socket: {error.strerror})") from None
 
 
-def _dump(connect: Connect, abandoned: threading.Event) -> Iterator[Message]:
+def dump(connect: Connect, abandoned: threading.Event) -> Iterator[Message]:
     """Yield the messages of the list of all connections, with the last one."""
     with connect() as sock:
         sock.send(_HEADER.pack(20, _GET, REQUEST | DUMP, 0, 0, socket.AF_UNSPEC, 0, 0))

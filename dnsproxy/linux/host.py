@@ -17,7 +17,6 @@ import errno
 import os
 import select
 import socket
-import struct
 import sys
 import threading
 from contextlib import suppress
@@ -180,23 +179,32 @@ def read() -> Addresses:
         return LOOPBACK
 
 
+def route_to(address: bytes) -> tuple[int, bool]:
+    """Return the number of the interface towards a packed address, and whether a router is in between.
+
+    The number is 0 for this host itself, and without a route.
+    """
+    family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
+    body = bytes(8) + netlink.attribute(_DESTINATION, address)
+    with open_netlink() as reader:
+        reader.send(netlink.message(Request(_GET_ROUTE, 0, family, body), 1))
+        route = next(messages(reader.recv(_DATAGRAM)))
+    if route.kind != _NEW_ROUTE or route.body[7] != _UNICAST:
+        return 0, False
+    found = netlink.attributes(route.body, 12)
+    return int.from_bytes(found[_OUT_INTERFACE], sys.byteorder), _GATEWAY in found
+
+
 def link_of(address: bytes) -> str:
     """Return the interface on whose link a packed address is.
 
     It is "" for this host itself, behind a router, in a tunnel, and for a link-local address, which may be on
     any link.
     """
-    family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
-    body = bytes(8) + struct.pack("=HH", 4 + len(address), _DESTINATION) + address
     try:
-        with open_netlink() as reader:
-            reader.send(netlink.message(Request(_GET_ROUTE, 0, family, body), 1))
-            route = next(messages(reader.recv(_DATAGRAM)))
-        if route.kind != _NEW_ROUTE or route.body[7] != _UNICAST or ip_address(address).is_link_local:
-            return ""
-        found = netlink.attributes(route.body, 12)
-        link = int.from_bytes(found[_OUT_INTERFACE], sys.byteorder)
-        return socket.if_indextoname(link) if _GATEWAY not in found and asks_for_machines(link) else ""
+        link, routed = route_to(address)
+        direct = link and not routed and not ip_address(address).is_link_local
+        return socket.if_indextoname(link) if direct and asks_for_machines(link) else ""
     except OSError:
         return ""
 

@@ -6,8 +6,10 @@ see. So rules for a port would never match, and every client behind it would go 
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import sys
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -15,11 +17,13 @@ from dnsproxy.linux import host, netlink
 from dnsproxy.linux.netlink import text_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 _GET_LINKS = 18  # RTM_GETLINK; linux/rtnetlink.h
 _LINK = 16  # octets of struct ifinfomsg, which come before the attributes
 _NAME, _MASTER, _INFO = 3, 10, 18  # IFLA_IFNAME, IFLA_MASTER, IFLA_LINKINFO; linux/if_link.h
+_EVENTS = 1  # RTMGRP_LINK
+SETTLE = 0.3  # seconds after a change of an interface, in which further ones join it
 _MASTER_KIND = 4  # IFLA_INFO_SLAVE_KIND
 
 
@@ -32,8 +36,8 @@ class Link(NamedTuple):
 
 
 def problems(inside: Iterable[str]) -> list[str]:
-    """Return a sentence for each name behind which no client is governed. `veth*` may match nothing yet."""
-    links = _links()
+    """Return a sentence for each name with ungoverned clients. `veth*` may match nothing yet."""
+    links, inside = _links(), tuple(inside)
     names = {link.number: link.name for link in links}
     found = []
     for pattern in inside:
@@ -43,13 +47,48 @@ def problems(inside: Iterable[str]) -> list[str]:
                 f"firewall.inside: there is no interface {pattern}, so its clients are not governed; "
                 f"there are {', '.join(sorted(names.values()))}"
             )
-        elif matching and all(link.bridge for link in matching):
-            bridges = ", ".join(sorted({names[link.bridge] for link in matching}))
+        masters = {names[link.bridge] for link in matching if link.bridge}
+        if bridges := ", ".join(sorted(name for name in masters if not matches(name, inside))):
             found.append(
                 f"firewall.inside: {pattern} is a port of the bridge {bridges}, where its clients come in: "
-                f"write {bridges} instead"
+                f"write {bridges} {'instead' if all(link.bridge for link in matching) else 'too'}"
             )
     return found
+
+
+async def watch(inside: Sequence[str], changed: Callable[[], Awaitable[None]]) -> None:
+    """Call back whenever `problems` has another result, until this is cancelled."""
+    loop = asyncio.get_running_loop()
+    with host.open_netlink(_EVENTS) as events:
+        events.setblocking(False)
+        known: list[str] = []
+        while True:
+            if (found := await asyncio.to_thread(problems, inside)) != known:
+                known = found
+                await changed()
+            with suppress(OSError):  # all events are read, or some were lost
+                await loop.sock_recv(events, 1)
+                await asyncio.sleep(SETTLE)
+                while True:
+                    events.recv(1)
+
+
+def matches(name: str, inside: Iterable[str]) -> bool:
+    """Tell whether an interface is one of `firewall.inside`."""
+    return any(fnmatchcase(name, pattern) for pattern in inside)
+
+
+def towards(address: bytes) -> str:
+    """Return the interface by which a packed address is reached; "" for this host, and without a route."""
+    try:
+        return socket.if_indextoname(host.route_to(address)[0])
+    except OSError:
+        return ""
+
+
+def is_inside(address: bytes, inside: Iterable[str]) -> bool:
+    """Tell whether a packed address is behind one of `firewall.inside`."""
+    return matches(towards(address), inside)
 
 
 def numbers(inside: Iterable[str]) -> list[int]:

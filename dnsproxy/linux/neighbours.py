@@ -36,6 +36,9 @@ _EVENTS: Final = 1 << 2  # the bit mask of RTNLGRP_NEIGH (3)
 _NEW_ROUTE, _GET_ROUTE = 24, 26  # linux/rtnetlink.h
 _NEW, _DELETE, _GET = 28, 29, 30
 _FAILED: Final = 0x20  # the state of an address for which no machine answers
+_PROBE: Final = 0x10  # the state of one whose machine is being asked whether it still has it
+_LEARNED: Final = 0x02 | 0x04 | 0x08  # reachable, stale, delay: neither static nor being asked for
+_REPLACE: Final = 0x100  # NLM_F_REPLACE
 _DESTINATION, _LINK_ADDRESS = 1, 2  # linux/neighbour.h
 _USE: Final = 0x01  # a flag: resolve the address now
 _OUT_INTERFACE, _GATEWAY = 4, 5  # of a route
@@ -54,6 +57,7 @@ class Neighbours:
         self._changed = changed
         self._asked: dict[bytes, tuple[asyncio.TimerHandle, list[Callable[[float], None]]]] = {}
         self._routes: dict[int, bytes] = {}  # sequence number of a request for a route -> the address
+        self._links: dict[bytes, int] = {}  # the interface of each entry that can be verified
         self._sequence = 0
         self._socket = socket.socket(
             socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE
@@ -91,6 +95,14 @@ class Neighbours:
         self._asked[address][1].append(then)
         return True
 
+    def verify(self, address: bytes) -> None:
+        """Ask the machine of an address whether it still has it. If not, the entry goes within seconds."""
+        if link := self._links.pop(address, 0):
+            entry = ndmsg()
+            entry["family"], entry["ifindex"], entry["state"] = _family(address), link, _PROBE
+            entry["attrs"] = [("NDA_DST", addresses.to_text(address))]
+            self._send(_NEW, _REPLACE, entry)
+
     def _send(self, kind: int, flags: int, message: ndmsg | rtmsg) -> int:
         """Send a request and return its number."""
         self._sequence = self._sequence % 0xFFFF_FFFF + 1
@@ -126,6 +138,9 @@ class Neighbours:
             mac = None
         if self.macs.get(address) != mac:
             self._set(address, mac)
+        self._links.pop(address, None)
+        if mac and state & _LEARNED:
+            self._links[address] = int.from_bytes(message.body[4:8], sys.byteorder)
         if mac is not None or state & _FAILED:
             self._answer(address)
 

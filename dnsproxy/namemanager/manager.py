@@ -106,6 +106,7 @@ class NameManager:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.ready = asyncio.Event()
+        self.rejudge = asyncio.Event()  # set when a live connection may have lost its permission
         self.problem: str | None = None
         self.repairs = self.drift = 0
         self.waiting = Waiting(plan) if waiting is None else waiting
@@ -388,6 +389,8 @@ class NameManager:
                 if is_gone and spec not in kernel.required:
                     kernel.forget(spec)
             await self.writer.check(kernel.required.keys() - kernel.fit - kernel.unfit)
+        if self.ready.is_set():
+            self.rejudge.set()
 
     async def _repair(self) -> None:
         """Make firewall and sets as the rules want them. Their former state does not matter."""
@@ -425,6 +428,7 @@ class NameManager:
             sets = [spec for spec in sets if spec.ours]
         await self._read_back(sets)
         await self._write_difference()
+        self.rejudge.set()
         if problem is not None:
             raise problem
 
@@ -474,6 +478,10 @@ class NameManager:
             step = self._collector.step(self._clock())
             unreported, done = unreported + step.unreported, step.done
             self._tell_of_evicted(step.removed)
+            if step.unreported or any(
+                pair.cause != "idle" for pairs in step.removed.values() for pair in pairs
+            ):
+                self.rejudge.set()
             await self._breathe()
             await self._stepwise(plan.departed(step.removed, gone))
         theirs = {spec for spec in plan.kernel.sets() if not spec.ours}

@@ -230,6 +230,15 @@ class Plan:
             or any(_inside(address, grant.cidrs) for grant in grants.grants)
         )
 
+    def grants_of(self, key: str, address: bytes) -> Iterator[Grant]:
+        """Yield the grants by which the names of an endpoint open an address."""
+        place = self.places[key]
+        anywhere = ip.is_public(address) or _inside(address, self.force.private)
+        for name in place.names(address):
+            yield from (
+                grant for grant in place.view.grants(name).grants if anywhere or _inside(address, grant.cidrs)
+            )
+
     def _permitted(self, place: Place, grants: Grants, addresses: Iterable[bytes]) -> dict[bytes, Slots]:
         """Return the addresses that a name may have, each with the elements that it opens for an endpoint."""
         if len(sizes := set(map(len, addresses))) == 1 and all(map(ip.is_public, addresses)):  # nearly always

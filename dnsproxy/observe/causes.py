@@ -10,12 +10,17 @@ the facts of the running daemon, `cli/why.py` those of the files.
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from dnsproxy.firewall.elements import port_text, ports_text
+from dnsproxy.observe import judge
+from dnsproxy.observe.judge import rule_place
+from dnsproxy.rules import icmp
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.rules.statements import labels_of
@@ -25,13 +30,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from dnsproxy.cache.zombies import Reason
+    from dnsproxy.observe.surroundings import Obstacle
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.policy import Policy
 
 Port: TypeAlias = tuple[int, int]  # (protocol, port)
 
 TCP: Final = PROTOCOLS["TCP"]
+NO_POLICY: Final = "an EgressPolicy that selects it"
 SCHEMES: Final = {"http": 80, "https": 443}
 _parts = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
 
@@ -45,12 +51,16 @@ class Target(NamedTuple):
 
 
 def read_target(text: str) -> Target:
-    """Read `api.example.com`, `192.0.2.1:443`, `[2001:db8::1]:53/UDP` or a URL; ValueError for all else.
+    """Read `api.example.com`, `192.0.2.1:443`, `[2001:db8::1]:53/UDP`, `192.0.2.1:ping` or a URL.
 
     With a final dot it is a name, even if a client asked for one that looks like an address or a URL.
+    ValueError for all else.
     """
     if text.endswith("."):
         return Target(name=names.from_text(text))
+    if text.endswith(":ping"):
+        target = read_target(text.removesuffix(":ping"))
+        return target._replace(port=icmp.PINGS[len(target.address) == 16])
     scheme, _, place = text.rpartition("://")
     parts = _parts(place.partition("/")[0] if scheme else place)
     host, number, protocol = parts.groups() if parts else ("", None, None)
@@ -131,6 +141,10 @@ class Facts:
     asked: bool = True  # the client has asked for the name lately
     down: str = ""  # why the server takes no connection from this host
     written: bool = True  # the kernel has confirmed the address
+    allowed: bool | None = None  # the decision of the compiled policy about the connection
+    more_private: tuple[str, ...] = ()  # further addresses like `private`
+    obstacle: Obstacle | None = None  # what stops the packets outside of our firewall
+    silent: str = ""  # the addresses of the endpoint, if nothing has come from them
 
     @property
     def target(self) -> str:
@@ -161,7 +175,7 @@ def judged(policy: Policy, table: EndpointTable, endpoint: Endpoint, name: bytes
     return {
         "name": names.to_text(name).removesuffix(".") or ".",
         "denied": verdict.reason if denied else "",
-        "denier": _place(verdict.rule) if denied and verdict.rule else "",
+        "denier": rule_place(verdict.rule) if denied and verdict.rule else "",
         "stray": _stray(policy, table, endpoint, name) if denied else "",
         "opens": None if None in ports else frozenset(chain.from_iterable(filter(None, ports))),
     }
@@ -170,7 +184,7 @@ def judged(policy: Policy, table: EndpointTable, endpoint: Endpoint, name: bytes
 def policy_of(policy: Policy, endpoint: Endpoint) -> str:
     """Return the place for another rule: file and line of `allow` in an EgressPolicy for the endpoint."""
     native = [statement for statement in policy.selecting(endpoint) if statement.allow_line]
-    return f"{native[-1].place.file}:{native[-1].allow_line}" if native else "an EgressPolicy that selects it"
+    return f"{native[-1].place.file}:{native[-1].allow_line}" if native else NO_POLICY
 
 
 def freedom(policy: Policy, endpoint: Endpoint) -> str:
@@ -188,12 +202,8 @@ def _stray(policy: Policy, table: EndpointTable, endpoint: Endpoint, name: bytes
             if statement.namespace not in (None, endpoint.namespace):
                 moved = replace(endpoint, namespace=statement.namespace)
                 if statement.selects(moved, labels_of(moved), table.host):
-                    return _place(grant.rule)
+                    return rule_place(grant.rule)
     return ""
-
-
-def _place(rule: Rule) -> str:
-    return f"{rule.policy} {rule.path} ({rule.file}:{rule.line})"
 
 
 def opening_rules(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[str]:
@@ -233,7 +243,13 @@ def _unknown_client(facts: Facts) -> Finding | None:
     if facts.known:
         return None
     answer = f"{facts.client} is an unknown client: no endpoint has this address, so all is refused to it"
-    return Finding(answer, f"dnsproxy endpoints add NAME {facts.client} --label KEY=VALUE")
+    command = f"dnsproxy endpoints add {name_for(facts.client)} {facts.client}"
+    return Finding(answer, f"{command}   # with --label KEY=VALUE, policies select it")
+
+
+def name_for(address: str) -> str:
+    """Return a name for the endpoint of an address."""
+    return "client-" + re.sub(r"\W+", "-", address.lower()).strip("-")
 
 
 def _not_in_force(facts: Facts) -> Finding | None:
@@ -260,13 +276,16 @@ def _other_namespace(facts: Facts) -> Finding | None:
     if not facts.stray:
         return None
     answer = f"{facts.name} is denied to {facts.client}: the policy that allows it is in another namespace"
-    return Finding(answer, f"metadata: {{namespace: {facts.client.partition('/')[0]}}}   # in {facts.stray}")
+    return Finding(
+        answer, f"namespace: {facts.client.partition('/')[0]}   # under `metadata` of {facts.stray}"
+    )
 
 
 def _denied(facts: Facts) -> Finding | None:
     if not facts.denied:
         return None
-    advice = f"# change {facts.denier}" if facts.denier else _line(facts)
+    denial = facts.denier or facts.barred  # no line under `allow` lifts it
+    advice = f"# change {denial}" if denial else _line(facts)
     return Finding(f"{facts.name} is denied to {facts.client}: {facts.denied}", advice)
 
 
@@ -277,14 +296,47 @@ def _line(facts: Facts) -> str:
     """
     if facts.name and not is_sayable(facts.name):
         return "# no policy can name it, so look at the app: why does it ask for this?"
+    host = facts.name or facts.address
+    if facts.private and facts.name:
+        return _entry(facts, "")
+    if facts.port and not _has_ports(facts.port):
+        return f'- "{host}"   # under `allow` in {facts.place}; that opens every port, too'
     port = port_text(*facts.port, facts.port[1]).upper() if facts.port else "443"
-    return f'- "{facts.name or facts.address}:{port}"   # under `allow` in {facts.place}'
+    host = f"[{host}]" if ":" in host else host
+    return f'- "{host}:{port}"   # under `allow` in {facts.place}'
 
 
 def _entry(facts: Facts, key: str) -> str:
-    """Return the line for a policy that opens the name as before, with one more key."""
-    ports = f", ports: [{', '.join(ports_text(facts.opens)).upper()}]" if facts.opens else ""
-    return f"- {{name: {facts.name}{ports}, {key}}}   # under `allow` in {facts.place}"
+    """Return the line for a policy that opens the name as before and as asked for, with one more key."""
+    ports = {*(facts.opens or ()), *filter(None, [facts.port])} or {(TCP, 443)}
+    parts = [f"name: {facts.name}"]
+    if facts.opens is not None and all(map(_has_ports, ports)):
+        parts.append(f"ports: [{', '.join(ports_text(ports)).upper()}]")
+    if facts.private:
+        private = (f'"{text}"' if ":" in text else text for text in (facts.private, *facts.more_private))
+        parts.append(f"cidrs: [{', '.join(private)}]")
+    return f"- {{{', '.join(filter(None, (*parts, key)))}}}   # under `allow` in {facts.place}"
+
+
+def _has_ports(port: Port) -> bool:
+    return port[0] in PROTOCOLS.values()
+
+
+def on_port(port: Port) -> str:
+    """Return `on port 443/tcp`, or `for ping`."""
+    return f"{'on port' if _has_ports(port) else 'for'} {port_text(*port, port[1])}"
+
+
+def new_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator[str]:
+    """Yield a whole document for a proposed line, as evidence, if the endpoint has no EgressPolicy yet."""
+    if finding.advice.startswith("- ") and endpoint.labels and policy_of(policy, endpoint) == NO_POLICY:
+        entry = finding.advice.removeprefix("- ").partition("   #")[0]
+        yield (
+            f"policy   {{apiVersion: dnsproxy/v1, kind: EgressPolicy, "
+            f'metadata: {{name: "{endpoint.name}", namespace: '
+            f'"{endpoint.namespace}"}}, spec: {{endpointSelector: {{matchLabels: '
+            f"{json.dumps(dict(endpoint.labels))}}}, allow: [{entry}]}}}}"
+        )
 
 
 def _no_such_name(facts: Facts) -> Finding | None:
@@ -319,10 +371,10 @@ def _no_answer(facts: Facts) -> Finding | None:
 
 def _private_address(facts: Facts) -> Finding | None:
     stripped = facts.reply is not None and not facts.reply.addresses
-    if not facts.private or (facts.free and not stripped):
+    if not facts.private or (facts.decided and not stripped):
         return None
     answer = f"{facts.name} leads to the private address {facts.private}, which no rule permits"
-    return Finding(answer, _entry(facts, f"cidrs: [{facts.private}]"))
+    return Finding(answer, _line(facts))
 
 
 def _no_address(facts: Facts) -> Finding | None:
@@ -350,7 +402,8 @@ def _barred(facts: Facts) -> Finding | None:
     if not facts.barred:
         return None
     return Finding(
-        f"{facts.address} is denied to {facts.client}, whatever its names", f"# change {facts.barred}"
+        f"{facts.address or facts.name} is denied to {facts.client}, whatever its names",
+        f"# change {facts.barred}",
     )
 
 
@@ -363,8 +416,8 @@ def _no_connection(facts: Facts) -> Finding | None:
 def _wrong_port(facts: Facts) -> Finding | None:
     if facts.decided or not facts.opens or facts.port is None or facts.port in facts.opens:
         return None
-    port, others = port_text(*facts.port, facts.port[1]), ", ".join(ports_text(facts.opens))
-    answer = f"{facts.target} is closed to {facts.client} on port {port}: its rule opens {others} only"
+    port, others = on_port(facts.port), ", ".join(ports_text(facts.opens))
+    answer = f"{facts.target} is closed to {facts.client} {port}: its rule opens {others} only"
     return Finding(answer, _line(facts))
 
 
@@ -401,6 +454,28 @@ def _not_written(facts: Facts) -> Finding | None:
     return Finding(answer, "dnsproxy sets resync")
 
 
+def _no_rule(facts: Facts) -> Finding | None:
+    if facts.free or facts.allowed is not False:
+        return None
+    return Finding(f"{facts.target} is closed to {facts.client}: no rule opens it", _line(facts))
+
+
+def _obstacle(facts: Facts) -> Finding | None:
+    if facts.obstacle is None:
+        return None
+    answer = f"the policy lets {facts.client} reach {facts.target}, but {facts.obstacle.problem}"
+    return Finding(answer, facts.obstacle.fix)
+
+
+def _never_seen(facts: Facts) -> Finding | None:
+    if not facts.silent or facts.by_address:
+        return None
+    answer = (
+        f"{facts.client} may reach {facts.name}, but was never seen: no query has come from {facts.silent}"
+    )
+    return Finding(answer, f"{RESOLVER} Has it another address?", fine=True)
+
+
 def _server_down(facts: Facts) -> Finding | None:
     if not facts.down:
         return None
@@ -430,8 +505,11 @@ def _is_open(facts: Facts) -> Finding:
 
 def _beyond(facts: Facts) -> str:
     """Return a command that looks behind this host."""
+    host = shlex.quote(facts.name or facts.address)
+    if facts.port in icmp.PINGS:
+        return f"ping -c 1 {host}   # on the client: does it answer?"
     port = facts.service or 443
-    return f"nc -vz {facts.name or facts.address} {port}   # on the client: does the server itself answer?"
+    return f"nc -vz {host} {port}   # on the client: does the server itself answer?"
 
 
 CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
@@ -444,19 +522,22 @@ CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
     _no_such_name,
     _wrong_signature,
     _no_answer,
+    _barred,
     _no_name,
     _no_connection,
     _private_address,
     _no_address,
     _other_family,
     _denied_alias,
-    _barred,
     _wrong_port,
     _old_address,
     _other_resolver,
     _not_written,
+    _no_rule,
+    _obstacle,
     _server_down,
     _unrestricted,
+    _never_seen,
     _not_asked,
     _is_open,
 )
@@ -465,3 +546,21 @@ CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
 def explain(facts: Facts) -> Finding:
     """Return the finding of the first cause that applies; the last one always does."""
     return next(found for cause in CAUSES if (found := cause(facts)) is not None)
+
+
+def by_policy(
+    policy: Policy, table: EndpointTable, endpoint: Endpoint, target: Target, *, governed: bool
+) -> tuple[Finding, list[str]]:
+    """Explain a name by the policy alone, without its addresses; return the finding and the evidence."""
+    grants = policy.view(endpoint).grants(target.name).grants
+    connections = judge.enforced(policy.connections(endpoint), governed=governed)
+    decision, exceptions = judge.of_name(connections, endpoint.versions, target.port, grants)
+    facts = judged(policy, table, endpoint, target.name) | judge.facts_of(decision, grants, target.port)
+    free, place = freedom(policy, endpoint), policy_of(policy, endpoint)
+    finding = explain(Facts(client=endpoint.key, port=target.port, free=free, place=place, **facts))
+    verb = "denies" if decision.allowed else "opens"
+    return finding, [
+        *new_policy(finding, policy, endpoint),
+        *opening_rules(policy, endpoint, target.name),
+        *(f"unless   its address is one that {rule_place(rule)} {verb}: {rule.text}" for rule in exceptions),
+    ]

@@ -49,11 +49,12 @@ class Client:
         self._clock = clock
         self._patience = patience
 
-    async def ask(self, name: bytes) -> Reply:
-        """Ask for the addresses of a wire name."""
-        reply = await self._ask(name, query(0, name, A))
+    async def ask(self, name: bytes, version: int = 4) -> Reply:
+        """Ask for the addresses of a wire name: those of one family, or else of the other."""
+        first, second = (A, AAAA) if version == 4 else (AAAA, A)
+        reply = await self._ask(name, query(0, name, first))
         if reply.code == "NOERROR" and not reply.addresses:
-            reply = await self._ask(name, query(0, name, AAAA))
+            reply = await self._ask(name, query(0, name, second))
         if reply.code == "SERVFAIL" and not reply.reason:
             unchecked = bytearray(query(0, name, A))
             unchecked[3] |= CHECKING_DISABLED

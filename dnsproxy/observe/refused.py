@@ -7,7 +7,7 @@ that they leave room for those of others in the query log.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 
 NAMES: Final = 8  # in one event; an address can have a hundred thousand
+LATEST: Final = 1_000
 
 REASONS: Final = {"stranger": "unknown client", "forged": "forged sender"}
 NOT_ALLOWED: Final = "the policy refuses this connection"
@@ -39,6 +40,8 @@ class RefusedConnections:
     def __init__(self, plan: Plan, seen: Seen, rate: int = EVENTS) -> None:
         self._rate = rate
         self.counts: Counter[tuple[str, str]] = Counter()
+        self.packets: dict[str, int] = {}  # all `refused` and `forged` ones, as the kernel has counted them
+        self.latest: deque[Refused] = deque(maxlen=LATEST)  # for `why`: with DNAT and the type of ICMP
         self._plan = plan
         self._seen = seen
         self._table: EndpointTable | None = None  # that `_found` is of
@@ -58,6 +61,7 @@ class RefusedConnections:
         audited = endpoint is not None and self._plan.force.policy.connections(endpoint).audited
         sender = key or ("forged" if packet.sender == "forged" else "stranger")
         self.counts[sender, "audited" if audited else "denied"] += 1
+        self.latest.appendleft(packet)
         known = self._names(key, packet.target)
         if key:
             target = packet.target, packet.protocol, packet.port

@@ -24,6 +24,7 @@ class Clients:
     def __init__(self, force: InForce, flights: Flights, packets: Packets, most: int) -> None:
         self.known: tuple[dict[bytes, Client], dict[bytes, Client]] = ({}, {})
         self.only_server: dict[bytes, bytes] = {}
+        self.heard: set[str] = set()  # the endpoints that have asked since the start
         self._servers: dict[bytes, set[bytes]] = {}  # that each address has asked
         self._force = force
         self._flights = flights
@@ -33,6 +34,7 @@ class Clients:
     def enforce(self, force: InForce) -> None:
         """Find all endpoints anew, by other rules."""
         self._force = force
+        self.heard.intersection_update(endpoint.key for endpoint in force.endpoints.endpoints)
         self._clear()
 
     def _clear(self) -> None:
@@ -68,6 +70,7 @@ class Clients:
         if len(self.known[stream]) >= self._most:
             self._clear()
         if (endpoint := force.endpoints.find(source)) is not None:
+            self.heard.add(endpoint.key)
             protocol = "TCP" if stream else "UDP"
             client.view, client.server, client.trusted, client.opened = destination(
                 force, endpoint, server, protocol

@@ -95,6 +95,7 @@ class Rulebook:
             boot=times.boot(),
         )
         self.complete = asyncio.Event()
+        self.neighbours_changed = asyncio.Event()
         self._section = section
         self._loaded = loaded
         self._local = local
@@ -267,6 +268,15 @@ class Rulebook:
         """Find the MAC address of a client and call back with the time; False if that cannot be."""
         return self._neighbours is not None and self._neighbours.ask(address, then)
 
+    def verify_machine(self, address: bytes) -> None:
+        """Find out whether an address has gone to another machine."""
+        if self._neighbours is not None:
+            self._neighbours.verify(address)
+
+    def machines(self) -> dict[bytes, bytes]:
+        """Return the Ethernet address of each neighbour; none unless an endpoint has one."""
+        return {address: mac for address, mac in self._macs.items() if len(mac) == 6}
+
     def _follow_neighbours(self) -> None:
         from dnsproxy.linux.neighbours import Neighbours  # noqa: PLC0415 - most do without
 
@@ -274,6 +284,7 @@ class Rulebook:
         self._neighbours.start()
 
     def _moved(self, address: bytes) -> None:
+        self.neighbours_changed.set()
         if self._enforcer is not None:
             self._enforcer.moved(address)
 

@@ -13,6 +13,7 @@ from admin_world import CI, HOST, POLICY, WEB, World
 from dnsproxy.admin.why import why
 from dnsproxy.cache import zombies
 from dnsproxy.namemanager.plan import UNLEARNED
+from dnsproxy.observe import probe
 from dnsproxy.proxy.servers import Channel
 from dnsproxy.wire import addresses, names
 
@@ -195,14 +196,19 @@ async def test_a_client_without_ipv6_cannot_reach_a_name_that_has_nothing_else(w
 # -- a name
 
 
+async def client_asks(world, name):
+    await probe.Client(world.exchange, bytes((10, 1, 0, 5)), world.clock).ask(names.from_text(name))
+
+
 async def test_for_a_name_the_proxy_asks_in_the_place_of_the_client(world):
     Upstream(world, www_example_com=[(WWW, "A", ADDRESS)])
     found = await why(world.state, WWW, CI)
     assert (found.answer, found.fine) == (
-        f"default/ci may reach {WWW}, but has not asked here for it lately",
+        f"default/ci may reach {WWW}, but was never seen: no query has come from 10.1.0.5, fd00::5",
         True,
     )
     assert of(found.evidence, "answer") == [ADDRESS]
+    await client_asks(world, WWW)
     assert (await why(world.state, WWW)).answer == f"default/ci may connect to {WWW} on 443/tcp, 443/udp"
     assert (await why(world.state, "typo.example.com")).answer.startswith("typo.example.com does not exist")
 
@@ -263,7 +269,9 @@ async def test_a_set_that_takes_no_address_is_the_cause(world):
 async def test_a_granted_port_that_no_rule_names_is_open(world):
     Upstream(world, www_example_com=[(WWW, "A", ADDRESS)])
     await world.grants.add(CI, WWW, 8443, 600, "somebody")
-    await why(world.state, WWW, CI)
+    for _ in range(2):  # our own question is no sign of life
+        assert "never seen" in (await why(world.state, WWW, CI)).answer
+    await client_asks(world, WWW)
     found = await why(world.state, f"{WWW}:8443", CI)
     assert found.answer == f"{CI} may connect to {WWW} on 443/tcp, 443/udp, 8443/tcp, 8443/udp"
 

@@ -26,15 +26,18 @@ def links():
         yield
 
 
-@pytest.mark.parametrize("name", ["br0", "wan0", "veth2", "veth*", "later*", "lo"])
+@pytest.mark.parametrize("name", ["br0", "wan0", "veth2", "later*", "lo"])
 def test_an_interface_that_routes_may_be_inside(name):
     assert problems([name]) == []
 
 
-@pytest.mark.parametrize(("name", "bridge"), [("lan1", "br0"), ("lan*", "br0"), ("veth1", "br1")])
+@pytest.mark.parametrize(
+    ("name", "bridge"), [("lan1", "br0"), ("lan*", "br0"), ("veth1", "br1"), ("veth*", "br1")]
+)
 def test_a_name_that_is_only_a_port_is_a_problem_that_names_its_bridge(name, bridge):
-    (found,) = problems(["br0", name])
+    (found,) = problems(["wan0", name])
     assert f"{name} is a port of the bridge {bridge}" in found
+    assert problems([bridge, name]) == []
 
 
 def test_a_name_that_no_interface_has_is_a_problem_that_lists_them():

@@ -17,6 +17,7 @@ from dnsproxy.observe.causes import (
     read_client,
     read_target,
 )
+from dnsproxy.observe.surroundings import Obstacle
 from dnsproxy.rules.policy import load
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text as name
@@ -97,6 +98,15 @@ CASES = {
         {**OPEN, "written": False, "by_address": True},
         "192.0.2.1 (api.example.com) is closed to default/ci: the kernel has not taken 192.0.2.1 (yet)",
     ),
+    "_no_rule": ({**OPEN, "allowed": False}, "api.example.com is closed to default/ci: no rule opens it"),
+    "_obstacle": (
+        {**OPEN, "obstacle": Obstacle("forwarding is off", "sysctl")},
+        "the policy lets default/ci reach api.example.com, but forwarding is off",
+    ),
+    "_never_seen": (
+        {**OPEN, "silent": "10.1.0.5"},
+        "default/ci may reach api.example.com, but was never seen",
+    ),
     "_server_down": (
         {**OPEN, "down": "Connection refused"},
         "nothing here blocks api.example.com, but the server accepts no connection: Connection refused",
@@ -108,7 +118,7 @@ CASES = {
     "_not_asked": ({**OPEN, "asked": False}, "default/ci may reach api.example.com, but has not asked here"),
     "_is_open": (OPEN, "default/ci may connect to api.example.com on 443/tcp"),
 }
-FINE = {"_same_link", "_unrestricted", "_not_asked", "_is_open"}
+FINE = {"_never_seen", "_same_link", "_unrestricted", "_not_asked", "_is_open"}
 
 
 @pytest.mark.parametrize("cause", CAUSES, ids=lambda each: each.__name__)

@@ -1,0 +1,77 @@
+"""Ends UDP flows that the policy does not allow any more.
+
+The firewall judges the packets of clients. That ends TCP, where a client acknowledges all the time. A UDP
+server may go on sending to a silent client, so such a flow gets a mark that drops the server's packets.
+Deleting it would not do: conntrack would take the server for the opener of a new one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from functools import cache, partial
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.firewall.common import REVOKED
+from dnsproxy.linux import conntrack, flows, host, interfaces, sockets
+from dnsproxy.rules.compiled import Destination, Flow, decide
+
+if TYPE_CHECKING:
+    from dnsproxy.firewall.settings import Settings
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.rules.endpoints import EndpointTable
+
+UDP: Final = socket.IPPROTO_UDP
+EXEMPT: Final = (53, 67, 68, 546, 547)  # DNS and DHCP have rules of their own
+STEP: Final = 50  # flows that are judged before queries have their turn
+REST: Final = 10  # times as long as a pass took
+
+
+async def follow(plan: Plan, settings: Settings, changed: asyncio.Event) -> None:
+    """Judge all UDP flows again whenever `changed` is set."""
+    while True:
+        await changed.wait()
+        changed.clear()
+        began = time.monotonic()
+        wrong = []
+        for number, flow in enumerate(await asyncio.to_thread(_governed, plan.force.endpoints, settings)):
+            if _allowed(plan, flow) == bool(flow.mark & REVOKED):
+                wrong.append(flow)
+            if number % STEP == 0:
+                await asyncio.sleep(0)
+        if wrong:
+            await asyncio.to_thread(_toggle, wrong)
+        await asyncio.sleep(REST * (time.monotonic() - began))
+
+
+def _governed(endpoints: EndpointTable, settings: Settings) -> list[flows.Tracked]:
+    """Return the flows to other machines whose clients the firewall judges."""
+    ours = sockets.own_udp_ports() if settings.host else set()
+    is_inside, link_of = cache(partial(interfaces.is_inside, inside=settings.inside)), cache(host.link_of)
+
+    def governs(flow: flows.Tracked) -> bool:
+        client, server = flow.original.source, flow.reply.source
+        if flow.original.port in EXEMPT or endpoints.find(server) is endpoints.host:
+            return False
+        if endpoints.find(client) is endpoints.host:
+            return settings.host and flow.original.source_port not in ours
+        return is_inside(client) and not (link_of(client) and link_of(client) == link_of(server))
+
+    return list(filter(governs, flows.tracked(UDP)))
+
+
+def _allowed(plan: Plan, flow: flows.Tracked) -> bool:
+    endpoint = plan.force.endpoints.find(flow.original.source)
+    if endpoint is None:
+        return False
+    original = Destination(flow.original.target, (UDP, flow.original.port))
+    final = Destination(flow.reply.source, (UDP, flow.reply.source_port))
+    connections, grants_of = plan.policy.connections(endpoint), partial(plan.grants_of, endpoint.key)
+    return connections.audited or decide(connections, Flow(original, final), grants_of).allowed
+
+
+def _toggle(wrong: list[flows.Tracked]) -> None:
+    with conntrack.open_socket() as sock:
+        for flow in wrong:
+            flows.set_mark(sock, flow.reply, REVOKED, on=not flow.mark & REVOKED, zone=flow.zone)

@@ -1,0 +1,121 @@
+"""Single connections in conntrack's table: listed, marked and entered. conntrack.py has their layout."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import threading
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.linux import conntrack
+from dnsproxy.linux.netlink import (
+    ACK,
+    CREATE,
+    Request,
+    attribute,
+    attributes,
+    error_number,
+    message,
+    messages,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+# linux/netfilter/nfnetlink_conntrack.h
+_NEW, _NESTED, _EXCLUSIVE = 0x100, 0x8000, 0x200
+_ORIGINAL, _REPLY, _PROTOINFO, _TIMEOUT, _MARK, _ZONE, _MARK_MASK = 1, 2, 4, 7, 8, 18, 21
+_ESTABLISHED, _LIBERAL = b"\x03", b"\x08\x08"  # a state of TCP; a flag and its mask: the window is unknown
+_IDLE = 5 * 86_400  # seconds; the kernel's default for established TCP
+
+
+class Direction(NamedTuple):
+    """The packets of one direction. Addresses are packed; ports are 0 where the protocol has none."""
+
+    protocol: int
+    source: bytes
+    source_port: int
+    target: bytes
+    port: int
+
+    def reversed(self) -> Direction:
+        """Return the other direction, without NAT."""
+        return Direction(self.protocol, self.target, self.port, self.source, self.source_port)
+
+
+class Tracked(NamedTuple):
+    """A connection of conntrack."""
+
+    original: Direction
+    reply: Direction
+    mark: int
+    zone: bytes
+
+    @property
+    def translated(self) -> tuple[bytes, int] | None:
+        """Address and port after DNAT; None without DNAT."""
+        final = self.reply.source, self.reply.source_port
+        return None if final == (self.original.target, self.original.port) else final
+
+
+def tracked(protocol: int, address: bytes = b"") -> Iterator[Tracked]:
+    """Yield the connections of a protocol, or only those made to an address. Call this in a thread."""
+    wanted = attribute(1, bytes((protocol,)))
+    for entry in conntrack.dump(conntrack.open_socket, threading.Event()):
+        if entry.kind == _NEW and wanted in entry.body and address in entry.body:  # most need no parsing
+            parts = attributes(entry.body)
+            original = _read(parts[_ORIGINAL])
+            if original.protocol == protocol and address in (b"", original.target):
+                yield Tracked(
+                    original,
+                    _read(parts[_REPLY]),
+                    int.from_bytes(parts.get(_MARK, b"")),
+                    parts.get(_ZONE, b""),
+                )
+
+
+def set_mark(
+    sock: socket.socket, direction: Direction, bit: int, *, on: bool = True, zone: bytes = b""
+) -> None:
+    """Switch one bit in the mark of the connection that has this direction, if it still exists."""
+    mark = attribute(_MARK, (bit * on).to_bytes(4)) + attribute(_MARK_MASK, bit.to_bytes(4))
+    _request(sock, direction, 0, mark + (zone and attribute(_ZONE, zone)), harmless=errno.ENOENT)
+
+
+def enter(sock: socket.socket, original: Direction) -> None:
+    """Tell conntrack of an established TCP connection and of its opener, unless it has that connection."""
+    state = _nested(1, attribute(1, _ESTABLISHED), attribute(4, _LIBERAL), attribute(5, _LIBERAL))
+    body = (
+        _packed(_REPLY, original.reversed())
+        + attribute(_TIMEOUT, _IDLE.to_bytes(4))
+        + _nested(_PROTOINFO, state)
+    )
+    _request(sock, original, CREATE | _EXCLUSIVE, body, harmless=errno.EEXIST)
+
+
+def _request(sock: socket.socket, direction: Direction, flags: int, body: bytes, *, harmless: int) -> None:
+    family = socket.AF_INET if len(direction.source) == 4 else socket.AF_INET6
+    sock.send(message(Request(_NEW, ACK | flags, family, _packed(_ORIGINAL, direction) + body), 1))
+    number = error_number(next(messages(sock.recv(conntrack.DATAGRAM))))
+    if number not in (0, harmless):
+        raise OSError(number, os.strerror(number))
+
+
+def _nested(kind: int, *parts: bytes) -> bytes:
+    return attribute(kind | _NESTED, b"".join(parts))
+
+
+def _packed(kind: int, direction: Direction) -> bytes:
+    protocol, source, source_port, target, port = direction
+    first = 1 if len(source) == 4 else 3
+    addresses = _nested(1, attribute(first, source), attribute(first + 1, target))
+    ports = attribute(2, source_port.to_bytes(2)), attribute(3, port.to_bytes(2))
+    return _nested(kind, addresses, _nested(2, attribute(1, bytes((protocol,))), *ports))
+
+
+def _read(value: bytes) -> Direction:
+    parts = attributes(value, 0)
+    (source, target), ports = attributes(parts[1], 0).values(), attributes(parts[2], 0)
+    source_port, port = (int.from_bytes(ports.get(kind, b"")) for kind in (2, 3))
+    return Direction(ports[1][0], source, source_port, target, port)

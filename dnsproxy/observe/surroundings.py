@@ -1,0 +1,162 @@
+"""What this host does with a connection beside our firewall: forwarding, other tables, DNAT."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.linux import flows, interfaces
+from dnsproxy.observe.judge import HTTPS
+from dnsproxy.rules import icmp
+from dnsproxy.rules.compiled import Destination, version_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from dnsproxy.firewall.elements import TableId
+    from dnsproxy.nftables.foreign import Packet
+    from dnsproxy.nftables.nflog import Refused
+    from dnsproxy.rules.compiled import Flow
+
+SAVED: Final = ("nftables.conf", "sysconfig/nftables.conf", "nftables.nft", "nftables/*.nft", "nftables.d/*")
+
+
+class Obstacle(NamedTuple):
+    """Something outside of the policy that stops packets, or that may unless it is `certain`; and the fix."""
+
+    problem: str
+    fix: str
+    certain: bool = True
+
+
+def forwarding_off(version: int, interface: str) -> Iterator[Obstacle]:
+    """Yield the setting that keeps this host from routing the packets that come in by an interface."""
+
+    def is_on(key: str) -> bool | None:
+        with suppress(OSError):  # a hardened service may not see /proc/sys
+            return Path("/proc/sys", key).read_text().strip() != "0"
+        return None
+
+    whole = "net/ipv4/ip_forward" if version == 4 else "net/ipv6/conf/all/forwarding"
+    own = f"net/ipv{version}/conf/{interface}/{'forwarding' if version == 4 else 'force_forwarding'}"
+    if is_on(own if version == 4 else whole) is False and not is_on(own):
+        key = own if is_on(whole) else whole.replace("/", ".")
+        fix = f"sysctl -w {shlex.quote(key)}=1   # and keep it in /etc/sysctl.d"
+        yield Obstacle(f"IPv{version} forwarding is off on this host", fix)
+
+
+def other_tables(packet: Packet, ours: TableId, what: str) -> Iterator[Obstacle]:
+    """Yield the chains of other tables that drop a packet; `what` are the words for it."""
+    from dnsproxy.nftables import connection, foreign  # noqa: PLC0415 - it loads pyroute2
+
+    # On the way through, dnsproxy still refuses what the policy does. Elsewhere, open no more than the port.
+    rule = [f'iifname "{packet.incoming}"'] if packet.incoming else []
+    if packet.hook != "forward":
+        rule.append(
+            f"{PROTOCOLS[packet.protocol]} dport {packet.port}"
+            if packet.port
+            else f"meta l4proto {packet.protocol}"
+        )
+    with suppress(connection.Refusal, DnsproxyError, OSError):  # not permitted, or changed meanwhile
+        for chain, certain in foreign.droppers(packet, ours):
+            family, table, name = chain.split(" ", 2)
+            rules = " ".join(rule), "ct state established,related"
+            fix = "nft " + shlex.quote("; ".join(f"insert rule {chain} {text} accept" for text in rules))
+            if table == "filter" and name.isupper():  # iptables cannot read its table after a rule from nft
+                fix = _iptables("iptables" if family == "ip" else "ip6tables", name, packet)
+            problem = f"another table {'drops' if certain else 'may drop'} {what}: chain {chain}"
+            yield Obstacle(
+                problem, fix if certain else f"nft list table {family} {shlex.quote(table)}", certain
+            )
+
+
+def _iptables(tool: str, chain: str, packet: Packet) -> str:
+    rule = ["-i", packet.incoming] if packet.incoming else []
+    if packet.hook != "forward":
+        rule += ["-p", str(packet.protocol), *(("--dport", str(packet.port)) if packet.port else ())]
+    rules = rule, ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"]
+    return "; ".join(shlex.join([tool, "-I", chain, *words, "-j", "ACCEPT"]) for words in rules)
+
+
+def saved_table(ours: TableId, folder: Path = Path("/etc")) -> Iterator[Obstacle]:
+    """Yield the files of nftables.service that have a copy of our firewall."""
+    for path in (path for pattern in SAVED for path in sorted(folder.glob(pattern))):
+        with suppress(OSError):
+            if re.search(rb"(?m)^\s*chain dnsproxy/", path.read_bytes()):
+                problem = f"{path} has a saved copy of dnsproxy's table, so nft may refuse the whole file"
+                script = f"/^table [a-z]* {ours[1]} {{/,/^}}/d"
+                yield Obstacle(problem, shlex.join(["sed", "-i.bak", script, str(path)]), certain=False)
+
+
+class Surroundings:
+    """The host around our firewall's `table`, and its `latest` reports. Without a table nothing is known."""
+
+    def __init__(self, table: TableId | None = None, latest: Iterable[Refused] = ()) -> None:
+        self._table = table
+        self._latest = latest
+
+    def icmp_type(self, address: bytes, protocol: int) -> int:
+        """Return the type of the last ICMP message to an address that was refused; else that of a ping."""
+        types = (
+            packet.icmp_type
+            for packet in self._latest
+            if (packet.target, packet.protocol) == (address, protocol)
+        )
+        return next(types, dict(icmp.PINGS)[protocol])
+
+    async def translation(self, original: Destination) -> Destination | None:
+        """Return where DNAT has sent a connection to a destination lately; None if it is not known to."""
+        if self._table is None or original.port is None:
+            return None
+        protocol, number = original.port
+        port = number if protocol in PROTOCOLS else 0
+        attempts = [
+            packet.translated
+            for packet in self._latest
+            if (packet.target, packet.protocol, packet.port) == (original.address, protocol, port)
+        ]
+        with suppress(DnsproxyError, OSError):
+            tracked = await asyncio.to_thread(lambda: list(flows.tracked(protocol, original.address)))
+            attempts = [
+                flow.translated for flow in tracked if flow.original.port == port and flow.translated
+            ] or attempts
+        final = attempts[0] if attempts else None
+        return Destination(final[0], (protocol, final[1] or number)) if final else None
+
+    async def obstacles(self, source: bytes, flow: Flow, *, from_host: bool) -> list[Obstacle]:
+        """Return what stands in the way of a client's queries and of its connection."""
+        if self._table is None:
+            return []
+        steps = _obstacles(self._table, source, flow, from_host=from_host)
+        return await asyncio.to_thread(lambda: list(steps))
+
+    def saved(self) -> Obstacle | None:
+        """Return a file that has a copy of our table."""
+        return next(saved_table(self._table), None) if self._table else None
+
+
+def _obstacles(table: TableId, source: bytes, flow: Flow, *, from_host: bool) -> Iterator[Obstacle]:
+    from dnsproxy.nftables.foreign import Packet  # noqa: PLC0415 - it loads pyroute2
+
+    target, port = flow.translated or flow.original
+    (protocol, number), version = port or HTTPS, version_of(target)
+    incoming, outgoing = interfaces.towards(source) if source else "", interfaces.towards(target)
+    hook = "output" if from_host else "input" if flow.local else "forward"
+    if not (incoming or from_host):
+        return
+    if hook == "forward":
+        yield from forwarding_off(version, incoming)
+    sender = source if len(source) == len(target) and not from_host else b""
+    packet = Packet(
+        hook, version, protocol, number * (protocol in PROTOCOLS), incoming, outgoing, sender, target
+    )
+    yield from other_tables(packet, table, "the connection")
+    if incoming:
+        query = Packet("input", version_of(source), 17, 53, incoming, source=source)
+        yield from other_tables(query, table, "its DNS queries")

@@ -1,0 +1,259 @@
+"""For random policies, a model, the DNS reply, a real packet, `why` and `why --files` give one verdict.
+
+One daemon runs in the test's process, in the router's namespace. Each set of policies is published with a new
+endpoint, which has learned nothing. A failure names its seed; `compare(net, [SEED])` repeats it.
+"""
+
+import asyncio
+import json
+import random
+import socket
+from collections import Counter
+from contextlib import ExitStack
+from ipaddress import ip_network
+from itertools import cycle
+from pathlib import Path
+from types import SimpleNamespace
+
+import dns.message
+import dns.query
+import pytest
+from firewall_world import KINDS, REFUSED, Server
+from patience import PATIENCE, until
+from policy_model import BACKEND, FRONT, NAMELESS, NAMES, PORTS, ROUTER, Model, random_packet, random_policies
+
+from dnsproxy import config
+from dnsproxy.admin.state import State
+from dnsproxy.admin.why import why
+from dnsproxy.daemon import app
+from dnsproxy.demo.lab import Lab
+from dnsproxy.firewall import endpoint as generator
+from dnsproxy.linux import conntrack, netlink
+from dnsproxy.observe.causes import by_policy, read_target
+from dnsproxy.rules.compiled import Learned, Side, clauses
+from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.policy import load
+from dnsproxy.sources.source import Contribution, FixedSource
+
+pytestmark = pytest.mark.kernel
+
+CLIENT = ("10.0.0.5", "fd00::5")
+PACKETS = 10  # for each set of policies
+SOURCE_PORTS = cycle(range(10_000, 30_000))  # no two connections in a row share an entry of the kernel
+DNAT = """table {ip} publish {{ chain prerouting {{
+    type nat hook prerouting priority dstnat
+    {ip} daddr {front} meta l4proto {{ tcp, udp }} th dport 8080 dnat to {backend}:80
+    {ip} daddr {front} dnat to {backend}
+}}; }}"""
+PROPOSED = """apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: proposed}
+spec:
+  endpointSelector: {}
+  allow:
+  """
+
+
+@pytest.fixture(scope="module")
+def net():
+    with Lab() as lab, ExitStack() as stack:
+        client, router, server = map(lab.namespace, ("client", "router", "server"))
+        served = {*NAMES.values(), NAMELESS} - {FRONT}
+        lab.link(client, router, with_prefix(CLIENT), with_prefix(ROUTER))
+        outside = "93.184.216.1", "2a00:1::1"
+        lab.link(
+            server, router, [text for pair in served for text in with_prefix(pair)], with_prefix(outside)
+        )
+        for family, ip in enumerate(("ip", "ip6")):
+            client.route("default", ROUTER[family])
+            server.route("default", outside[family])
+            router.run("nft", DNAT.format(ip=ip, front=FRONT[family], backend=bracketed(BACKEND[family])))
+        router.forward()
+        router.sysctl("net.ipv4.icmp_ratemask", 0)
+        router.sysctl("net.ipv6.icmp.ratemask", 0)
+        client.call(lambda: Path("/proc/sys/net/ipv4/ping_group_range").write_text("0 0"))
+        for port in PORTS:
+            stack.enter_context(Server(server, "web", port))
+            stack.enter_context(Server(router, "host", port))
+        records = "".join(f"{name}. A {four}\n{name}. AAAA {six}\n" for name, (four, six) in NAMES.items())
+        (lab.directory / "zone").write_text(f"$ORIGIN test.\n$TTL 600\n@ SOA ns me 1 60 60 60 60\n{records}")
+        yield SimpleNamespace(client=client, router=router, directory=lab.directory)
+
+
+def with_prefix(pair):
+    return [f"{pair[0]}/24", f"{pair[1]}/64"]
+
+
+def bracketed(address):
+    return f"[{address}]" if ":" in address else address
+
+
+def target(host, packet):
+    return f"{bracketed(host)}:{'ping' if packet.protocol == 'ping' else f'{packet.port}/{packet.protocol}'}"
+
+
+def resolved():
+    """Ask for all names; return those that are answered, in both families."""
+    answered = Counter()
+    for name in NAMES:
+        for kind, server in zip(("A", "AAAA"), ROUTER, strict=True):
+            answered[name] += bool(dns.query.udp(dns.message.make_query(name, kind), server, PATIENCE).answer)
+    assert 1 not in answered.values()
+    return set(+answered)
+
+
+def arrives(packet):
+    """Tell whether a packet is answered or refused; silence is an error."""
+    family, icmp, echo = (socket.AF_INET6, 58, 128) if ":" in packet.address else (socket.AF_INET, 1, 8)
+    kind = (socket.SOCK_DGRAM, icmp) if packet.protocol == "ping" else (KINDS[packet.protocol.lower()],)
+    with socket.socket(family, *kind) as sock:
+        sock.setblocking(False)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind(("", next(SOURCE_PORTS)))
+        sock.connect_ex((packet.address, packet.port))
+        # A blocking connect takes an ICMP error that comes this fast only at its second try, a second later.
+        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in REFUSED:
+            return False
+        sock.settimeout(PATIENCE)
+        try:
+            sock.send(bytes((echo,)) + bytes(7))
+            return bool(sock.recv(100))
+        except OSError as error:
+            if error.errno not in REFUSED:
+                raise
+            return False
+
+
+class Trial:
+    """One set of policies in force."""
+
+    def __init__(self, net, proxy, seed):
+        self.net, self.proxy, self.state = net, proxy, State(proxy)
+        rng = random.Random(seed)
+        policies = random_policies(rng)
+        self.packets = [random_packet(rng) for _ in range(PACKETS)]
+        self.packets.sort(key=lambda packet: ":" in packet.address)
+        self.model, self.texts = Model(policies), [json.dumps(policy) for policy in policies]
+        self.endpoint = Endpoint("default", f"seed{seed}", {"app": "a"}, tuple(map(ip_network, CLIENT)))
+
+    async def on_client(self, function, *arguments):
+        return await asyncio.to_thread(self.net.client.call, lambda: function(*arguments))
+
+    async def enforce(self):
+        self.table, self.policy = load(map(tuple, zip("abcde", self.texts, strict=False)))
+        await self.proxy.rules.publish("test", Contribution((self.endpoint,), self.policy.statements))
+        return await self.on_client(resolved)
+
+    async def run(self, tally):
+        answered = await self.enforce()
+        assert answered == set(filter(self.model.resolves, NAMES)), "the DNS reply differs"
+        proposals = []
+        for packet in self.packets:
+            passes = self.model.passes(packet)
+            tally[passes] += 1
+            self.proxy.refused.latest.clear()
+            assert await self.on_client(arrives, packet) == passes, f"the packet differs: {packet}"
+            if not passes:
+                await until(lambda packet=packet: self.is_reported(packet))
+            # For a name, `why` looks at its IPv4 address, as long as no other one was refused.
+            names = [name for name, (address, _) in NAMES.items() if address == packet.address]
+            for host in (packet.address, *names[:1]):
+                expected = passes and host in (packet.address, *answered)
+                row = await why(self.state, target(host, packet), self.endpoint.key)
+                assert row.fine == expected, f"`why {target(host, packet)}` differs: {row}"
+                if row.advice.startswith("- ") and not row.fine and host in (packet.address, *answered):
+                    proposals.append((row.advice, packet))
+            # The files know neither DNAT nor the other names of an address.
+            if len(names) == 1 and packet.address not in FRONT:
+                tally["files"] += self.compare_files(names[0], packet)
+        for line, packet in proposals[:1]:
+            self.texts.append(PROPOSED + line)
+            await self.enforce()
+            assert await self.on_client(arrives, packet), f"the proposal does not help {packet}"
+            tally["proposals"] += 1
+
+    def is_reported(self, packet):
+        address = read_target(packet.address).address
+        return any(
+            (report.target, report.port) == (address, packet.port) for report in self.proxy.refused.latest
+        )
+
+    def compare_files(self, name, packet):
+        finding, evidence = by_policy(
+            self.policy, self.table, self.endpoint, read_target(target(name, packet)), governed=True
+        )
+        if any(line.startswith("unless") for line in evidence):
+            return False
+        passes = any(self.model.passes(packet._replace(address=address)) for address in NAMES[name])
+        assert finding.fine == (passes and self.model.resolves(name)), (
+            f"`why --files` differs: {packet} {finding}"
+        )
+        return True
+
+
+def forget_connections():
+    with conntrack.open_socket() as sock:
+        sock.send(netlink.message(netlink.Request(0x102, 0, 0, b""), 1))  # IPCTNL_MSG_CT_DELETE
+
+
+def compare(net, seeds):
+    """Try a set of policies for each seed; return how many checks of each kind were made."""
+    settings = {
+        "listen": [f"{bracketed(address)}:53" for address in ROUTER],
+        "upstream": {"zone": "zone"},
+        "firewall": {"inside": ["client"], "log_rate": 1000},
+        "sets": {"hold": 10.0},
+        "state": {"directory": None},
+        "admin": {"socket": None, "listen": None},
+    }
+    tally = Counter()
+
+    async def trials():
+        chosen = config.read(json.dumps(settings), str(net.directory / "dnsproxy.yaml"))
+        async with app.running(chosen, [FixedSource("test", Contribution())]) as proxy:
+            for seed in seeds:
+                forget_connections()
+                trial = Trial(net, proxy, seed)
+                try:
+                    await trial.run(tally)
+                except (AssertionError, TimeoutError) as error:
+                    error.add_note("\n".join([f"seed {seed}", *trial.texts]))
+                    return error
+        return None
+
+    if error := net.router.call(lambda: asyncio.run(trials())):
+        raise error
+    return tally
+
+
+@pytest.mark.parametrize("sets", [30, pytest.param(2000, marks=pytest.mark.deep)])
+def test_all_give_one_verdict(net, sets):
+    tally = compare(net, range(sets))
+    print(tally)
+    assert min(tally[True], tally[False]) > sets * PACKETS / 4
+    assert min(tally["files"], tally["proposals"]) > sets / 4
+
+
+FORGOTTEN = {
+    "the original port of a denial": lambda clause: not clause.allows and clause.port_side is Side.ORIGINAL,
+    "names behind DNAT": lambda clause: clause.peer == Learned() and clause.port_side is Side.ORIGINAL,
+    "ICMPv6": lambda clause: clause.ports and clause.ports.protocol == 58,
+}
+
+
+@pytest.mark.parametrize(
+    "forgotten",
+    [pytest.param(name, marks=[pytest.mark.deep] * (name != "names behind DNAT")) for name in FORGOTTEN],
+)
+def test_a_generator_that_forgets_a_rule_is_found_out(net, monkeypatch, forgotten):
+    monkeypatch.setattr(
+        generator,
+        "clauses",
+        lambda policy: (clause for clause in clauses(policy) if not FORGOTTEN[forgotten](clause)),
+    )
+    generator.endpoint_rules.cache_clear()
+    try:
+        with pytest.raises(AssertionError, match="the packet differs"):
+            compare(net, range(300))
+    finally:
+        generator.endpoint_rules.cache_clear()
