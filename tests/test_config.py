@@ -52,7 +52,7 @@ def keys(model: type[BaseModel], before: str = "") -> dict[str, object]:
         if isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel):
             found |= keys(field.annotation, f"{before}{name}.")
         else:
-            found[before + name] = field.get_default(call_default_factory=True)
+            found[before + name] = field.get_default(call_default_factory=True, validated_data={})
     return found
 
 
