@@ -9,6 +9,7 @@ import select
 import signal
 import socket
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.options import Options
 
 _PR_SET_CHILD_SUBREAPER = 36
+_REPORT = 1.0  # seconds after the command's end in which a late Ctrl-C does not cut off the report
 _FORWARDED = {
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGALRM, signal.SIGWINCH, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT,
@@ -34,6 +36,7 @@ class Command:
         self._channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._alarm, alarm = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._pidfd: int | None = None
+        self._patient_until = 0.0
         self._starting = threading.Lock()
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # process 1 is born as our grandchild
         if not (child := os.fork()):
@@ -62,7 +65,7 @@ class Command:
             if word == "exited":
                 os.waitid(os.P_PIDFD, self._init, os.WEXITED | os.WNOWAIT)  # and all that it has left behind
                 _reclaim_terminal()
-                self._pidfd = None
+                self._pidfd, self._patient_until = None, time.monotonic() + _REPORT
                 return int(value)
             if word == "stopped" and not select.select([self._channel], [], [], 0)[0]:
                 with suppress(BlockingIOError):
@@ -89,6 +92,7 @@ class Command:
             ours_alone = info.si_code <= 0 or (info.si_signo == signal.SIGHUP and os.getsid(0) == os.getpid())
             with self._starting, suppress(ProcessLookupError):
                 if (command := self._pidfd) is None:
+                    time.sleep(max(0.0, self._patient_until - time.monotonic()))
                     _raise(info.si_signo)
                 elif ours_alone:
                     signal.pidfd_send_signal(command, info.si_signo)
@@ -96,8 +100,8 @@ class Command:
 
 def _raise(number: int) -> None:
     """Take the default action of a signal, even of a blocked one."""
+    signal.raise_signal(number)  # first, or the terminal's own Ctrl-Z, still pending, would stop us as well
     mask = signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
-    signal.raise_signal(number)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
