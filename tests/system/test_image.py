@@ -2,8 +2,10 @@
 
 import json
 import re
+import sys
 
 import pytest
+from releases.scenario import unpack
 from system import internet
 from system.box import Box, wait_for
 from system.docker import Docker
@@ -100,3 +102,26 @@ def test_a_new_container_has_the_state_of_the_old_one(docker):
     start(docker)
     assert fetch(docker, internet.GOOD) == "ok"
     assert "refused" in fetch(docker, internet.BAD)
+
+
+def test_the_python_of_the_image_and_that_of_the_tests_read_each_others_state(docker, tmp_path):
+    script = (
+        "import pathlib, sys; from dnsproxy.state.store import Store;"
+        "store = Store(pathlib.Path(sys.argv[1]));"
+        "store.remember('key', b'value'); print(store.load()); store.close()"
+    )
+    here = (sys.executable,)
+    image = (
+        "docker",
+        "run",
+        "--rm",
+        "--user=0",
+        f"--volume={tmp_path}:{tmp_path}",
+        "--entrypoint=python",
+        IMAGE,
+    )
+    for name, pythons in {"up": (here, image), "down": (image, here)}.items():
+        unpack("6870a67", tmp_path / name)  # of version 1, so the first Python writes every row
+        written, read = (docker.box.run(*python, "-c", script, tmp_path / name).stdout for python in pythons)
+        assert "www" in written
+        assert read == written
