@@ -118,7 +118,7 @@ def _check_resolv_conf(settings: Config) -> list[Problem]:
 
 
 def _check_users(settings: Config) -> None:
-    from dnsproxy.daemon.interception import resolver_users
+    from dnsproxy.daemon.resolvconf import resolver_users
 
     resolver_users(settings)
 

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, TypeVar
 import structlog
 
 from dnsproxy.daemon import build, logins, resolvconf, revocation
-from dnsproxy.daemon.interception import OwnPorts, dns_settings, resolver_users
+from dnsproxy.daemon.interception import OwnPorts, dns_settings
 from dnsproxy.daemon.tasks import REFUSALS
-from dnsproxy.errors import DnsproxyError, FirewallError, NetworkError
+from dnsproxy.errors import DnsproxyError, DocumentError, FirewallError, NetworkError
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.maps import neighbour_sets
 from dnsproxy.linux import host, interfaces, version
@@ -177,7 +177,7 @@ def settings_of(config: Config, cgroup: str | None = None, own: OwnPorts | None 
         cgroup=cgroup,
         server_port=own.server,
         spare_port=own.spare,
-        resolver_users=resolver_users(config),
+        resolver_users=resolvconf.resolver_users(config),
         log_rate=config.firewall.log_rate,
         table=config.sets.table,
     )
@@ -193,9 +193,11 @@ def text(config: Config) -> str:
     """Return the firewall that settings and documents ask for, as nft writes it."""
     loaded = load_documents(config)
     local = host.read()
-    upstreams = (server.address for server in resolvconf.all_servers(config, local))
-    of_resolved = resolvconf.default_servers(config, local).of_resolved
-    dns = dns_settings(config, config.listen, upstreams, of_resolved=of_resolved)
+    dns = dns_settings(config, config.listen, ())
+    with suppress(DocumentError):  # the rules can be shown on a machine without any server, too
+        upstreams = (server.address for server in resolvconf.all_servers(config, local))
+        of_resolved = resolvconf.default_servers(config, local).of_resolved
+        dns = dns_settings(config, config.listen, upstreams, of_resolved=of_resolved)
     force = InForce(loaded.policy, loaded.endpoints.with_host_addresses(local), dns=dns)
     return ruleset.text(ruleset.wanted(force, settings_of(config, cgroup=SERVICE)))
 

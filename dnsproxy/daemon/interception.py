@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import pwd
 from contextlib import ExitStack, suppress
 from socket import AF_INET, AF_INET6, SOCK_DGRAM, SOCK_STREAM, socket
 from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 
-from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.settings import SERVER_PORT, SPARE_PORT
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.transport.sockets import bound
@@ -96,15 +95,3 @@ def dns_settings(
         host_servers=servers if of_resolved and not config.upstream.routes else frozenset(),
         listeners=frozenset(from_text(address) for address, port in listeners if port == DNS_PORT),
     )
-
-
-def resolver_users(config: Config) -> tuple[int, ...]:
-    """Return the user IDs of `firewall.resolver_users`; DocumentError for an unknown name."""
-    found = []
-    for index, user in enumerate(config.firewall.resolver_users):
-        try:
-            found.append(user if isinstance(user, int) else pwd.getpwnam(user).pw_uid)
-        except (KeyError, ValueError):
-            message = f"there is no user {user!r}; `ps -eo user,comm` shows the user of the resolver"
-            raise DocumentError([config.problem(("firewall", "resolver_users", index), message)]) from None
-    return tuple(found)

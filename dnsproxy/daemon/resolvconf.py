@@ -1,11 +1,13 @@
-"""The upstream servers that the host's resolv.conf names, also beside systemd-resolved."""
+"""What the host's own files say about upstream servers: resolv.conf, that of systemd-resolved, and users."""
 
 from __future__ import annotations
 
+import pwd
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.config import resolv_conf, upstreams_of
+from dnsproxy.errors import DocumentError
 from dnsproxy.util import files
 from dnsproxy.wire.addresses import RESOLVED_STUBS, from_text
 
@@ -56,3 +58,15 @@ def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]
     """Return the default servers and those of the routes, each once."""
     routed = (server for servers in config.upstream.routes.values() for server in servers)
     return list(dict.fromkeys((*default_servers(config, local).servers, *routed)))
+
+
+def resolver_users(config: Config) -> tuple[int, ...]:
+    """Return the user IDs of `firewall.resolver_users`; DocumentError for an unknown name."""
+    found = []
+    for index, user in enumerate(config.firewall.resolver_users):
+        try:
+            found.append(user if isinstance(user, int) else pwd.getpwnam(user).pw_uid)
+        except (KeyError, ValueError):
+            message = f"there is no user {user!r}; `ps -eo user,comm` shows the user of the resolver"
+            raise DocumentError([config.problem(("firewall", "resolver_users", index), message)]) from None
+    return tuple(found)

@@ -86,9 +86,15 @@ class Log:
         return f'log prefix "{self.prefix}" group {self.group} snaplen {self.octets}'
 
 
+IPV6_SENDER = "ip6 saddr"
+
+
 @dataclass(frozen=True, slots=True)
 class Redirect:
-    """Bring the packet to a port of this host: at the interface by which it came, or at an address."""
+    """Bring the packet to a port of this host: at the interface by which it came, or at an address.
+
+    The address IPV6_SENDER is that of the packet's sender.
+    """
 
     port: int
     address: str = ""
@@ -96,6 +102,8 @@ class Redirect:
     def __str__(self) -> str:
         if not self.address:
             return f"redirect to :{self.port}"
+        if self.address == IPV6_SENDER:
+            return f"dnat ip6 to {IPV6_SENDER}:{self.port}"
         return f"dnat {'ip6' if ':' in self.address else 'ip'} to {with_port(self.address, self.port)}"
 
 

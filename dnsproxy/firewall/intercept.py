@@ -21,7 +21,19 @@ from hashlib import blake2b
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall.chains import ACCEPT, DROP, Chain, Hook, Lookup, Mark, Match, Redirect, Verdict, Zone
+from dnsproxy.firewall.chains import (
+    ACCEPT,
+    DROP,
+    IPV6_SENDER,
+    Chain,
+    Hook,
+    Lookup,
+    Mark,
+    Match,
+    Redirect,
+    Verdict,
+    Zone,
+)
 from dnsproxy.firewall.maps import CLIENTS, DNS_MAPS, MACS
 from dnsproxy.rules.destinations import is_selected, named_servers, passes
 from dnsproxy.wire.addresses import RESOLVED_STUBS, to_text
@@ -29,7 +41,7 @@ from dnsproxy.wire.addresses import RESOLVED_STUBS, to_text
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from dnsproxy.firewall.chains import Rule
+    from dnsproxy.firewall.chains import Rule, Statement
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.snapshot import InForce
@@ -37,6 +49,9 @@ if TYPE_CHECKING:
 _BEFORE_RAW, _AFTER_CONNTRACK, _BEFORE_DNAT = -310, -190, -110  # priorities
 _PROTOCOLS: Final = ("udp", "tcp")
 _LOCAL: Final = Match("fib daddr type", "local")
+# No reply leads from ::1 back to a link-local address. So this host's queries from such an address, as to a
+# router at fe80::1, go to our own ports at that same address.
+_FROM_LINK: Final = Match("ip6 saddr", "fe80::-fe81::")
 _KEEP, _PROXY, _HOST_PROXY = (
     Verdict("goto", f"dnsproxy/dns-{name}") for name in ("keep", "proxy", "host-proxy")
 )
@@ -157,7 +172,7 @@ def _host(force: InForce, settings: Settings) -> dict[str, Chain]:
     }
 
 
-def _port_53(*statements: Match | Verdict) -> tuple[Rule, ...]:
+def _port_53(*statements: Statement) -> tuple[Rule, ...]:
     return tuple((Match(f"{protocol} dport", "53"), *statements) for protocol in _PROTOCOLS)
 
 
@@ -193,10 +208,13 @@ def _listener(settings: Settings, version: int, *, own: bool) -> Redirect:
 
 def _to_proxy(settings: Settings, *, own: bool) -> Chain:
     zones = ((version, Zone(_listener(settings, version, own=own).port)) for version in (4, 6))
-    return Chain(tuple((_family(version), zone, ACCEPT) for version, zone in zones))
+    from_link = [(_FROM_LINK, Zone(settings.spare_port), ACCEPT)] if own else []
+    return Chain((*from_link, *((_family(version), zone, ACCEPT) for version, zone in zones)))
 
 
 def _redirects(settings: Settings, *, own: bool) -> Iterable[Rule]:
+    for port in (settings.server_port, settings.spare_port) if own else ():
+        yield from _port_53(_FROM_LINK, Match("ct original zone", str(port)), Redirect(port, IPV6_SENDER))
     for version in (4, 6):
         listener = _listener(settings, version, own=own)
         for target in (listener, Redirect(settings.server_port, listener.address)):

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import KernelError
 from dnsproxy.firewall.chains import (
+    IPV6_SENDER,
     Counter,
     Limit,
     Log,
@@ -224,11 +225,13 @@ def _redirected(to: Redirect) -> Iterator[Tree]:
         yield expression("immediate", {"dreg": 1, **port})
         yield expression("redir", {"reg_proto_min": 1, "reg_proto_max": 1, "flags": (_WITH_PORT,)})
         return
-    address = addresses.from_text(to.address)
-    yield expression("immediate", {"dreg": 1, "data": value_of(address)})
+    if to.address == IPV6_SENDER:
+        yield _load(field(IPV6_SENDER), 1)
+    else:
+        yield expression("immediate", {"dreg": 1, "data": value_of(addresses.from_text(to.address))})
     yield expression("immediate", {"dreg": 2, **port})
     registers = {"reg_addr_min": 1, "reg_addr_max": 1, "reg_proto_min": 2, "reg_proto_max": 2}
-    family = 2 if len(address) == 4 else 10
+    family = 2 if "." in to.address else 10
     yield expression("nat", {"type": 1, "family": family, **registers, "flags": (_WITH_ADDRESS, _WITH_PORT)})
 
 
@@ -260,7 +263,7 @@ def _compared(match: Match) -> Iterator[Tree]:
     """Yield a load and its comparison. Of several bits, one is enough."""
     each = field(match.field)
     yield _load(each, 1)
-    if match.field.endswith((" dport", " proto-dst")) and "-" in match.value:
+    if match.field.endswith((" dport", " proto-dst", " saddr")) and "-" in match.value:
         first, last = match.value.split("-")
         yield _cmp(_octets(each, first), 5)
         yield _cmp(_octets(each, last), 3)

@@ -37,7 +37,6 @@ from dataclasses import replace
 from math import ceil
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from dnsproxy.cache.aliases import Alias, Aliases, zones_above
 from dnsproxy.cache.answers import (
     LAST,
     OPT,
@@ -54,7 +53,8 @@ from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.clients import Clients
 from dnsproxy.proxy.events import new_event, request, response
 from dnsproxy.proxy.flights import OwnQueryError
-from dnsproxy.proxy.queries import Answer, Client, Query, fills_shared_sets
+from dnsproxy.proxy.learner import Learner, target_addresses
+from dnsproxy.proxy.queries import Answer, Client, Query
 from dnsproxy.proxy.reader import Reader
 from dnsproxy.proxy.seen import Seen
 from dnsproxy.rules.policy import Grants, Verdict
@@ -62,7 +62,7 @@ from dnsproxy.util.histogram import Histogram
 from dnsproxy.wire import message
 from dnsproxy.wire.actions import EACH, LATER
 from dnsproxy.wire.addresses import from_text
-from dnsproxy.wire.message import NOERROR, NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL, WITH_TARGETS
+from dnsproxy.wire.message import NOERROR, NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -108,7 +108,7 @@ SERVER_LOOP: Final = (
 NO_TRANSFER: Final = Verdict(False, None, "zone transfers are not passed on", Grants(), cnames=False)
 ZONE: Final = Verdict(True, None, "DNSSEC needs the keys above an allowed name", Grants(), cnames=False)
 STRANGER: Final = (message.PROHIBITED, "unknown client")
-NO_EDNS: Final = (message.SMALLEST, False)
+NO_EDNS: Final = message.NO_EDNS  # a released name
 NOT_APPLIED: Final = (message.NOT_READY, "the firewall did not take the addresses")
 
 AskMachine: TypeAlias = "Callable[[bytes, Callable[[float], None]], bool]"
@@ -129,14 +129,6 @@ class Holds(Protocol):
 
 
 NO_ANSWER: Final = Answer(b"", (), None, (), 0, (), None)
-
-
-def _target_addresses(query: Query, answer: Answer) -> dict[bytes, dict[bytes, int]]:
-    wire, end = answer.wire, query.end
-    has_additional = wire[11] > (end < len(query.wire))  # records beside OPT
-    if has_additional and wire[3] & 15 == NOERROR and message.qtype(query.wire, end) in WITH_TARGETS:
-        return message.target_addresses(wire, end)
-    return {}
 
 
 class HeldReply(Hold):
@@ -208,8 +200,8 @@ class Exchange:
         self.flights = flights
         self.packets = plan.packets
         self.clients = Clients(force, flights, self.packets, clients)
-        self.aliases = Aliases()
-        self._zones = Aliases()  # whose keys may be asked for
+        self._learner = Learner(plan, alias_ttl)
+        self.aliases = self._learner.aliases
         self.seen = Seen()
         self.answers = Answers(0) if answers is None else answers
         self.packets.most = self.answers.most
@@ -221,7 +213,6 @@ class Exchange:
         self._ask_machine = ask_machine
         self._hold_time = hold
         self._limit = queries
-        self._alias_ttl = alias_ttl
         self._events = events
         self._reader = Reader(force, maximum_ttl)
         self._answers_before_loop = -2  # the count of answers when a query of ours came back
@@ -236,10 +227,8 @@ class Exchange:
     def age(self, seconds: float, now: float) -> None:
         """Make answers, aliases and leases older: the host has slept, and the clock stood still."""
         self.packets.clear()
-        for cache in (self.answers, self.aliases, self._zones):
-            cache.age(seconds)
-        for lookups in self._plan.caches.endpoints.values():
-            lookups.age(seconds, now)
+        self.answers.age(seconds)
+        self._learner.age(seconds, now)
 
     def set_events(self, events: Events | None) -> None:
         """Record events from here on into something with `append`, or none at all."""
@@ -346,7 +335,7 @@ class Exchange:
 
     def _has_keys(self, view: View, name: bytes, now: float) -> bool:
         """Tell whether a name is above one that an endpoint may know, so that DNSSEC needs its keys."""
-        return view.is_above(name) or self._zones.find(view.endpoint.key, name, now) is not None
+        return view.is_above(name) or self._learner.zones.find(view.endpoint.key, name, now) is not None
 
     def _notice_loop(self, wire: bytes, end: int) -> None:
         """Remember it if a query is one of our own, which a redirect has sent back.
@@ -395,9 +384,13 @@ class Exchange:
             return message.reply(wire, end, REFUSED, ede=(message.NOT_SUPPORTED, NO_TRANSFER.reason))
         endpoint = client.view.endpoint
         code = DENIALS[endpoint.deny or self._force.deny]
-        if not wire[2] & message.RECURSION_DESIRED and client.view.is_above(wire[NAME : end - 4].lower()):
-            # A resolver that minimises names is on its way down to an allowed one. NXDOMAIN would say that
-            # there is nothing below (RFC 8020). Stub resolvers need it to go on in their search list.
+        if (
+            code == NXDOMAIN
+            and message.is_from_resolver(wire, end)
+            and client.view.is_above(wire[NAME : end - 4].lower())
+        ):
+            # A resolver that minimises names may be on its way down to an allowed one. NXDOMAIN would say
+            # that there is nothing below (RFC 8020). Stub resolvers need it for their search list.
             code = NOERROR
         ede = (message.BLOCKED, f"not allowed for {endpoint.key}")
         return message.reply(
@@ -501,7 +494,7 @@ class Exchange:
             answer = self._reader.read(replies[0], query, "stale cache" if stale else "cache", stream=True)
         except FormError:
             return None
-        repeats = repeats and not _target_addresses(query, answer)  # their leases would end before the packet
+        repeats = repeats and not target_addresses(query, answer)  # their leases would end before the packet
         if repeats:  # the lease has to last as long as the answer
             read, addresses, _, cnames, _, doubtful, server = answer
             lease = ceil(left)
@@ -543,7 +536,7 @@ class Exchange:
         ):
             return self._doubt_sender(flight, channel, wire, now)
         channel.answered_at = now
-        if channel.server.failures:
+        if channel.server.failures and not channel.server.loops:  # in a loop, this may be a reply of ours
             channel.server.worked()
         try:
             answer = self._reader.read(wire, query, channel.server, stream=channel.stream)
@@ -578,7 +571,7 @@ class Exchange:
         """
         self.counts["strays"] += 1
         if flight is None or not message.resembles(wire, flight.wire, flight.queries[0].end):
-            if wire[:2] == channel.probe:
+            if wire[:2] == channel.probe and not (channel.server.loops and message.is_servfail(wire)):
                 channel.answered_at = now
                 channel.server.worked()
             return None
@@ -597,7 +590,7 @@ class Exchange:
             denial = self._denial(query.client, query.wire, query.end)
             self.report(query, denial, answer._replace(addresses=(), ttl=None, cnames=()), "policy", now)
             return query.sink, denial, query.peer
-        elements = self._learn(query, answer, now)
+        elements = self._learner.learn(query, answer, now)
         wire = message.readdressed(answer.wire, query.wire, query.end)
         if len(wire) > message.SMALLEST or answer.doubtful:
             wire = self._reply(query, answer)
@@ -622,41 +615,6 @@ class Exchange:
             return False  # the server is named no more, so its answer must open nothing
         return query.verdict.allowed or query.verdict.audited
 
-    def _learn(self, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
-        """Teach the plan an answer. Return its elements, or none if the kernel has them all."""
-        view, verdict, ttl = query.client.view, query.verdict, answer.ttl or 0
-        assert view is not None
-        if answer.cnames:
-            expiry = now + max(answer.chain_ttl, self._alias_ttl)
-            if verdict.cnames:
-                for target in answer.cnames:
-                    self.aliases.add(Alias(view.endpoint.key, target, expiry, query.owner))
-            if (message.edns(query.wire, query.end) or NO_EDNS)[1]:  # the client may validate DNSSEC
-                for zone in zones_above(answer.cnames):
-                    self._zones.add(Alias(view.endpoint.key, zone, expiry, query.owner))
-        additional = (
-            self._learn_targets(view, query, answer, now) if query.wire[query.end - 3] in WITH_TARGETS else ()
-        )
-        if not answer.addresses:
-            return additional
-        cnames = answer.cnames
-        if cnames and query.server and not query.client.trusted:
-            cnames = tuple(target for target in cnames if not fills_shared_sets(view.verdict(target)))
-        return additional + self._plan.observe(
-            view, verdict.grants, query.owner, answer.addresses, ttl, now, cnames
-        )
-
-    def _learn_targets(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
-        """Teach the plan the additional addresses of targets, as if the client had asked for these names."""
-        elements: tuple[Element, ...] = ()
-        for target, ttls in _target_addresses(query, answer).items():
-            verdict = view.verdict(target)
-            if verdict.allowed and query.server == query.client.server_for(verdict):
-                elements += self._plan.observe(
-                    view, verdict.grants, target, tuple(ttls), max(ttls.values()), now
-                )
-        return elements
-
     def _reply(self, query: Query, answer: Answer) -> bytes:
         """Return an answer for one client: stripped, under its ID, no larger than it takes."""
         wire = answer.wire
@@ -677,7 +635,11 @@ class Exchange:
         """
         if not self._judge_again(query):
             return self._denial(query.client, query.wire, query.end)
-        return self._learn(query, answer, hold.since) if self._reply(query, answer) == hold.wire else None
+        return (
+            self._learner.learn(query, answer, hold.since)
+            if self._reply(query, answer) == hold.wire
+            else None
+        )
 
     # -- no answer comes --------------------------------------------------------------------------------
 

@@ -81,6 +81,7 @@ MAX_MESSAGE: Final = 65_535
 MAX_TTL: Final = 2**31 - 1  # seconds, 68 years: RFC 2181 section 8
 SIZE: Final = 1232  # our limit over UDP: fits one IPv6 packet of the least MTU (DNS flag day 2020)
 SMALLEST: Final = 512  # the limit without EDNS, RFC 1035 section 2.3.4
+NO_EDNS: Final = (SMALLEST, False)  # what `edns` would return for a query without it
 
 TRUNCATED: Final = 0x02  # the bit TC in the third octet of a message
 RECURSION_DESIRED: Final = 0x01  # the bit RD there
@@ -225,6 +226,16 @@ def edns(query: bytes, end: int) -> tuple[int, bool] | None:
         return None
     size, flags = _OPT_FIELDS.unpack_from(query, at + 3)
     return max(size, SMALLEST), flags >= _DNSSEC_OK
+
+
+def dnssec_ok(query: bytes, end: int) -> bool:
+    """Tell whether a query asks for DNSSEC records (the bit DO)."""
+    return (edns(query, end) or NO_EDNS)[1]
+
+
+def is_from_resolver(query: bytes, end: int) -> bool:
+    """Tell whether a query looks like one of a full resolver. Those of libc want recursion, and no DNSSEC."""
+    return not query[2] & RECURSION_DESIRED or dnssec_ok(query, end)
 
 
 def with_our_size(query: bytes, end: int) -> bytes:
@@ -380,6 +391,11 @@ def _records(wire: bytes, at: int) -> Iterator[tuple[int, int, int, int]]:
             at = data + length
     except (FormError, IndexError, struct.error):
         return
+
+
+def is_servfail(wire: bytes) -> bool:
+    """Tell whether a message has the response code SERVFAIL."""
+    return len(wire) >= _HEADER and wire[3] & 15 == SERVFAIL
 
 
 def is_blank(answer: bytes, end: int) -> bool:

@@ -181,11 +181,11 @@ def test_an_upstream_server_inside(bridged, program, upstream):
         assert f"clients on br0 can ask {PIHOLE} directly" in said
 
 
-def test_a_loop_is_called_a_loop(home):
-    with running(home.dnsmasq(home.pihole, PIHOLE, forward=PROXY)):
-        home.apply(APP, upstream={"servers": [PIHOLE]})
-        with pytest.raises(dns.exception.Timeout):
-            ask(home.app, "round.good.test", PROXY, timeout=0.1)
+def test_a_loop_is_called_a_loop():
+    with make_home() as home:
+        home.dnsmasq(home.pihole, PIHOLE, forward=PROXY)
+        home.apply(APP, upstream={"servers": [PIHOLE], "attempt": 0.1, "timeout": 0.5})
+        assert ask(home.app, "round.good.test", PROXY) == "SERVFAIL"
         wait_for(
             lambda: f"a DNS loop: the queries of {PIHOLE}" in str(home.admin("GET", "/v1/status")), "the loop"
         )
@@ -286,10 +286,11 @@ def test_the_own_ports_take_redirected_queries_only(home):
             ask(machine, "denied.test", address, port=port, timeout=0.1)
 
 
-def test_a_resolver_that_minimises_names_finds_its_way(home):
+@pytest.mark.parametrize("strict", ["no", "yes"])
+def test_a_resolver_that_minimises_names_finds_its_way(home, strict):
     home.apply(native("app", "www.deep.good.test"))
-    strict = f'qname-minimisation: yes stub-zone: name: "test." stub-addr: {PROXY}'
-    with running(home.unbound(home.app, "127.0.0.1", more=strict)):
+    stub = f'qname-minimisation-strict: {strict} stub-zone: name: "test." stub-addr: {PROXY}'
+    with running(home.unbound(home.app, "127.0.0.1", more=stub)):
         assert ask(home.app, "www.deep.good.test", "127.0.0.1") == BY_UPSTREAM
         assert ask(home.app, "denied.good.test", "127.0.0.1") == "NXDOMAIN"
 

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import errno
+from dataclasses import replace
 
 from firewall_world import endpoint, force
 
@@ -38,6 +39,8 @@ def test_an_endpoint_is_made_from_the_inside_and_removed_from_the_outside():
 
 def test_a_policy_that_comes_or_goes_replaces_the_rules_and_the_sets():
     free, restricted = wanted(force(CI), SETTINGS), wanted(force(CI, restricted=["ci"]), SETTINGS)
+    own = {"ep.default/ci": restricted.chains["ep.default/ci"]}
+    restricted = replace(free, chains=free.chains | own)  # without the change of its DNS
     assert kinds(free, restricted) == [
         messages.NEW_CHAIN,
         messages.NEW_SET,

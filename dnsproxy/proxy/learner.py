@@ -1,0 +1,77 @@
+"""What an answer teaches for its client's endpoint: addresses, CNAME targets, and the zones above these."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dnsproxy.cache.aliases import Alias, Aliases, zones_above
+from dnsproxy.proxy.queries import fills_shared_sets
+from dnsproxy.wire import message
+from dnsproxy.wire.message import NOERROR, WITH_TARGETS
+
+if TYPE_CHECKING:
+    from dnsproxy.firewall.elements import Element
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.proxy.queries import Answer, Query
+    from dnsproxy.rules.policy import View
+
+
+class Learner:
+    """Teaches the plan, and keeps the aliases, each for `alias_ttl` seconds at least."""
+
+    def __init__(self, plan: Plan, alias_ttl: int) -> None:
+        self.aliases = Aliases()
+        self.zones = Aliases()  # whose keys may be asked for
+        self._plan = plan
+        self._alias_ttl = alias_ttl
+
+    def learn(self, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
+        """Teach the plan an answer. Return its elements, or none if the kernel has them all."""
+        view, verdict, ttl = query.client.view, query.verdict, answer.ttl or 0
+        assert view is not None
+        if answer.cnames:
+            expiry = now + max(answer.chain_ttl, self._alias_ttl)
+            if verdict.cnames:
+                for target in answer.cnames:
+                    self.aliases.add(Alias(view.endpoint.key, target, expiry, query.owner))
+            if message.dnssec_ok(query.wire, query.end):  # the client may validate DNSSEC
+                for zone in zones_above(answer.cnames):
+                    self.zones.add(Alias(view.endpoint.key, zone, expiry, query.owner))
+        additional = (
+            self._learn_targets(view, query, answer, now) if query.wire[query.end - 3] in WITH_TARGETS else ()
+        )
+        if not answer.addresses:
+            return additional
+        cnames = answer.cnames
+        if cnames and query.server and not query.client.trusted:
+            cnames = tuple(target for target in cnames if not fills_shared_sets(view.verdict(target)))
+        return additional + self._plan.observe(
+            view, verdict.grants, query.owner, answer.addresses, ttl, now, cnames
+        )
+
+    def _learn_targets(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
+        """Teach the plan the additional addresses of targets, as if the client had asked for these names."""
+        elements: tuple[Element, ...] = ()
+        for target, ttls in target_addresses(query, answer).items():
+            verdict = view.verdict(target)
+            if verdict.allowed and query.server == query.client.server_for(verdict):
+                elements += self._plan.observe(
+                    view, verdict.grants, target, tuple(ttls), max(ttls.values()), now
+                )
+        return elements
+
+    def age(self, seconds: float, now: float) -> None:
+        """Make all that was learned older."""
+        self.aliases.age(seconds)
+        self.zones.age(seconds)
+        for lookups in self._plan.caches.endpoints.values():
+            lookups.age(seconds, now)
+
+
+def target_addresses(query: Query, answer: Answer) -> dict[bytes, dict[bytes, int]]:
+    """Return the addresses that an answer adds for the targets of its records, with their TTLs."""
+    wire, end = answer.wire, query.end
+    has_additional = wire[11] > (end < len(query.wire))  # records beside OPT
+    if has_additional and wire[3] & 15 == NOERROR and message.qtype(query.wire, end) in WITH_TARGETS:
+        return message.target_addresses(wire, end)
+    return {}
