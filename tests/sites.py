@@ -74,7 +74,7 @@ class Site:
     """The network and its processes; `write` and `start` before use."""
 
     def __init__(self, lab: Lab) -> None:
-        self.directory = lab.directory
+        self.lab, self.directory = lab, lab.directory
         self.client, self.other, self.router, self.world = map(
             lab.namespace, ("client", "other", "router", "world")
         )
@@ -191,7 +191,8 @@ class Site:
     def look(self, passes=1):
         """Have the proxy look through the kernel's connections, now."""
         for _ in range(passes):
-            self.admin("POST", "/v1/conntrack/pass")
+            # A late reload of a file that the test has written spoils a pass.
+            wait_for(lambda: ask_admin(self.directory / "admin.sock", "POST", "/v1/conntrack/pass")[0] == 200)
 
     def collect(self):
         """Have the proxy take out what has ended, now: forcing out a name that nobody knows does so."""

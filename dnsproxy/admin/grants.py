@@ -5,11 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from dnsproxy.admin.asking import ask_as
 from dnsproxy.admin.state import Row, Time
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.proxy.warmup import address_of
+from dnsproxy.rules.policy import Grants
 from dnsproxy.rules.statements import covered
 from dnsproxy.util import times
 from dnsproxy.wire import names
-from dnsproxy.wire.addresses import DNS_PORT
+from dnsproxy.wire.addresses import DNS_PORT, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -17,6 +21,8 @@ if TYPE_CHECKING:
     from dnsproxy.admin.state import State
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.sources.grants import TimedGrant
+
+LOOKUP = 1.5  # seconds for the addresses of a granted name; without them, the grant stays
 
 
 @dataclass
@@ -54,6 +60,43 @@ def row(state: State, grant: TimedGrant) -> GrantRow:
     )
 
 
+async def add(
+    state: State, endpoint: str | None, name: str, port: int | None, seconds: int, by: str
+) -> TimedGrant:
+    """Put a grant in force; DnsproxyError if it cannot work."""
+    if name.replace(".", "").isdigit():
+        raise DnsproxyError(f"{name} is an address, and grants are for names: add it to `allow` in a policy")
+    # First the grant, since no query for a denied name may leave.
+    grant = await state.grants.add(endpoint, name, port, seconds, by)
+    if "*" not in name and (private := await _private_address(state, grant)):
+        if grant in state.grants:
+            await state.grants.revoke(grant, by)
+        raise DnsproxyError(
+            f"{name} leads to the private address {private}, which no grant opens: add "
+            f'{{name: {name}, cidrs: ["{private}"]}} to `allow` in a policy, or see policy.private'
+        )
+    return grant
+
+
+async def _private_address(state: State, grant: TimedGrant) -> str:
+    """Return an address of a granted name if it has none that a grant opens; else ""."""
+    plan, table, name = state.plan, state.endpoints(), names.from_text(grant.name)
+    for endpoint in table.endpoints:
+        if grant.endpoint not in (None, endpoint.key) or not plan.policy.restricts(endpoint):
+            continue
+        source, *_ = *table.neighbours_of(endpoint), address_of(endpoint, table)
+        if source and plan.policy.view(endpoint).verdict(name).allowed:
+            reply = await ask_as(state, endpoint, source, name, LOOKUP)
+            stripped = (address for (_, address), (_, owner) in plan.unlearned.items() if owner == name)
+            found = [*reply.addresses, *stripped]
+            return (
+                ""
+                if not found or any(plan.permits(Grants(), address) for address in found)
+                else to_text(found[0])
+            )
+    return ""
+
+
 def _of_rules(state: State, grant: TimedGrant, endpoint: Endpoint) -> Iterator[str]:
     """Yield the reasons in the rules of an endpoint why a grant changes nothing."""
     policy, port = state.plan.policy, (6, grant.port or 0)
@@ -62,7 +105,8 @@ def _of_rules(state: State, grant: TimedGrant, endpoint: Endpoint) -> Iterator[s
         yield f"{endpoint.key} connects everywhere, also without a grant: no policy restricts it"
         return
     for denial in connections.denied:
-        if denial.unconditional and any(covered(denial.ports, *each) for each in (port, (17, DNS_PORT))):
+        no_dns = denial.denies_server(None) and covered(denial.ports, 17, DNS_PORT)
+        if no_dns or (denial.unconditional and covered(denial.ports, *port)):
             yield f"{denial.rule.policy} denies it, and a grant lifts no denial: {denial.rule.path}"
     for each in policy.view(endpoint).grants(names.from_text(grant.name)).grants:
         if not each.until and (each.ports is None or port in each.ports):

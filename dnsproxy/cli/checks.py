@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dnsproxy.cli import check, inputs, probes, status
 from dnsproxy.cli.output import counted
 from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.linux import version
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -186,8 +187,33 @@ def _taken(case: Case, where: str, held: Mapping[int, str]) -> Finding:
     return Finding(FAIL, f"{where} is taken by {who}", "stop that one, or listen on another address or port")
 
 
-def kernel(_: Case) -> Iterator[Finding]:
-    """Check that the kernel can make sets of our types, with comments."""
+def routing(case: Case) -> Iterator[Finding]:
+    """Check that nothing else on this host stops the packets that the firewall allows."""
+    if case.settings is None or not case.settings.firewall.governs:
+        return
+    from dnsproxy.observe import surroundings
+
+    table, inside = case.settings.sets.table, case.settings.firewall.inside
+    obstacles = dict.fromkeys([*surroundings.of_interfaces(table, inside), *surroundings.saved_table(table)])
+    yield from (Finding(FAIL if certain else WARN, problem, fix) for problem, fix, certain in obstacles)
+    if "CAP_NET_ADMIN" not in (probes.capabilities() or ()):
+        yield Finding(WARN, "the tables of other programs cannot be read", "run the doctor as root")
+    elif inside and not obstacles:
+        yield Finding(OK, "forwarding is on, and no other table drops DNS or HTTPS of clients")
+
+
+def _versions(given: Config) -> Iterator[Finding]:
+    for setting in version.NEEDED:
+        if getattr(given.firewall, setting) and (reason := version.too_old(setting)):
+            yield Finding(FAIL, reason, "upgrade the kernel, or remove the setting")
+    if given.firewall.governs and version.running() < version.OWNED_TABLES:
+        message = "before Linux 6.9, `nft flush ruleset` opens the firewall for up to a second"
+        yield Finding(WARN, message, "have nftables.conf flush only its own tables")
+
+
+def kernel(case: Case) -> Iterator[Finding]:
+    """Check that the kernel is new enough for the settings, and can make sets of our types."""
+    yield from _versions(case.settings) if case.settings else ()
     text = """
         table inet dnsproxy-doctor {
             set plain { type ipv6_addr; elements = { 2001:db8::1 comment "x.test." } }
@@ -200,7 +226,7 @@ def kernel(_: Case) -> Iterator[Finding]:
             yield Finding(WARN, f"nftables cannot be tried: {error}", "run the doctor as root")
         else:
             yield Finding(FAIL, f"nftables lacks something that is needed: {error}",
-                          "install nftables, and a kernel from 5.6 on with nf_tables")  # fmt: skip
+                          "install nftables, and a kernel from 5.10 on with nf_tables")  # fmt: skip
     else:
         yield Finding(OK, "nftables has sets of addresses and ports, with comments")
 
@@ -422,6 +448,7 @@ CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "settings": settings,
     "daemon": daemon,
     "firewall": firewall,
+    "routing": routing,
     "rights": rights,
     "ports": ports,
     "kernel": kernel,

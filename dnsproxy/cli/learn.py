@@ -26,9 +26,14 @@ DENIED = "refused before, too; only names and connections of the audit mode are 
 @click.command()
 @click.argument("endpoint", metavar="ENDPOINT", shell_complete=options.running_endpoints)
 @click.option("--apply", is_flag=True, help="Write the policy into the folder of the policies, and reload.")
+@click.option(
+    "--wildcard", "wildcards", metavar="PATTERN", multiple=True, help="Agree to a proposed pattern."
+)
 @options.socket
 @options.config
-def learn(endpoint: str, socket: Path | None, config: Path, *, apply: bool) -> None:
+def learn(
+    endpoint: str, socket: Path | None, config: Path, *, apply: bool, wildcards: tuple[str, ...] = ()
+) -> None:
     """Print a policy that allows everything that an endpoint did in audit mode.
 
     \b
@@ -60,12 +65,20 @@ def learn(endpoint: str, socket: Path | None, config: Path, *, apply: bool) -> N
         ports_known=firewall.host if who.key == HOST_KEY else bool(firewall.inside),
         permitted=settings.policy.private,
     )
-    lines, doubts = learn.lines_for(needs(audited), policy, who)
+    lines, doubts = learn.lines_for(needs(audited), policy, who, wildcards)
+    possible = learn.possible_wildcards(lines)
+    if unknown := set(wildcards).difference(subject.removesuffix(".") for subject, _ in lines):
+        message = (
+            f"{min(unknown)} is not among the proposed patterns: {', '.join(possible) or 'none is left'}"
+        )
+        raise click.BadParameter(message, param_hint="--wildcard")
     path = learn.place(folder, who)
     if lines:
         texts[str(path)] = learn.document(who, lines, path)
         print(texts[str(path)])
         _, policy = inputs.load(list(texts.items()), settings)
+    for pattern, count in possible.items():
+        print(f"# If no stranger can have a name there, --wildcard '{pattern}' makes one line of {count}.")
     refused = [need for need in needs(rows) if not learn.allows(policy, who, need)]
     print(*_told(refused, doubts), sep="\n")
     if others := [key for key in learn.alike(who, table.endpoints) if key != who.key]:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 _NEW, _NESTED, _EXCLUSIVE = 0x100, 0x8000, 0x200
 _ORIGINAL, _REPLY, _PROTOINFO, _TIMEOUT, _MARK, _ZONE, _MARK_MASK = 1, 2, 4, 7, 8, 18, 21
 _ESTABLISHED, _LIBERAL = b"\x03", b"\x08\x08"  # a state of TCP; a flag and its mask: the window is unknown
+_STATUS, _ANSWERED = 3, 0x0E  # reply seen, assured, confirmed
 _IDLE = 5 * 86_400  # seconds; the kernel's default for established TCP
 
 
@@ -91,15 +92,18 @@ def enter(sock: socket.socket, original: Direction) -> None:
         + attribute(_TIMEOUT, _IDLE.to_bytes(4))
         + _nested(_PROTOINFO, state)
     )
-    _request(sock, original, CREATE | _EXCLUSIVE, body, harmless=errno.EEXIST)
+    if _request(sock, original, CREATE | _EXCLUSIVE, body, harmless=errno.EEXIST):
+        # Else its next packet would count as new. Kernels differ in the status that they take at creation.
+        _request(sock, original, 0, attribute(_STATUS, _ANSWERED.to_bytes(4)), harmless=errno.ENOENT)
 
 
-def _request(sock: socket.socket, direction: Direction, flags: int, body: bytes, *, harmless: int) -> None:
+def _request(sock: socket.socket, direction: Direction, flags: int, body: bytes, *, harmless: int) -> bool:
     family = socket.AF_INET if len(direction.source) == 4 else socket.AF_INET6
     sock.send(message(Request(_NEW, ACK | flags, family, _packed(_ORIGINAL, direction) + body), 1))
     number = error_number(next(messages(sock.recv(conntrack.DATAGRAM))))
     if number not in (0, harmless):
         raise OSError(number, os.strerror(number))
+    return not number
 
 
 def _nested(kind: int, *parts: bytes) -> bytes:

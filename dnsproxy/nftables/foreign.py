@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 Data: TypeAlias = dict[int, bytes]
 _DROP, _ACCEPT, _CONTINUE, _JUMP, _GOTO, _RETURN = 0, 1, -1, -3, -4, -5
 _COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
+_INTERVAL = 4  # a flag of a set
 _STATE_NEW = (8).to_bytes(4, sys.byteorder)
 
 
@@ -152,10 +153,20 @@ class _Table:
         return None
 
     def _element(self, name: bytes, key: bytes) -> Data:
-        request = packing.get_element(SetSpec(*self._table, text_of(name), 4, ports=False, ours=False), key)
-        return self._connection.find(
-            [request], lambda body: attributes(next(nested(attributes(body)[ELEMENT_LIST])), 0).items()
-        )
+        """Return the element of a set that has a key, or nothing."""
+        spec = SetSpec(*self._table, text_of(name), 4, ports=False, ours=False)
+        (header,) = map(attributes, self._connection.dump(packing.get_set(spec)))
+        lists = [
+            attributes(body).get(ELEMENT_LIST, b"")
+            for body in self._connection.dump(packing.get_elements(spec))
+        ]
+        parsed = (attributes(packed, 0) for elements in lists for packed in nested(elements))
+        # By key, and by whether it is no end of an interval: two intervals may meet at one key.
+        elements = {(_constant(part[1]), not any(part.get(3, b""))): part for part in parsed if 1 in part}
+        place = key, True
+        if int.from_bytes(header.get(3, b"")) & _INTERVAL:
+            place = max((edge for edge in elements if edge[0] <= key), default=place)
+        return elements.get(place, {}) if place[1] else {}
 
     def _loaded(self, name: str, data: Data, value: bytes | None) -> bytes | None:
         """Return the first register after an expression; None if it is unknown, or part of a longer key."""

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Grant
 
 HTTPS: Final = (6, 443)
+ANY_PUBLIC: Final = {4: from_text("1.0.0.0"), 6: from_text("2400::")}  # nothing is sent there
 MAX_NETWORKS: Final = 50  # of one rule whose edges are tried; each try walks over all networks
 
 
@@ -79,7 +80,7 @@ def of_name(
 
 def _samples(connections: Connections, version: int) -> list[bytes]:
     """Return public addresses on both sides of the edges of the policy's networks."""
-    samples = [from_text("1.0.0.0" if version == 4 else "2400::")]
+    samples = [ANY_PUBLIC[version]]
     octets = len(samples[0])
     for access in connections.denied + connections.opened:
         networks = [

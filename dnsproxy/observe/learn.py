@@ -3,9 +3,10 @@
 An endpoint in audit mode is refused nothing, and `seen.py` remembers everything that its policy does not
 allow. Each of these *needs* becomes a line of an EgressPolicy:
 
-    fold     Three or more names of one owner with the same ports become one pattern: `*.files.example.com`,
+    fold     Three or more names of one owner with equal ports can become one pattern: `*.files.example.com`,
              or `**.example.com` for different depths. The public suffix list tells the domains that have one
              owner. So nothing is folded below `com`, nor into a pattern that matches names for rent.
+             But it does not know the tenants of every service, so the user has to agree to each pattern.
     doubt    Some needs get no line: names that no policy can say, and names or ports in such numbers that
              they may carry data out, or search for a way out.
 
@@ -23,10 +24,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.documents import EgressPolicy, read
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.pattern import is_sayable
-from dnsproxy.rules.statements import covered
 from dnsproxy.util.files import read_text
 from dnsproxy.util.yamldoc import parse
 from dnsproxy.wire import names
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.peers import Access
     from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import Network
 
@@ -101,11 +101,31 @@ def needs(
 # -- from needs to lines ----------------------------------------------------------------------------------
 
 
-def lines_for(found: Iterable[Need], policy: Policy, endpoint: Endpoint) -> tuple[Lines, dict[str, str]]:
-    """Return lines for the needs that a policy does not allow, and the needs without one, with the reason."""
+def lines_for(
+    found: Iterable[Need], policy: Policy, endpoint: Endpoint, agreed: Collection[str] | None = None
+) -> tuple[Lines, dict[str, str]]:
+    """Return lines for the needs that a policy does not allow, and the needs without one, with the reason.
+
+    Only the `agreed` patterns replace names; None: all that `fold` finds.
+    """
     missing = [need for need in found if not allows(policy, endpoint, need)]
     reasons = doubts(missing)
-    return fold(need for need in missing if need.subject not in reasons), reasons
+    lines: Lines = {}
+    for (subject, ports), behind in fold(need for need in missing if need.subject not in reasons).items():
+        if agreed is None or subject.removesuffix(".") in agreed:
+            lines[subject, ports] = behind
+        else:
+            lines |= {(need.subject, need.ports): [need] for need in behind}
+    return lines, reasons
+
+
+def possible_wildcards(lines: Lines) -> Counter[str]:
+    """Return the patterns that could replace some lines, each with the number of names."""
+    single = (need for (subject, _), behind in lines.items() if "*" not in subject for need in behind)
+    folded = fold(single).items()
+    return Counter(
+        subject.removesuffix(".") for (subject, _), behind in folded if "*" in subject for _ in behind
+    )
 
 
 def doubts(found: Sequence[Need]) -> dict[str, str]:
@@ -310,9 +330,8 @@ def allows(policy: Policy, endpoint: Endpoint, need: Need) -> bool:
     ports = [_port(each) for each in need.ports or ()]
     if not need.is_name:
         found, address = policy.connections(endpoint), from_text(need.subject)
-        return all(
-            _covers(found.opened, address, port) > _covers(found.denied, address, port) for port in ports
-        )
+        strict = found._replace(restricted=True)  # as it will be beside the learned policy
+        return all(decide(strict, Flow(Destination(address, port))).allowed for port in ports)
     try:
         verdict = policy.view(endpoint).verdict(names.from_text(need.subject))
     except ValueError:  # a name with odd characters
@@ -322,10 +341,6 @@ def allows(policy: Policy, endpoint: Endpoint, need: Need) -> bool:
         grant.ports for grant in verdict.grants.grants if all(inside(each, grant.cidrs) for each in private)
     ]
     return verdict.allowed and all(any(each is None or port in each for each in grants) for port in ports)
-
-
-def _covers(accesses: Iterable[Access], address: bytes, port: tuple[int, int]) -> bool:
-    return any(each.peers.has(address, local=False) and covered(each.ports, *port) for each in accesses)
 
 
 def _port(text: str) -> tuple[int, int]:

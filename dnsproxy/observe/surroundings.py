@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import fnmatch
 import re
 import shlex
+import socket
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -12,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.elements import PROTOCOLS
 from dnsproxy.linux import flows, interfaces
-from dnsproxy.observe.judge import HTTPS
+from dnsproxy.observe.judge import ANY_PUBLIC, HTTPS
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Destination, version_of
 
@@ -92,6 +94,25 @@ def saved_table(ours: TableId, folder: Path = Path("/etc")) -> Iterator[Obstacle
                 problem = f"{path} has a saved copy of dnsproxy's table, so nft may refuse the whole file"
                 script = f"/^table [a-z]* {ours[1]} {{/,/^}}/d"
                 yield Obstacle(problem, shlex.join(["sed", "-i.bak", script, str(path)]), certain=False)
+
+
+def of_interfaces(table: TableId, inside: Iterable[str]) -> Iterator[Obstacle]:
+    """Yield what stops DNS and HTTPS of the clients behind `firewall.inside`. Of a pattern, one is tried."""
+    from dnsproxy.nftables.foreign import Packet  # noqa: PLC0415 - it loads pyroute2
+
+    present = [name for _, name in socket.if_nameindex()]
+    for name in (name for pattern in inside for name in fnmatch.filter(present, pattern)[:1]):
+        yield from other_tables(Packet("input", 4, 17, 53, name), table, f"DNS queries from {name}")
+        for version, address in ANY_PUBLIC.items():
+            outgoing = interfaces.towards(address)
+            if version == 6 and not outgoing:
+                continue
+            packet = Packet("forward", version, *HTTPS, name, outgoing)
+            for found in (
+                *forwarding_off(version, name),
+                *other_tables(packet, table, f"connections from {name}"),
+            ):
+                yield found._replace(certain=found.certain and version == 4)  # many clients have no IPv6
 
 
 class Surroundings:

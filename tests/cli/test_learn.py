@@ -111,3 +111,15 @@ def test_without_anything_from_audit_mode_the_way_there_is_told(learn, daemon):
 def test_a_full_memory_is_told(learn, daemon):
     daemon.says("GET /v1/seen", [*SEEN, *(name(f"r{number}.example.com.") for number in range(1_000))])
     assert learn()[1].endswith("are remembered: earlier ones may be missing.\n")
+
+
+def test_a_wildcard_is_applied_only_if_the_user_has_agreed_to_it(learn, daemon, folder):
+    hosts = [f"{tenant}.{domain}." for tenant in "abc" for domain in ("slack.com", "jfrog.io", "example.org")]
+    daemon.says("GET /v1/seen", [connection("93.184.216.34", *hosts)])
+    code, _, err = learn("--apply", "--wildcard", "*.com")
+    assert (code, "*.com is not among the proposed" in err) == (2, True)
+    _, out, _ = learn("--apply", "--wildcard", "*.example.org")
+    written = (folder / "policies.d" / "learned_build_ci-runner.yaml").read_text()
+    assert [line.split()[1] for line in written.splitlines() if "*" in line] == ['"*.example.org:443/TCP"']
+    assert '"a.slack.com:443/TCP"' in written
+    assert "--wildcard '*.slack.com' makes one line of 3" in out

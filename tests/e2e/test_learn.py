@@ -65,8 +65,8 @@ def test_a_job_in_audit_mode_gets_a_policy_under_which_it_passes_and_nothing_els
     assert len(connections()) == tried, "a restart forgets nothing"
     shown = gateway.dnsproxy("learn", "client", "--config", gateway.config).stdout
     assert '{name: "git.example.com", ports: [22/TCP, 443/TCP]}' in shown
-    assert '"*.example.org:443/TCP"' in shown
-    gateway.dnsproxy("learn", "client", "--apply", "--config", gateway.config)
+    assert "--wildcard '*.example.org'" in shown
+    gateway.dnsproxy("learn", "client", "--apply", "--wildcard", "*.example.org", "--config", gateway.config)
     work(gateway, JOB | {NEXT_RUN: (443,)})
     open_connection(gateway.client, WITHOUT_NAME).close()
     assert address(gateway, "www.example.com") == ""

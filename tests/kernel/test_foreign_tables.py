@@ -1,0 +1,38 @@
+"""What `why` says about the tables of other programs is what a real packet meets."""
+
+import pytest
+from firewall_world import SERVER, TV, ask, world
+
+from dnsproxy.nftables.foreign import Packet, droppers
+from dnsproxy.wire.addresses import from_text
+
+pytestmark = pytest.mark.kernel
+
+net = pytest.fixture(scope="module")(world)
+
+
+@pytest.mark.parametrize(
+    ("rules", "outcome"),
+    [
+        ('iifname "br*" oif server accept; reject', "passes"),
+        ('iifname != "br0" accept; reject', "refused"),
+        ("ct state vmap { invalid : drop, related : accept }; jump other; reject", "refused"),
+        ('iifname vmap { "br0" : goto other }; reject', "passes"),
+        ("ip saddr 10.0.0.0/20 udp dport { 80, 443 } counter reject", "refused"),
+        ("ip daddr { 198.51.100.0/24, 192.0.2.0/24 } udp dport 70-90 reject", "refused"),
+        ("ip daddr != { 198.51.100.0/24, 192.0.2.0/24 } reject", "passes"),
+        ("meta nfproto ipv6 reject; ip protocol tcp reject", "passes"),
+        ("meta mark 7 accept; reject", "unknown"),
+        ("ip daddr . udp dport { 192.0.2.1 . 80 } accept; reject", "unknown"),
+    ],
+)
+def test_the_outcome_of_another_table(net, rules, outcome):
+    net.router.run("nft", "-f", "-", stdin=f"""flush ruleset
+        table inet theirs {{
+            chain other {{ tcp dport 22 accept; }}
+            chain pass {{ type filter hook forward priority 0; ct state established accept; {rules}; }}
+        }}""")  # fmt: skip
+    packet = Packet("forward", 4, 17, 80, "br0", "server", from_text(TV[4]), from_text(SERVER[4]))
+    found = net.router.call(lambda: list(droppers(packet, ("inet", "dnsproxy"))))
+    assert found == ([] if outcome == "passes" else [("inet theirs pass", outcome == "refused")])
+    assert ask(net.tv, SERVER[4], "udp") == ("web" if outcome == "passes" else "refused")
