@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from pathlib import Path
@@ -106,6 +107,8 @@ def exec_(**options: Any) -> NoReturn:  # noqa: ANN401 - click's own
     from dnsproxy.sandbox.process import exit_like
     from dnsproxy.sandbox.run import run
 
+    if sys.__stderr__ is None:  # the caller has closed it
+        sys.stderr = io.StringIO()
     code = FAILED
     try:
         code = run(Options(**options))

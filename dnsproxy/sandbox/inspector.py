@@ -44,6 +44,11 @@ class Inspector:
         self._record.add(address, IPPROTO_TCP, port)
         return None
 
+    def failed(self, target: Address) -> None:
+        """Note a TCP connection that no server has accepted. It is learned, or a replay would refuse it."""
+        if self._rules.audited:
+            self._record.add(_packed(target), IPPROTO_TCP, target[1])
+
     def _admits_name(self, address: bytes, name: bytes | None) -> bool:
         """`name` is None if the client's first data has none, and empty if the client has sent nothing."""
         names, refusal = self._record.names(address), None

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 MODULES = (
     "The kernel needs these parts; load them with `sudo modprobe -a veth nf_tables nft_ct nft_fib_inet "
-    "nft_limit nft_log nfnetlink_log nft_chain_nat nft_nat nft_redir nft_reject_inet nft_tproxy`."
+    "nft_limit nft_log nfnetlink_log nft_chain_nat nft_nat nft_reject_inet nft_meta_bridge nft_tproxy`."
 )
 _CONTAINER = (
     "In Docker, add `--security-opt seccomp=unconfined --security-opt apparmor=unconfined --security-opt "

@@ -86,7 +86,9 @@ class TcpRelay:
             self._dial([syn.target], partial(self._release, key))
 
     def _release(self, key: tuple[Address, Address], outer: socket.socket | None) -> None:
-        if outer is not None:
+        if outer is None:
+            self._inspector.failed(key[1])
+        else:
             timer = asyncio.get_running_loop().call_later(_UNCLAIMED, self._abandon, key)
             self._unclaimed[key] = outer, timer
         self._inject(self._held.pop(key), REFUSE if outer is None else 0)

@@ -77,11 +77,12 @@ def test_each_refusal_is_reported_once_and_its_advice_works(host):
 
 def test_a_learned_policy_grows_with_each_run_and_replays_no_more_than_was_used(host):
     first = {"tls www.example.test www.example.test": "TLSv1.3", "tcp none.test 1": "gaierror"}
-    second = {"udp six.example.test 7000": "hello", f"tcp {OTHER} 7000": "hello"}
+    second = {"udp six.example.test 7000": "hello", f"tcp {OTHER} 7999": REFUSED}
     assert host.probe("--learn learned.yaml", first) == ["dnsproxy: learned.yaml: 1 new entry"]
     assert host.probe("--learn learned.yaml", first | second) == ["dnsproxy: learned.yaml: 2 new entries"]
     others = {"tcp six.example.test 7000": REFUSED, "tcp other.test 7000": "gaierror"}
-    host.probe("--policy learned.yaml", first | second | others)
+    lines = host.probe("--policy learned.yaml", first | second | others)
+    assert [line.split()[1] for line in lines[1:]] == ["none.test", "other.test", "six.example.test:7000/tcp"]
 
 
 def test_root_keeps_its_files_but_cannot_change_the_sandbox(host):
