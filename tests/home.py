@@ -125,8 +125,8 @@ class Home(Site):
             self.admin("POST", "/v1/sets/resync")
 
     def dnsmasq(self, machine, *addresses, answer=None, forward=None):
-        """Start a server that gives one answer for all names in .test, or forwards."""
-        source = (f"--server={forward}",) if forward else (f"--address=/test/{answer}", "--local=/#/")
+        """Start a server that gives one answer for all names, or forwards."""
+        source = (f"--server={forward}",) if forward else (f"--address=/#/{answer}", "--local=/#/")
         listen = (f"--listen-address={address}" for address in addresses)
         options = (
             "-kqRhz",

@@ -26,7 +26,8 @@ async def ask_as(
             state.probed.setdefault(endpoint.key, set()).add(name)
     else:
         state.probed.pop(endpoint.key, None)
-    reply = await probe.Client(state.exchange, source, state.clock, patience).ask(
+    server = clients.usual_destination(endpoint).server
+    reply = await probe.Client(state.exchange, source, state.clock, patience, server).ask(
         name, min(endpoint.versions, default=4)
     )
     if silent:

@@ -249,6 +249,7 @@ class Case:
     def __init__(self, state: State, place: Place, target: Target) -> None:
         self._state = state
         self._endpoint = place.view.endpoint
+        self._view, self._server, *_ = state.exchange.clients.usual_destination(self._endpoint)
         self._place = place
         self._target = target
         self._grants = Grants()
@@ -265,12 +266,12 @@ class Case:
     async def explain(self) -> tuple[Finding, list[str]]:
         """Return the finding and the evidence."""
         state, table, endpoint = self._state, self._state.endpoints(), self._endpoint
-        facts = judged(state.plan.policy, table, endpoint, self._name) if self._name else {}
+        facts = judged(state.plan.policy, table, endpoint, self._name, self._view) if self._name else {}
         known = [client.source for client in islice(state.exchange.clients.of(endpoint), SHOWN)]
         source, *_ = sources = known or table.neighbours_of(endpoint) or [address_of(endpoint, table) or b""]
         silent = endpoint.key not in state.exchange.clients.heard and self._is_silent()
         # In audit mode, `learn` would take a question outside of the policy for the client's own.
-        if self._target.name and source and self._place.view.verdict(self._name).allowed:
+        if self._target.name and source and self._view.verdict(self._name).allowed:
             self._reply = await ask_as(state, endpoint, source, self._name)
         found = self._reply.addresses if self._reply else (self._address,) if self._address else self._before
         self._tried = tried = self._last_attempt(found)
@@ -290,7 +291,14 @@ class Case:
             place=policy_of(state.plan.policy, endpoint),
             link=self._link(sources),
             reply=self._reply,
-            servers=tuple(map(str, state.servers())),
+            servers=tuple(
+                map(
+                    str,
+                    [addresses.ServerAddress(addresses.to_text(self._server))]
+                    if self._server
+                    else state.servers(),
+                )
+            ),
             private=private,
             more_private=tuple(more_private),
             obstacle=next((obstacle for obstacle in obstacles if obstacle.certain), None),
@@ -309,6 +317,10 @@ class Case:
             *new_policy(finding, state.plan.policy, endpoint),
             *self._evidence(),
         ]
+        if private and self._reply and not self._reply.addresses:
+            evidence.append(
+                "stripped from the answer; to pass it and open nothing, add the zone to dns.unfiltered"
+            )
         evidence += [
             f"beside   {found.problem}" for found in obstacles if found.problem not in finding.answer
         ]
@@ -372,7 +384,7 @@ class Case:
     def _is_suspect(self, refusal: Refusal) -> bool:
         if isinstance(refusal, SeenConnection):
             return not _is_about(refusal, self._target)
-        verdict = self._place.view.verdict(refusal.name)
+        verdict = self._view.verdict(refusal.name)
         # A resolver also tries the name with each domain of its search list, and asks for reverse names.
         harmless = refusal.name.startswith(self._name[:-1]) or refusal.name.endswith(b"\4arpa\0")
         return not (verdict.allowed or verdict.audited or harmless)
@@ -501,6 +513,8 @@ class Case:
             alias = f" as {', '.join(map(_plain, self._reply.cnames))}" if self._reply.cnames else ""
             reason = f" ({self._reply.reason})" if self._reply.reason else ""
             yield f"answer   {_listed(self._reply.addresses) or self._reply.code}{alias}{reason}"
+        if self._name and self._server:
+            yield f"server   it asks {addresses.to_text(self._server)}, so the rules for that server count"
         if self._translated and self._translated.port:
             final = addresses.to_text(self._translated.address)
             yield f"DNAT     to {final} {on_port(self._translated.port)}"

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from dnsproxy.cache.zombies import Reason
     from dnsproxy.observe.surroundings import Obstacle
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
-    from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.policy import Policy, View
 
 Port: TypeAlias = tuple[int, int]  # (protocol, port)
 
@@ -166,9 +166,11 @@ class Facts:
         return bool(self.free or self.opened)
 
 
-def judged(policy: Policy, table: EndpointTable, endpoint: Endpoint, name: bytes) -> dict[str, Any]:
-    """Return the facts that the policy knows about a name."""
-    view = policy.view(endpoint)
+def judged(
+    policy: Policy, table: EndpointTable, endpoint: Endpoint, name: bytes, view: View | None = None
+) -> dict[str, Any]:
+    """Return the facts that the policy knows about a name: at the proxy, or by the `view` of a server."""
+    view = view or policy.view(endpoint)
     verdict = view.verdict(name)
     ports = [grant.ports for grant in view.grants(name).grants]
     denied = not (verdict.allowed or verdict.audited)

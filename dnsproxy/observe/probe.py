@@ -42,8 +42,15 @@ class Client:
     """A client of the exchange, with the packed address `source`; it waits `patience` seconds at most."""
 
     def __init__(
-        self, exchange: Exchange, source: bytes, clock: Callable[[], float], patience: float = PATIENCE
+        self,
+        exchange: Exchange,
+        source: bytes,
+        clock: Callable[[], float],
+        patience: float = PATIENCE,
+        server: bytes = b"",
     ) -> None:
+        """`server` is the packed address of the server to ask; empty: the proxy."""
+        self._server = server
         self._exchange = exchange
         self._source = source
         self._clock = clock
@@ -77,7 +84,9 @@ class Client:
     async def _exchanged(self, wire: bytes, *, stream: bool) -> bytes:
         """Return the answer to a query, or b"" if none comes in time."""
         inbox = _Inbox()
-        action = self._exchange.query(wire, self._source, inbox, None, self._clock(), stream=stream)
+        action = self._exchange.query(
+            wire, self._source, inbox, None, self._clock(), stream=stream, server=self._server
+        )
         if action is not None:
             sink, reply, peer = action
             sink.send(reply, peer)

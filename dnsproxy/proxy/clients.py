@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dnsproxy.proxy.queries import Client
-from dnsproxy.rules.destinations import destination, named_servers, passes
+from dnsproxy.rules.destinations import Destination, destination, named_servers, passes
 
 if TYPE_CHECKING:
     from dnsproxy.cache.answers import Packets
@@ -57,6 +57,15 @@ class Clients:
         clients = (client for known in self.known for client in known.values())
         return [each for each in clients if (each.view and each.view.endpoint) is endpoint]
 
+    def usual_destination(self, endpoint: Endpoint) -> Destination:
+        """Return where the ordinary queries of an endpoint go, judging by the server that it took up last."""
+        force = self._force
+        clients = sorted(self.of(endpoint), key=lambda client: not client.opened)
+        servers = [client.server for client in reversed(clients)]
+        if endpoint.managed:  # of a pod, only the warm-up asks the proxy
+            servers = [*filter(None, servers)] or servers or sorted(force.dns_servers)
+        return destination(force, endpoint, servers[0] if servers else b"", "UDP")
+
     def find(self, source: bytes, *, stream: bool, server: bytes = b"") -> Client:
         """Return the client with a packed address that asks `server`, or the proxy."""
         return self.known[stream].get(source + server) or self.meet(source, stream=stream, server=server)
@@ -78,7 +87,7 @@ class Clients:
             client.places = self._flights.places(endpoint.key)
             if not stream:
                 client.packets = self._packets.of(endpoint.key)
-            if server and self._is_only_server(endpoint, server):
+            if len(server) == len(source) and self._is_only_server(endpoint, server):
                 self.only_server[source] = source + server
         if server:
             self._servers.setdefault(source, set()).add(server)

@@ -112,6 +112,20 @@ def test_events_and_why_name_the_server(home):
 
     assert [event["sent_to"] for event in wait_for(events, "three events")] == [RED] * 3
     assert events()[1]["server"] == f"{RED}:53"
+    said = home.dnsproxy("why", "told.good.test:443", "-e", "app", "--config", home.config).stdout
+    assert f"it asks {RED}" in said
+    assert "told.good.test" not in home.asked(UPSTREAM), "`why` asks where the client does"
+
+
+def test_a_block_list_needs_the_setting_that_why_names(home):
+    with running(home.dnsmasq(home.world, SPARE, answer="127.0.0.2")):
+        home.apply(APP, upstream={"servers": [SPARE]})
+        assert ask(home.guest, "2.bl.example.org", PROXY) == "NOERROR"
+        said = home.dnsproxy("why", "2.bl.example.org", "-e", "guest", "--config", home.config, check=False)
+        assert "dns.unfiltered" in said.stdout
+        home.apply(APP, upstream={"servers": [SPARE]}, dns={"unfiltered": ["bl.example.org"]})
+        assert ask(home.guest, "2.bl.example.org", PROXY) == "127.0.0.2"
+        assert ask(home.guest, "nobl.example.org", PROXY) == "NOERROR"
 
 
 @pytest.mark.parametrize(

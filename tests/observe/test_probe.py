@@ -24,7 +24,7 @@ class Exchange:
         self.answer = answer
         self.asked = []
 
-    def query(self, wire, source, sink, peer, now, *, stream):
+    def query(self, wire, source, sink, peer, now, *, stream, server):
         assert (source, now) == (SOURCE, 7.0)
         query = dns.message.from_wire(wire)
         checked = not query.flags & dns.flags.CD

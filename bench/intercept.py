@@ -1,0 +1,91 @@
+"""What interception adds to a cached query: `python bench/intercept.py`, as root, with dnsperf and dnsmasq.
+
+The cases take turns. The figures are medians of the daemon's CPU time for one query, which includes the way
+of the reply through the kernel.
+"""
+
+from __future__ import annotations
+
+import re
+import statistics
+import sys
+from typing import TYPE_CHECKING
+
+import yaml
+from measure import Tree
+
+from dnsproxy.demo.lab import Lab, wait_for
+
+if TYPE_CHECKING:
+    from dnsproxy.demo.lab import Namespace
+
+NAMES, QUERIES, ROUNDS = 100, 150_000, 7
+SERVER, ONE, TWO = "192.0.2.53", "10.1.0.5", "10.1.0.6"
+CASES = {  # client and server
+    "sent to the proxy": (ONE, "10.1.0.1"),
+    "to a server that is not named": (ONE, "192.0.2.99"),
+    "to the only named server": (ONE, SERVER),
+    "to one of several named servers": (TWO, SERVER),
+}
+SETTINGS = {
+    "listen": ["0.0.0.0:53"],
+    "upstream": {"servers": [SERVER]},
+    "policy": {"directory": "policies", "private": ["203.0.113.0/24"]},
+    "firewall": {"inside": ["client"]},
+    "state": {"directory": None},
+    "admin": {"socket": "admin.sock"},
+}
+
+
+def documents(name: str, address: str, *servers: str) -> list[dict[str, object]]:
+    """Return an endpoint and a policy that names these servers."""
+    head = {"apiVersion": "dnsproxy/v1", "metadata": {"name": name, "labels": {"app": name}}}
+    allow = ["*.test:443", *(f"{server}:53" for server in servers)]
+    policy = {"endpointSelector": {"matchLabels": {"app": name}}, "allow": allow}
+    return [
+        head | {"kind": "Endpoint", "spec": {"addresses": [address]}},
+        head | {"kind": "EgressPolicy", "spec": policy},
+    ]
+
+
+def start(lab: Lab) -> tuple[Namespace, Tree]:
+    """Return the clients' namespace, and the daemon on their router."""
+    client, router, world = map(lab.namespace, ("client", "router", "world"))
+    lab.link(client, router, [f"{ONE}/24", f"{TWO}/24"], ["10.1.0.1/24"])
+    lab.link(world, router, [f"{SERVER}/24"], ["192.0.2.1/24"])
+    client.route("default", "10.1.0.1")
+    router.forward()
+    world.popen("dnsmasq", "-dRh", "--conf-file=/dev/null", "--address=/test/203.0.113.1", "--local-ttl=3600")
+    policies = lab.directory / "policies"
+    policies.mkdir()
+    both = documents("one", ONE, SERVER) + documents("two", TWO, SERVER, "192.0.2.54")
+    (policies / "all.yaml").write_text(yaml.safe_dump_all(both))
+    config, log = lab.directory / "dnsproxy.yaml", lab.directory / "dnsproxy.log"
+    config.write_text(yaml.safe_dump(SETTINGS))
+    daemon = router.popen(sys.executable, "-m", "dnsproxy", "run", "--config", str(config), log=log)
+    wait_for(lambda: '"ready"' in log.read_text(), 60, "the daemon")
+    return client, Tree(daemon.pid)
+
+
+def main() -> None:
+    """Print the median of each case."""
+    with Lab() as lab:
+        client, daemon = start(lab)
+        questions = lab.directory / "questions"
+        questions.write_text("".join(f"n{number}.test A\n" for number in range(NAMES)))
+        load = ("dnsperf", "-d", str(questions), "-n", str(QUERIES // NAMES), "-q", "256", "-b", "2048")
+        costs: dict[str, list[float]] = {case: [] for case in CASES}
+        for _ in range(ROUNDS):
+            for case, (source, server) in CASES.items():
+                before = daemon.cpu()
+                said = client.run(*load, "-a", source, "-s", server, timeout=120).stdout
+                answered = re.search(r"NOERROR (\d+)", said)
+                assert answered, said
+                costs[case].append((daemon.cpu() - before) / int(answered[1]) * 1e6)
+        medians = list(map(statistics.median, costs.values()))
+        for case, median in zip(CASES, medians, strict=True):
+            print(f"{case:32} {median:5.1f} us  {median / medians[0]:.2f}")
+
+
+if __name__ == "__main__":
+    main()
