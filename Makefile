@@ -13,7 +13,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 # The tests start the program a hundred times; it should be compiled once.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run quick test test-system test-oldest lock lint suite deep bench parts clean
+.PHONY: help run quick test test-system test-oldest test-old-kernel lock lint suite deep bench parts clean
 .DEFAULT_GOAL := help
 
 help:
@@ -35,6 +35,12 @@ test-system: $(VENV)/.dev ## the product among real programs such as Docker, in 
 test-oldest: parts $(BIN)/uv ## the tests with the oldest dependencies that pyproject.toml allows
 	$(BIN)/uv pip compile --quiet --resolution lowest-direct --no-deps pyproject.toml >$(VENV)/oldest.txt
 	$(MAKE) suite VENV=$(VENV)/oldest PINS=$(VENV)/oldest.txt
+
+KERNEL := 5.10
+test-old-kernel: parts $(VENV)/.dev ## the demo and the kernel tests on Linux 5.10 (or KERNEL=6.1) in qemu, as root
+	$(BIN)/python -m compileall -q dnsproxy tests
+	tools/old-kernel $(KERNEL) '$(BIN)/python -m dnsproxy demo && modprobe br_netfilter && \
+		$(BIN)/python -m pytest -q --assert=plain --tb=short tests/kernel tests/e2e/test_traffic.py'
 
 lock: $(BIN)/uv ## write requirements/ after a change of dependencies; LOCK=--upgrade takes the newest
 	$(COMPILE) --output-file requirements/runtime.txt

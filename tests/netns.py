@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import ctypes
 import os
-import re
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
+from dnsproxy.linux import version
 
 _CLONE_NEWNET = 0x40000000
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -47,7 +48,7 @@ def _check(result):
 
 def linux_from(major, minor):
     """Tell whether the kernel has at least this version."""
-    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (major, minor)
+    return version.running() >= (major, minor)
 
 
 def needs_linux(major, minor, feature):

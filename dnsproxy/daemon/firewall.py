@@ -15,7 +15,7 @@ import structlog
 from dnsproxy.daemon import build, logins, resolvconf, revocation
 from dnsproxy.daemon.interception import OwnPorts, dns_settings
 from dnsproxy.daemon.tasks import REFUSALS
-from dnsproxy.errors import DnsproxyError, DocumentError, FirewallError, NetworkError
+from dnsproxy.errors import DnsproxyError, DocumentError, FirewallError, KernelError, NetworkError
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.maps import neighbour_sets
 from dnsproxy.linux import host, interfaces, version
@@ -134,7 +134,7 @@ async def open_plane(config: Config, sets: NftSets, ports: OwnPorts | None = Non
         await leave(sets, config.sets.table)
         return None
     if config.firewall.host and (reason := version.too_old("host")):
-        raise FirewallError(f"{reason}: upgrade the kernel, or remove the setting")
+        raise KernelError(f"{reason}: upgrade the kernel, or remove the setting")
     if reason := version.too_old("inside"):  # a vendor's kernel may have all that it takes
         log.warning("the kernel may refuse the firewall", reason=reason)
     settings, kept = settings_of(config, own=ports), NftFirewall(sets, config.sets.table)

@@ -10,7 +10,7 @@ import random
 import socket
 from collections import Counter
 from contextlib import ExitStack
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from itertools import cycle
 from pathlib import Path
 from types import SimpleNamespace
@@ -129,12 +129,20 @@ class Trial:
 
     def __init__(self, net, proxy, seed):
         self.net, self.proxy, self.state = net, proxy, State(proxy)
+        self.look_for_dnat, self.state.surroundings.translation = (
+            self.state.surroundings.translation,
+            self.translation,
+        )
         rng = random.Random(seed)
         policies = random_policies(rng)
         self.packets = [random_packet(rng) for _ in range(PACKETS)]
         self.packets.sort(key=lambda packet: ":" in packet.address)
         self.model, self.texts = Model(policies), [json.dumps(policy) for policy in policies]
         self.endpoint = Endpoint("default", f"seed{seed}", {"app": "a"}, tuple(map(ip_network, CLIENT)))
+
+    async def translation(self, original):
+        """Spare the walk over conntrack's table, half of a trial's cost, where there is no DNAT."""
+        return await self.look_for_dnat(original) if str(ip_address(original.address)) in FRONT else None
 
     async def on_client(self, function, *arguments):
         return await asyncio.to_thread(self.net.client.call, lambda: function(*arguments))
@@ -212,7 +220,8 @@ def compare(net, seeds):
         chosen = config.read(json.dumps(settings), str(net.directory / "dnsproxy.yaml"))
         async with app.running(chosen, [FixedSource("test", Contribution())]) as proxy:
             for seed in seeds:
-                forget_connections()
+                if seed % 20 == 0:
+                    forget_connections()
                 trial = Trial(net, proxy, seed)
                 try:
                     await trial.run(tally)

@@ -1,0 +1,18 @@
+import pytest
+
+from dnsproxy import config
+from dnsproxy.cli import checks
+from dnsproxy.daemon.firewall import open_plane
+from dnsproxy.errors import KernelError
+from dnsproxy.linux import version
+
+
+async def test_doctor_and_the_start_say_which_kernel_the_host_firewall_needs(monkeypatch):
+    monkeypatch.setattr(version, "running", lambda: (5, 10))
+    settings = config.read("{listen: ['10.0.0.1:53'], firewall: {inside: [br0], host: true}}", "a.yaml")
+    with pytest.raises(KernelError, match=r"firewall.host needs Linux 5\.13") as caught:
+        await open_plane(settings, None)
+    assert caught.value.exit_code == 6
+    finding = next(checks.kernel(checks.Case(None, None, settings=settings)))
+    assert finding.result == checks.FAIL
+    assert finding.message in str(caught.value)

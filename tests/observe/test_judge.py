@@ -1,0 +1,58 @@
+"""`why --files`: the verdict about a name whose addresses are not known."""
+
+import pytest
+
+from dnsproxy.observe.causes import by_policy, read_target
+from dnsproxy.rules.policy import load
+
+DOCUMENTS = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: app, labels: {app: app}}
+spec: {addresses: [10.10.0.11, "fd10::11"]}
+---
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: app}
+spec:
+  endpointSelector: {}
+  egress:
+  - toPorts: [{ports: [{port: "53"}], rules: {dns: [{matchPattern: "*"}]}}]
+  - toPorts: [{ports: [{port: "443", protocol: TCP}]}]
+    """
+
+
+def why(peers, target="api.example.com:443", *, governed=True):
+    table, policy = load([("a.yaml", DOCUMENTS + peers)])
+    return by_policy(policy, table, table.named("app"), read_target(target), governed=governed)
+
+
+@pytest.mark.parametrize(
+    "peers",
+    [
+        "",
+        "toEntities: [world]",
+        "toEntities: [all]",
+        "toEntities: [world-ipv4]",
+        "toCIDR: [0.0.0.0/1, 128.0.0.0/1]",
+        "toCIDRSet: [{cidr: 0.0.0.0/0, except: [10.0.0.0/8, 192.168.0.0/16]}]",
+    ],
+)
+def test_a_rule_for_all_public_addresses_opens_a_name_on_its_port(peers):
+    assert "as CiliumNetworkPolicy default/app spec.egress[1]" in why(peers)[0].answer
+    assert why(peers, "api.example.com")[0].fine
+    assert not why(peers, "api.example.com:80")[0].fine
+    assert not why(peers, governed=False)[0].fine, "rules of others know the sets only"
+
+
+def test_a_rule_for_some_addresses_is_named_and_the_proposed_document_opens_the_name():
+    finding, (document, exception) = why("toCIDR: [93.184.0.0/16]")
+    assert not finding.fine
+    assert exception.endswith("opens: 93.184.0.0/16")
+    assert why(f"toCIDR: [93.184.0.0/16]\n---\n{document.removeprefix('policy')}")[0].fine
+
+
+def test_no_line_is_proposed_against_a_denial():
+    finding, _ = why("toFQDNs: [{matchPattern: '*'}]\n  egressDeny: [{toEntities: [world]}]")
+    assert not finding.fine
+    assert finding.advice.startswith("# change CiliumNetworkPolicy default/app spec.egressDeny[0]")
