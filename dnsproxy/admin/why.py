@@ -18,7 +18,7 @@ from dnsproxy.admin.state import Row, State
 from dnsproxy.admin.status import SETS_ONLY, SOUND, sets_status
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.elements import VERSIONS, Element, key_suffix, key_text, name_in
-from dnsproxy.observe import judge
+from dnsproxy.observe import detours, judge
 from dnsproxy.observe.causes import (
     Facts,
     Finding,
@@ -54,6 +54,7 @@ Refusal: TypeAlias = SeenName | SeenConnection
 
 RECENT: Final = 3_600.0  # seconds in which a refusal counts for the answer
 JUST: Final = 120.0  # seconds in which the refusal of something else may be the cause
+DNS_PORTS: Final[dict[object, str]] = {(6, 53): "TCP", (17, 53): "UDP"}
 SHOWN: Final = 8  # lines of one kind, and endpoints that are looked at
 LINK_LOCAL: Final = b"\xfe\x80"  # begins addresses that may be on any link
 NAMES: Final = 100  # of one address that are looked at
@@ -277,6 +278,8 @@ class Case:
         self._tried = tried = self._last_attempt(found)
         self._address = self._address or (tried.address if tried else (*found, b"")[0])
         self._port = self._target.port or (_port_of(state, tried) if tried else None)
+        if not self._link(sources) and (intercepted := self._interception()):
+            return intercepted, []
         decided, obstacles = await self._decide(source)
         if self._target.address and decided["allowed"]:
             facts |= {"denied": "", "stray": ""}  # the address is open, whatever has become of its name
@@ -325,6 +328,13 @@ class Case:
             f"beside   {found.problem}" for found in obstacles if found.problem not in finding.answer
         ]
         return await self._with_suspects(finding, evidence)
+
+    def _interception(self) -> Finding | None:
+        """Return the finding for port 53 of an address, where the proxy decides."""
+        plan, protocol = self._state.plan, DNS_PORTS.get(self._target.port)
+        if protocol and self._target.address and plan.governs(self._endpoint):
+            return detours.interception(plan.force, self._endpoint, self._address, protocol)
+        return None
 
     async def _decide(self, source: bytes) -> tuple[dict[str, Any], list[Obstacle]]:
         """Return the decision of the compiled policy as facts, and what else stands in the way."""

@@ -1,4 +1,4 @@
-"""Notes for `check` and the log: the ways of DNS around the proxy, and those that lead back to it."""
+"""The ways of DNS in words: to other servers, around the proxy, and back to it."""
 
 from __future__ import annotations
 
@@ -7,16 +7,33 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import Problem
 from dnsproxy.linux.host import link_of
-from dnsproxy.rules.destinations import is_selected
+from dnsproxy.observe.causes import Finding
+from dnsproxy.rules.destinations import destination, is_selected, passes
 from dnsproxy.wire.addresses import DNS_PORT, from_text, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.wire.addresses import ServerAddress
+
+
+def interception(force: InForce, endpoint: Endpoint, server: bytes, protocol: str) -> Finding | None:
+    """Return what becomes of an endpoint's queries to a server; None if the firewall leaves them alone."""
+    if passes(force, endpoint) or (force.is_local(server) and not is_selected(force, endpoint)):
+        return None
+    found, address = destination(force, endpoint, server, protocol), to_text(server)
+    advice = f"dnsproxy why NAME -e {endpoint.key}   # is a name allowed?"
+    if found.opened:
+        answer = f"{endpoint.key} may send every DNS message to {address}"
+    elif found.server:
+        answer = f"{endpoint.key} may ask {address} for the names that its rules allow there"
+    else:
+        answer = f"the proxy answers what {endpoint.key} asks {address}, through the upstream servers"
+    return Finding(answer, advice, fine=True)
 
 
 def notes(config: Config, force: InForce, upstreams: Iterable[ServerAddress]) -> Iterator[Problem]:

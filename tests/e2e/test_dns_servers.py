@@ -3,6 +3,7 @@
 import json
 import socket
 import struct
+from concurrent.futures import ThreadPoolExecutor
 from itertools import product
 from pathlib import Path
 
@@ -39,6 +40,8 @@ from home import (
 from home import home as make_home
 from patience import PATIENCE, wait_for
 from sites import NSD, open_connection
+
+from dnsproxy.transport.tcp import framed
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -115,6 +118,8 @@ def test_events_and_why_name_the_server(home):
     said = home.dnsproxy("why", "told.good.test:443", "-e", "app", "--config", home.config).stdout
     assert f"it asks {RED}" in said
     assert "told.good.test" not in home.asked(UPSTREAM), "`why` asks where the client does"
+    for server, answer in ((RED, f"may ask {RED} for the names"), (BLUE, "the proxy answers")):
+        assert answer in home.dnsproxy("why", f"{server}:53", "-e", "app", "--config", home.config).stdout
 
 
 def test_a_block_list_needs_the_setting_that_why_names(home):
@@ -249,6 +254,28 @@ def test_a_server_that_a_rule_opens_gets_every_message(home):
     assert all(update_is_answered_by_proxy(home.app, SPARE, tcp=tcp) for tcp in BOTH)
 
 
+def test_a_large_relayed_message_and_a_long_response_arrive_whole(home):
+    home.apply(native("app", f"{SPARE}:53"))
+    request = framed(dns.update.Update("good.test").to_wire().ljust(60_000))
+    response = b"".join(framed(bytes([number]) * 60_000) for number in range(250))
+
+    def serve(listener):
+        listener.settimeout(PATIENCE)
+        with listener.accept()[0] as connection, connection.makefile("rb") as reader:
+            received = reader.read()
+            connection.sendall(response)
+        return received
+
+    with home.world.call(lambda: socket.create_server((SPARE, 53))) as listener, ThreadPoolExecutor() as pool:
+        served = pool.submit(serve, listener)
+        with open_connection(home.app, SPARE, 53, PATIENCE) as stream:
+            stream.sendall(request)
+            stream.shutdown(socket.SHUT_WR)
+            whole = b"".join(iter(lambda: stream.recv(256), b"")) == response  # slower than the server
+        assert whole
+        assert served.result() == request
+
+
 @pytest.mark.usefixtures("primary")
 def test_a_client_without_a_policy_passes_if_the_settings_say_so(home):
     home.apply(APP)
@@ -334,3 +361,14 @@ def test_a_listener_and_an_upstream_server_with_a_zone():
         home.successor()
         assert former.wait(PATIENCE) == 0
         assert home.guest.run("dig", "+short", "@fe80::1%router", "www.test").stdout.split() == [BY_BLUE]
+
+
+def test_a_routed_link_that_comes_later_with_a_loopback_listener_and_a_taken_port():
+    with make_home() as home, home.router.call(lambda: socket.create_server(("", 335))):
+        home.apply(APP, listen=["127.0.0.1:5353"], firewall={"inside": ["veth*"]}, dns={"servers": [RED]})
+        assert home.await_log("a port for redirected DNS is taken")["port"] == 335
+        home.router.batch(["link set app down nomaster", "link set app name veth1 up"])
+        home.router.batch([f"address add {PROXY}/32 dev veth1", "route add 10.10.0.11 dev veth1"])
+        for tcp, (server, answer) in product(BOTH, ((RED, BY_RED), (BLUE, BY_UPSTREAM))):
+            assert ask(home.app, "late.good.test", server, tcp=tcp) == answer
+            assert ask(home.app, "denied.test", server, tcp=tcp) == "NXDOMAIN"
