@@ -98,6 +98,9 @@ class Probes:
             reply = sock.recv(9000)
         return reply[3995:].decode()
 
+    def flows(self, host, count):
+        return sum(self.udp(host, HELLO) == "hello" for _ in range(int(count)))
+
     def unix(self, path):
         socket.socket(socket.AF_UNIX).connect(path.replace("@", "\0"))
         return "connected"
@@ -111,6 +114,18 @@ class Probes:
         sock, data = self.connect(host, ECHO), payload()
         background(lambda: (sock.sendall(data), sock.shutdown(socket.SHUT_WR)))
         return sock.makefile("rb").read() == data
+
+    def crowd(self, host):
+        """Echo among connections that are stuck with full buffers, and again after they were reset."""
+        stuck = [self.connect(host, ECHO) for _ in range(6)]
+        for sock in stuck:
+            sock.settimeout(0.3)
+            with suppress(TimeoutError):
+                sock.sendall(bytes(100_000_000))
+        among = self.echo(host)
+        for sock in stuck:
+            sock.close()
+        return among and self.echo(host)
 
     def leave(self, host):
         self.connect(host, SINK).sendall(payload())

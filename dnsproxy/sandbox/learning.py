@@ -51,7 +51,7 @@ class LearnedPolicy:
 
     def write(self, record: Record) -> Iterator[str]:
         """Add what the file does not allow yet, and yield notes for the user."""
-        lines, doubts = learn.lines_for(learn.needs(_rows(record)), self._policy, self._endpoint)
+        lines, doubts = learn.lines_for(learn.needs(_rows(record)), self._policy, self._endpoint, agreed=())
         learn.write(self._path, self._text(lines))
         yield f"{self._path}: {len(lines)} new {'entry' if len(lines) == 1 else 'entries'}"
         subjects = defaultdict(list)

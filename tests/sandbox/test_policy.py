@@ -142,3 +142,10 @@ def test_what_was_learned_passes_the_tls_check(tmp_path, name):
     list(LearnedPolicy(path).write(run.record))
     replay = Run(policies=[path])
     assert (replay.ask("a.test"), replay.tls(name), replay.tls("b.test")) == (True, True, name is None)
+
+
+def test_no_wildcard_is_learned(tmp_path):
+    path, run = tmp_path / "learned.yaml", Run("audit")
+    assert all(run.ask(f"{host}.example.com") and run.tls(f"{host}.example.com") for host in "abc")
+    list(LearnedPolicy(path).write(run.record))
+    assert list(map(Run(policies=[path]).ask, ["c.example.com", "d.example.com"])) == [True, False]

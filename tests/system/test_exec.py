@@ -1,0 +1,341 @@
+"""`dnsproxy exec` from an installed wheel, for an ordinary user with real clients."""
+
+import hashlib
+import json
+import os
+import pty
+import select
+import shlex
+import signal
+import struct
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+from exec_host import DEAD, Host
+from exec_peers import OTHER, SIX, WWW, payload
+from system.box import require, run, wait_for
+
+from dnsproxy.demo.lab import Lab
+from dnsproxy.sandbox.addresses import GATEWAY, UPLINK
+
+ROOT = Path(__file__).parents[2]
+USER = ("setpriv", "--reuid=4321", "--regid=4321", "--clear-groups")
+ALL = "--allow=*.example.test"
+REFUSED, RESET = "ConnectionRefusedError", "ConnectionResetError"
+ACCOUNT = """
+    echo "user:*:4321:4321::$0:/bin/sh" >>/etc/passwd; echo user:x:4321: >>/etc/group; chown -R 4321 "$0"
+    mkdir /run/sshd; echo 'Compression no' >/etc/ssh/ssh_config.d/of-root.conf; rm -f /etc/gitconfig
+"""
+CONTENT = """
+    mkdir .ssh; for key in host .ssh/id_ed25519; do ssh-keygen -qt ed25519 -N '' -f $key; done
+    cp .ssh/id_ed25519.pub .ssh/authorized_keys; echo "* $(cat host.pub)" >.ssh/known_hosts
+    git init -q repo; cd repo; echo hello >hello; git add .
+    git -c user.name=test -c user.email=test@example.test commit -qm hello
+"""
+
+
+@pytest.fixture(scope="module")
+def host():
+    require("sshd", "ssh", "git", "curl", "redis-server", "dnsmasq", "setpriv", "bwrap")
+    with Lab() as lab:
+        python, wheels = lab.directory / "venv/bin/python", lab.directory / "wheels"
+        run(sys.executable, "-m", "venv", python.parents[1])
+        run(python, "-m", "pip", "wheel", "--no-deps", "-w", wheels, ROOT, timeout=600)
+        run(python, "-m", "pip", "install", *wheels.iterdir(), timeout=600)
+        host = Host(lab, python, USER)
+        wheels.rename(host.home / "wheels")
+        for namespace in host.near, host.far:
+            namespace.run("sh", "-ec", ACCOUNT, str(host.home))
+        run(*host.enter("sh", "-ec", CONTENT))
+        host.serve(host.far, "listening", "/usr/sbin/sshd", "-Def/dev/null", f"-h{host.home}/host")
+        host.serve(host.far, "Ready", "redis-server", "--protected-mode", "no", "--save", "")
+        yield host
+
+
+def family(pid):
+    """Return a process and its descendants, the oldest first."""
+    children = " ".join(path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/children"))
+    return [pid, *(member for child in children.split() for member in family(int(child)))]
+
+
+def state(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+    except OSError:
+        return "Z"
+
+
+@contextmanager
+def started(host, script, *options):
+    """Run a script up to its first line of output."""
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    command = host.enter(*host.dnsproxy(*options, "bash", "-c", script))
+    with subprocess.Popen(command, text=True, process_group=0, **pipes) as process:
+        try:
+            assert process.stdout.readline(), process.stderr.read()
+            yield process
+        finally:
+            process.kill()
+
+
+# --- The network
+
+
+def test_real_clients_work_by_a_list_and_by_what_was_learned(host):
+    job = f"""
+        rm -rf clone; git clone -q git.example.test:repo clone; cat clone/hello
+        curl -sS --cacert ca.pem https://six.example.test/repo/hello
+        {host.python} -m pip -q download --no-deps --no-index --cert ca.pem -d clone \
+            -f https://www.example.test/wheels/ dnsproxy
+        test -s clone/dnsproxy-*.whl
+        redis-cli -h db.example.test echo hello
+        {host.python} exec_peers.py 'udp www.example.test 7000'
+    """
+    for option in ALL, "--learn=egress.yaml", "--policy=egress.yaml":
+        done = host.exec(option, "--", "sh", "-ec", job)
+        assert (done.returncode, done.stdout) == (0, "hello\n" * 4), done.stderr
+        assert "refused" not in done.stderr
+
+
+def test_all_else_is_refused_and_no_denied_name_reaches_the_upstream(host):
+    elsewhere = (OTHER, SIX, "127.0.0.1", "::1", "192.0.2.2", GATEWAY[0], UPLINK[0])
+    probes = {
+        "tcp www.example.test 7000": "hello",
+        "tcp www.example.test 22": REFUSED,
+        "tcp other.test 7000": "gaierror",
+        "tls www.example.test neighbour.example.test": RESET,
+        **{f"tcp {address} 7000": REFUSED for address in elsewhere},
+        **{f"udp {OTHER} {port}": "OSError" for port in (67, 547, 7000)},
+    }
+    host.probe("--allow www.example.test:7000 --allow www.example.test:443", probes)
+    for transport in "+tcp", "+notcp":
+        assert "NXDOMAIN" in host.exec("dig", transport, f"@{OTHER}", "other.test").stdout
+    assert "other.test" not in host.queries.read_text().lower()
+
+
+def test_the_tls_check_can_be_turned_off(host):
+    probes = {"tls www.example.test neighbour.example.test": "TLSv1.3", "udp www.example.test 443": "hello"}
+    assert host.probe("--allow www.example.test --no-tls-check", probes) == []
+
+
+def test_a_closed_port_looks_closed(host):
+    assert not host.probe(ALL, {f"{kind} www.example.test 7999": REFUSED for kind in ("connect", "udp")})
+
+
+def test_a_dead_ipv6_address_falls_back_to_ipv4(host):
+    name = "dual.example.test"
+    curl = f"curl -sv --cacert ca.pem --resolve {name}:443:[{DEAD}],{WWW} https://{name}/repo/hello"
+    done = host.exec(ALL, "sh", "-c", f"getent ahosts {name} >&2; {curl}")
+    assert done.stdout == "hello\n"
+    assert f"Trying [{DEAD}]" in done.stderr
+    assert "refused" not in done.stderr
+
+
+def test_data_sent_just_before_the_end_arrives(host):
+    assert not host.probe(ALL, {"leave www.example.test": "None"})
+    wait_for((host.home / hashlib.sha256(payload()).hexdigest()).exists, "all data", 30)
+
+
+@pytest.mark.parametrize("count", [20, 100])
+def test_each_refused_port_is_an_entry(host, count):
+    ports = list(range(8000, 8000 + count))
+    lines = host.probe("--report ports.json", {f"tcp {OTHER} {port}": REFUSED for port in ports})
+    assert [line.split()[-1] for line in lines[1:]] == [f"{OTHER}:{port}/tcp" for port in ports]
+    assert [row["port"] for row in json.loads((host.home / "ports.json").read_text())["refused"]] == ports
+
+
+def test_flows_are_limited_and_dns_outlives_the_limit(host):
+    probes = {"flows www.example.test 300": "300"}
+    probes |= {"hold www.example.test 200": "100", "udp six.example.test 7000": "hello"}
+    (line,) = host.probe(ALL, probes, before=("prlimit", "--nofile=500"))
+    assert "at most 100" in line
+
+
+def test_stuck_connections_neither_block_nor_spoil_others(host):
+    assert not host.probe(ALL, {"crowd www.example.test": "True"})
+
+
+def test_a_sandbox_inside_a_sandbox_has_what_both_allow(host):
+    probes = {"tcp www.example.test 7000": "hello", "tcp six.example.test 7000": "gaierror"}
+    host.probe(ALL, probes, before=host.dnsproxy("--allow=www.example.test"))
+
+
+# --- Guards
+
+
+def test_one_port_of_the_host_can_be_shared(host):
+    probes = dict.fromkeys(("tcp 127.0.0.1 7000", "tcp ::1 7000", "udp 127.0.0.1 7000"), "hello")
+    host.probe("--host-port 7000", probes | {"connect 127.0.0.1 7003": REFUSED})
+
+
+def test_the_sockets_of_the_host_are_closed_until_they_are_shared(host):
+    closed = {"/run/mock.sock": "FileNotFoundError", f"{host.home}/agent": REFUSED, "@mock": REFUSED}
+    probes = {f"unix {path}": result for path, result in closed.items()}
+    with ExitStack() as stack:
+        for path in closed:
+            stack.enter_context(host.listen(path))
+        assert host.run(host.python, "exec_peers.py", *probes).stdout == "connected\n" * 3
+        host.probe("", probes)
+        for path in list(closed)[:2]:
+            host.probe(f"--socket {path}", probes | {f"unix {path}": "connected"})
+        assert "mock.sock" not in host.run("env", "-C", "/run/resolve", *host.dnsproxy("ls", "..")).stdout
+
+
+def test_strict_sockets_closes_later_ones_too(host):
+    if tuple(map(int, os.uname().release.split(".")[:2])) < (7, 1):
+        assert "needs Landlock" in host.exec("--strict-sockets", "true").stderr
+        return
+    script = f"echo; read; {host.python} exec_peers.py 'unix shared' 'unix later'"
+    with (
+        host.listen(f"{host.home}/shared"),
+        started(host, script, "--strict-sockets", "--socket=shared") as process,
+        host.listen(f"{host.home}/later"),
+    ):
+        assert process.communicate("\n", 60)[0] == "connected\nPermissionError\n"
+
+
+def test_the_command_cannot_change_the_sandbox(host):
+    changes = ("nft add table t", "ip link del eth0", "unshare -Urm umount -l /run", "cat /proc/1/environ")
+    script = "".join(f"{change} >&2 && echo {change}\n" for change in changes) + "echo /proc/[0-9]*"
+    assert host.exec("sh", "-c", script).stdout == "/proc/1 /proc/2\n"
+
+
+def test_a_file_sandbox_works_inside(host):
+    bwrap = f"bwrap --ro-bind / / --dev /dev --bind {host.home} {host.home} --new-session"
+    assert not host.probe(f"{ALL} -- {bwrap}", {"tcp www.example.test 7000": "hello"})
+
+
+# --- The process
+
+
+def test_the_command_finds_what_it_would_find_without_us(host):
+    script = """id; pwd; env | sort; cat; ulimit -n; umask; ls /proc/self/fd
+        exec grep -E '^(CapEff|SigIgn|SigBlk)' /proc/self/status"""
+    caller = ("sh", "-c", 'trap "" HUP; ulimit -Sn 900; PATH=/nowhere exec "$@" 7</dev/null', "-")
+    command = ("/bin/sh", "-c", f"PATH=/usr/bin; {script}")
+    direct = host.run(*caller, *command, stdin="input\n")
+    inside = host.run(*caller, *host.dnsproxy(*command), stdin="input\n")
+    assert "uid=4321" in direct.stdout
+    assert (inside.stdout, inside.stderr) == (direct.stdout, "")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("sh -c 'exit 7'", 7, ""),
+        ("sh -c 'kill -9 $$'", -9, ""),
+        ("nothing", 127, "nothing: No such file"),
+        ("''", 127, "No such file"),
+        ("./ca.pem", 126, "Permission denied"),
+        ("", 125, "Missing argument"),
+        ("--allow 'a b' echo ran", 125, "--allow 'a b': "),
+        ("--policy none.yaml echo ran", 125, "none.yaml: "),
+        ("--learn ca.pem echo ran", 125, "ca.pem"),
+        ("--report /etc/report.json echo ran", 125, "/etc is not a writable"),
+        ("--socket '' echo ran", 125, "not a Unix socket"),
+    ],
+)
+def test_exit_codes(host, line, code, message):
+    done = host.exec(*shlex.split(line))
+    assert (done.returncode, done.stdout) == (code, "")
+    assert message in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("victim", "number", "code"),
+    [(0, signal.SIGTERM, 3), (0, signal.SIGHUP, -1), (0, signal.SIGKILL, -9), (1, signal.SIGKILL, 125)],
+)
+def test_no_process_is_left_after_a_signal(host, victim, number, code):
+    with started(host, "trap 'exit 3' TERM; setsid sleep 300 & echo; wait") as process:
+        members = family(process.pid)
+        assert len(members) == 4  # two of ours
+        os.kill(members[victim], number)
+        assert process.wait(60) == code
+        wait_for(lambda: set(map(state, members)) == {"Z"}, "the end of all processes", 30)
+
+
+@pytest.mark.parametrize("woken", [0, 2])
+def test_we_stop_and_go_on_with_the_command(host, woken):
+    with started(host, "echo; kill -STOP $$; exit 4") as process:
+        wait_for(lambda: state(process.pid) == "T", "the stop", 30)
+        os.kill(family(process.pid)[woken], signal.SIGCONT)
+        assert process.wait(60) == 4
+
+
+def test_a_signal_to_the_whole_group_leaves_the_report(host):
+    with started(host, "getent hosts other.test; echo; read") as process:
+        os.killpg(process.pid, signal.SIGTERM)
+        assert process.wait(60) == -signal.SIGTERM
+        assert "--allow other.test" in process.stderr.read()
+
+
+def test_closed_standard_streams_do_not_change_the_exit_code(host):
+    command = host.dnsproxy("sh", "-c", "getent hosts other.test; exit 3")
+    assert host.run("sh", "-c", 'exec "$@" <&- >&- 2>&-', "-", *command).returncode == 3
+
+
+def test_job_control_in_a_terminal(host):
+    ours = shlex.join(host.dnsproxy())
+    dialogue = [
+        ("", "outer>"), (f"{ours} sh -c 'tty; exec sed s/a/b/g'\n", "/dev/pts/"), ("\x1a", "Stopped"),
+        ("fg\n", "sed"), ("aaa\n", "bbb"), ("\x03", "outer>"), ("echo =$?\n", "=130"),
+        (f"({ours} env PS1=in'ner>' bash --norc; echo =$?; sed 's/a/c/g;q')\n", "inner>"),
+        ("sed s/a/d/g\naaa\n", "ddd"), ("\x1a", "Stopped"), ("fg\n", "sed"), ("aaa\n", "ddd"),
+        ("\x03", "inner>"), ("exit 4\n", "=4"), ("aaa\n", "ccc"),
+    ]  # fmt: skip
+    terminal, theirs = pty.openpty()
+    command = host.enter("PS1=outer>", "setsid", "--ctty", "bash", "--norc")
+    with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs), os.fdopen(terminal):
+        os.close(theirs)
+        for keys, expected in dialogue:
+            os.write(terminal, keys.encode())
+            seen = ""
+            while expected not in seen:
+                assert select.select([terminal], [], [], 30)[0], (keys, seen)
+                seen += os.read(terminal, 4096).decode()
+
+
+# --- Where it cannot start
+
+
+@pytest.mark.parametrize(
+    ("confinement", "remedy"),
+    [
+        ("--ro-bind /dev/null /proc/uptime", "systempaths=unconfined"),
+        ("--unshare-user --disable-userns", "user.max_user_namespaces"),
+    ],
+)
+def test_it_names_the_remedy_and_does_not_run_the_command(host, confinement, remedy):
+    confined = ("bwrap", "--dev-bind", "/", "/", *confinement.split())
+    done = host.run(*confined, *host.dnsproxy("echo", "ran"))
+    assert (done.returncode, done.stdout) == (125, "")
+    assert remedy in done.stderr
+    rows = json.loads(host.run(*confined, host.python, "-m", "dnsproxy", "doctor", "-cnone", "-ojson").stdout)
+    assert [remedy in row["hint"] for row in rows if row["check"] == "exec"] == [True]
+
+
+def test_a_seccomp_filter_against_unshare_is_recognised(host):
+    unshare = {"x86_64": 272, "aarch64": 97}[os.uname().machine]
+    # Load the number of the call; answer this one with EPERM, and allow the others.
+    program = (0x20, 0, 0, 0), (0x15, 0, 1, unshare), (6, 0, 0, 0x50001), (6, 0, 0, 0x7FFF0000)
+    (host.home / "filter").write_bytes(b"".join(struct.pack("HBBI", *step) for step in program))
+    confined = ("sh", "-c", 'exec bwrap --dev-bind / / --seccomp 9 "$@" 9<filter', "-")
+    done = host.run(*confined, *host.dnsproxy("echo", "ran"))
+    assert (done.returncode, done.stdout) == (125, "")
+    assert "A seccomp filter" in done.stderr
+
+
+@pytest.mark.parametrize("part", ["veth", "limit", "tproxy"])
+def test_a_missing_kernel_part_is_recognised(host, part):
+    misspelling = (  # the kernel is asked for a part that it does not have
+        "import socket, dnsproxy.cli; send = socket.socket.send\n"
+        f"socket.socket.send = lambda sock, data: send(sock, data.replace(b'{part}', b'{part.upper()}'))\n"
+        "dnsproxy.cli.main()"
+    )
+    done = host.run(host.python, "-c", misspelling, "exec", "echo", "ran")
+    assert (done.returncode, done.stdout) == (125, "")
+    assert "modprobe" in done.stderr
+    assert "Traceback" not in done.stderr
