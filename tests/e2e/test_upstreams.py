@@ -309,11 +309,10 @@ def test_a_cut_answer_makes_a_tool_ask_again_over_tcp(place, domain, tool):
 
 
 @pytest.mark.parametrize("tool", ["dig", "kdig"])
-def test_the_size_that_a_tool_announces_holds(place, tool):
-    asked = [tool, f"@{PROXY}", "many.first.test", "A", "+ignore"]
-    large = place.client.run(*asked, "+bufsize=4096").stdout
-    assert "ANSWER: 120" in large
-    assert re.search(r"(?i)flags:[^;]* tc", place.client.run(*asked, "+bufsize=1232").stdout)
+def test_a_larger_size_than_ours_does_not_count(place, tool):
+    asked = [tool, f"@{PROXY}", "many.first.test", "A", "+bufsize=4096"]
+    assert re.search(r"(?i)flags:[^;]* tc", place.client.run(*asked, "+ignore").stdout)
+    assert "ANSWER: 120" in place.client.run(*asked).stdout
 
 
 OPTIONS = [
@@ -327,7 +326,7 @@ FLAGS = list(product([0, dns.flags.AD], [0, dns.flags.CD], [0, dns.flags.DO]))
 def questions(domain):
     """Queries of every kind that a client may send."""
     for ad, cd, do in FLAGS:
-        query = dns.message.make_query(f"n1.{domain}", "A", use_edns=0, payload=1400, options=OPTIONS)
+        query = dns.message.make_query(f"n1.{domain}", "A", use_edns=0, payload=1200, options=OPTIONS)
         query.flags |= ad | cd
         query.ednsflags |= do
         yield query

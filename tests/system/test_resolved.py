@@ -1,0 +1,134 @@
+"""`firewall.host` beside systemd-resolved and another local forwarder, under a real systemd."""
+
+import pytest
+from system.box import Box, wait_for
+from system.systemd import DNSPROXY, Machine
+
+FIRST, SECOND, LINK_LOCAL = "198.51.100.53", "2001:db8::53", "fe80::53"
+ANSWERS = {FIRST: "203.0.113.1", SECOND: "203.0.113.2", LINK_LOCAL: "203.0.113.3"}
+SETTINGS = "policy: {private: [203.0.113.0/24]}\n"
+POLICY = """
+{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: host}}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: host}
+spec: {endpointSelector: {}, allow: ["*.good.example:80"]}
+"""
+
+
+@pytest.fixture(scope="module")
+def internet(tmp_path_factory):
+    with Box(tmp_path_factory.mktemp("resolved") / "box") as box:
+        box.sh("ip route add local 203.0.113.0/24 dev lo")
+        box.start("web", "busybox", "httpd", "-f", "-h", "/run")
+        yield box
+
+
+def serve(box, server):
+    """Start a DNS server, or start it again: each boot brings another link."""
+    if (box.directory / f"{server}.log").exists():
+        box.stop(server)
+    options = ("-kqRhz", "--log-facility=-", "--pid-file", "--conf-file=/dev/null", "--local-ttl=300")
+    zone = ("--local=/#/", f"--address=/example/{ANSWERS[server]}")
+    box.start(server, "dnsmasq", *options, f"--listen-address={server}", *zone)
+
+
+@pytest.fixture(scope="module")
+def booted(internet):
+    def connect():
+        internet.sh(f"""
+            ip link set wan up
+            ip address add {FIRST}/24 dev wan; ip address add {SECOND}/64 dev wan nodad
+            ip address add {LINK_LOCAL}/64 dev wan nodad
+        """)
+        for server in ANSWERS:
+            serve(internet, server)
+
+    machine = Machine(internet, connect=connect)
+    machine.network(
+        "wan", "Address=198.51.100.2/24", "Address=2001:db8::2/64", f"Gateway={FIRST}", f"DNS={FIRST}"
+    )
+    machine.write("/etc/dnsproxy/dnsproxy.yaml", SETTINGS + "firewall: {host: true}")
+    machine.write("/etc/dnsproxy/policies.d/host.yaml", POLICY)
+    machine.boot()
+    return machine
+
+
+@pytest.fixture
+def machine(booted, internet):
+    yield booted
+    print(booted.journal())
+    for server in ANSWERS:
+        assert "denied" not in internet.log(server).lower()
+
+
+def resolve(machine, name, service="resolve"):
+    """The address that libc finds: by nss-resolve, or with `dns` at the server in resolv.conf."""
+    return machine.program("timeout", "30", "getent", "-s", service, "ahostsv4", name).stdout.partition(" ")[
+        0
+    ]
+
+
+def connects(machine, target):
+    return machine.program("timeout", "20", "bash", "-c", f": </dev/tcp/{target}/80").returncode == 0
+
+
+def assert_enforced(machine, label, answer, services=("resolve", "dns")):
+    for service in services:
+        assert resolve(machine, f"{label}-{service}.good.example", service) == answer
+        assert not resolve(machine, "denied.example", service)
+    assert connects(machine, answer)
+    assert not connects(machine, "203.0.113.66")
+
+
+def test_it_works_as_it_is_also_for_names_that_resolved_has_cached(machine):
+    for name in ("early.good.example", "early.example"):
+        wait_for(lambda name=name: resolve(machine, name), "the network")
+    assert "note" not in machine.run(DNSPROXY, "check").stdout
+    machine.run("systemctl", "enable", "--now", "dnsproxy")
+    assert connects(machine, "early.good.example")
+    assert not resolve(machine, "early.example")
+    assert_enforced(machine, "start", ANSWERS[FIRST])
+    assert resolve(machine, "_gateway", "dns") == FIRST, "the own names of systemd-resolved stay"
+    assert "FAIL" not in machine.run(DNSPROXY, "doctor").stdout
+
+
+def test_it_works_after_a_reboot(machine):
+    machine.run("systemctl", "enable", "dnsproxy")
+    machine.reboot()
+    assert_enforced(machine, "boot", ANSWERS[FIRST])
+
+
+@pytest.mark.parametrize(("label", "server"), [("second", SECOND), ("link", LINK_LOCAL)])
+def test_it_starts_without_a_server_and_follows_the_next(machine, label, server):
+    machine.run("resolvectl", "dns", "wan", "")
+    machine.run("systemctl", "restart", "dnsproxy")
+    machine.run("resolvectl", "dns", "wan", server)
+    wait_for(lambda: server in machine.run(DNSPROXY, "status", check=False).stdout, "the other server")
+    assert_enforced(machine, label, ANSWERS[server])
+
+
+def test_another_local_forwarder_needs_the_setting_that_check_names(machine):
+    machine.run("systemctl", "stop", "systemd-resolved")
+    machine.run("sh", "-c", "rm /etc/resolv.conf; echo nameserver 127.0.1.1 >/etc/resolv.conf")
+    forwarder = (
+        "/usr/sbin/dnsmasq",
+        "-Rhz",
+        "--user=nobody",
+        "--listen-address=127.0.1.1",
+        f"--server={SECOND}",
+    )
+    machine.run("systemd-run", "--service-type=forking", *forwarder)
+    assert "`firewall.resolver_users`" in machine.run(DNSPROXY, "check").stdout
+    machine.run("systemctl", "restart", "dnsproxy")
+    assert not resolve(machine, "loop.good.example", "dns")
+    assert "a DNS loop" in machine.run(DNSPROXY, "status", check=False).stdout
+    assert "answers again" not in machine.journal()
+
+    machine.write(
+        "/etc/dnsproxy/dnsproxy.yaml", SETTINGS + "firewall: {host: true, resolver_users: [nobody]}"
+    )
+    assert "note" not in machine.run(DNSPROXY, "check").stdout
+    machine.run("systemctl", "restart", "dnsproxy")
+    assert_enforced(machine, "forwarder", ANSWERS[SECOND], ["dns"])
