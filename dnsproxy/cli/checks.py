@@ -194,7 +194,10 @@ def routing(case: Case) -> Iterator[Finding]:
     from dnsproxy.observe import surroundings
 
     table, inside = case.settings.sets.table, case.settings.firewall.inside
-    obstacles = dict.fromkeys([*surroundings.of_interfaces(table, inside), *surroundings.saved_table(table)])
+    port = min(listener.port for listener in case.settings.listen)
+    obstacles = dict.fromkeys(
+        [*surroundings.of_interfaces(table, inside, port), *surroundings.saved_table(table)]
+    )
     yield from (Finding(FAIL if certain else WARN, problem, fix) for problem, fix, certain in obstacles)
     if "CAP_NET_ADMIN" not in (probes.capabilities() or ()):
         yield Finding(WARN, "the tables of other programs cannot be read", "run the doctor as root")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import operator
 import socket
+import struct
 import sys
 from collections import defaultdict
 from contextlib import closing
@@ -30,7 +31,8 @@ Data: TypeAlias = dict[int, bytes]
 _DROP, _ACCEPT, _CONTINUE, _JUMP, _GOTO, _RETURN = 0, 1, -1, -3, -4, -5
 _COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 _INTERVAL = 4  # a flag of a set
-_STATE_NEW = (8).to_bytes(4, sys.byteorder)
+_NEW, _NAT_STATES, _STATE_ALIAS = 0x08, 0xC0, 0x2000  # linux/netfilter/xt_conntrack.h
+_STATE_NEW = _NEW.to_bytes(4, sys.byteorder)
 
 
 class Packet(NamedTuple):
@@ -145,6 +147,10 @@ class _Table:
         """Tell whether a condition holds; None if that is unknown."""
         if name == "match" and text_of(data[1]) == "comment":
             return True
+        if name == "match" and text_of(data[1]) == "conntrack" and int.from_bytes(data[2]) == 3:
+            flags, inverted, states = struct.unpack_from("=3H", data[3], 146)  # struct xt_conntrack_mtinfo3
+            only_state = flags & ~_STATE_ALIAS == 1 and not states & _NAT_STATES
+            return bool(states & _NEW) != bool(inverted & 1) if only_state else None
         if name == "cmp" and value is not None:
             constant = _constant(data[3])
             return bool(_COMPARISONS[int.from_bytes(data[2])](value[: len(constant)], constant))

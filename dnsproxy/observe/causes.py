@@ -4,8 +4,8 @@ Each cause is a function of the facts. It returns a `Finding`, or None if it doe
 that applies is the answer, so a cause that brings others about stands before them: without an upstream
 server, for example, a name has no address either.
 
-A new cause is a function, its place in CAUSES, and its line in tests/test_causes.py. `admin/why.py` collects
-the facts of the running daemon, `cli/why.py` those of the files.
+A new cause is a function, its place in CAUSES, and its line in tests/observe/test_causes.py. `admin/case.py`
+collects the facts of the running daemon, `by_policy` those of the files.
 """
 
 from __future__ import annotations

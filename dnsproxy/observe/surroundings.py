@@ -96,13 +96,13 @@ def saved_table(ours: TableId, folder: Path = Path("/etc")) -> Iterator[Obstacle
                 yield Obstacle(problem, shlex.join(["sed", "-i.bak", script, str(path)]), certain=False)
 
 
-def of_interfaces(table: TableId, inside: Iterable[str]) -> Iterator[Obstacle]:
+def of_interfaces(table: TableId, inside: Iterable[str], dns_port: int = 53) -> Iterator[Obstacle]:
     """Yield what stops DNS and HTTPS of the clients behind `firewall.inside`. Of a pattern, one is tried."""
     from dnsproxy.nftables.foreign import Packet  # noqa: PLC0415 - it loads pyroute2
 
     present = [name for _, name in socket.if_nameindex()]
     for name in (name for pattern in inside for name in fnmatch.filter(present, pattern)[:1]):
-        yield from other_tables(Packet("input", 4, 17, 53, name), table, f"DNS queries from {name}")
+        yield from other_tables(Packet("input", 4, 17, dns_port, name), table, f"DNS queries from {name}")
         for version, address in ANY_PUBLIC.items():
             outgoing = interfaces.towards(address)
             if version == 6 and not outgoing:
@@ -150,11 +150,11 @@ class Surroundings:
         final = attempts[0] if attempts else None
         return Destination(final[0], (protocol, final[1] or number)) if final else None
 
-    async def obstacles(self, source: bytes, flow: Flow, *, from_host: bool) -> list[Obstacle]:
-        """Return what stands in the way of a client's queries and of its connection."""
+    async def obstacles(self, source: bytes, flow: Flow, *, from_host: bool, asks: bool) -> list[Obstacle]:
+        """Return what stands in the way of a client's connection, and of its queries unless it `asks`."""
         if self._table is None:
             return []
-        steps = _obstacles(self._table, source, flow, from_host=from_host)
+        steps = _obstacles(self._table, source, flow, from_host=from_host, asks=asks)
         return await asyncio.to_thread(lambda: list(steps))
 
     def saved(self) -> Obstacle | None:
@@ -162,7 +162,9 @@ class Surroundings:
         return next(saved_table(self._table), None) if self._table else None
 
 
-def _obstacles(table: TableId, source: bytes, flow: Flow, *, from_host: bool) -> Iterator[Obstacle]:
+def _obstacles(
+    table: TableId, source: bytes, flow: Flow, *, from_host: bool, asks: bool
+) -> Iterator[Obstacle]:
     from dnsproxy.nftables.foreign import Packet  # noqa: PLC0415 - it loads pyroute2
 
     target, port = flow.translated or flow.original
@@ -178,6 +180,6 @@ def _obstacles(table: TableId, source: bytes, flow: Flow, *, from_host: bool) ->
         hook, version, protocol, number * (protocol in PROTOCOLS), incoming, outgoing, sender, target
     )
     yield from other_tables(packet, table, "the connection")
-    if incoming:
+    if incoming and not asks:
         query = Packet("input", version_of(source), 17, 53, incoming, source=source)
         yield from other_tables(query, table, "its DNS queries")

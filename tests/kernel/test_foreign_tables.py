@@ -4,6 +4,7 @@ import pytest
 from firewall_world import SERVER, TV, ask, world
 
 from dnsproxy.nftables.foreign import Packet, droppers
+from dnsproxy.observe.surroundings import of_interfaces
 from dnsproxy.wire.addresses import from_text
 
 pytestmark = pytest.mark.kernel
@@ -36,3 +37,22 @@ def test_the_outcome_of_another_table(net, rules, outcome):
     found = net.router.call(lambda: list(droppers(packet, ("inet", "dnsproxy"))))
     assert found == ([] if outcome == "passes" else [("inet theirs pass", outcome == "refused")])
     assert ask(net.tv, SERVER[4], "udp") == ("web" if outcome == "passes" else "refused")
+
+
+def test_rules_of_iptables_are_understood_and_fixed_by_iptables(net):
+    def obstacles():
+        return net.router.call(lambda: list(of_interfaces(("inet", "dnsproxy"), ["br*"])))
+
+    net.router.run("sh", "-ec", """nft flush ruleset
+        iptables -P FORWARD DROP
+        iptables -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+        iptables -A FORWARD -i docker0 ! -o docker0 -j ACCEPT
+        iptables -A INPUT -m state ! --state NEW -j ACCEPT
+        iptables -A INPUT -m comment --comment rest -j REJECT""")  # fmt: skip
+    assert [(found.problem.split()[-1], found.certain) for found in obstacles()] == [
+        ("INPUT", True),
+        ("FORWARD", True),
+    ]
+    net.router.run("sh", "-ec", "; ".join(found.fix for found in obstacles()))
+    assert obstacles() == []
+    assert ask(net.tv, SERVER[4]) == "web"
