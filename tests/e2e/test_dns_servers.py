@@ -74,10 +74,11 @@ def fresh(home):
 
 @pytest.fixture(params=[0, 1], ids=["plain bridge", "br_netfilter"])
 def bridged(home, request):
-    if not Path("/proc/sys/net/bridge").exists():
-        pytest.skip("the kernel has no br_netfilter")
-    for tables in ("iptables", "ip6tables"):
-        home.router.sysctl(f"net.bridge.bridge-nf-call-{tables}", request.param)
+    if Path("/proc/sys/net/bridge").exists():
+        for tables in ("iptables", "ip6tables"):
+            home.router.sysctl(f"net.bridge.bridge-nf-call-{tables}", request.param)
+    elif request.param:
+        pytest.skip("br_netfilter is not loaded")
     return home
 
 
