@@ -145,12 +145,13 @@ class Flights:
         ident, case = (self._noise or self._draw()).pop()
         servers = self._kept_server(query, now) if query.server else self._routes.of(query.name)
         flight = Flight([query], question, b"", servers, stream, [])
-        if not query.key and is_signed(wire, end):  # a query with a key in the cache is not signed
+        extended = end < len(wire)
+        if extended and not query.key and is_signed(wire, end):  # no signed query has a key
             flight.wire = ident + wire[2:]
         else:
             flight.mixed = any(map(_RANDOM_CASE, servers))
             name = query.name.translate(case) if flight.mixed else query.name
-            flight.wire = ident + wire[2:_NAME] + name + with_our_size(wire, end)
+            flight.wire = ident + wire[2:_NAME] + name + (with_our_size(wire, end) if extended else wire[-4:])
         action = self.send(flight, now)
         if action is not None:
             client.places.taken += 1
@@ -214,7 +215,7 @@ class Flights:
                 pending[ident] = flight
                 flight.sent.append((channel, ident))
                 flight.retry_at = now + self._attempt
-                return channel.sink, _spelled(flight, server), None
+                return channel.sink, flight.wire if server.random_case else _spelled(flight, server), None
         return None
 
     def _repeat(self, flight: Flight, server: Server) -> Action | None:
