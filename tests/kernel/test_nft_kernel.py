@@ -308,6 +308,7 @@ async def test_a_set_of_the_users_may_lose_its_timeouts(sets):
     assert keys(USERS) == ["192.0.2.1"]
 
 
+@needs_linux(5, 12, "tables with an owner")
 async def test_a_table_that_belongs_to_another_program_is_named(sets):
     owner = Connection()
     owned = packing.new_table(USERS[:2])
