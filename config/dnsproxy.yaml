@@ -92,6 +92,9 @@ firewall:
   # Refused packets a second that each endpoint may report. Further ones are refused without an event.
   log_rate: 5
 
+# With {}, the pods of this node are endpoints, and policies come from the API server: docs/kubernetes.md.
+kubernetes: null
+
 limits:
   # Queries in flight. One client can take half of the places, never all. Further ones get SERVFAIL.
   queries: 16384
@@ -131,6 +134,8 @@ admin:
 metrics:
   # A loopback port for Prometheus and health checks, such as 127.0.0.1:9253. Off: no port opens by accident.
   listen: null
+  # Off: `listen` takes loopback addresses only, because metrics need no token.
+  public: false
   # Off: the number of metrics would grow with the number of clients.
   per_endpoint: false
 

@@ -291,8 +291,16 @@ class AdminSection(yamldoc.Model):
 class MetricsSection(yamldoc.Model):
     """The port for Prometheus and health checks."""
 
-    listen: Loopback | None = None
+    listen: Listener | None = None
+    public: bool = False
     per_endpoint: bool = False
+
+    @model_validator(mode="after")
+    def _private(self) -> Self:
+        if self.listen and not (self.public or ip_address(self.listen.address).is_loopback):
+            message = f"'{self.listen}' is no loopback address, such as 127.0.0.1:9353 or [::1]:9353"
+            raise FaultError(f"{message}; to let other machines read metrics, set metrics.public", "listen")
+        return self
 
 
 class WarmUpSection(yamldoc.Model):
@@ -334,10 +342,31 @@ class FirewallSection(yamldoc.Model):
     closed_at_boot: bool = False
     log_rate: Annotated[int, Field(ge=1, le=10_000)] = 5
 
+    _managed: bool = PrivateAttr(default=False)  # a source adds interfaces
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether the daemon keeps rules for others than this host."""
+        return bool(self.inside) or self._managed
+
     @property
     def governs(self) -> bool:
         """Whether the daemon keeps rules."""
-        return bool(self.inside) or self.host
+        return self.has_clients or self.host
+
+
+class KubernetesSection(yamldoc.Model):
+    """The node agent: the pods of this node are endpoints, and policies come from the API server."""
+
+    kubeconfig: FilePath | None = None
+    node: yamldoc.ObjectName | None = None
+    cluster_name: str = "default"
+    domain: yamldoc.ObjectName = "cluster.local"
+    unknown: Literal["hold", "allow"] = "hold"
+    cni_cache: FilePath | None = Path("/var/lib/cni/results")
+    interfaces: list[Interface] = Field(default=[])
+    networks: list[Range] = Field(default=[])
+    dns: list[Address] = Field(default=[])
 
 
 class LimitsSection(yamldoc.Model):
@@ -377,6 +406,7 @@ class Config(yamldoc.Model):
     zombies: ZombiesSection = yamldoc.empty()
     sets: SetsSection = yamldoc.empty()
     firewall: FirewallSection = yamldoc.empty()
+    kubernetes: KubernetesSection | None = None
     limits: LimitsSection = yamldoc.empty()
     state: StateSection = yamldoc.empty()
     warm_up: WarmUpSection = yamldoc.empty()
@@ -398,6 +428,7 @@ class Config(yamldoc.Model):
 
     @model_validator(mode="after")
     def _governable(self) -> Self:
+        self.firewall._managed = self.kubernetes is not None  # noqa: SLF001 - a part of these settings
         if not self.firewall.governs:
             return self
         if self.sets.backend == "show":

@@ -79,7 +79,8 @@ async def answer(
             app[LINK] = link
             await stack.enter_async_context(_serving(app, unix))
         if metrics is not None:
-            app = application(state, registry, health, _from_here)
+            private = ip_address(metrics.getsockname()[0]).is_loopback
+            app = application(state, registry, health, *([_from_here] if private else []))
             await stack.enter_async_context(_serving(app, metrics))
         await asyncio.Event().wait()
 

@@ -142,6 +142,8 @@ def sets_status(state: State) -> dict[str, Any]:
     found = state.manager.status()
     if found["state"] == SETS_ONLY and not state.sets.enforces:
         found["state"] = ONLY_SHOWN
+    elif found["state"] == "enforcing" and (gaps := state.plan.force.gaps):
+        found |= {"state": "not enforcing", "problem": "; ".join(gaps[:3])}
     elif found["state"] == "enforcing" and state.plan.policy.audits:
         found["state"] = AUDITING
     return found

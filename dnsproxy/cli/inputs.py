@@ -45,7 +45,7 @@ def load(found: Texts, given: Config | None) -> tuple[EndpointTable, Policy]:
 
     if given is None:
         return read(found)
-    inside, host = bool(given.firewall.inside), given.firewall.host
+    inside, host = given.firewall.has_clients, given.firewall.host
     return read(found, enforcement=given.policy.enforcement, inside=inside, host=host)
 
 

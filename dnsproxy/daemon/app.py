@@ -27,6 +27,7 @@ from dnsproxy.daemon import build, eventloop, logs
 from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.reload import Reloader
+from dnsproxy.daemon.sources import configured
 from dnsproxy.daemon.tasks import REFUSALS as REFUSALS  # noqa: PLC0414 - a released name
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
@@ -38,6 +39,7 @@ from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.warmup import WarmUp, targets
 from dnsproxy.sources.files import load_documents, no_documents, watched
 from dnsproxy.sources.rulebook import Rulebook
+from dnsproxy.sources.source import Observer
 from dnsproxy.state import journal
 from dnsproxy.state.storage import SharedStorage
 from dnsproxy.util import files
@@ -84,7 +86,7 @@ def run(config: Config, *, config_path: Path, take_over: bool = False) -> int:
 
 async def _serve(config: Config, path: Path, *, take_over: bool) -> None:
     async with AsyncExitStack() as stack:
-        _, serving = await _open(config, path, (), stack, take_over=take_over)
+        _, serving = await _open(config, path, configured(config), stack, take_over=take_over)
         await serving()
 
 
@@ -189,6 +191,9 @@ class Proxy:
         self.refused = RefusedConnections(self.plan, self.exchange.seen, config.firewall.log_rate)
         self._writer, self.events = build.make_events(config, self.exchange, self.refused, rules.grants)
         self._listeners = build.make_listeners(config, self.exchange, self.rules.owner, self._ports.server)
+        for source in sources:
+            if isinstance(source, Observer):
+                source.observe(self.exchange.seen)
         self._companions = Companions()
         self._firewall_tasks = (
             cast("Plane", firewall).companions(rules, self.plan, manager, self.refused) if firewall else {}

@@ -189,7 +189,7 @@ def make_plan(config: Config, force: InForce, caches: Caches) -> Plan:
     firewall = config.firewall
 
     def governs(endpoint: Endpoint) -> bool:
-        return firewall.host if endpoint.key == HOST_KEY else bool(firewall.inside)
+        return firewall.host if endpoint.key == HOST_KEY else firewall.has_clients
 
     return Plan(force, caches=caches, table=config.sets.table, governs=governs)
 

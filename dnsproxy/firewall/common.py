@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall import intercept
+from dnsproxy.firewall import intercept, managed
 from dnsproxy.firewall.chains import (
     ACCEPT,
     DROP,
@@ -141,7 +141,15 @@ def _originals() -> tuple[Rule, ...]:
 
 def _inside(settings: Settings) -> dict[str, Chain]:
     """Return the chains that see packets of clients."""
+    bridges = [managed.arrives(interface) for interface in settings.managed if interface.between_ports]
+    between_ports = (
+        *_accept("icmpv6 type", *_DISCOVERY, *_LISTENERS),
+        *_accept("meta l4proto", "igmp"),
+        _PICKED_UP,
+        (_goto("clients"),),
+    )
     forward = (
+        *((Mark(BRIDGED), bridge, _goto("between-ports")) for bridge in bridges),
         (Mark(BRIDGED), Match("meta oifkind", '"bridge"'), ACCEPT),
         *_on("oifname", settings, _PICKED_UP),
         *_on("iifname", settings, (_goto("clients"),)),
@@ -178,12 +186,16 @@ def _inside(settings: Settings) -> dict[str, Chain]:
         (*about_allowed, Match("icmp type", "destination-unreachable"), Match("icmp code", "4"), ACCEPT),
         (*about_allowed, Match("icmpv6 type", "packet-too-big"), ACCEPT),
         (_NEW, *_NOTE_ORIGINAL),
+        *managed.before_senders(settings.managed),
         (Lookup(("ether saddr",), MACS, verdicts=True),),
         *((Lookup((f"{ip} saddr",), CLIENTS[version], verdicts=True),) for version, ip in IP.items()),
+        *managed.strangers(settings.managed),
         (_goto("stranger"),),
     )
     return {
         "dnsproxy/forward": Chain(forward, hook=Hook("filter", "forward", _BEFORE_MANGLE)),
+        **({"dnsproxy/between-ports": Chain(between_ports)} if bridges else {}),
+        **({managed.CHAIN: managed.chain(settings.managed)} if settings.managed else {}),
         "dnsproxy/services": Chain(services),
         "dnsproxy/query": Chain((*borrowed, (ACCEPT,))),
         "dnsproxy/clients": Chain(clients),

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.firewall.chains import ACCEPT, Limit, Log, Lookup, Match, Verdict
 from dnsproxy.firewall.elements import PROTOCOLS, kind_text
-from dnsproxy.firewall.maps import network_sets
+from dnsproxy.firewall.maps import group_set, network_sets
 from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Anyone, Entity, Learned, Networks, Side, clauses
+from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import EVERY_KIND
 
 if TYPE_CHECKING:
@@ -64,17 +65,26 @@ def _peer(clause: Clause, kinds: tuple[SetKind, ...], protocols: frozenset[int])
     """Yield the ways in which a packet can match the peer of a clause."""
     # ICMP of the other family never matches, and nft would save such a rule without its family.
     impossible = {icmp.ICMP: 6, icmp.ICMPV6: 4}.get(clause.ports.protocol) if clause.ports else None
+    versions = [version for version in IP if version != impossible]
     match clause.peer:
         case Anyone():
             yield ()
+        case Group() as group:
+            port = ("meta l4proto", "th dport") if group.kind is Kind.SOCKETS else ()
+            yield from (_in_set(clause, version, group_set(group, version), *port) for version in versions)
+        case Entity(_, only) if clause.without:
+            away = Match("fib daddr type", "local", differs=True)
+            yield from ((*_without(clause, version), away) for version in versions if only in (0, version))
         case Entity(local, version):
             family = (Match("meta nfproto", f"ipv{version}"),) if version and not impossible else ()
             if version != impossible:
                 yield *family, Match("fib daddr type", "local", differs=not local)
         case Networks(peers):
-            for name in network_sets(peers):
-                if (version := int(name[-1])) != impossible:
-                    yield (Lookup((_address(version, clause.address_side),), name),)
+            yield from (
+                _in_set(clause, int(name[-1]), name)
+                for name in network_sets(peers)
+                if int(name[-1]) in versions
+            )
         case Learned():
             for kind in kinds:
                 name, address = f"ep.{{}}.{kind_text(*kind)}", _address(kind.version, clause.address_side)
@@ -82,6 +92,15 @@ def _peer(clause: Clause, kinds: tuple[SetKind, ...], protocols: frozenset[int])
                     yield from _port_lookups(name, kind.version, clause.port_side, protocols)
                 else:
                     yield (Lookup((address,), name),)
+
+
+def _in_set(clause: Clause, version: int, name: str, *port: str) -> Rule:
+    return Lookup((_address(version, clause.address_side), *port), name), *_without(clause, version)
+
+
+def _without(clause: Clause, version: int) -> Rule:
+    final = (_address(version, Side.FINAL),)
+    return tuple(Lookup(final, group_set(group, version), differs=True) for group in clause.without)
 
 
 def _port_lookups(name: str, version: int, side: Side, protocols: frozenset[int]) -> Iterator[Rule]:

@@ -21,6 +21,7 @@ from hashlib import blake2b
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.firewall import managed
 from dnsproxy.firewall.chains import (
     ACCEPT,
     DROP,
@@ -134,7 +135,9 @@ def chains(force: InForce, settings: Settings) -> dict[str, Chain]:
 
 def _inside(force: InForce, settings: Settings) -> dict[str, Chain]:
     interfaces = [Match("iifname", f'"{name}"') for name in settings.inside]
-    neighbour = Mark(_NEIGHBOUR), ACCEPT
+    elsewhere = (managed.arrives(bridge, differs=True) for bridge in settings.managed if bridge.between_ports)
+    neighbour: Rule = Mark(_NEIGHBOUR), *elsewhere, ACCEPT
+    free = [interface for interface in settings.managed if not interface.hold]
     entry = (
         rule for interface in interfaces for rule in _port_53(interface, Verdict("goto", "dnsproxy/dns"))
     )
@@ -146,7 +149,16 @@ def _inside(force: InForce, settings: Settings) -> dict[str, Chain]:
     )
     return {
         "dnsproxy/intercept": Chain(tuple(entry), hook=Hook("filter", "prerouting", _BEFORE_RAW)),
-        "dnsproxy/dns": Chain((neighbour, *_for_listeners(force), *senders, (_KEEP,))),
+        "dnsproxy/dns": Chain(
+            (
+                neighbour,
+                *_for_listeners(force),
+                *managed.before_senders(free),
+                *senders,
+                *managed.strangers(free),
+                (_KEEP,),
+            )
+        ),
         "dnsproxy/dns-invalid": Chain(
             (neighbour, *invalid), hook=Hook("filter", "prerouting", _AFTER_CONNTRACK)
         ),
@@ -200,7 +212,11 @@ def _listener(settings: Settings, version: int, *, own: bool) -> Redirect:
         address for address in addresses if (own or not address.is_loopback) and "%" not in str(address)
     ]
     if not reached:
-        return Redirect(settings.spare_port)
+        via = (address for interface in settings.managed for address in interface.via if not own)
+        return Redirect(
+            settings.spare_port,
+            next((address for address in via if ip_address(address).version == version), ""),
+        )
     if any(address.is_unspecified or str(address) in ("127.0.0.1", "::1") for address in reached):
         return Redirect(settings.port)
     return Redirect(settings.port, str(reached[0]))

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import sys
 from functools import lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
+from dnsproxy.firewall import elements as learned
 from dnsproxy.firewall.chains import block
 from dnsproxy.firewall.elements import VERSIONS
 from dnsproxy.rules.compiled import version_of
+from dnsproxy.rules.groups import Group, Kind, Members
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Peers
@@ -31,6 +34,11 @@ NEIGHBOURS = {version: f"dnsproxy/neighbours{version}" for version in VERSIONS}
 BOUND = {version: f"dnsproxy/bound{version}" for version in VERSIONS}
 BINDINGS = {version: f"dnsproxy/bindings{version}" for version in VERSIONS}
 _NEIGHBOUR_SETS = (MACHINES, *NEIGHBOURS.values(), *BOUND.values(), *BINDINGS.values())
+
+# The addresses of pods and containers that are bound to links, alone and with the numbers of their links.
+LINKED = {version: f"dnsproxy/linked{version}" for version in VERSIONS}
+LINKS = {version: f"dnsproxy/links{version}" for version in VERSIONS}
+_ADDRESS_GROUP, _SOCKET_GROUP = (f"dnsproxy/{kind.value}." for kind in (Kind.ADDRESSES, Kind.SOCKETS))
 
 # The kernel notes connections behind DNAT here, for events. Two maps lead from both ports after DNAT to the
 # original destination. Ports are not unique, so TRANSLATIONS confirms the result: it has the sender, the
@@ -76,7 +84,27 @@ def shape(name: str) -> Shape:
         return Shape((port, port), (value,), dynamic=True)
     if name in BINDINGS.values():
         return Shape((address, "ether_addr"))
-    return Shape((address,), interval=name not in _NEIGHBOUR_SETS)
+    if name in LINKS.values():
+        return Shape((address, "iface_index"))
+    if name.startswith(_SOCKET_GROUP):
+        return Shape((address, "inet_proto", port))
+    single = name in _NEIGHBOUR_SETS or name in LINKED.values() or name.startswith(_ADDRESS_GROUP)
+    return Shape((address,), interval=not single)
+
+
+def group_set(group: Group, version: int) -> str:
+    """Return the name of the set with a group's members of one family."""
+    return f"dnsproxy/{group.kind.value}.{group.name}.{version}"
+
+
+def group_sets(group: Group, members: Members) -> Iterator[tuple[str, Mapping[Key, str]]]:
+    """Yield the sets of a group, each with its elements."""
+    for version in VERSIONS:
+        if group.kind is Kind.NETWORKS:
+            keys = _ranges(member for member in members if member[0].version == version)
+        else:
+            keys = [(member, b"") for member in members if (len(member) < 16) == (version == 4)]
+        yield group_set(group, version), dict.fromkeys(keys, "")
 
 
 def neighbour_sets(
@@ -175,8 +203,10 @@ def key_text(name: str, key: Key) -> str:
         return first.hex(":")
     if name in BINDINGS.values():
         return f"{to_text(first[:-8])} . {first[-8:-2].hex(':')}"
+    if name in LINKS.values():
+        return f"{to_text(first[:-4])} . {int.from_bytes(first[-4:], sys.byteorder)}"
     if not shape(name).interval:
-        return to_text(first)
+        return learned.key_text(first)
     start = int.from_bytes(first)
     size = (int.from_bytes(after) if after else 1 << 8 * len(first)) - start
     if size & (size - 1) or start % size:

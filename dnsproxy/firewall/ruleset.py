@@ -20,11 +20,11 @@ proves nothing.)
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain as chained
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.firewall import common, intercept
+from dnsproxy.firewall import common, intercept, managed
 from dnsproxy.firewall.chains import (
     Chain,
     Hook,
@@ -32,17 +32,21 @@ from dnsproxy.firewall.chains import (
     block,
     chain_text,
 )
-from dnsproxy.firewall.elements import SetSpec, TableId, endpoint_set, key_types
+from dnsproxy.firewall.elements import VERSIONS, SetSpec, TableId, endpoint_set, key_types
 from dnsproxy.firewall.endpoint import endpoint_rules
 from dnsproxy.firewall.maps import (
     CLIENTS,
     DNS_MAPS,
+    LINKED,
+    LINKS,
     MACS,
     MAPS,
     ORIGINALS,
     Key,
     Owned,
     disjoint,
+    group_set,
+    group_sets,
     key_text,
     map_text,
     neighbour_sets,
@@ -55,6 +59,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.groups import Group, Members
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.snapshot import InForce
 
@@ -86,6 +91,7 @@ class Firewall:
     maps: Mapping[str, Mapping[Key, str]] = field(default_factory=lambda: {name: {} for name in MAPS})
     shares: Mapping[Endpoint, Share] = field(default_factory=dict, compare=False)
     grants: object = field(default=None, compare=False)
+    peers: Mapping[Group, Members] = field(default_factory=dict, compare=False)
 
 
 class Change(NamedTuple):
@@ -127,6 +133,8 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
 
     `former` is the last one for the same settings. It spares the work for endpoints that have not changed.
     """
+    names = dict.fromkeys((*settings.inside, *(interface.name for interface in force.interfaces)))
+    settings = replace(settings, inside=tuple(names), managed=force.interfaces)
     if not (settings.inside or settings.host):
         return Firewall(settings.table)
     policy, grants = force.policy, force.policy.timed
@@ -152,7 +160,21 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     dns_of = {shares[endpoint].name: name for endpoint, (name, _) in dns.items()}
     for name, twin in DNS_MAPS.items():
         maps[twin] = {key: dns_of[chain] for key, chain in maps[name].items()}
-    return Firewall(settings.table, chains, {**maps, **opened}, shares, grants)
+    opened.update(_peer_sets(force.peers, former))
+    if settings.managed:
+        opened.update(managed.link_sets(endpoints))
+    return Firewall(settings.table, chains, {**maps, **opened}, shares, grants, force.peers)
+
+
+def _peer_sets(
+    peers: Mapping[Group, Members], former: Firewall | None
+) -> Iterator[tuple[str, Mapping[Key, str]]]:
+    for group, members in peers.items():
+        if former is not None and former.peers.get(group) is members:
+            names = (group_set(group, version) for version in VERSIONS)
+            yield from ((name, former.maps[name]) for name in names)
+        else:
+            yield from group_sets(group, members)
 
 
 def _share(policy: Policy, endpoint: Endpoint, log_rate: int) -> Share:
@@ -180,7 +202,11 @@ def bridged(firewall: Firewall) -> Firewall:
     if "dnsproxy/forward" not in firewall.chains:
         return Firewall(table, maps={})
     chain = Chain(((Mark(common.BRIDGED, sets=True),),), hook=Hook("filter", "forward", -200))
-    return Firewall(table, {"dnsproxy/bridged": chain, **intercept.BRIDGE_CHAINS}, {})
+    chains = {"dnsproxy/bridged": chain, **intercept.BRIDGE_CHAINS}
+    if managed.CHAIN not in firewall.chains:
+        return Firewall(table, chains, {})
+    links = {name: firewall.maps[name] for name in (*LINKED.values(), *LINKS.values())}
+    return Firewall(table, chains | {managed.CHAIN: managed.BRIDGE_CHAIN}, links)
 
 
 def chain_name(endpoint: Endpoint) -> str:
@@ -253,7 +279,7 @@ def _missing_elements(some: Firewall, others: Firewall) -> list[tuple[str, Key]]
     return [
         (name, key)
         for name, elements in some.maps.items()
-        if elements != (known := others.maps.get(name, elements))
+        if elements is not (known := others.maps.get(name, elements)) and elements != known
         for key, chain in elements.items()
         if known.get(key) != chain
     ]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from dnsproxy.firewall.elements import TableId
+    from dnsproxy.rules.endpoints import ManagedInterface
 
 EVENTS = 5  # refused packets a second that an endpoint may report
 # Below 1024, so that no ordinary user can take them while the proxy is down.
@@ -34,3 +35,4 @@ class Settings:
     server_port: int = SERVER_PORT
     spare_port: int = SPARE_PORT
     resolver_users: tuple[int, ...] = ()
+    managed: tuple[ManagedInterface, ...] = ()  # those of `inside` that sources have added

@@ -144,9 +144,11 @@ def _readable(timeout: float, *sockets: socket.socket) -> bool:
     return bool(poll.poll(timeout * 1000))
 
 
-def dump(reader: socket.socket, kind: int, octets: int) -> Iterator[tuple[bytes, dict[int, bytes]]]:
+def dump(
+    reader: socket.socket, kind: int, octets: int, filters: bytes = b""
+) -> Iterator[tuple[bytes, dict[int, bytes]]]:
     """Ask the kernel for a whole table of rtnetlink(7); yield each entry as head and attributes."""
-    reader.send(netlink.message(Request(kind, DUMP, 0, bytes(octets - 4)), 1))
+    reader.send(netlink.message(Request(kind, DUMP, 0, bytes(octets - 4) + filters), 1))
     while True:
         for message in messages(reader.recv(_DATAGRAM)):
             if message.kind in (DONE, ERROR):

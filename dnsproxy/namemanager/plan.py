@@ -224,6 +224,8 @@ class Plan:
 
     def permits(self, grants: Grants, address: bytes) -> bool:
         """Tell whether a name may have an address: a public one, or one in a range that a rule permits."""
+        if grants.guarded:
+            return bool(self._covering(grants, address))
         return (
             ip.is_public(address)
             or _inside(address, self.force.private)
@@ -239,18 +241,27 @@ class Plan:
                 grant for grant in place.view.grants(name).grants if anywhere or _inside(address, grant.cidrs)
             )
 
+    def _covering(self, grants: Grants, address: bytes) -> tuple[int, ...]:
+        """Return the positions of the grants that open an address."""
+        anywhere, inner = ip.is_public(address) or _inside(address, self.force.private), ip.judged(address)
+        return tuple(
+            at
+            for at, grant in enumerate(grants.grants)
+            if (anywhere or _inside(address, grant.cidrs))
+            and not any(group.has(form) for group in grant.never for form in {address, inner})
+        )
+
     def _permitted(self, place: Place, grants: Grants, addresses: Iterable[bytes]) -> dict[bytes, Slots]:
         """Return the addresses that a name may have, each with the elements that it opens for an endpoint."""
-        if len(sizes := set(map(len, addresses))) == 1 and all(map(ip.is_public, addresses)):  # nearly always
+        sizes = set(map(len, addresses))
+        if len(sizes) == 1 and all(map(ip.is_public, addresses)) and not grants.guarded:  # nearly always
             return dict.fromkeys(addresses, place.slots(grants, 4 if 4 in sizes else 6))
         found: dict[bytes, Slots] = {}
         for address in addresses:
             version = 4 if len(address) == 4 else 6
-            if ip.is_public(address) or _inside(address, self.force.private):
+            if not grants.guarded and (ip.is_public(address) or _inside(address, self.force.private)):
                 found[address] = place.slots(grants, version)
-            elif covering := tuple(
-                at for at, each in enumerate(grants.grants) if _inside(address, each.cidrs)
-            ):
+            elif covering := self._covering(grants, address):
                 found[address] = place.slots(grants, version, covering)
         return found
 

@@ -92,6 +92,9 @@ FIELDS = {
     "meta l4proto": Field("meta", {"key": 16}, 1, values=_PROTOCOLS),
     "meta pkttype": _meta(19, 1, host=0, other=3),
     "meta skuid": _meta(10, 4, little=True),
+    "iif": _meta(4, 4, little=True),
+    "meta protocol": _meta(1, 2, ip=0x0800, ip6=0x86DD),
+    "meta iifkind": _meta(26, 16),
     "meta oifkind": _meta(27, 16),
     "ether saddr": _header(0, 6, 6, ("meta iiftype", "ether")),
     "ip saddr": _header(1, 12, 4, _IP),
@@ -161,6 +164,8 @@ def _program(rule: Rule, endpoint: str) -> Iterator[Tree]:
     known: set[tuple[str, str]] = set()
     for statement in rule:
         fields = (statement.field,) if isinstance(statement, Match) else ()
+        if fields == ("meta protocol",):  # in a table of the family "bridge", this tells the family
+            known |= {_IP, _IP6}
         for name in statement.fields if isinstance(statement, Lookup) else fields:
             for needed in field(name).needs:
                 if needed not in known:

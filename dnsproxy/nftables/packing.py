@@ -62,6 +62,7 @@ _MAP_KEYS = {
     "ipv6_addr": (8, 16),
     "inet_proto": (12, 1),
     "inet_service": (13, 2),
+    "iface_index": (20, 4),
     "verdict": (0xFFFFFF00, 16),
 }
 _FLAGS = {

@@ -89,7 +89,10 @@ class NftFirewall:
         Between two transactions the sets have their turn, so that no answer waits for a thousand endpoints.
         Only one call may run at a time.
         """
-        steps = chained(self._bridges.follow(ruleset.bridged(wanted)), self._main.follow(wanted))
+        bridged = ruleset.bridged(wanted)
+        tables = [self._bridges.follow(bridged), self._main.follow(wanted)]
+        # The link of a reused address counts last: until then, the address leads to its former owner's chain.
+        steps = chained(*(reversed(tables) if bridged.maps and self._bridges.has_chains else tables))
         while await self._sets.run(next, steps, wanted) is not wanted:
             pass
 
@@ -123,6 +126,11 @@ class _Table:
         self._connection = connection
         self._maps = maps
         self._there: Firewall | None = None
+
+    @property
+    def has_chains(self) -> bool:
+        """Whether the kernel may have chains in it."""
+        return self._there is None or bool(self._there.chains)
 
     def claim(self) -> bool:
         """Make the table ours; tell whether the kernel keeps it."""

@@ -366,7 +366,7 @@ class Exchange:
         sink: Sink,
         peer: Any,  # noqa: ANN401 - the sink alone knows its peers
     ) -> bool:
-        """Judge a query later if its endpoint depends on a MAC address that is not known yet."""
+        """Judge a query later if its endpoint depends on a MAC address, or on a source that is late."""
         source = client.source
 
         def judge(now: float) -> None:
@@ -375,7 +375,8 @@ class Exchange:
                 to, reply, whom = action
                 to.send(reply, whom)
 
-        return self._force.endpoints.depends_on_machine(source) and self._ask_machine(source, judge)
+        may_come = self._force.endpoints.depends_on_machine(source) or bool(self._force.interfaces)
+        return may_come and self._ask_machine(source, judge)
 
     def _denial(self, client: Client, wire: bytes, end: int) -> bytes:
         if client.view is None:

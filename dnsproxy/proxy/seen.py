@@ -10,13 +10,14 @@ state on disk has a row for each endpoint (`state/journal.py` takes them), so it
 from __future__ import annotations
 
 import json
+from math import inf
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grants, Verdict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 
 KEPT: Final = 7 * 86_400.0  # seconds since an entry was seen last
 ENTRIES: Final = 1_000  # names of an endpoint, and as many connections; up to twice as many for a while
@@ -109,19 +110,23 @@ class Seen:
     """The memories of all endpoints, by key."""
 
     def __init__(self, entries: int = ENTRIES, endpoints: int = ENDPOINTS) -> None:
+        # Tells whether a name, beside an endpoint's other ones, is noise that no policy needs.
+        self.hides: Callable[[bytes, Container[bytes]], bool] = lambda _name, _others: False
         self._entries = entries
         self._endpoints = endpoints
         self._memories: dict[str, Memory] = {}
         self._gone: set[str] = set()  # endpoints whose rows have to leave the disk
 
-    def names(self, endpoint: str) -> list[SeenName]:
+    def names(self, endpoint: str, since: float = -inf) -> list[SeenName]:
         """Return the names that an endpoint asked for against its policy, the last one first.
 
         Names under `invalid` never exist (RFC 6761), so no policy needs them. `dnsproxy doctor` asks for one.
         """
         memory = self._memories.get(endpoint)
         entries = [] if memory is None else memory.names.entries()
-        return [each for each in entries if not each.name.endswith(INVALID)]
+        asked = {entry.name for entry in entries}
+        recent = (entry for entry in entries if entry.last >= since and not entry.name.endswith(INVALID))
+        return [entry for entry in recent if not self.hides(entry.name, asked)]
 
     def connections(self, endpoint: str) -> list[SeenConnection]:
         """Return the connections that an endpoint tried to make against its policy, the last one first."""

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.rules import icmp
 from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.groups import Group
 from dnsproxy.rules.peers import Connections, merged
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ class Learned:
     """The addresses that the endpoint's names have opened, each with the ports of its grants."""
 
 
-Peer: TypeAlias = Anyone | Entity | Networks | Learned
+Peer: TypeAlias = Anyone | Entity | Networks | Group | Learned
 GrantsOf: TypeAlias = "Callable[[bytes], Iterable[Grant]]"  # the grants that have opened an address
 
 _ENTITIES: Final = {
@@ -106,7 +107,10 @@ _ENTITIES: Final = {
 
 
 class Clause(NamedTuple):
-    """Allow or deny some ports (None: all packets) of one peer. `access` is where it comes from."""
+    """Allow or deny some ports (None: all packets) of one peer. `access` is where it comes from.
+
+    It does not match if the final address is in one of the groups `without`.
+    """
 
     allows: bool
     peer: Peer
@@ -114,6 +118,7 @@ class Clause(NamedTuple):
     address_side: Side = Side.FINAL
     port_side: Side = Side.FINAL
     access: Access | None = None
+    without: tuple[Group, ...] = ()
 
 
 class Decision(NamedTuple):
@@ -162,11 +167,20 @@ def clauses(connections: Connections) -> Iterator[Clause]:
 
 def _clauses(access: Access, *, allows: bool) -> Iterator[Clause]:
     for peer, sides in _peers(access.peers):
+        without = access.peers.cluster if _is_external(peer) else ()
+        # Whoever may make a Service could map an allowed port to any other port of a pod.
+        by_original_port = not isinstance(peer, Group) or peer.virtual
         for ports in (None,) if access.every_port else access.ports:
             for side in sides:
-                yield Clause(allows, peer, ports, side, Side.FINAL, access)
-            if ports and ports.protocol in PROTOCOLS.values() and not ports.is_whole:
-                yield Clause(allows, peer, ports, sides[-1], Side.ORIGINAL, access)
+                yield Clause(allows, peer, ports, side, Side.FINAL, access, without)
+            if by_original_port and ports and ports.protocol in PROTOCOLS.values() and not ports.is_whole:
+                yield Clause(allows, peer, ports, sides[-1], Side.ORIGINAL, access, without)
+
+
+def _is_external(peer: Peer) -> bool:
+    if isinstance(peer, Group):
+        return peer.external
+    return not peer.local if isinstance(peer, Entity) else isinstance(peer, Networks)
 
 
 def _peers(peers: Peers) -> Iterator[tuple[Peer, tuple[Side, ...]]]:
@@ -178,6 +192,8 @@ def _peers(peers: Peers) -> Iterator[tuple[Peer, tuple[Side, ...]]]:
         yield _ENTITIES[name], (Side.FINAL,)
     if peers.networks:
         yield Networks(peers), (Side.FINAL, Side.ORIGINAL)
+    for group in peers.groups:
+        yield group, tuple(Side) if group.virtual else (Side.FINAL,)
 
 
 def decide(connections: Connections, flow: Flow, grants_of: GrantsOf = lambda _: ()) -> Decision:
@@ -205,4 +221,8 @@ def _matching(clause: Clause, flow: Flow, grants_of: GrantsOf) -> Rule | None:
         )
     if clause.ports is not None and not (port and clause.ports.has(*port)):
         return None
-    return clause.access.rule if clause.access and clause.peer.has(address, local=flow.local) else None
+    if clause.access is None or any(group.has(destinations[Side.FINAL].address) for group in clause.without):
+        return None
+    if isinstance(clause.peer, Group):
+        return clause.access.rule if clause.peer.has(address, port) else None
+    return clause.access.rule if clause.peer.has(address, local=flow.local) else None

@@ -172,6 +172,7 @@ KINDS: dict[str, tuple[str, type[PolicyObject]]] = {
     "CiliumNetworkPolicy": ("cilium.io/v2", CiliumNetworkPolicy),
     "CiliumClusterwideNetworkPolicy": ("cilium.io/v2", CiliumClusterwideNetworkPolicy),
 }
+CLUSTER_VERSION = "policy.dnsproxy/v1"  # of an EgressPolicy in a cluster, where a group needs a dot
 # These are read by dyndns/documents.py from the same texts.
 DYNDNS = "dyndns.contrib.strato.com/"
 DYNDNS_KINDS = ("Domain", "Secret")
@@ -221,6 +222,6 @@ def _checked(document: Document, kind: object, version: object) -> PolicyObject:
     if not isinstance(kind, str) or kind not in KINDS:
         raise DocumentError([document.problem(("kind",), f"unknown kind {kind!r}; {known}")])
     expected, model = KINDS[kind]
-    if version != expected:
+    if version != expected and (model, version) != (EgressPolicy, CLUSTER_VERSION):
         raise DocumentError([document.problem(("apiVersion",), f"expected {expected} for the kind {kind}")])
     return check(document, model)

@@ -45,6 +45,7 @@ class Endpoint:
     file: str = ""  # of its document
     source: str = "files"
     managed: bool = False  # a pod or a container: without a policy, it notices nothing
+    links: tuple[int, ...] = ()  # the numbers of the veths that it sends through; none: any
     key: str = field(init=False)  # `namespace/name`, unique
 
     def __post_init__(self) -> None:
@@ -71,6 +72,19 @@ class Endpoint:
         if self.macs or HOST_LABEL in self.labels:
             return 4, 6
         return tuple(sorted({prefix.version for prefix in self.prefixes}))
+
+
+class ManagedInterface(NamedTuple):
+    """An interface with pods or containers behind it; `veth*` means all that begin so. It may come later.
+
+    With `hold`, an unknown sender waits; without, it is free. With `between_ports`, policies count also
+    between two ports of this bridge. DNS is redirected to the addresses `via`: a veth may have none itself.
+    """
+
+    name: str
+    hold: bool = True
+    between_ports: bool = False
+    via: tuple[str, ...] = ()
 
 
 def built_in_host() -> Endpoint:

@@ -14,6 +14,8 @@ from dnsproxy.wire.addresses import Network, inside
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from dnsproxy.rules.groups import Group
+
 ENTITIES = ("host", "world", "world-ipv4", "world-ipv6")  # the world is every address but those of this host
 
 
@@ -38,10 +40,12 @@ class Peers:
     networks: tuple[tuple[Network, tuple[Network, ...]], ...] = ()  # (prefix, without these)
     entities: tuple[str, ...] = ()
     opaque: bool = False  # there are peers whose addresses only a cluster knows
+    groups: tuple[Group, ...] = ()
+    cluster: tuple[Group, ...] = ()  # what the networks, the world and external groups leave out
 
     def __hash__(self) -> int:
         """Spare a hash of thousands of networks; equal peers have as many."""
-        return hash((self.anyone, len(self.networks), self.entities, self.opaque))
+        return hash((self.anyone, len(self.networks), self.entities, self.opaque, self.groups))
 
     def covers(self, server: bytes | None) -> bool | None:
         """Tell whether a DNS server is among the peers; None if its address does not decide that.
@@ -52,15 +56,25 @@ class Peers:
             return True
         if server is None:
             whole = any(network.prefixlen == 0 and not without for network, without in self.networks)
-            return True if whole else (None if self != NOBODY else False)
+            return (
+                True if (whole and not self.cluster) or self.has_dns else (None if self != NOBODY else False)
+            )
         return any(
             inside(server, (network,)) and not inside(server, without) for network, without in self.networks
         )
 
+    @property
+    def has_dns(self) -> bool:
+        """Whether the cluster's DNS server is among the peers."""
+        return any(group.has_dns for group in self.groups)
+
     def has(self, address: bytes, *, local: bool) -> bool:
         """Tell whether an address is among the peers; `local`: it is one of this host."""
         known = ("host",) if local else ("world", f"world-ipv{4 if len(address) == 4 else 6}")
-        return self.covers(address) is True or not set(known).isdisjoint(self.entities)
+        groups = [group for group in self.groups if group.has(address)]
+        if any(group.has(address) for group in self.cluster):
+            return any(not group.external for group in groups) or (local and "host" in self.entities)
+        return bool(groups) or self.covers(address) is True or not set(known).isdisjoint(self.entities)
 
     def __str__(self) -> str:
         """Return the peers for people, at most four of them."""
@@ -71,6 +85,7 @@ class Peers:
         )
         told = [
             *self.entities,
+            *(group.text for group in self.groups),
             *(f"{network}{more}" for (network, _), more in zip(self.networks, excepted, strict=True)),
         ]
         return ", ".join(told[:4]) + (f" and {len(told) - 4} more" if len(told) > 4 else "")
@@ -103,7 +118,7 @@ class Access:
         """Tell whether this is about every peer, of both families."""
         networks = self.peers.networks
         whole = {network.version for network, without in networks if not (network.prefixlen or without)}
-        return self.peers.anyone or whole == {4, 6}
+        return self.peers.anyone or (whole == {4, 6} and not self.peers.cluster)
 
     def denies_server(self, server: bytes | None) -> bool:
         """Tell whether this denial is about a DNS server; None is this proxy.
@@ -111,18 +126,18 @@ class Access:
         A denial of port 53 to all networks means "no outside DNS", and leaves the proxy alone.
         """
         if server is None:
-            return self.peers.anyone or (self.unconditional and self.every_port)
+            return self.peers.anyone or self.peers.has_dns or (self.unconditional and self.every_port)
         return self.peers.covers(server) is True
 
 
 def merged(found: Iterable[Access]) -> tuple[Access, ...]:
     """Return one access for all that have the same ports."""
-    peers: dict[tuple[PortRange, ...], list[Access]] = {}
+    peers: dict[tuple[tuple[PortRange, ...], tuple[Group, ...]], list[Access]] = {}
     for each in found:
-        peers.setdefault(each.ports, []).append(each)
+        peers.setdefault((each.ports, each.peers.cluster), []).append(each)
     return tuple(
         Access(those[0].rule, ports, _union(each.peers for each in those), tuple(those))
-        for ports, those in peers.items()
+        for (ports, _), those in peers.items()
     )
 
 
@@ -133,6 +148,8 @@ def _union(peers: Iterable[Peers]) -> Peers:
         tuple(network for each in known for network in each.networks),
         tuple(entity for entity in ENTITIES if any(entity in each.entities for each in known)),
         any(each.opaque for each in known),
+        tuple(dict.fromkeys(group for each in known for group in each.groups)),
+        next(iter(known)).cluster,
     )
 
 

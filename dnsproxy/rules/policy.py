@@ -69,6 +69,10 @@ class Grants:
     grants: tuple[Grant, ...] = ()
     cnames: bool = False
     open: dict[str, set[bytes]] = field(default_factory=dict)
+    guarded: bool = field(init=False)  # a grant keeps some addresses closed, even public ones
+
+    def __post_init__(self) -> None:
+        self.guarded = any(grant.never for grant in self.grants)
 
 
 @dataclass(eq=False, slots=True)

@@ -102,4 +102,4 @@ def _may_be_proxy(peers: Peers) -> bool:
 
 
 def _in_cluster(peers: Peers) -> bool:
-    return peers.opaque
+    return peers.opaque or peers.has_dns

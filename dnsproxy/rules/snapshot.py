@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from dnsproxy.wire.addresses import is_own, is_public, judged
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
-    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface
+    from dnsproxy.rules.groups import Group, Members
     from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import Network
 
@@ -52,6 +53,9 @@ class InForce:
     private: tuple[Network, ...] = ()
     dns_servers: frozenset[bytes] = frozenset()  # of the cluster or the container engine
     dns: DnsSettings = DnsSettings()
+    interfaces: tuple[ManagedInterface, ...] = ()
+    peers: Mapping[Group, Members] = field(default_factory=dict)
+    gaps: tuple[str, ...] = ()  # why packets of an endpoint with a policy can go around the firewall
 
     def is_local(self, address: bytes) -> bool:
         """Tell whether an address is one of this host."""

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import lru_cache
 from itertools import chain
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from dnsproxy.rules.cilium import CiliumNetworkPolicy, DefaultDeny
 from dnsproxy.rules.documents import Allow, EgressPolicy
@@ -29,7 +29,7 @@ from dnsproxy.util.yamldoc import path_text
 from dnsproxy.wire.addresses import DNS_PORT, Network
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.errors import Problem
     from dnsproxy.rules.cilium import (
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     )
     from dnsproxy.rules.documents import Object
     from dnsproxy.rules.fields import Requirement
+    from dnsproxy.rules.groups import Group
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.util.yamldoc import Path
 
@@ -67,6 +68,7 @@ class Grant:
     sets: tuple[str, ...]
     cidrs: tuple[Network, ...]
     until: int = 0
+    never: tuple[Group, ...] = ()  # addresses that stay closed, public or not
 
 
 class Reach(Enum):
@@ -129,6 +131,11 @@ class Statement:
     allow_line: int = 0
     source: str = "files"
 
+    @property
+    def refuses(self) -> bool:
+        """Whether it may refuse something to the endpoints that it selects."""
+        return not self.audit and (self.default_deny or bool(self.denials))
+
     def selects(self, endpoint: Endpoint, labels: Labels, host: Endpoint) -> bool:
         """Tell whether the statement selects an endpoint. `labels` are those of `labels_of`."""
         if self.source not in ("files", endpoint.source):
@@ -162,7 +169,23 @@ def labels_of(endpoint: Endpoint) -> Labels:
     return found
 
 
-def holds(requirement: Requirement, labels: Labels) -> bool:
+class Term(NamedTuple):
+    """A requirement as a plain value."""
+
+    key: str
+    operator: str
+    values: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        values = ",".join(self.values)
+        return (
+            f"{self.key}={values}"
+            if self.operator == "In"
+            else f"{self.key} {self.operator} {values}".strip()
+        )
+
+
+def holds(requirement: Requirement | Term, labels: Labels) -> bool:
     """Tell whether labels meet one requirement. As in Kubernetes, a missing key meets NotIn."""
     values = labels.get(requirement.key, ())
     match requirement.operator:
@@ -187,7 +210,7 @@ def statements(objects: Iterable[Object]) -> tuple[list[Statement], list[Problem
         if isinstance(source.model, EgressPolicy):
             found.append(_native(_PolicyReader(source, notes), source.model))
         elif isinstance(source.model, CiliumNetworkPolicy):
-            found += _CiliumReader(source, notes).statements(source.model)
+            found += CiliumReader(source, notes).statements(source.model)
     return found, notes
 
 
@@ -267,7 +290,7 @@ def _dns_rules(
 # --- Cilium's documents to statements
 
 
-class _CiliumReader(_PolicyReader):
+class CiliumReader(_PolicyReader):
     """Reads one Cilium document."""
 
     __slots__ = ()
@@ -278,7 +301,27 @@ class _CiliumReader(_PolicyReader):
         found = self.source.document.problem(path, "")
         return Rule(title, found.path, "*", found.file, found.line, cnames, found.column)
 
+    def peers(self, path: Path, rule: EgressPeers) -> Peers:
+        """Return the peers of a rule."""
+        del path
+        return _peers(rule)
+
+    def named_port(self, path: Path, port: PortProtocol, peers: Peers) -> Peers:
+        """Return the addresses, with their ports, that have a port of this name among some peers."""
+        del port, peers
+        self.unenforced((*path, "port"), "a named port has a number in a cluster only")
+        return NOBODY
+
+    def _named_ports(self, path: Path, entries: Sequence[Ports] | None, peers: Peers) -> Iterator[Access]:
+        for place, entry in enumerate(entries or ()):
+            for number, port in enumerate(entry.ports or ()):
+                if port.number is None and not entry.narrowing():
+                    named = self.named_port((*path, "toPorts", place, "ports", number), port, peers)
+                    if named != NOBODY:
+                        yield Access(replace(self.everything(path), text=str(named)), EVERY_PORT, named)
+
     def listed(self, path: Path, entries: list[DnsRule]) -> list[tuple[Pattern, Rule]]:
+        """Return the pattern and the rule of each entry of a list of names."""
         cnames = self.source.model.metadata.cname_targets
         rules = self.rules(path, ((each.names.written, cnames) for each in entries))
         return [(each.names, rule) for each, rule in zip(entries, rules, strict=True)]
@@ -329,7 +372,7 @@ class _CiliumReader(_PolicyReader):
         if _needs_authentication(rule):
             self.unenforced((*path, "authentication"), "it cannot be checked, so this rule opens nothing")
             return
-        peers = _peers(rule)
+        peers = self.peers(path, rule)
         for place, entry in enumerate(rule.to_ports or ()):
             dns = self._entry((*path, "toPorts", place), entry, peers, named=rule.to_fqdns is not None)
             if dns is not None:
@@ -339,6 +382,7 @@ class _CiliumReader(_PolicyReader):
             statement.dns_rules.append(DnsRules(peers, EVERY_PORT, None, self.everything(path), reason))
         if rule.to_fqdns is None:
             self._open_peers(path, rule, peers, statement)
+        statement.opened += self._named_ports(path, rule.to_ports, peers)
         ports = _open_ports(rule)
         if rule.to_fqdns and (ports is None or ports):
             names = self.listed((*path, "toFQDNs"), rule.to_fqdns)
@@ -383,7 +427,8 @@ class _CiliumReader(_PolicyReader):
             self.note(path, "neither peers nor ports: it denies nothing")
         else:
             ports = tuple(each for entry in rule.to_ports or () for each in entry.ranges())
-            peers = _peers(rule)
+            peers = self.peers(path, rule)
+            statement.denials += self._named_ports(path, rule.to_ports, peers)
             statement.denials.append(
                 Access(
                     replace(self.everything(path), text=str(peers)),
@@ -403,7 +448,14 @@ class _CiliumReader(_PolicyReader):
             self.note((*path, "icmps"), "no types: it opens nothing")
         filled = next((key for key, value in rule.peers().items() if value), None)
         entries = rule.to_ports or []
-        if filled and any(map(_about_dns, entries)) and _peers(rule).covers(None) is None:
+        peers = self.peers(path, rule)
+        named = any(network.num_addresses == 1 for network, _ in peers.networks)
+        if (
+            filled
+            and any(map(_about_dns, entries))
+            and peers.covers(None) is None
+            and not (named or peers.groups or peers.cluster)
+        ):
             self.unenforced(
                 (*path, filled), "it selects the DNS server; that is ours, so it counts as matching"
             )
@@ -419,8 +471,8 @@ class _CiliumReader(_PolicyReader):
 
     def _note_port(self, path: Path, port: PortProtocol, *, wide: bool) -> None:
         if port.number is None:
-            self.unenforced((*path, "port"), "a named port has a number in a cluster only")
-        elif not port.ranges() or (wide and not port.protocols):
+            return
+        if not port.ranges() or (wide and not port.protocols):
             self.unenforced((*path, "protocol"), "this protocol has no ports to open")
         elif wide and _open_port(port) == frozenset():
             self.unenforced(

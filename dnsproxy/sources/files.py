@@ -47,7 +47,7 @@ def load_documents(config: Config) -> Loaded:
     endpoints, policy = load(
         policies,
         enforcement=config.policy.enforcement,
-        inside=bool(config.firewall.inside),
+        inside=config.firewall.has_clients,
         host=config.firewall.host,
     )
     return Loaded(endpoints, policy, records, (*policy.notes, *records.notes))

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.rules.endpoints import EndpointTable, conflicts
+from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface, conflicts
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.snapshot import DnsSettings, InForce
 from dnsproxy.sources import files
 from dnsproxy.sources.api import ApiSource
 from dnsproxy.sources.grants import TimedGrants
 from dnsproxy.sources.source import Contribution, memo_key
+from dnsproxy.sources.strangers import HeldQueries
 from dnsproxy.util import times
 
 if TYPE_CHECKING:
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.groups import Group, Members
     from dnsproxy.sources.files import Loaded
     from dnsproxy.sources.source import Source
     from dnsproxy.state.keeper import Keeper
@@ -59,11 +62,14 @@ class ProxyEnforcer:
     def __init__(self, exchange: Exchange, manager: NameManager) -> None:
         self._exchange = exchange
         self._manager = manager
+        self._force: InForce | None = None
 
     def apply(self, force: InForce) -> None:
         """Follow new rules at once."""
+        former, self._force = self._force, force
         self._manager.enforce(force)
-        self._exchange.enforce(force)
+        if former is None or replace(former, peers=force.peers) != force:  # peers change no reply
+            self._exchange.enforce(force)
 
     async def applied(self, *, elements: bool) -> None:
         """Return when the kernel has the rules."""
@@ -106,6 +112,7 @@ class Rulebook:
         self._awaited: set[str] = set()  # sources that had nothing to restore
         self._unstored: set[str] = set()
         self._outdated = False  # a contribution is newer than `force`
+        self._held = HeldQueries()
         self._enforcer: Enforcer | None = None
         self._keeper: Keeper | None = None
         self.force = self._made(loaded.policy)  # may already learn of neighbours
@@ -151,18 +158,23 @@ class Rulebook:
         self._published.add(name)
         if contribution == former and name not in self._awaited:
             return
+        peers_alone = replace(former, peers=contribution.peers) == contribution and name not in self._awaited
         self._awaited.discard(name)
-        self._outdated = True
         if contribution.snapshot is not None:
             self._unstored.add(name)
-        policies_changed = contribution.policies != former.policies
-        if policies_changed or contribution.endpoints != former.endpoints:
+        if peers_alone and not self._outdated:
+            self._apply(replace(self.force, peers=self._peers()))
+        else:
+            self._outdated = True
             await self._store(name)  # first, so that a crash frees nobody whom the kernel has restricted
-        await asyncio.sleep(0)  # changes that arrive together are applied together
-        if self._outdated:
-            self._hand_over()
+            await asyncio.sleep(0)  # changes that arrive together are applied together
+            if self._outdated:
+                self._hand_over()
         if self._enforcer is not None:
-            await self._enforcer.applied(elements=policies_changed)
+            await self._enforcer.applied(elements=False)
+            self._held.release_known(self.force.endpoints)
+            if contribution.policies != former.policies:
+                await self._enforcer.applied(elements=True)
 
     async def keep_stored(self) -> None:
         """Store the snapshots that `publish` has left for later."""
@@ -249,14 +261,36 @@ class Rulebook:
             section.strip_private,
             tuple(section.private),
             dns=self._dns,
+            interfaces=tuple(self._interfaces(policy)),
+            peers=self._peers(),
+            gaps=tuple(gap for contribution in contributions for gap in contribution.gaps),
             dns_servers=frozenset().union(*(contribution.dns_servers for contribution in contributions)),
         )
 
-    def _hand_over(self, compiled: Policy | None = None) -> None:
-        former, self.force = self.force, self._made(compiled or self.force.policy)
-        self._outdated = False
+    def _peers(self) -> dict[Group, Members]:
+        return dict(
+            entry for contribution in self._contributions.values() for entry in contribution.peers.items()
+        )
+
+    def _interfaces(self, policy: Policy) -> Iterator[ManagedInterface]:
+        """Yield the interfaces of the sources. Nobody waits there unless a policy could refuse something."""
+        by_files = policy.enforcement == "always" or any(
+            statement.refuses for statement in self._loaded.policy.statements
+        )
+        for contribution in self._contributions.values():
+            if policy.enforcement != "audit" and (contribution.restricts or by_files):
+                yield from contribution.interfaces
+            elif policy.statements:
+                yield from (interface._replace(hold=False) for interface in contribution.interfaces)
+
+    def _apply(self, force: InForce) -> None:
+        self.force = force
         if self._enforcer is not None:
-            self._enforcer.apply(self.force)
+            self._enforcer.apply(force)
+
+    def _hand_over(self, compiled: Policy | None = None) -> None:
+        former, self._outdated = self.force, False
+        self._apply(self._made(compiled or former.policy))
         if former.policy is not self.force.policy:
             former.policy.retire()
         for endpoint in set(former.endpoints.endpoints).difference(self.force.endpoints.endpoints):
@@ -265,8 +299,10 @@ class Rulebook:
             self.complete.set()
 
     def ask_machine(self, address: bytes, then: Callable[[float], None]) -> bool:
-        """Find the MAC address of a client and call back with the time; False if that cannot be."""
-        return self._neighbours is not None and self._neighbours.ask(address, then)
+        """Call back with the time when more is known of an unknown sender; False if nothing will be."""
+        if self._neighbours is not None and self.force.endpoints.depends_on_machine(address):
+            return self._neighbours.ask(address, then)
+        return self._held.hold(address, then, self.force.interfaces)
 
     def verify_machine(self, address: bytes) -> None:
         """Find out whether an address has gone to another machine."""
@@ -310,8 +346,8 @@ def _endpoints(contributions: Iterable[Contribution]) -> list[Endpoint]:
 
 def _combined(contributions: Collection[Contribution], compiled: Policy) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of all sources. That is `compiled` while no policy has changed."""
-    host, *others = _endpoints(contributions)
-    endpoints = EndpointTable((), host).beside(others)
+    this_host, *others = _endpoints(contributions)
+    endpoints = EndpointTable((), this_host).beside(others)
     statements = tuple(statement for contribution in contributions for statement in contribution.policies)
     if statements == compiled.statements:
         return endpoints, compiled

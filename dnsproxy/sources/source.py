@@ -7,13 +7,15 @@ that cannot reach its server publishes nothing new, so its last contribution sta
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias, runtime_checkable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from dnsproxy.errors import Problem
-    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.proxy.seen import Seen
+    from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
+    from dnsproxy.rules.groups import Group, Members
     from dnsproxy.rules.statements import Statement
 
 
@@ -24,11 +26,19 @@ class Contribution:
     Endpoints and policies compare by identity: keep the objects of unchanged ones, or their rules are made
     anew. `errors` are shown by `status`. `dns_servers` are the packed addresses that the source's endpoints
     ask by default. `snapshot` returns what `Source.restore` finds under `memo_key` after a restart.
+
+    `peers` are the groups that its policies name. Its endpoints are behind `interfaces`. `restricts`: it may
+    have a policy that refuses something to an endpoint that is not known yet. While there are `gaps`, ways
+    around the firewall, the state is not "enforcing".
     """
 
     endpoints: tuple[Endpoint, ...] = ()
     policies: tuple[Statement, ...] = ()
     dns_servers: frozenset[bytes] = frozenset()
+    peers: Mapping[Group, Members] = field(default_factory=dict)
+    interfaces: tuple[ManagedInterface, ...] = ()
+    restricts: bool = True
+    gaps: tuple[str, ...] = ()
     errors: tuple[Problem, ...] = field(default=(), compare=False)
     snapshot: Callable[[], bytes] | None = field(default=None, compare=False)
 
@@ -53,6 +63,14 @@ class Source(Protocol):
         `publish` returns when the kernel has the result. If the kernel refuses it, `publish` raises
         DnsproxyError or OSError, and the daemon keeps trying.
         """
+
+
+@runtime_checkable
+class Observer(Protocol):
+    """A source that tells its own users what was refused."""
+
+    def observe(self, seen: Seen) -> None:
+        """Take the refused names and connections of the running proxy."""
 
 
 def memo_key(source: str) -> str:

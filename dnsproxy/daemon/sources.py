@@ -1,0 +1,20 @@
+"""The sources that the settings ask for. Each is imported only then."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dnsproxy.config import Config
+    from dnsproxy.sources.source import Source
+
+
+def configured(config: Config) -> list[Source]:
+    """Return the sources beside files and the admin API, in the order in which their claims count."""
+    sources: list[Source] = []
+    if config.kubernetes is not None:
+        from dnsproxy.kube import credentials  # noqa: PLC0415
+        from dnsproxy.sources.kubernetes.agent import NodeAgent  # noqa: PLC0415
+
+        sources.append(NodeAgent(config.kubernetes, credentials.find(config.kubernetes.kubeconfig)))
+    return sources

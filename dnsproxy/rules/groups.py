@@ -1,0 +1,56 @@
+"""Peers that a source resolves, such as the pods behind a selector.
+
+Each group is one set for each family in the kernel, shared by all rules that name it. So a pod that comes
+changes elements, and no rule.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from struct import pack
+from typing import Any, TypeAlias
+
+from dnsproxy.wire.addresses import inside
+
+Members: TypeAlias = frozenset[Any]  # of the type that `Kind` names
+
+
+class Kind(Enum):
+    """What the members of a group are."""
+
+    ADDRESSES = "addresses"  # packed
+    SOCKETS = "sockets"  # as `socket_key` makes them
+    NETWORKS = "networks"  # (network, its exceptions)
+
+
+def socket_key(address: bytes, protocol: int, port: int) -> bytes:
+    """Return an address with a port, as a set in the kernel has it."""
+    return address + pack("!B3xH2x", protocol, port)
+
+
+@dataclass(eq=False)
+class Group:
+    """Its source replaces `members` and then publishes them. `name` stays the same over a restart.
+
+    `text` is for people. With `virtual`, members may be addresses that DNAT replaces. An `external` group
+    leaves out the cluster, as networks do. `has_dns`: the cluster's DNS server is among the members.
+    """
+
+    name: str
+    text: str
+    kind: Kind = Kind.ADDRESSES
+    members: Members = frozenset()
+    virtual: bool = False
+    external: bool = False
+    has_dns: bool = False
+
+    def has(self, address: bytes, port: tuple[int, int] | None = None) -> bool:
+        """Tell whether a packed address, with protocol and port, is in the group."""
+        if self.kind is Kind.ADDRESSES:
+            return address in self.members
+        if self.kind is Kind.SOCKETS:
+            return port is not None and socket_key(address, *port) in self.members
+        return any(
+            inside(address, (network,)) and not inside(address, without) for network, without in self.members
+        )

@@ -1,0 +1,268 @@
+"""The source for a Kubernetes node.
+
+    cluster.py  watches ──> policies.py, reader.py   those that select a pod here ─┐
+                        ├─> peers.py                 the members of their groups  ─┼─> Contribution
+    node.py     links   ──┴─> pods as endpoints                                   ─┘
+
+Events only mark what has changed. One task works out a contribution from that, and publishes it. It publishes
+nothing until all lists that the result depends on have arrived.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import structlog
+
+from dnsproxy.errors import DnsproxyError, Problem
+from dnsproxy.kube.client import Client
+from dnsproxy.kube.events import Recorder
+from dnsproxy.linux import veths
+from dnsproxy.rules.documents import MAX_ENDPOINT_NAME
+from dnsproxy.rules.endpoints import HOST_KEY, Endpoint, ManagedInterface
+from dnsproxy.sources.kubernetes import node, snapshot
+from dnsproxy.sources.kubernetes.cluster import Cluster
+from dnsproxy.sources.kubernetes.node import LocalPods, Placed, Survey
+from dnsproxy.sources.kubernetes.objects import Pod, packed
+from dnsproxy.sources.kubernetes.peers import Groups, Resolver
+from dnsproxy.sources.kubernetes.policies import SOURCE, Policies, Policy, groups_of
+from dnsproxy.sources.kubernetes.reports import Reporter, SearchList
+from dnsproxy.sources.source import Contribution, Publish, memo_key
+from dnsproxy.util.waiting import first
+from dnsproxy.wire.addresses import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from dnsproxy.config import KubernetesSection
+    from dnsproxy.kube.credentials import Credentials
+    from dnsproxy.kube.watch import Watch
+    from dnsproxy.proxy.seen import Seen
+    from dnsproxy.rules.groups import Group
+
+CACHE_POLL: Final = 0.1  # seconds between two looks at the time of the CNI cache's folder
+RESURVEY: Final = 30.0  # seconds between two looks at the node, for changes that make no event
+PEERS_PAUSE: Final = 0.2  # seconds for which changes of peers alone are gathered
+
+log = structlog.get_logger("dnsproxy")
+
+
+class NodeAgent:
+    """Publishes the pods of this node, their policies, and the peers of these."""
+
+    name = SOURCE
+
+    def __init__(self, settings: KubernetesSection, credentials: Credentials) -> None:
+        name = settings.node or os.environ.get("NODE_NAME") or socket.gethostname().lower()
+        groups = Groups()
+        self.cluster = Cluster(settings, name, self._changed)
+        self._settings = settings
+        self._credentials = credentials
+        self._policies = Policies(groups, settings.domain)
+        self._resolver = Resolver(self.cluster, groups)
+        self._local = LocalPods()
+        self._survey = Survey()
+        self._pods: dict[str, Pod] = {}  # by the keys of their endpoints
+        self._recorder = Recorder("dnsproxy", name)
+        self._reporter = Reporter(self.cluster, self._policies, lambda: self._pods, self._recorder)
+        self._selecting: list[Policy] = []
+        self._named: set[Group] = set()
+        self._draft = Contribution()  # without the peers
+        self._last: Contribution | None = None  # the one in force
+        self._due = {"node", "policies", "selection"}  # what has to be read or worked out again
+        self._wake, self._urgent = asyncio.Event(), asyncio.Event()
+
+    def restore(self, memo: Mapping[str, bytes]) -> Contribution | None:
+        """Return the last contribution of the last process."""
+        if stored := memo.get(memo_key(SOURCE)):
+            self._last = snapshot.load(stored, self._policies, self._local)
+            self._draft = self._last or self._draft
+        return self._last
+
+    def observe(self, seen: Seen) -> None:
+        """Report the refused names in `seen`, and hide those there that search lists make."""
+        resolv_conf = Path("/etc/resolv.conf")
+        text = resolv_conf.read_text(errors="replace") if resolv_conf.exists() else ""
+        self._reporter.seen, seen.hides = seen, SearchList(self.cluster, text).made
+
+    async def run(self, publish: Publish) -> None:
+        """Follow the cluster and the node until cancelled."""
+        async with Client(self._credentials) as client, asyncio.TaskGroup() as tasks:
+            self.cluster.start(client, tasks)
+            tasks.create_task(self._recorder.run(client))
+            tasks.create_task(self._reporter.run())
+            tasks.create_task(self._follow_node())
+            while True:
+                await self._wake.wait()
+                self._wake.clear()
+                self._urgent.clear()
+                if (contribution := await self.contribution()) is not None:
+                    with suppress(DnsproxyError, OSError):  # the daemon reports a refusal, and tries again
+                        await publish(contribution)
+                await first(self._urgent.wait(), asyncio.sleep(PEERS_PAUSE))
+
+    # -- changes ----------------------------------------------------------------------------------------
+
+    def _mark(self, *parts: str) -> None:
+        self._due.update(parts, ["selection"])
+        self._urgent.set()
+        self._wake.set()
+
+    def _changed(self, watch: Watch[Any], old: Any, new: Any) -> None:  # noqa: ANN401 - the watch's objects
+        cluster, item = self.cluster, new or old
+        if self._resolver.changed(watch, old, new) or watch is cluster.services:
+            self._wake.set()
+        if watch in cluster.policies:
+            self._mark("policies")
+        elif watch is cluster.local_pods:
+            self._mark("node")
+        elif (
+            item is None
+            or watch is cluster.namespaces
+            or (watch is cluster.nodes and item.name == cluster.node)
+        ):
+            self._mark()
+
+    async def _follow_node(self) -> None:
+        clock, cache = asyncio.get_running_loop().time, self._settings.cni_cache
+        known, due_at = 0, 0.0
+        with veths.following(partial(self._mark, "node")):
+            while True:
+                changed_at = _modified(cache)
+                if changed_at != known or clock() >= due_at:
+                    # The folder changes when a file is made, which is before it is written: look twice.
+                    known, due_at = changed_at, clock() + (RESURVEY if changed_at == known else 0)
+                    self._mark("node")
+                await asyncio.sleep(CACHE_POLL)
+
+    # -- the contribution -------------------------------------------------------------------------------
+
+    async def contribution(self) -> Contribution | None:
+        """Return what is known now. While a list is missing, the last contribution with the reason."""
+        cluster = self.cluster
+        errors = [f"the last state stays in force: {error}" for error in cluster.errors()]
+        if cluster.synced and cluster.node not in cluster.nodes.objects:
+            errors.append(
+                f"the cluster has no node {cluster.node}: set kubernetes.node to the name of this one"
+            )
+            log.error("no pod can be found", error=errors[-1])
+        elif cluster.synced:
+            await self._update_draft()
+            if cluster.demand(self._resolver.watches()):
+                self._last = self._with_peers()
+        if self._last is None:
+            return None
+        return replace(
+            self._last, errors=(*(Problem(SOURCE, 0, 0, "", error) for error in errors), *self._last.errors)
+        )
+
+    async def _update_draft(self) -> None:
+        due, self._due = self._due, set()
+        try:
+            if "policies" in due:
+                await self._read_policies()
+            listed = list(
+                self.cluster.local_pods.objects.values()
+            )  # first: an address in the API has its link
+            if "node" in due:
+                self._survey = await asyncio.to_thread(node.survey, self._settings.cni_cache)
+            if "selection" in due:
+                self._select(self._local.place(listed, self._survey))
+        except BaseException:
+            self._due |= due
+            raise
+
+    async def _read_policies(self) -> None:
+        texts = {
+            text.reference.uid: text for watch in self.cluster.policies for text in watch.objects.values()
+        }
+        for policy in list(self._policies):
+            uid = policy.latest.reference.uid
+            if uid not in texts:
+                self._policies.remove(policy.latest)
+            elif texts[uid] == policy.latest:
+                del texts[uid]
+        for text in texts.values():
+            self._policies.put(text)
+            await asyncio.sleep(0)  # DNS goes on
+
+    def _select(self, placed: list[Placed]) -> None:
+        """Make the endpoints, and choose their policies. A pod's are in force before it has an address."""
+        known = {endpoint.key: endpoint for endpoint in self._draft.endpoints}
+        pods: dict[Endpoint, Placed] = {}
+        self._pods = {}
+        for entry in placed:
+            if (
+                entry.pod.namespace in self.cluster.namespaces.objects
+            ):  # else it waits for its namespace's labels
+                endpoint = self._endpoint(entry)
+                former = known.get(endpoint.key, endpoint)
+                same = (former.labels, former.prefixes, former.links) == (
+                    endpoint.labels,
+                    endpoint.prefixes,
+                    endpoint.links,
+                )
+                pods[former if same else endpoint], self._pods[endpoint.key] = entry, entry.pod
+        selecting = self._policies.selecting(pods)
+        statements = self._draft.policies
+        if selecting != self._selecting or not selecting:
+            statements = tuple(statement for policy in selecting for statement in policy.statements)
+        self._selecting = selecting
+        filled, self._named = groups_of(statements)
+        self._resolver.use(
+            filled, self._survey.addresses, (address for entry in placed for address in entry.links)
+        )
+        self._draft = Contribution(
+            tuple(endpoint for endpoint in pods if endpoint.prefixes),
+            statements,
+            interfaces=tuple(self._interfaces()),
+            restricts=self._policies.restrict(),
+            gaps=tuple(
+                f"the pod {endpoint.key} is not restricted: {entry.bypass}"
+                for endpoint, entry in pods.items()
+                if entry.bypass and self._policies.selecting([endpoint])
+            ),
+            errors=tuple(
+                replace(error, message=f"{error.message}; {policy.consequence}")
+                for policy in selecting
+                for error in policy.errors
+            ),
+        )
+
+    def _endpoint(self, placed: Placed) -> Endpoint:
+        pod, name = placed.pod, placed.pod.name
+        # A name becomes part of the names of sets. And an ending pod may have the name of its successor.
+        if len(name) > MAX_ENDPOINT_NAME or f"{pod.namespace}/{name}" in (HOST_KEY, *self._pods):
+            name = f"{name[: MAX_ENDPOINT_NAME - 9]}_{pod.uid[:8]}"
+        links = sorted({link.number for link in placed.links.values()})
+        return snapshot.endpoint(
+            pod.namespace, name, self.cluster.labels(pod.namespace, pod.labels), sorted(placed.links), links
+        )
+
+    def _interfaces(self) -> Iterator[ManagedInterface]:
+        own = self.cluster.nodes.objects[self.cluster.node].addresses
+        via = tuple(to_text(address) for address in own if address in self._survey.addresses)
+        for name in self._settings.interfaces or sorted(self._local.interfaces) or node.USUAL_INTERFACES:
+            yield ManagedInterface(name, hold=self._settings.unknown == "hold", between_ports=True, via=via)
+
+    def _with_peers(self) -> Contribution:
+        if self._resolver.find_dns(self._named):  # verdicts depend on it, so they have to be made anew
+            self._draft = replace(self._draft, policies=tuple(map(replace, self._draft.policies)))
+        servers = {address for service in self.cluster.dns_services() for address in service.addresses}
+        servers.update(self._survey.local_dns, packed(self._settings.dns))
+        whole = replace(self._draft, peers=self._resolver.resolve(), dns_servers=frozenset(servers))
+        return replace(whole, snapshot=partial(snapshot.dump, whole, self._selecting, self._local))
+
+
+def _modified(folder: Path | None) -> int:
+    try:
+        return folder.stat().st_mtime_ns if folder else 0
+    except OSError:
+        return 0

@@ -1,0 +1,276 @@
+"""The members of the groups that the policies of this node's pods name, kept current as the cluster changes.
+
+Pods change often and are many, so a pod's event changes only its own members. Other groups are worked out
+anew when one of the watches that they read has changed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from hashlib import blake2b
+from ipaddress import collapse_addresses, ip_address
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from dnsproxy.rules.groups import Group, Kind, Members
+from dnsproxy.rules.statements import NAMESPACE_LABEL, Labels
+from dnsproxy.sources.kubernetes.objects import NAMESPACE_LABELS, Pod, Service
+from dnsproxy.sources.kubernetes.selectors import (
+    CidrGroups,
+    Nodes,
+    Part,
+    Pods,
+    Selection,
+    Services,
+    Terms,
+    matches,
+    members_of,
+)
+from dnsproxy.wire.addresses import Network, inside
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Mapping
+
+    from dnsproxy.kube.watch import Watch
+    from dnsproxy.sources.kubernetes.cluster import Cluster
+
+NAME, NAMESPACE = "metadata:name", "metadata:namespace"  # as keys of labels; no real one has a colon
+
+
+class Groups:
+    """One group for each selection, for as long as a policy names it."""
+
+    def __init__(self) -> None:
+        self._groups: WeakValueDictionary[Selection, Group] = WeakValueDictionary()
+        self.selections: WeakKeyDictionary[Group, Selection] = WeakKeyDictionary()
+
+    def of(self, selection: Selection) -> Group:
+        """Return the group of a selection."""
+        if (group := self._groups.get(selection)) is None:
+            name = blake2b(ascii(selection).encode(), digest_size=12).hexdigest()
+            group = self._groups[selection] = Group(name, str(selection))
+            self.selections[group] = selection
+            group.external = isinstance(selection, CidrGroups)
+            if group.external or selection is Part.NETWORKS:
+                group.kind = Kind.NETWORKS
+            elif isinstance(selection, Pods | Services) and selection.port:
+                group.kind = Kind.SOCKETS
+            else:
+                group.virtual = isinstance(selection, Services) or selection is Part.API_SERVER
+        return group
+
+
+class Resolver:
+    """Fills the groups that are in use."""
+
+    def __init__(self, cluster: Cluster, groups: Groups) -> None:
+        self._cluster = cluster
+        self._groups = groups
+        self._used: dict[Group, Selection] = {}
+        self._stale: set[Group] = set()
+        self._pods: defaultdict[str, dict[str, Pod]] = defaultdict(dict)  # by namespace and name
+        self._counts: dict[Pods, Counter[bytes]] = {}  # two pods may claim an address for a moment
+        self._host_addresses: frozenset[bytes] = frozenset()
+        self._stray_pods = False  # the network plugin does not keep to the nodes' podCIDRs
+
+    def use(
+        self, groups: Collection[Group], host_addresses: frozenset[bytes], local_pods: Iterable[bytes]
+    ) -> None:
+        """Name the groups to fill from now on, and the addresses of this node and of its pods."""
+        for group in self._used.keys() - groups:
+            group.members = frozenset()
+        self._stale.update(group for group in groups if group not in self._used)
+        self._used = {group: self._groups.selections[group] for group in groups}
+        node = self._cluster.nodes.objects.get(self._cluster.node)
+        networks = (*self._cluster.settings.networks, *(node.pod_networks if node else ()))
+        strays = self._stray_pods or not all(inside(address, networks) for address in local_pods)
+        if (strays, host_addresses) != (self._stray_pods, self._host_addresses):
+            self._stray_pods, self._host_addresses = strays, host_addresses
+            self._stale.update(self._used)
+        wanted = {*self._used.values(), *([Pods()] if strays else ())}
+        self._counts = {
+            selection: counts for selection, counts in self._counts.items() if selection in wanted
+        }
+
+    def watches(self) -> set[Watch[Any]]:
+        """Return the watches that the groups in use read."""
+        return {watch for selection in self._used.values() for watch in self._reads(selection)}
+
+    def _reads(self, selection: Selection) -> tuple[Watch[Any], ...]:
+        cluster = self._cluster
+        match selection:
+            case Pods():
+                return (cluster.pods,)
+            case Services():
+                return cluster.services, cluster.backends
+            case CidrGroups():
+                return (cluster.cidr_groups,)
+            case Part.API_SERVER:
+                return cluster.api_servers, cluster.services
+            case Part.STRAYS:
+                return (
+                    cluster.services,
+                    cluster.service_networks,
+                    *([cluster.pods] if self._stray_pods else ()),
+                )
+            case _:
+                return cluster.nodes, cluster.service_networks
+
+    def changed(self, watch: Watch[Any], old: Any, new: Any) -> bool:  # noqa: ANN401 - the watch's objects
+        """Follow a change of an object; tell whether members may have changed."""
+        if watch is self._cluster.pods:
+            self._count(old, -1)
+            self._count(new, 1)
+        elif watch is self._cluster.namespaces:
+            for selection in list(self._counts):
+                if any(term.key.startswith(NAMESPACE_LABELS) for term in selection.terms):
+                    del self._counts[selection]
+                    self._stale.add(self._groups.of(selection))
+        else:
+            self._stale.update(
+                group for group, selection in self._used.items() if watch in self._reads(selection)
+            )
+        return bool(self._stale)
+
+    def _count(self, pod: Pod | None, step: int) -> None:
+        if pod is None:
+            return
+        neighbours = self._pods[pod.namespace]
+        if step > 0:
+            neighbours[pod.name] = pod
+        elif neighbours.pop(pod.name, None) and not neighbours:
+            del self._pods[pod.namespace]
+        labels = self._labels(pod.namespace, pod.labels) if self._counts else {}
+        for selection, counts in self._counts.items():
+            if matches(selection.terms, labels):
+                for member in members_of(pod.addresses, pod.ports, selection.port):
+                    counts[member] += step
+                    if not counts[member]:
+                        del counts[member]
+                self._stale.add(self._groups.of(selection))
+        if self._stray_pods:
+            self._stale.add(self._groups.of(Part.STRAYS))
+
+    def resolve(self) -> dict[Group, Members]:
+        """Bring the groups in use up to date, and return their members."""
+        for group in self._stale & self._used.keys():
+            if (members := frozenset(self._members(self._used[group]))) != group.members:
+                group.members = members
+        self._stale.clear()
+        return {group: group.members for group in self._used}
+
+    def _members(self, selection: Selection) -> Iterable[object]:
+        cluster = self._cluster
+        match selection:
+            case Pods():
+                return self._pod_members(selection)
+            case Services():
+                return self._service_members(selection)
+            case Nodes(terms):
+                nodes = [
+                    node for node in cluster.nodes.objects.values() if matches(terms, _plain(node.labels))
+                ]
+                # NodeLocal DNSCache puts a link-local address on the node, and policies name it by `toCIDR`.
+                own = [
+                    address
+                    for address in self._host_addresses
+                    if not (terms or ip_address(address).is_link_local)
+                ]
+                return [*own, *(address for node in nodes for address in node.addresses)]
+            case CidrGroups(terms, without):
+                groups = cluster.cidr_groups.objects.items()
+                chosen = (
+                    group for name, group in groups if matches(terms, _plain({**group.labels, NAME: name}))
+                )
+                return [(network, without) for group in chosen for network in group.networks]
+            case Part.API_SERVER:
+                front = cluster.services.objects.get("default/kubernetes")
+                behind = (
+                    address
+                    for servers in cluster.api_servers.objects.values()
+                    for address in servers.addresses
+                )
+                return [*behind, *(front.addresses if front else ())]
+            case Part.REMOTE_NODES:
+                others = (node for node in cluster.nodes.objects.values() if node.name != cluster.node)
+                return [address for node in others for address in node.addresses]
+            case Part.NETWORKS:
+                return [(network, ()) for network in self._networks()]
+            case Part.STRAYS:
+                # Before Kubernetes 1.33, nothing tells the network of the Services.
+                services = () if cluster.service_networks.objects else cluster.services.objects.values()
+                pods = self._pod_members(Pods()) if self._stray_pods else ()
+                return [*pods, *(address for service in services for address in service.addresses)]
+
+    def _pod_members(self, selection: Pods) -> Iterable[bytes]:
+        if selection not in self._counts:
+            self._counts[selection] = Counter(
+                member
+                for pod in self._matching(selection.terms)
+                for member in members_of(pod.addresses, pod.ports, selection.port)
+            )
+        return self._counts[selection]
+
+    def _matching(self, terms: Terms) -> Iterator[Pod]:
+        """Yield the pods of a selector. Most name a namespace, so few pods have to be looked at."""
+        of_namespace = tuple(
+            term for term in terms if term.key.startswith(NAMESPACE_LABELS) or term.key == NAMESPACE_LABEL
+        )
+        for namespace, pods in self._pods.items():
+            if matches(of_namespace, self._labels(namespace, {})):
+                yield from (
+                    pod for pod in pods.values() if matches(terms, self._labels(namespace, pod.labels))
+                )
+
+    def _service_members(self, selection: Services) -> Iterator[bytes]:
+        services = self._cluster.services.objects
+        chosen = {key for key, service in services.items() if _selects(selection, service)}
+        if selection.port is None:
+            yield from (address for key in chosen for address in services[key].addresses)
+        for backends in self._cluster.backends.objects.values():
+            if backends.service in chosen:
+                yield from members_of(backends.addresses, backends.ports, selection.port)
+
+    def _networks(self) -> Iterator[Network]:
+        cluster = self._cluster
+        networks: list[Any] = [
+            *cluster.settings.networks,
+            *(network for node in cluster.nodes.objects.values() for network in node.pod_networks),
+            *(network for group in cluster.service_networks.objects.values() for network in group.networks),
+        ]
+        for version in (4, 6):
+            yield from collapse_addresses(network for network in networks if network.version == version)
+
+    def find_dns(self, groups: Iterable[Group]) -> bool:
+        """Mark the groups that have the cluster's DNS server; tell whether a mark has changed."""
+        services = list(self._cluster.dns_services())
+        servers = []
+        for service in services:
+            pods = self._pods.get(service.namespace, {}).values()
+            known = [pod.labels for pod in pods if service.selector.items() <= pod.labels.items()]
+            # While the pods of other nodes are not watched, the Service's selector stands for their labels.
+            servers += [self._labels(service.namespace, labels) for labels in known or [service.selector]]
+        changed = False
+        for group in groups:
+            match selection := self._groups.selections[group]:
+                case Pods(terms, None):
+                    has_dns = any(matches(terms, labels) for labels in servers)
+                case Services(_, None):
+                    has_dns = any(_selects(selection, service) for service in services)
+                case _:
+                    has_dns = selection is Part.NETWORKS
+            changed, group.has_dns = changed or has_dns != group.has_dns, has_dns
+        return changed
+
+    def _labels(self, namespace: str, own: Mapping[str, str]) -> Labels:
+        return _plain(self._cluster.labels(namespace, own) | {NAMESPACE_LABEL: namespace})
+
+
+def _plain(labels: Mapping[str, str]) -> Labels:
+    return {key: (value,) for key, value in labels.items()}
+
+
+def _selects(selection: Services, service: Service) -> bool:
+    return matches(
+        selection.terms, _plain({**service.labels, NAME: service.name, NAMESPACE: service.namespace})
+    )

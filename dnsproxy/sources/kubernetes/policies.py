@@ -1,0 +1,223 @@
+"""The policies of the cluster, each read on its own: an error in one harms no other.
+
+A policy with an error keeps its last good version. Without one, it closes the pods that it would restrict.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules import documents
+from dnsproxy.rules.cilium import CiliumNetworkPolicy
+from dnsproxy.rules.endpoints import Endpoint, built_in_host
+from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, MODE_ANNOTATION, PortRange, Selector
+from dnsproxy.rules.peers import ANYONE, Access, Rule
+from dnsproxy.rules.statements import NAMESPACE_LABEL, Statement, labels_of
+from dnsproxy.sources.kubernetes import reader
+from dnsproxy.util.yamldoc import Document, check
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from dnsproxy.kube.client import Json
+    from dnsproxy.rules.groups import Group
+    from dnsproxy.sources.kubernetes.objects import PolicyText
+    from dnsproxy.sources.kubernetes.peers import Groups
+
+SOURCE: Final = "kubernetes"
+MAX_SIZE: Final = 256 << 10  # bytes of a policy as JSON: some 5,000 names
+MAX_PAIRS: Final = 1_000  # of a peer and a port; each takes rules in the chain of every selected pod
+MAX_PORTS: Final = 2_048  # that the rules of a policy open for names; each takes an element for each address
+
+_HOST: Final = built_in_host()
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Policy:
+    """The `latest` version of a policy with its errors or notes, and the statements of the one `in_force`."""
+
+    latest: PolicyText
+    in_force: PolicyText
+    statements: tuple[Statement, ...]
+    errors: tuple[Problem, ...] = ()
+    notes: tuple[Problem, ...] = ()
+
+    @property
+    def consequence(self) -> str:
+        """What its errors lead to."""
+        if self.in_force is not self.latest:
+            return f"generation {self.in_force.generation} stays in force"
+        return "it allows nothing to the pods that it selects"
+
+
+class Policies:
+    """All policies, by namespace ("" for those of the whole cluster) and UID."""
+
+    def __init__(self, groups: Groups, domain: str) -> None:
+        self._groups = groups
+        self._domain = domain
+        self._policies: dict[str, dict[str, Policy]] = {}
+
+    def __iter__(self) -> Iterator[Policy]:
+        return (policy for policies in self._policies.values() for policy in policies.values())
+
+    def put(self, text: PolicyText) -> Policy:
+        """Read a new policy, or a new version."""
+        policies = self._policies.setdefault(text.reference.namespace, {})
+        former = policies.get(text.reference.uid)
+        if former is not None and former.latest == text:
+            return former
+        policy = self._read(text)
+        if policy.errors and former is not None and not (former.errors and former.in_force is former.latest):
+            policy = replace(former, latest=text, errors=policy.errors)
+        policies[text.reference.uid] = policy
+        return policy
+
+    def remove(self, text: PolicyText) -> None:
+        """Forget a policy."""
+        namespace = text.reference.namespace
+        del self._policies[namespace][text.reference.uid]
+        if not self._policies[namespace]:
+            del self._policies[namespace]
+
+    def selecting(self, pods: Iterable[Endpoint]) -> list[Policy]:
+        """Return the policies that select one of some pods, in an order that stays."""
+        chosen: set[Policy] = set()
+        for pod in pods:
+            labels = labels_of(pod)
+            for namespace in ("", pod.namespace):
+                for policy in self._policies.get(namespace, {}).values():
+                    if policy not in chosen and any(
+                        statement.selects(pod, labels, _HOST) for statement in policy.statements
+                    ):
+                        chosen.add(policy)
+        return sorted(chosen, key=lambda policy: policy.latest.reference)
+
+    def restrict(self) -> bool:
+        """Tell whether a policy anywhere in the cluster may refuse something."""
+        return any(statement.refuses for policy in self for statement in policy.statements)
+
+    def _read(self, text: PolicyText) -> Policy:
+        reference = text.reference
+        title = f"{reference.kind} {'/'.join(filter(None, (reference.namespace, reference.name)))}"
+        document = Document(title, json.loads(text.text))
+        try:
+            found, notes = self._statements(document)
+        except DocumentError as error:
+            return Policy(text, text, tuple(_closing(document)), errors=tuple(error.problems[:10]))
+        return Policy(
+            text,
+            text,
+            tuple(replace(statement, source=SOURCE) for statement in found),
+            notes=tuple(notes[:10]),
+        )
+
+    def _statements(self, document: Document) -> tuple[list[Statement], list[Problem]]:
+        for rule in _rules(document.value):
+            _prepare(rule)
+        _limit(document, len(json.dumps(document.value)), MAX_SIZE, "bytes")
+        (source,) = documents.read(document)
+        _limit(document, _ports_for_names(source.model), MAX_PORTS, "ports for names")
+        try:
+            found, notes = reader.read(source, self._groups, self._domain)
+        except ValueError as error:  # the full name of a Service is too long
+            raise DocumentError.of(document.file, str(error)) from None
+        accesses = {
+            (ports, peer)
+            for statement in found
+            for access in statement.opened + statement.denials
+            for ports in (access.ports[:1] if access.every_port else access.ports)
+            for peer in access.peers.groups or (access.ports,)  # networks with the same ports share a set
+        }
+        _limit(document, len(accesses), MAX_PAIRS, "pairs of a peer and a port")
+        return found, notes
+
+
+def _ports_for_names(model: object) -> int:
+    """Count single ports before they are written out, which could take gigabytes."""
+    lists: set[tuple[PortRange, ...]] = set()
+    if isinstance(model, documents.EgressPolicy):
+        lists = {
+            tuple(chain(*entry.ports)) for entry in model.spec.allow or () if entry.names and entry.ports
+        }
+    elif isinstance(model, CiliumNetworkPolicy):
+        rules = (rule for _, spec in model.rules() for rule in spec.egress or () if rule.to_fqdns)
+        lists = {entry.ranges() for rule in rules for entry in rule.to_ports or ()}
+    return sum(last - first + 1 for ranges in lists for _, first, last in ranges if last - first < MAX_RANGE)
+
+
+def _limit(document: Document, count: int, most: int, unit: str) -> None:
+    if count > most:
+        raise DocumentError.of(
+            document.file, f"has {count:,} {unit}, and {most:,} are the limit: make it smaller"
+        )
+
+
+def _mappings(values: object) -> list[Json]:
+    return [value for value in values if isinstance(value, dict)] if isinstance(values, list) else []
+
+
+def _rules(document: Json) -> list[Json]:
+    return _mappings([document.get("spec")]) + _mappings(document.get("specs"))
+
+
+def _prepare(rule: Json) -> None:
+    """Empty the ingress rules, whose errors do not matter here, and number the ports of the cluster's DNS."""
+    for key in ("ingress", "ingressDeny"):
+        if rule.get(key):
+            rule[key] = [{}]
+    for egress in _mappings(rule.get("egress")) + _mappings(rule.get("egressDeny")):
+        for entry in _mappings(egress.get("toPorts")):
+            for port in _mappings(entry.get("ports")):
+                if port.get("port") in ("dns", "dns-tcp"):
+                    port["port"] = "53"
+
+
+def _closing(document: Document) -> Iterator[Statement]:
+    """Yield statements that allow nothing to the pods which a policy with errors would restrict."""
+    metadata, native = document.value["metadata"], document.value["kind"] == "EgressPolicy"
+    namespace = metadata.get("namespace")
+    for rule in _rules(document.value):
+        switch = rule.get("enableDefaultDeny")
+        default_deny = switch.get("egress") if isinstance(switch, dict) else None
+        if default_deny is None:
+            default_deny = native or "egress" in rule
+        if "nodeSelector" in rule or not (default_deny or rule.get("egressDeny")):
+            continue
+        selector = Selector()
+        with suppress(DocumentError):
+            selector = check(Document("", rule.get("endpointSelector")), Selector)
+        terms = tuple(
+            term for term in selector.requirements() if not (namespace and term.key.endswith(NAMESPACE_LABEL))
+        )
+        audit = "audit" in (rule.get("mode"), metadata["annotations"].get(MODE_ANNOTATION))
+        statement = Statement(document.problem((), ""), namespace, False, terms, audit=audit, source=SOURCE)
+        if rule.get("egressDeny"):  # nobody knows what it denies, and other policies may allow that
+            cause = Rule(
+                document.file, "egressDeny", "everything, until its errors are fixed", document.file, 0, False
+            )
+            statement.denials.append(Access(cause, EVERY_PORT, ANYONE))
+        yield statement
+
+
+def groups_of(statements: Iterable[Statement]) -> tuple[set[Group], set[Group]]:
+    """Return the groups whose members some statements need, and all that they name.
+
+    Of the peers of a DNS rule it matters only whether the cluster's DNS is among them.
+    """
+    filled: set[Group] = set()
+    named: set[Group] = set()
+    for statement in statements:
+        for access in statement.opened + statement.denials:
+            filled.update(access.peers.groups, access.peers.cluster)
+        for _, grant in statement.grants:
+            filled.update(grant.never)
+        for dns in statement.dns_rules:
+            named.update(dns.peers.groups)
+    filled.discard(reader.NEVER)
+    return filled, filled | named

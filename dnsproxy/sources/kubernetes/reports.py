@@ -1,0 +1,146 @@
+"""What `kubectl describe` shows: errors and notes below a policy, and refused names below a pod."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from math import inf
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from dnsproxy.kube.events import Recorder, Reference
+from dnsproxy.proxy.seen import Seen
+from dnsproxy.wire import names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable
+
+    from dnsproxy.errors import Problem
+    from dnsproxy.sources.kubernetes.cluster import Cluster
+    from dnsproxy.sources.kubernetes.objects import Pod
+    from dnsproxy.sources.kubernetes.policies import Policies, Policy
+
+PERIOD: Final = 2.0  # seconds between two looks
+REPORTERS: Final = 3  # nodes that report on one policy; some nodes may have no agent
+REPEAT: Final = 3_000.0  # seconds; the API server keeps an Event for an hour
+POLICIES_AT_ONCE: Final = 5  # so that half of the recorder's rate is left for pods
+POD_PAUSE: Final = 60.0  # seconds between two Events of a pod
+SHOWN: Final = 5  # names in one Event
+
+
+class Reporter:
+    """Records the Events. `pods` returns the pods of this node by the keys of their endpoints."""
+
+    def __init__(
+        self, cluster: Cluster, policies: Policies, pods: Callable[[], dict[str, Pod]], recorder: Recorder
+    ) -> None:
+        self.seen = Seen()
+        self._cluster = cluster
+        self._policies = policies
+        self._pods = pods
+        self._recorder = recorder
+        self._policies_told: dict[str, tuple[Policy, float]] = {}  # by UID, with the time
+        self._pods_told: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        while True:
+            await asyncio.sleep(PERIOD)
+            if self._cluster.synced:
+                self.report_policies(time.monotonic())
+                self.report_pods(time.monotonic())
+
+    def report_policies(self, now: float) -> None:
+        """Report on some policies that have changed, or whose Event ends soon. Errors come first."""
+        nodes = sorted(node.name for node in self._cluster.nodes.objects.values() if node.ready)
+        place = nodes.index(self._cluster.node) if self._cluster.node in nodes else None
+        former, self._policies_told, due = self._policies_told, {}, []
+        for policy in self._policies:
+            uid = policy.latest.reference.uid
+            told, told_at = former.get(uid, (None, -inf))
+            if told is not None:
+                self._policies_told[uid] = told, told_at
+            if not (policy.errors or policy.notes):
+                is_news = told is not None and bool(told.errors or told.notes)
+            else:
+                is_news = told is not policy or now - told_at > REPEAT
+            if is_news and place is not None and (place - crc32(uid.encode())) % len(nodes) < REPORTERS:
+                due.append(policy)
+        for policy in sorted(due, key=lambda policy: not policy.errors)[:POLICIES_AT_ONCE]:
+            self._policies_told[policy.latest.reference.uid] = policy, now
+            self._report_policy(policy)
+
+    def _report_policy(self, policy: Policy) -> None:
+        about, version = policy.latest.reference, f"Generation {policy.latest.generation}"
+        if policy.errors:
+            self._recorder.record(
+                about,
+                "InvalidPolicy",
+                f"{version} has errors, so {policy.consequence}. {_joined(policy.errors)}",
+            )
+        elif policy.notes:
+            self._recorder.record(about, "PartlyEnforced", f"{version}. {_joined(policy.notes)}")
+        else:
+            self._recorder.record(about, "Accepted", f"{version} has no errors.", warning=False)
+
+    def report_pods(self, now: float) -> None:
+        """Report the names that pods were refused since their last Event."""
+        pods = self._pods()
+        self._pods_told = {
+            key: at for key, at in self._pods_told.items() if now - at < REPEAT and key in pods
+        }
+        for key, pod in pods.items():
+            told_at = self._pods_told.get(key, now - POD_PAUSE - PERIOD)
+            refused = self.seen.names(key, since=told_at) if now - told_at >= POD_PAUSE else []
+            if not refused:
+                continue
+            self._pods_told[key] = now
+            shown = ", ".join(
+                sorted(names.to_text(entry.name).removesuffix(".") for entry in refused[:SHOWN])
+            )
+            more = " and other names" if len(refused) > SHOWN else ""
+            about = Reference("v1", "Pod", pod.namespace, pod.name, pod.uid)
+            if refused[0].audited:
+                self._recorder.record(
+                    about, "NameAudited", f"Without audit mode, {shown}{more} would be denied", warning=False
+                )
+            else:
+                self._recorder.record(
+                    about, "NameDenied", f"Denied {shown}{more}: {refused[0].verdict.reason}"
+                )
+
+
+def _joined(problems: Iterable[Problem]) -> str:
+    return "; ".join(": ".join(filter(None, (problem.path, problem.message))) for problem in problems)
+
+
+class SearchList:
+    """Knows the names that a pod's resolver tries first, such as `example.com.svc.cluster.local`."""
+
+    def __init__(self, cluster: Cluster, resolv_conf: str) -> None:
+        self._cluster = cluster
+        self._domain = f".{cluster.settings.domain}."
+        lines = (line.split() for line in resolv_conf.lower().splitlines())
+        self._of_node = [
+            f".{domain.strip('.')}." for words in lines if words[:1] == ["search"] for domain in words[1:]
+        ]
+
+    def made(self, name: bytes, asked: Container[bytes]) -> bool:
+        """Tell whether the search list has made a wire name. `asked` are the pod's other refused names."""
+        text = names.to_text(name)
+        if text.endswith(self._domain):
+            match text.removesuffix(self._domain).split("."):
+                case [*_, service, namespace, "svc"]:
+                    return f"{namespace}/{service}" not in self._cluster.services.objects
+                case labels:
+                    return labels[-1] != "pod"
+        # The node's domains come after the cluster's, so the same short name was tried there before.
+        shorts = (text.removesuffix(domain) for domain in self._of_node if text.endswith(domain))
+        return any("." in short and _wire(short + self._domain) in asked for short in shorts)
+
+
+def _wire(text: str) -> bytes:
+    try:
+        return names.from_text(text)
+    except ValueError:
+        return b""

@@ -1,0 +1,98 @@
+"""The agent's last contribution as JSON, so that it holds over a restart while the API server is away."""
+
+from __future__ import annotations
+
+import json
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, Any, Final
+
+from dnsproxy.kube.events import Reference
+from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
+from dnsproxy.rules.groups import Group, Kind, Members
+from dnsproxy.sources.kubernetes.objects import PolicyText
+from dnsproxy.sources.kubernetes.policies import SOURCE, Policies, Policy, groups_of
+from dnsproxy.sources.source import Contribution
+from dnsproxy.util import times
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from dnsproxy.sources.kubernetes.node import LocalPods
+
+VERSION: Final = 1
+
+
+def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods) -> bytes:
+    """Return the snapshot. Policies are stored as their authors wrote them."""
+    _, named = groups_of(contribution.policies)
+    stored = {
+        "version": VERSION,
+        "boot": times.boot(),
+        "pods": [
+            (pod.namespace, pod.name, pod.labels, list(map(str, pod.prefixes)), pod.links)
+            for pod in contribution.endpoints
+        ],
+        "bound": pods.bound,
+        "policies": [policy.in_force for policy in policies],
+        "peers": {group.name: _dumped(group, members) for group, members in contribution.peers.items()},
+        "dns_groups": [group.name for group in named if group.has_dns],
+        "dns_servers": [server.hex() for server in contribution.dns_servers],
+        "interfaces": contribution.interfaces,
+        "restricts": contribution.restricts,
+        "gaps": contribution.gaps,
+    }
+    return json.dumps(stored).encode()
+
+
+def load(text: bytes, policies: Policies, pods: LocalPods) -> Contribution | None:
+    """Return the contribution in a snapshot, and fill `policies` and `pods`. None for an unknown version."""
+    stored = json.loads(text)
+    if stored["version"] != VERSION:
+        return None
+    if stored["boot"] != times.boot():  # no pod outlives a reboot, and links are numbered anew
+        stored |= {"pods": [], "bound": {}, "gaps": []}
+    pods.bound = stored["bound"]
+    texts = (PolicyText(Reference(*reference), *rest) for reference, *rest in stored["policies"])
+    statements = tuple(statement for text in texts for statement in policies.put(text).statements)
+    filled, named = groups_of(statements)
+    for group in named:
+        group.members = _loaded(group, stored["peers"].get(group.name, ()))
+        group.has_dns = group.name in stored["dns_groups"]
+    return Contribution(
+        tuple(endpoint(*fields) for fields in stored["pods"]),
+        statements,
+        frozenset(map(bytes.fromhex, stored["dns_servers"])),
+        peers={group: group.members for group in filled},
+        interfaces=tuple(
+            ManagedInterface(name, hold, between, tuple(via))
+            for name, hold, between, via in stored["interfaces"]
+        ),
+        restricts=stored["restricts"],
+        gaps=tuple(stored["gaps"]),
+    )
+
+
+def endpoint(
+    namespace: str,
+    name: str,
+    labels: Mapping[str, str],
+    addresses: Iterable[str | bytes],
+    links: Iterable[int],
+) -> Endpoint:
+    """Return the endpoint of a pod."""
+    prefixes = tuple(map(ip_network, addresses))
+    return Endpoint(namespace, name, labels, prefixes, source=SOURCE, managed=True, links=tuple(links))
+
+
+def _dumped(group: Group, members: Members) -> list[Any]:
+    if group.kind is Kind.NETWORKS:
+        return [list(map(str, (network, *without))) for network, without in members]
+    return [member.hex() for member in members]
+
+
+def _loaded(group: Group, members: Iterable[Any]) -> Members:
+    if group.kind is Kind.NETWORKS:
+        return frozenset(
+            (ip_network(network), tuple(map(ip_network, without))) for network, *without in members
+        )
+    return frozenset(map(bytes.fromhex, members))
