@@ -226,6 +226,9 @@ def sets_of(table: TableId, name: str, chain: Chain) -> list[SetSpec]:
 # --- From what is there to what is wanted ---
 
 
+RULES = 800  # of endpoints in one transaction, which has to fit into the socket's buffer
+
+
 def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]:
     """Yield the transactions from `there` to `goal`; each fills or removes at most `size` endpoints' chains.
 
@@ -242,7 +245,8 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
     old_hooks, old_shared, old_endpoints = _sorted(
         {name: chain for name, chain in there.chains.items() if name not in goal.chains}
     )
-    before, after = _portions(endpoints, size), _portions(old_endpoints, size)
+    longest = max((len(differing[name].rules) or 1 for name in endpoints), default=1)
+    before, after = _portions(endpoints, max(1, min(size, RULES // longest))), _portions(old_endpoints, size)
     before[0] = shared + before[0]
     after[-1] = after[-1] + old_shared
     for portion in before[:-1]:

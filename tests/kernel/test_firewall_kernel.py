@@ -812,3 +812,11 @@ async def test_an_icmp_error_from_a_client_is_no_refused_connection(net, daemon,
         assert ask(net.tv, SERVER[version], "udp") == "web"
         ask(net.odd, SERVER[version])
         assert (await reports.get()).sender == "stranger"
+
+
+async def test_many_endpoints_with_long_chains_fit_into_transactions(net, daemon):
+    many = [endpoint(f"n{number}", f"10.0.0.{number}") for number in range(2, 52)]
+    ports = tuple(PortRange(protocol, port, port) for protocol in (6, 17) for port in range(41, 81))
+    opened = Access(None, ports, Peers(networks=((ip_network(SERVER[4]), ()),)))
+    await daemon.enforce(*many, restricted=[client.name for client in many], opened=(opened,))
+    assert [ask(net.ci, SERVER[4]), ask(net.ci, OTHER[4])] == ["web", "refused"]
