@@ -13,7 +13,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 # The tests start the program a hundred times; it should be compiled once.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run quick test test-system test-oldest test-old-kernel lock lint suite deep bench parts clean
+.PHONY: help run quick test test-system test-oldest test-old-kernel manifests lock lint suite deep bench parts clean
 .DEFAULT_GOAL := help
 
 help:
@@ -41,6 +41,9 @@ test-old-kernel: parts $(VENV)/.dev ## the demo and the kernel tests on Linux 5.
 	$(BIN)/python -m compileall -q dnsproxy tests
 	tools/old-kernel $(KERNEL) '$(BIN)/python -m dnsproxy demo && modprobe br_netfilter && \
 		$(BIN)/python -m pytest -q --assert=plain --tb=short tests/kernel tests/e2e/test_traffic.py'
+
+manifests: $(VENV)/.run ## write the CRDs and the plain manifests for Kubernetes; needs helm
+	PATH=$(BIN):$$PATH tools/manifests config
 
 lock: $(BIN)/uv ## write requirements/ after a change of dependencies; LOCK=--upgrade takes the newest
 	$(COMPILE) --output-file requirements/runtime.txt

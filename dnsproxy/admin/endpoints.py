@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from dnsproxy.admin.rules import RuleRow, rules
@@ -28,6 +28,7 @@ class EndpointRow(Row):
     ips: int
     zombies: int
     evicted: int
+    source: str = field(default="files", kw_only=True)
 
 
 @dataclass
@@ -67,4 +68,5 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         ips=0 if cache is None else cache.pairs,
         zombies=0 if zombies is None else len(zombies),
         evicted=0 if zombies is None else zombies.evicted,
+        source=each.source,
     )

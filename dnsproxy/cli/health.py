@@ -14,9 +14,10 @@ if TYPE_CHECKING:
 
 
 @click.command()
+@click.option("--ready", is_flag=True, help="Fail also while it cannot do its work, as /readyz does.")
 @options.socket
 @options.config
-def health(socket: Path | None, config: Path) -> None:
+def health(socket: Path | None, config: Path, *, ready: bool = False) -> None:
     """Tell whether the daemon is alive, for a health check.
 
     Exit 0: it answers, 1: it does not. Unlike `status`, this does not fail for what a restart cannot fix,
@@ -30,7 +31,7 @@ def health(socket: Path | None, config: Path) -> None:
         except NetworkError:  # admin.socket is null
             _query(*inputs.settings(config).listen[0])
         else:
-            admin.get("/livez")
+            admin.get("/readyz" if ready else "/livez")
     except DnsproxyError as error:
         raise DnsproxyError(str(error)) from None  # Docker knows the exit codes 0 and 1 only
     print("ok")

@@ -43,7 +43,7 @@ def learn(
     Each line has its reason beside it. The end tells what would still be refused.
     """
     from dnsproxy.cli import client
-    from dnsproxy.observe import learn
+    from dnsproxy.observe import learn, workloads
     from dnsproxy.proxy.seen import ENTRIES
     from dnsproxy.rules.endpoints import HOST_KEY
 
@@ -60,9 +60,17 @@ def learn(
     texts = dict(inputs.texts([folder]))
     table, policy = inputs.load(list(texts.items()), settings)
     who = _endpoint(admin, table, rows[0]["endpoint-id"])
+    if is_pod := who.source == "kubernetes":
+        if apply:
+            raise click.UsageError(
+                "the policy of a pod belongs in the cluster: pass the output to `kubectl apply`"
+            )
+        # The cluster's policies are not in the files. They allow nothing of what was seen.
+        texts["cluster"] = workloads.head(who, None) + "    []"
+        _, policy = inputs.load(list(texts.items()), settings)
     needs = partial(
         learn.needs,
-        ports_known=firewall.host if who.key == HOST_KEY else bool(firewall.inside),
+        ports_known=firewall.host if who.key == HOST_KEY else firewall.has_clients,
         permitted=settings.policy.private,
     )
     lines, doubts = learn.lines_for(needs(audited), policy, who, wildcards)
@@ -74,7 +82,9 @@ def learn(
         raise click.BadParameter(message, param_hint="--wildcard")
     path = learn.place(folder, who)
     if lines:
-        texts[str(path)] = learn.document(who, lines, path)
+        texts[str(path)] = learn.document(
+            who, lines, path, head=workloads.head(who, sorted(lines)) if is_pod else ""
+        )
         print(texts[str(path)])
         _, policy = inputs.load(list(texts.items()), settings)
     for pattern, count in possible.items():
@@ -103,7 +113,8 @@ def _endpoint(admin: Admin, table: EndpointTable, key: str) -> Endpoint:
     if found is not None:
         return found
     namespace, _, name = key.partition("/")
-    return Endpoint(namespace, name, admin.get("/v1/endpoints", namespace, name)["labels"], ())
+    row = admin.get("/v1/endpoints", namespace, name)
+    return Endpoint(namespace, name, row["labels"], (), source=row.get("source", "api"))
 
 
 def _told(refused: Iterable[Need], doubts: Mapping[str, str]) -> Iterator[str]:

@@ -28,6 +28,7 @@ from dnsproxy.cli import (
     state,
     status,
     ui,
+    uninstall,
     why,
 )
 from dnsproxy.cli.exec import exec_
@@ -128,8 +129,13 @@ def _failed(errors: Sequence[DnsproxyError]) -> int:
 @click.option(
     "--take-over", is_flag=True, help="Replace the running instance: it hands its sockets over, and ends."
 )
+@click.option(
+    "--linger",
+    is_flag=True,
+    help="When replaced, wait for a signal, so that a kubelet does not start it again.",
+)
 @options.config
-def run(config: Path, *, take_over: bool) -> int:
+def run(config: Path, *, take_over: bool, linger: bool = False) -> int:
     """Serve until stopped.
 
     \b
@@ -143,7 +149,7 @@ def run(config: Path, *, take_over: bool) -> int:
     settings = inputs.settings(config)  # before the long import, so that a fault is told at once
     from dnsproxy.daemon import app
 
-    return app.run(settings, config_path=config, take_over=take_over)
+    return app.run(settings, config_path=config, take_over=take_over, linger=linger)
 
 
 @cli.command()
@@ -180,6 +186,7 @@ def completion(shell: str) -> None:
 
 
 for command in (
+    uninstall.uninstall,
     check.check, firewall.firewall, status.status, health.health, state.reload,
     monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
     cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,

@@ -73,7 +73,7 @@ LAST_ANSWERS = 2.0  # seconds that a stop waits for queries in flight
 log = structlog.get_logger("dnsproxy")
 
 
-def run(config: Config, *, config_path: Path, take_over: bool = False) -> int:
+def run(config: Config, *, config_path: Path, take_over: bool = False, linger: bool = False) -> int:
     """Run the proxy until it is told to stop; return the exit code."""
     logs.configure(config.log.level, config.log.format)
     for note in config.notes:
@@ -81,13 +81,15 @@ def run(config: Config, *, config_path: Path, take_over: bool = False) -> int:
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         # Until there is something to reload or tell; the default is to die.
         signal.signal(number, signal.SIG_IGN)
-    return eventloop.run(_serve(config, config_path, take_over=take_over))
+    return eventloop.run(_serve(config, config_path, take_over=take_over, linger=linger))
 
 
-async def _serve(config: Config, path: Path, *, take_over: bool) -> None:
+async def _serve(config: Config, path: Path, *, take_over: bool, linger: bool) -> None:
     async with AsyncExitStack() as stack:
-        _, serving = await _open(config, path, configured(config), stack, take_over=take_over)
+        proxy, serving = await _open(config, path, configured(config), stack, take_over=take_over)
         await serving()
+    if linger:  # an instance that was started again would take over from its successor
+        await proxy.stop_asked.wait()
 
 
 @asynccontextmanager
@@ -163,6 +165,7 @@ class Proxy:
     ) -> None:
         self._ports = ports or OwnPorts(0, 0)
         self._addresses = config.listen  # until `run` has the sockets
+        self.stop_asked = asyncio.Event()  # by a signal or the caller, not by another instance
         self.ready = asyncio.Event()
         self._path = path
         self._config = config
@@ -254,6 +257,7 @@ class Proxy:
 
     def stop(self) -> None:
         """Have `run` finish the queries in flight, and return."""
+        self.stop_asked.set()
         self._stop.set()
 
     async def _sources_known(self) -> bool:
@@ -356,8 +360,8 @@ class Proxy:
             signal.SIGHUP: partial(self.reloader.tell, "settings"),
             signal.SIGUSR1: self._tell,
             signal.SIGUSR2: self._writer.reopen if self._writer else lambda: None,
-            signal.SIGTERM: self._stop.set,
-            signal.SIGINT: self._stop.set,
+            signal.SIGTERM: self.stop,
+            signal.SIGINT: self.stop,
         }
         for number, handler in handlers.items():
             asyncio.get_running_loop().add_signal_handler(number, handler)

@@ -186,6 +186,8 @@ def judged(
 def policy_of(policy: Policy, endpoint: Endpoint) -> str:
     """Return the place for another rule: file and line of `allow` in an EgressPolicy for the endpoint."""
     native = [statement for statement in policy.selecting(endpoint) if statement.allow_line]
+    if endpoint.source == "kubernetes" and not native:
+        return f"an EgressPolicy for this pod in the namespace {endpoint.namespace}"
     return f"{native[-1].place.file}:{native[-1].allow_line}" if native else NO_POLICY
 
 
@@ -212,7 +214,7 @@ def opening_rules(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[s
     """Yield the rules that open the addresses of a name, as evidence."""
     for grant in policy.view(endpoint).grants(name).grants:
         opens = "every port" if grant.ports is None else ", ".join(ports_text(grant.ports))
-        yield f"rule     {grant.rule.text} opens {opens} ({grant.rule.file}:{grant.rule.line})"
+        yield f"rule     {grant.rule.text} opens {opens} ({grant.rule.place})"
 
 
 # -- the causes ---------------------------------------------------------------------------------------------

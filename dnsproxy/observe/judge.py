@@ -22,7 +22,7 @@ MAX_NETWORKS: Final = 50  # of one rule whose edges are tried; each try walks ov
 
 def rule_place(rule: Rule) -> str:
     """Return a rule with its policy, file and line."""
-    return f"{rule.policy} {rule.path} ({rule.file}:{rule.line})"
+    return f"{rule.policy} {rule.path}" + (f" ({rule.place})" if rule.line else "")
 
 
 def enforced(connections: Connections, *, governed: bool) -> Connections:

@@ -31,6 +31,11 @@ class Rule:
     cnames: bool
     column: int = 0
 
+    @property
+    def place(self) -> str:
+        """File and line, or the object if it has no text."""
+        return f"{self.file}:{self.line}" if self.line else self.file
+
 
 @dataclass(frozen=True, slots=True)
 class Peers:

@@ -210,12 +210,14 @@ def test_who_may_ask_what_of_which_server(scenario, endpoint, protocol, port, se
     assert World(RULES, RULES3).allows(name, endpoint, protocol, port, server) is allowed
 
 
-def test_without_a_server_the_peers_of_dns_rules_count_as_matching_and_a_note_says_so():
+def test_without_a_server_the_peers_of_dns_rules_count_as_matching():
     world = World(RULES)
     assert world.allows("aws.amazon.com")
     assert world.allows("cilium.io")
     assert not world.allows("example.com")
-    assert [note for note in world.notes() if "selects the DNS server; that is ours" in note] != []
+    assert not [
+        note for note in world.notes() if "that is ours" in note
+    ]  # single addresses keep their server
 
 
 def test_taking_rules_away_takes_their_names_away():  # 23, 35

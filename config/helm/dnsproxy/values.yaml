@@ -1,0 +1,28 @@
+# Build the image from the Dockerfile, and push it where the nodes can pull it.
+image:
+  repository: localhost/dnsproxy
+  # Empty: the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# With true, nothing is refused. Events, `why` and `learn` tell what would be.
+audit: false
+
+agent:
+  enabled: true
+  # Settings of the daemon (docs/configuration.md), over those of the chart. For example, to let new pods
+  # pass while their node's agent is down: {kubernetes: {unknown: allow}}
+  settings: {}
+  # A port of the node, for Prometheus. It needs no token. 0: none.
+  metricsPort: 9353
+  # Folders of the node: the state that outlives a restart, and the container runtime's CNI cache.
+  stateDirectory: /var/lib/dnsproxy
+  cniDirectory: /var/lib/cni
+  priorityClassName: system-node-critical
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+  nodeSelector: {kubernetes.io/os: linux}
+  # A node without an agent restricts nothing.
+  tolerations: [{operator: Exists}]
+  podAnnotations: {}

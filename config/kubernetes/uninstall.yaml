@@ -1,0 +1,159 @@
+# Made by `make manifests` from the chart. Do not edit.
+---
+# Source: dnsproxy/templates/uninstall.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: dnsproxy-uninstall
+  namespace: "kube-system"
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: uninstall
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+---
+# Source: dnsproxy/templates/uninstall.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: dnsproxy-uninstall
+  namespace: "kube-system"
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: uninstall
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+rules:
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [dnsproxy-agent], verbs: [delete]}
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [dnsproxy-cleanup], verbs: [get]}
+---
+# Source: dnsproxy/templates/uninstall.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: dnsproxy-uninstall
+  namespace: "kube-system"
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: uninstall
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: dnsproxy-uninstall}
+subjects:
+- {kind: ServiceAccount, name: dnsproxy-uninstall, namespace: "kube-system"}
+---
+# Source: dnsproxy/templates/uninstall.yaml
+# Rules outlive their agent. A pod on each node removes them as soon as the Job below has ended the agents.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: dnsproxy-cleanup
+  namespace: "kube-system"
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: cleanup
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "0"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: dnsproxy
+      app.kubernetes.io/instance: "dnsproxy"
+      app.kubernetes.io/component: cleanup
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: dnsproxy
+        app.kubernetes.io/instance: "dnsproxy"
+        app.kubernetes.io/component: cleanup
+    spec:
+      automountServiceAccountToken: false
+      hostNetwork: true
+      # The node's own servers: the cluster's DNS may itself be a client.
+      dnsPolicy: Default
+      enableServiceLinks: false
+      priorityClassName: "system-node-critical"
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"operator":"Exists"}]
+      imagePullSecrets: []
+      volumes:
+      - {name: settings, configMap: {name: dnsproxy-agent}}
+      - {name: run, emptyDir: {medium: Memory}}
+      - {name: state, hostPath: {path: "/var/lib/dnsproxy", type: DirectoryOrCreate}}
+      - {name: cni, hostPath: {path: "/var/lib/cni", type: DirectoryOrCreate}}
+      containers:
+      - name: cleanup
+        args: [uninstall, node, /run/dnsproxy/removed]
+        image: "localhost/dnsproxy:0.2.0"
+        imagePullPolicy: IfNotPresent
+        terminationMessagePolicy: FallbackToLogsOnError
+        env:
+        - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        securityContext:
+          # Both folders of the node belong to root.
+          runAsUser: 0
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          seccompProfile: {type: RuntimeDefault}
+          capabilities: {drop: [ALL], add: [NET_ADMIN, NET_BIND_SERVICE]}
+        volumeMounts:
+        - {name: settings, mountPath: /etc/dnsproxy-agent, readOnly: true}
+        - {name: run, mountPath: /run/dnsproxy}
+        - {name: state, mountPath: /var/lib/dnsproxy}
+        - {name: cni, mountPath: /var/lib/cni, readOnly: true}
+        readinessProbe:
+          exec: {command: [test, -e, /run/dnsproxy/removed]}
+          periodSeconds: 1
+          timeoutSeconds: 10
+---
+# Source: dnsproxy/templates/uninstall.yaml
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: dnsproxy-uninstall
+  namespace: "kube-system"
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: uninstall
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "2"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 1
+  template:
+    spec:
+      serviceAccountName: dnsproxy-uninstall
+      restartPolicy: Never
+      # No policy and no dead agent may hold this pod back.
+      hostNetwork: true
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{key: node-role.kubernetes.io/control-plane, operator: Exists}]
+      imagePullSecrets: []
+      containers:
+      - name: uninstall
+        args: [uninstall, cluster, dnsproxy-agent, dnsproxy-cleanup]
+        image: "localhost/dnsproxy:0.2.0"
+        imagePullPolicy: IfNotPresent
+        securityContext:
+          runAsNonRoot: true
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          seccompProfile: {type: RuntimeDefault}
+          capabilities: {drop: [ALL]}
+
+

@@ -1,0 +1,42 @@
+"""A learned policy for a pod: it selects the pod's workload, and goes through `kubectl apply`."""
+
+from __future__ import annotations
+
+import json
+import re
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.rules.documents import CLUSTER_VERSION
+
+if TYPE_CHECKING:
+    from dnsproxy.rules.endpoints import Endpoint
+
+SERVICE_ACCOUNT: Final = "io.cilium.k8s.policy.serviceaccount"
+# Labels that the next pod of the same workload has with another value, and those that all pods share.
+_UNSTABLE: Final = re.compile(
+    r"(.*/)?(.*pod-template-(hash|generation)|controller-(revision-hash|uid)|job-(name|completion-index)"
+    r"|pod-(name|index)|version|chart)|io\.cilium\.k8s\..*|topology\.kubernetes\.io/.*"
+).fullmatch
+
+
+def selector(pod: Endpoint) -> dict[str, str]:
+    """Return the labels of a pod that stay over a rollout; its service account if it has no other."""
+    stable = {key: value for key, value in pod.labels.items() if not _UNSTABLE(key)}
+    return stable or {SERVICE_ACCOUNT: pod.labels[SERVICE_ACCOUNT]}
+
+
+def head(pod: Endpoint, content: object) -> str:
+    """Return the beginning of a policy. Other `content` gives another name, so it replaces no earlier one."""
+    labels = selector(pod)
+    app = labels.get("app.kubernetes.io/name") or labels.get("app") or pod.name
+    digest = blake2b(ascii((labels, content)).encode(), digest_size=3).hexdigest()
+    return f"""\
+# Learned from the pod {pod.key}. Read it, then: kubectl apply -f FILE
+apiVersion: {CLUSTER_VERSION}
+kind: EgressPolicy
+metadata: {{name: "learned-{re.sub("[^a-z0-9]", "-", app.lower())}-{digest}", namespace: "{pod.namespace}"}}
+spec:
+  endpointSelector: {{matchLabels: {json.dumps(labels)}}}
+  allow:
+"""
