@@ -37,6 +37,8 @@ dns:
 policy:
   # The folder with the Endpoint and policy documents.
   directory: policies.d
+  # Read its subfolders too.
+  recursive: false
   # Clients without a policy: default allows everything, always allows nothing.
   # audit: no policy refuses anything, and the query log says what would have been refused.
   enforcement: default

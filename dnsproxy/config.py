@@ -242,6 +242,7 @@ class PolicySection(yamldoc.Model):
     """The folder of the policies, and the defaults for endpoints and names that no policy mentions."""
 
     directory: FilePath = Path("policies.d")
+    recursive: bool = False
     enforcement: Literal["default", "always", "audit"] = "default"
     deny: Literal["nxdomain", "refused"] = "nxdomain"
     deny_ttl: Annotated[int, Field(ge=0, le=3600)] = 5

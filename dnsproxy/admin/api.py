@@ -619,12 +619,14 @@ async def _checked(model: type[Parameters], request: web.Request) -> Parameters:
     """
     known = [field.alias or name for name, field in model.model_fields.items()]
     given = [*request.query.items(), *(await _in_body(request, known)).items()]
+    if len(given) > 100:
+        raise ApiError(400, f"{len(given):,} parameters are too many; there is {_listed(known)}")
     if twice := next((key for key, count in Counter(key for key, _ in given).items() if count > 1), None):
         raise ApiError(400, f"the parameter {twice} is given twice")
     try:
         return model.model_validate(dict(given))
     except ValidationError as error:
-        raise ApiError(400, "; ".join(_fault(each, known) for each in error.errors())) from None
+        raise ApiError(400, "; ".join(_fault(each, known)[:300] for each in error.errors()[:5])) from None
 
 
 async def _in_body(request: web.Request, known: list[str]) -> dict[str, Any]:
@@ -632,7 +634,7 @@ async def _in_body(request: web.Request, known: list[str]) -> dict[str, Any]:
         return {}
     try:
         found = json.loads(await request.read())
-    except ValueError:
+    except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
         raise ApiError(400, f"a body is a JSON object of parameters here; there is {_listed(known)}")
@@ -649,7 +651,7 @@ def _fault(each: Mapping[str, Any], known: list[str]) -> str:
         return f"there is no parameter {key!r} here; there is {_listed(known)}"
     if each["type"] == "missing":
         return f"the parameter {key} is missing"
-    return f"{key}: {each['msg'].removeprefix('Value error, ')}"
+    return f"{key}: {each['msg'].removeprefix('Value error, ')}".removeprefix(": ")
 
 
 async def _streamed(request: web.Request, steps: AsyncGenerator[list[Any], None]) -> web.StreamResponse:
