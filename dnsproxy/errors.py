@@ -16,6 +16,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 
 class DnsproxyError(Exception):
@@ -45,6 +49,15 @@ class Problem:
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}:{self.column}" if self.line else self.file
         return f"{where}: {self.path}: {self.message}" if self.path else f"{where}: {self.message}"
+
+
+def distinct(problems: Iterable[Problem]) -> list[Problem]:
+    """Return each problem once. Through aliases, one place in a text has many paths."""
+    first: dict[object, Problem] = {}
+    for problem in problems:
+        place = (problem.line, problem.column) if problem.line else problem.path
+        first.setdefault((problem.file, place, problem.message), problem)
+    return list(first.values())
 
 
 class DocumentError(DnsproxyError):

@@ -5,14 +5,22 @@ from __future__ import annotations
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, WithJsonSchema
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    PlainValidator,
+    WithJsonSchema,
+    model_validator,
+)
 
-from dnsproxy.rules.pattern import match_pattern, no_name, split_address
+from dnsproxy.rules.entries import no_name, split_address, split_entry
+from dnsproxy.rules.pattern import match_pattern
 
 if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
-_LABEL = "[-A-Za-z0-9_*]+"
 LONGEST = 86_400  # seconds of a grant; a name that is needed for longer belongs in a policy, for all to see
 
 
@@ -30,7 +38,8 @@ Pattern = Annotated[
         {
             "type": "string",
             "maxLength": 255,
-            "pattern": rf"^(\.|{_LABEL}(\.{_LABEL})*\.?)$",
+            "minLength": 1,
+            "examples": ["*.example.com"],
             "description": "names, as in a matchPattern: `*` inside a label, `**.` in front for whole labels",
         }
     ),
@@ -165,6 +174,19 @@ class OfGrant(OfEndpoint):
     seconds: Annotated[
         int, Field(ge=1, le=LONGEST, description="until it ends by itself"), BeforeValidator(_not_for_long)
     ]
+
+    @model_validator(mode="before")
+    @classmethod
+    def _as_entry(cls, given: dict[str, Any]) -> dict[str, Any]:
+        """Read the name like an entry of `allow`, which may bring its port."""
+        name, port = given.get("name"), given.get("port")
+        if not isinstance(name, str):
+            return given
+        joined = str(port).isdecimal() and ":" not in name  # so that advice keeps the port
+        subject, ports, _ = split_entry(f"{name}:{port}" if joined else name)
+        if ports and not (ports.isdecimal() and (port is None or str(port) == ports)):
+            raise ValueError("a grant has one port, for TCP and UDP: other ports need `allow` in a policy")
+        return given | {"name": subject, "port": ports or port}
 
 
 class OfEvents(OfEndpoint):

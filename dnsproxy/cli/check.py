@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from dnsproxy.cli import inputs, options, output
-from dnsproxy.errors import DocumentError
+from dnsproxy.errors import DocumentError, distinct
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -29,22 +29,28 @@ if TYPE_CHECKING:
 def check(paths: tuple[Path, ...], config: Path) -> None:
     """Check the settings and all policies.
 
-    PATHs are policy files or folders to check instead of the configured ones.
+    PATHs are policy files or whole trees to check instead of the configured ones; - is standard input.
 
     \b
       dnsproxy check                        everything that `run` would read
       dnsproxy check --config new.yaml      other settings
       dnsproxy check policies.d new.yaml    these policy documents only
+      helm template . | dnsproxy check -    rendered manifests
 
     Exit 0: no fault, 3: faults. They are printed on standard error as FILE:LINE:COLUMN: PATH: MESSAGE. A note
     names an entry of a document that is not enforced here, or that has another effect than it seems.
     """
+    from dnsproxy.observe import names
+    from dnsproxy.rules.documents import ALL_KINDS
+    from dnsproxy.sources import folder
     from dnsproxy.util.yamldoc import flat, parse
 
     settings = None if paths else inputs.settings(config)
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
-        texts = inputs.policies(settings) if settings else inputs.texts(paths)
+        selection = folder.configured(settings.policy) if settings else folder.named(paths, "check")
+        texts = selection.texts
+        notes += selection.unread + selection.notes
         notes += _checked_domains(texts, faults)
         table, policy = inputs.load(texts, settings)
     except DocumentError as error:
@@ -52,7 +58,11 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     if faults:
         raise DocumentError(list(dict.fromkeys(faults)))
     documents = [document for file, text in texts for document in parse(text, file)]
-    objects = [each for document in documents for each in flat(document)]
+    objects = [each for document in documents for each in flat(document) if each.value["kind"] in ALL_KINDS]
+    if paths and not objects:
+        nothing = DocumentError.of(", ".join(map(str, paths)), "holds no policy, Endpoint or Domain")
+        raise DocumentError([*nothing.problems, *notes, *policy.notes])
+    notes += names.notes(policy, private=bool(settings and settings.policy.private))
     if settings and settings.firewall.inside:
         notes += _forgotten(settings, objects, table, policy)
     if settings and settings.firewall.governs:
@@ -203,7 +213,7 @@ def _forgotten(
 def _report(
     documents: int, objects: Sequence[Document], table: EndpointTable, notes: Iterable[Problem]
 ) -> None:
-    for note in output.in_order(notes):
+    for note in output.in_order(distinct(notes)):
         message = f"{note.path}: {note.message}" if note.path else note.message
         print(output.wrapped(str(replace(note, path="note", message=message)), indent=2))
     policies = sum(str(each.value["kind"]).endswith("Policy") for each in objects)

@@ -17,6 +17,7 @@ from urllib.parse import quote, urlencode
 
 from dnsproxy.cli.inputs import DEFAULT_CONFIG
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError, RightsError
+from dnsproxy.util.text import decode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -145,7 +146,7 @@ def connect(path: Path | None, config: Path) -> Admin:
 def _configured(config: Path) -> Path:
     """Return admin.socket of the settings, read as little as that takes: they are the daemon's to check."""
     try:
-        text = config.read_text(encoding="utf-8-sig")
+        text = decode(config.read_bytes())
     except FileNotFoundError as error:
         if config == DEFAULT_CONFIG:
             return DEFAULT_SOCKET

@@ -27,16 +27,16 @@ def settings(path: Path) -> Config:
 
 def policies(given: Config) -> Texts:
     """Return the policy files of the settings, read as `run` reads them: an empty folder is a fault."""
-    from dnsproxy.util import files
+    from dnsproxy.sources import folder
 
-    return files.read_policies(given.policy.directory)
+    return folder.configured(given.policy).texts
 
 
-def texts(paths: Iterable[Path]) -> Texts:
+def texts(paths: Iterable[Path], *, recursive: bool = False) -> Texts:
     """Return the policy files among the paths and in the folders among them."""
-    from dnsproxy.util import files
+    from dnsproxy.sources import folder
 
-    return files.read_paths(paths)
+    return folder.named(paths, "read" if recursive else "name").texts
 
 
 def load(found: Texts, given: Config | None) -> tuple[EndpointTable, Policy]:

@@ -57,7 +57,7 @@ def learn(
         )
     settings = inputs.settings(config)
     folder, firewall = settings.policy.directory, settings.firewall
-    texts = dict(inputs.texts([folder]))
+    texts = dict(inputs.texts([folder], recursive=settings.policy.recursive))
     table, policy = inputs.load(list(texts.items()), settings)
     who = _endpoint(admin, table, rows[0]["endpoint-id"])
     if is_pod := who.source == "kubernetes":

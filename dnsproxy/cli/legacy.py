@@ -77,7 +77,9 @@ def trace(name: str, endpoint: str, qtype: str, config: Path) -> int:
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="NAME") from None
     settings = inputs.settings(config)
-    table, rules = inputs.load(inputs.texts([settings.policy.directory]), settings)
+    table, rules = inputs.load(
+        inputs.texts([settings.policy.directory], recursive=settings.policy.recursive), settings
+    )
     client = causes.read_client(table.with_host_addresses(host.read()), endpoint)
     if client is None:
         keys = ", ".join(known.key for known in table.endpoints)
@@ -101,7 +103,9 @@ def _print_template(config: Path) -> None:
     from dnsproxy.firewall import templates
 
     settings = inputs.settings(config)
-    endpoints, rules = inputs.load(inputs.texts([settings.policy.directory]), settings)
+    endpoints, rules = inputs.load(
+        inputs.texts([settings.policy.directory], recursive=settings.policy.recursive), settings
+    )
     restricted = {endpoint.key for endpoint in endpoints.endpoints if rules.restricts(endpoint)}
     table, mark, port = settings.sets.table, settings.upstream.mark, settings.listen[0].port
     match click.get_current_context().info_name:

@@ -18,7 +18,7 @@ import structlog
 from dnsproxy import config as settings
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux.systemd import notify
-from dnsproxy.sources.files import load_documents, opened, watched
+from dnsproxy.sources.files import dropped, load_documents, opened, watched
 from dnsproxy.util import files
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 READ_AGAIN = {
     "dns": ("intercept", "servers", "any_server", "unfiltered"),
-    "policy": ("directory", "enforcement", "deny", "deny_ttl", "private", "strip_private"),
+    "policy": ("directory", "recursive", "enforcement", "deny", "deny_ttl", "private", "strip_private"),
     "upstream": ("servers", "routes", "resolv_conf"),
 }
 
@@ -128,6 +128,8 @@ class Reloader:
     async def _load(self, config: Config, asked: bool) -> Loaded:
         """Read and check all documents; only a reload that was asked for may open an endpoint."""
         loaded = await asyncio.to_thread(load_documents, config)
+        if errors := dropped(self.loaded, loaded):
+            raise DocumentError(errors)
         if not asked and (cut := opened(self._beside_others(self.loaded), self._beside_others(loaded))):
             raise DocumentError(cut)
         return loaded

@@ -46,7 +46,7 @@ def default_servers(config: Config, local: Collection[bytes]) -> DefaultServers:
     paths = watched(config)
     if not paths:
         return DefaultServers(list(config.upstream.servers), [])
-    servers, notes = upstreams_of(config, files.read_text(paths[0]), str(paths[0]), local)
+    servers, notes = upstreams_of(config, files.read_text(paths[0], errors="replace"), str(paths[0]), local)
     has_stub = any(from_text(server.address) in RESOLVED_STUBS for server in servers)
     if has_stub and config.firewall.host and RESOLVED.exists():
         servers, notes = resolv_conf(files.read_text(RESOLVED), str(RESOLVED), config.listen, local)

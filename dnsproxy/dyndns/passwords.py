@@ -11,6 +11,8 @@ import stat
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import structlog
+
 from dnsproxy.dyndns.documents import Missing, PasswordPlace
 from dnsproxy.dyndns.models import stripped
 from dnsproxy.dyndns.outcomes import Password
@@ -20,12 +22,15 @@ if TYPE_CHECKING:
 
 LONGEST_PASSWORD: Final = 4096  # octets; a longer file is some other file
 
+log = structlog.get_logger("dnsproxy")
+
 
 class Passwords:
     """Reads passwords from their places; `environment` is usually `os.environ`."""
 
     def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
         self._environment = environment
+        self._warned: set[PasswordPlace] = set()
 
     async def read(self, place: PasswordPlace) -> Password | Missing:
         """Return the password in a place, or the reason why it is missing."""
@@ -37,6 +42,12 @@ class Passwords:
         if isinstance(found, Missing):
             return found
         password = stripped(Password(found))
+        octets = password.reveal()
+        if b"\n" in octets:
+            return Missing(f"{place.kind} {place.name}: has several lines; the password alone was expected")
+        if octets != octets.strip() and place not in self._warned:
+            self._warned.add(place)
+            log.warning("the password begins or ends with a space, which is sent too", place=place.name)
         return password or Missing(f"{place.kind} {place.name}: is empty; a password was expected")
 
     def _variable(self, name: str) -> bytes | Missing:

@@ -20,7 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from dnsproxy.firewall.elements import port_text, ports_text
 from dnsproxy.observe import judge
 from dnsproxy.observe.judge import rule_place
+from dnsproxy.observe.names import near_rule
 from dnsproxy.rules import icmp
+from dnsproxy.rules.entries import SCHEMES, to_ascii
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.rules.statements import labels_of
@@ -38,7 +40,6 @@ Port: TypeAlias = tuple[int, int]  # (protocol, port)
 
 TCP: Final = PROTOCOLS["TCP"]
 NO_POLICY: Final = "an EgressPolicy that selects it"
-SCHEMES: Final = {"http": 80, "https": 443}
 _parts = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
 
 
@@ -57,7 +58,7 @@ def read_target(text: str) -> Target:
     ValueError for all else.
     """
     if text.endswith("."):
-        return Target(name=names.from_text(text))
+        return Target(name=names.from_text(to_ascii(text)))
     if text.endswith(":ping"):
         target = read_target(text.removesuffix(":ping"))
         return target._replace(port=icmp.PINGS[len(target.address) == 16])
@@ -72,7 +73,7 @@ def read_target(text: str) -> Target:
     except ValueError:
         if ":" in host or host.rpartition(".")[2].isdigit():
             raise ValueError(f"{text!r} is not an IP address, such as 192.0.2.1 or 2001:db8::1") from None
-        return Target(name=names.from_text(host), port=port if port[1] else None)
+        return Target(name=names.from_text(to_ascii(host)), port=port if port[1] else None)
 
 
 def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
@@ -126,6 +127,7 @@ class Facts:
     denied: str = ""  # why the policy denies the name
     denier: str = ""  # the rule that does; otherwise a rule for the name is missing
     stray: str = ""  # the policy that would allow it, but is in another namespace
+    near: str = ""  # a remark on a rule that almost matches the name
     place: str = ""  # file and line of a policy of this client
     opens: frozenset[Port] | None = frozenset()  # the ports that rules open for the name; None: every port
     reply: Reply | None = None  # None: not asked
@@ -179,6 +181,7 @@ def judged(
         "denied": verdict.reason if denied else "",
         "denier": rule_place(verdict.rule) if denied and verdict.rule else "",
         "stray": _stray(policy, table, endpoint, name) if denied else "",
+        "near": "" if ports else near_rule(policy, endpoint, name),
         "opens": None if None in ports else frozenset(chain.from_iterable(filter(None, ports))),
     }
 
@@ -290,7 +293,11 @@ def _denied(facts: Facts) -> Finding | None:
         return None
     denial = facts.denier or facts.barred  # no line under `allow` lifts it
     advice = f"# change {denial}" if denial else _line(facts)
-    return Finding(f"{facts.name} is denied to {facts.client}: {facts.denied}", advice)
+    return Finding(f"{facts.name} is denied to {facts.client}: {facts.denied}{_near(facts)}", advice)
+
+
+def _near(facts: Facts) -> str:
+    return f"; {facts.near}" if facts.near and not (facts.denier or facts.barred) else ""
 
 
 def _line(facts: Facts) -> str:
@@ -414,7 +421,9 @@ def _barred(facts: Facts) -> Finding | None:
 def _no_connection(facts: Facts) -> Finding | None:
     if facts.decided or facts.opens or facts.opens is None:
         return None
-    return Finding(f"{facts.client} may ask for {facts.name}, but not connect to it", _line(facts))
+    return Finding(
+        f"{facts.client} may ask for {facts.name}, but not connect to it{_near(facts)}", _line(facts)
+    )
 
 
 def _wrong_port(facts: Facts) -> Finding | None:

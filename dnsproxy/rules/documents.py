@@ -6,12 +6,14 @@ endpoints may resolve and connect to. The models of Cilium's documents are in `c
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self
+from itertools import islice
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Self
 
 from pydantic import Field, model_validator
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
+from dnsproxy.rules.entries import no_name, split_entry
 from dnsproxy.rules.fields import (
     MAX_RANGE,
     Mac,
@@ -23,10 +25,13 @@ from dnsproxy.rules.fields import (
     Selector,
     SetNames,
 )
-from dnsproxy.rules.pattern import no_name, split_address
-from dnsproxy.util.yamldoc import CamelModel, Document, FaultError, check, empty, flat
+from dnsproxy.rules.manifests import placeholders, unrelated
+from dnsproxy.util.yamldoc import CamelModel, Document, FaultError, check, empty, flat, parse_all
+from dnsproxy.util.yamlparse import MAX_PROBLEMS
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dnsproxy.rules.pattern import Pattern
 
 
@@ -70,6 +75,8 @@ class EndpointDocument(PolicyObject):
 class Resolve(CamelModel):
     """A name that endpoints may query."""
 
+    subjects: ClassVar[tuple[str, ...]] = ("name", "pattern")
+
     name: Name | None = None
     pattern: NamePattern | None = None
     cnames: bool = False
@@ -82,14 +89,16 @@ class Resolve(CamelModel):
     @classmethod
     def _from_text(cls, text: str) -> dict[str, Any]:
         if (wrong := no_name(text)) is not None:
+            subject, ports, is_address = split_entry(text)
+            if ports and not is_address:
+                wrong = f"{text!r} names a port, and `resolve` opens none: write the name alone, {subject}"
             raise ValueError(wrong)
         return {"pattern" if "*" in text else "name": text}
 
     @model_validator(mode="after")
     def _one_subject(self) -> Self:
-        subjects = [key for key in ("name", "pattern", "address") if key in type(self).model_fields]
-        if sum(getattr(self, key) is not None for key in subjects) != 1:
-            raise ValueError(f"expected either {' or '.join(subjects)}")
+        if sum(getattr(self, key) is not None for key in self.subjects) != 1:
+            raise ValueError(f"expected either {' or '.join(self.subjects)}")
         if self.names is not None and (wrong := no_name(self.names.written)) is not None:
             raise ValueError(wrong)
         return self
@@ -107,6 +116,8 @@ class Resolve(CamelModel):
 
 class Allow(Resolve):
     """A name that endpoints may query and connect to afterwards, or a network that they may connect to."""
+
+    subjects = ("name", "pattern", "address")
 
     address: Prefix | None = None
     ports: list[NativePorts] | None = None
@@ -133,14 +144,9 @@ class Allow(Resolve):
 
     @classmethod
     def _from_text(cls, text: str) -> dict[str, Any]:
-        address = split_address(text)
-        subject, colon, ports = address or text.partition(":")
-        if address is None and (not colon or no_name(text, port=True)):
-            return super()._from_text(text)
-        if colon and not ports:
-            raise ValueError(f"{text!r} has no port behind its colon: write {text}443, or {text[:-1]}")
-        found = super()._from_text(subject) if address is None else {"address": subject}
-        return found | ({"ports": [ports]} if colon else {})
+        subject, ports, is_address = split_entry(text)
+        key = "address" if is_address else "pattern" if "*" in subject else "name"
+        return {key: subject, "ports": [ports]} if ports else {key: subject}
 
 
 class EgressPolicySpec(CamelModel):
@@ -176,6 +182,7 @@ CLUSTER_VERSION = "policy.dnsproxy/v1"  # of an EgressPolicy in a cluster, where
 # These are read by dyndns/documents.py from the same texts.
 DYNDNS = "dyndns.contrib.strato.com/"
 DYNDNS_KINDS = ("Domain", "Secret")
+ALL_KINDS = (*KINDS, *DYNDNS_KINDS)
 
 
 class Object(NamedTuple):
@@ -193,8 +200,29 @@ class Object(NamedTuple):
         return f"{model.kind} {model.namespace}/{model.metadata.name}"
 
 
-def read(document: Document) -> list[Object]:
-    """Return the objects in a document, also those in Kubernetes lists. DocumentError has every fault."""
+def read_all(texts: Iterable[tuple[str, str]], problems: list[Problem], notes: list[Problem]) -> list[Object]:
+    """Return the objects in some (file, text), and add their errors and notes.
+
+    All texts are parsed before the first model is made, so that input past the limit takes little memory.
+    """
+    objects: list[Object] = []
+    for document in parse_all(texts, problems):
+        try:
+            objects += read(document, notes)
+        except DocumentError as error:
+            problems += error.problems
+        if len(problems) > 10 * MAX_PROBLEMS:
+            problems.append(document.problem((), "too many errors: later documents were not checked"))
+            break
+    return objects
+
+
+def read(document: Document, notes: list[Problem] | None = None) -> list[Object]:
+    """Return the objects in a document, also those in Kubernetes lists. DocumentError has every fault.
+
+    Objects of unrelated kinds are named in `notes`.
+    """
+    notes = [] if notes is None else notes
     objects: list[Object] = []
     problems: list[Problem] = []
     for part in flat(document):
@@ -202,7 +230,10 @@ def read(document: Document) -> list[Object]:
         if kind in DYNDNS_KINDS or str(version).startswith(DYNDNS):
             continue
         try:
-            objects.append(Object(part, _checked(part, kind, version)))
+            if kind is None or str(kind) in KINDS:
+                objects.append(Object(part, _checked(part, kind, version)))
+            else:
+                notes.append(unrelated(part, ALL_KINDS))
         except DocumentError as error:
             problems += error.problems
     if problems:
@@ -219,9 +250,9 @@ def _checked(document: Document, kind: object, version: object) -> PolicyObject:
     known = f"known here: {', '.join(KINDS)}"
     if kind is None:
         raise DocumentError([document.problem((), f"expected an object with apiVersion and kind; {known}")])
-    if not isinstance(kind, str) or kind not in KINDS:
-        raise DocumentError([document.problem(("kind",), f"unknown kind {kind!r}; {known}")])
-    expected, model = KINDS[kind]
+    if unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS)):
+        raise DocumentError([document.problem(path, message) for path, message in unreplaced])
+    expected, model = KINDS[str(kind)]
     if version != expected and (model, version) != (EgressPolicy, CLUSTER_VERSION):
         raise DocumentError([document.problem(("apiVersion",), f"expected {expected} for the kind {kind}")])
     return check(document, model)

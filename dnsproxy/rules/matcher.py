@@ -47,8 +47,8 @@ class _Node:
         self.starred: dict[
             int, dict[bytes, _Backs]
         ] = {}  # length of the part before the first star -> that part
-        self.here: list[int] = []  # patterns that end here
-        self.deep: list[int] = []  # patterns that go on with `**.`
+        self.here: tuple[int, ...] = ()  # patterns that end here
+        self.deep: tuple[int, ...] = ()  # patterns that go on with `**.`
 
     def child(self, pieces: Pieces) -> _Node:
         """Return the child for a label of a pattern; a missing one is made."""
@@ -86,12 +86,12 @@ class Matcher:
 
     def _add(self, number: int, pattern: Pattern) -> None:
         node = self._root
-        for pieces in reversed(pattern.labels):
+        for pieces in reversed(pattern.split()):
             node = node.child(pieces)
         if pattern.deep or pattern.everything:
-            node.deep.append(number)
+            node.deep += (number,)
         if not pattern.deep:
-            node.here.append(number)
+            node.here += (number,)
 
     def match(self, name: bytes) -> tuple[int, ...]:
         """Return the ids of all patterns that match a wire name, in ascending order."""

@@ -17,10 +17,16 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from ipaddress import ip_network
 from typing import TypeAlias
 
-from dnsproxy.wire.names import check_lengths, labels
+from dnsproxy.rules.entries import leading_dot, no_name, split_address, to_ascii
+from dnsproxy.util.text import placeholder
+from dnsproxy.wire.names import MAX_LABEL, check_lengths, labels
+
+__all__ = [
+    "MAX_PATTERN", "Pattern", "Pieces", "fits", "is_sayable", "match_name", "match_pattern", "no_name",
+    "plain", "split_address",
+]  # fmt: skip
 
 MAX_PATTERN = 255  # characters; Cilium's limit, and that of a name on the wire
 
@@ -32,9 +38,6 @@ _LEGAL = re.compile(r"[-A-Za-z0-9_.*]+").fullmatch
 _STARS = re.compile(r"\*+")
 _STARS_ALONE = re.compile(r"\*+\.").fullmatch
 _STARS_IN_FRONT = re.compile(r"^\*\*+\.")
-_URL = re.compile(r"[A-Za-z][-+.A-Za-z0-9]*://(?:[^/@]*@)?(\[[^]]*\]|[^/:]*)").match
-_BRACKETED = re.compile(r"\[([^]]*)\](:?)(.*)").fullmatch
-_WITH_PORT = re.compile(r"([^:]+):\w*").fullmatch
 
 
 @dataclass(frozen=True)
@@ -75,6 +78,10 @@ class Pattern:
     @cached_property
     def labels(self) -> tuple[Pieces, ...]:
         """The labels, leftmost first, each cut at its stars; no leading `**.`. Empty for `*` and `.`."""
+        return self.split()
+
+    def split(self) -> tuple[Pieces, ...]:
+        """Return `labels` without keeping them, which would take 400 bytes for each rule."""
         if self.text in ("*", "."):
             return ()
         labels_ = self.text.removeprefix("**.").encode()[:-1].split(b".")
@@ -115,29 +122,6 @@ def fits(pieces: Pieces, label: bytes) -> bool:
 # --- text to pattern
 
 
-def no_name(text: str, *, port: bool = False) -> str | None:
-    """Return a message if a text is a URL, an address, or a name with a port (unless `port` allows it)."""
-    if url := _URL(text):
-        return f"{text!r} is a URL: write the name alone, {url[1] or 'such as github.com'}"
-    if split_address(text):
-        return f"{text!r} is an address, not a name: addresses stand under `allow`, or in toCIDR"
-    if not port and (found := _WITH_PORT(text)):
-        return f"{text!r} is a name and a port: write the name alone, {found[1]}"
-    return None
-
-
-def split_address(text: str) -> tuple[str, str, str] | None:
-    """Return address, colon and port of `10.0.0.0/8:443/TCP` or `[fd00::/8]:443`; None for a name."""
-    parts = text.partition(":") if text.count(":") < 2 else (text, "", "")
-    if bracketed := _BRACKETED(text):
-        parts = bracketed[1], bracketed[2], bracketed[3]
-    try:
-        ip_network(parts[0].removesuffix("."), strict=False)
-    except ValueError:
-        return None
-    return None if parts[0].isdigit() else parts
-
-
 def match_name(text: str) -> Pattern:
     """Return the pattern of a matchName, which has no wildcards; ValueError tells how to mend the text."""
     if "*" in text:
@@ -160,14 +144,20 @@ def match_pattern(text: str) -> Pattern:
     if not text:
         raise ValueError("a name is missing here: the text is empty")
     if not _LEGAL(text):
-        raise ValueError(no_name(text) or _odd(text))
+        if message := placeholder(text) or no_name(text):
+            raise ValueError(message)
+        if text.isascii():
+            raise ValueError(_odd(text))
+        return match_pattern(to_ascii(text))
     if len(text) > MAX_PATTERN:
         raise ValueError(f"{text[:40]!r}... has {len(text)} characters; a name has at most {MAX_PATTERN}")
     if text != "." and (text.startswith(".") or ".." in text):
-        raise ValueError(f"{text!r} has an empty label: a dot stands between two labels, or once at the end")
+        message = f"{text!r} has an empty label: a dot stands between two labels, or once at the end"
+        raise ValueError(leading_dot(text) or message)
     pattern = Pattern(_canonical(text), text)
-    shortest = [1] * pattern.deep + [max(sum(map(len, pieces)), 1) for pieces in pattern.labels]
-    check_lengths(text, shortest)  # of the labels in the shortest name that matches
+    if len(text) > MAX_LABEL:
+        shortest = [1] * pattern.deep + [max(sum(map(len, pieces)), 1) for pieces in pattern.split()]
+        check_lengths(text, shortest)  # of the labels in the shortest name that matches
     return pattern
 
 
@@ -184,12 +174,6 @@ def _canonical(text: str) -> str:
 def _odd(text: str) -> str:
     odd = next(character for character in text if not _LEGAL(character))
     advice = next((advice for characters, advice in _ADVICE if odd in characters), None)
-    if advice is None and not odd.isascii():
-        try:
-            ascii_form = text.encode("idna").decode()
-        except UnicodeError:
-            ascii_form = "xn--..."
-        advice = f"write an international name in its ASCII form, {ascii_form}"
     return f"{text!r} has {odd!r}, which no name has: {advice or _ALPHABET_ADVICE}"
 
 
@@ -200,7 +184,7 @@ _STAR_ADVICE = (
 )
 _ADVICE = (
     ("[](){}|^$+?\\", _STAR_ADVICE),
-    (":/@#", "write the name alone, without scheme, port or path; ports have a place of their own"),
+    (":/@#", "a path or a user cannot be enforced, and ports have a place of their own"),
     (",;", "write one name per entry"),
     (" \t\r\n", "remove the blank"),
 )

@@ -22,9 +22,9 @@ from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
-from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.compiled import combine
-from dnsproxy.rules.documents import EndpointDocument, Object, read
+from dnsproxy.rules.documents import EndpointDocument, Object, read_all
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
     HOST_LABEL,
@@ -40,7 +40,6 @@ from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import Connections, Rule, SetKind
 from dnsproxy.rules.resolvers import Resolvers, denial_at, resolvers_of, rules_at
 from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, labels_of, statements
-from dnsproxy.util.yamldoc import parse
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -532,14 +531,14 @@ def _may_not_ask(endpoint: Endpoint, rule: Rule, name: bytes) -> Problem:
 
 def _stray_stars(stated: Iterable[Statement]) -> list[Problem]:
     """Return a note for each entry with a `**` that means one star only."""
-    entries = [
+    entries = (
         (pattern, rule)
         for statement in stated
-        for pattern, rule in (
-            *((pattern, grant.rule) for pattern, grant in statement.grants),
-            *(entry for dns in statement.dns_rules for entry in dns.names or ()),
+        for pattern, rule in chain(
+            ((pattern, grant.rule) for pattern, grant in statement.grants),
+            (entry for dns in statement.dns_rules for entry in dns.names or ()),
         )
-    ]
+    )
     message = "`**` means one `*` here, which matches no dot: only `**.` in front stands for whole labels"
     rules = dict.fromkeys(rule for pattern, rule in entries if pattern.stray_stars)
     return [Problem(each.file, each.line, each.column, each.path, message) for each in rules]
@@ -572,7 +571,12 @@ def build(
     documents: Iterable[Object], endpoints: EndpointTable, *, enforcement: Enforcement = "default"
 ) -> Policy:
     """Return the policy of checked documents. Its notes tell which parts of them are not enforced."""
-    stated, notes = statements(documents)
+    return _compiled(*statements(documents), endpoints, enforcement)
+
+
+def _compiled(
+    stated: list[Statement], notes: list[Problem], endpoints: EndpointTable, enforcement: Enforcement
+) -> Policy:
     policy = Policy(stated, endpoints, enforcement)
     policy.notes += notes + policy.lint(stated)
     return policy
@@ -591,9 +595,8 @@ def load(
     does not, the policy has notes on the rules that sets cannot enforce.
     """
     problems: list[Problem] = []
-    objects: list[Object] = []
-    for file, text in texts:
-        _read(file, text, objects, problems)
+    skipped: list[Problem] = []
+    objects = read_all(texts, problems, skipped)
     declared = {
         endpoint_of(each.model, each.document.file): each
         for each in objects
@@ -604,23 +607,11 @@ def load(
         raise DocumentError(problems)
     this = next((endpoint for endpoint in declared if endpoint.key == HOST_KEY), built_in_host())
     endpoints = EndpointTable([endpoint for endpoint in declared if endpoint is not this], this)
-    policy = build(objects, endpoints, enforcement=enforcement)
-    policy.notes += policy.sets_only(inside=inside, host=host)
+    stated, notes = statements(objects)
+    del objects  # the index reuses the memory of the models
+    policy = _compiled(stated, skipped + notes, endpoints, enforcement)
+    policy.notes = distinct(policy.notes + policy.sets_only(inside=inside, host=host))
     return endpoints, policy
-
-
-def _read(file: str, text: str, objects: list[Object], problems: list[Problem]) -> None:
-    """Read one text: add its objects, or its faults."""
-    try:
-        documents = parse(text, file)
-    except DocumentError as error:
-        problems += error.problems
-        return
-    for document in documents:
-        try:
-            objects += read(document)
-        except DocumentError as error:
-            problems += error.problems
 
 
 def endpoint_of(model: EndpointDocument, file: str, source: str = "files") -> Endpoint:

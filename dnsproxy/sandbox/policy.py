@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import io
 import re
 from dataclasses import replace
 from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
-from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules import documents
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.statements import labels_of, statements
 from dnsproxy.sandbox.addresses import COMMAND
+from dnsproxy.sources import folder
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util import files
-from dnsproxy.util.yamldoc import Document, check, parse
+from dnsproxy.util.yamldoc import Document, check
+from dnsproxy.util.yamlparse import MAX_PROBLEMS, Budget
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
 
 SOURCE = "exec"
 _COMMENT = re.compile(r"(^|\s)#.*")
+_LIST_ITEM = re.compile(r"""^(?:- +)?(["']?)(.+?)\1,?$""")  # as pasted from YAML or JSON
 
 
 def contribution(options: Options) -> Contribution:
@@ -36,7 +40,7 @@ def contribution(options: Options) -> Contribution:
         "apiVersion": "dnsproxy/v1",
         "kind": "EgressPolicy",
         "metadata": {"name": "allow", "namespace": endpoint.namespace},
-        "spec": {"endpointSelector": {}, "allow": _checked(_entries(options))},
+        "spec": {"endpointSelector": {}, "allow": _checked(list(_entries(options)))},
     }
     own, _ = statements(documents.read(Document("--allow", allowed)))
     return Contribution((endpoint,), (*own, *policies), errors=tuple(notes))
@@ -44,8 +48,13 @@ def contribution(options: Options) -> Contribution:
 
 def read_policies(paths: Iterable[Path]) -> tuple[list[Statement], list[Problem]]:
     """Return the policies in files and folders, and notes on the parts that are not enforced."""
-    parsed = (document for file, text in files.read_paths(paths) for document in parse(text, file))
-    return statements(found for document in parsed for found in documents.read(document))
+    selection = folder.named(paths, "read")
+    problems: list[Problem] = []
+    objects = documents.read_all(selection.texts, problems, selection.notes)
+    if problems:
+        raise DocumentError(problems)
+    policies, notes = statements(objects)
+    return policies, distinct([*selection.unread, *selection.notes, *notes])
 
 
 def selected_by(policies: Sequence[Statement]) -> Endpoint:
@@ -69,11 +78,13 @@ def selected_by(policies: Sequence[Statement]) -> Endpoint:
 def _entries(options: Options) -> Iterator[tuple[str, int, str]]:
     """Yield the origin, the line and the text of each entry."""
     for entry in options.allow:
-        yield f"--allow {entry!r}", 0, entry
+        yield "--allow" if "://" in entry else f"--allow {entry!r}", 0, entry  # a URL may hold a token
+    budget = Budget()
     for path in options.allow_files:
-        for number, line in enumerate(files.read_text(path).splitlines(), 1):
+        for number, line in enumerate(io.StringIO(files.read_input(path)), 1):
             if entry := _COMMENT.sub("", line).strip():
-                yield str(path), number, entry
+                budget.spend(1, 1, str(path))
+                yield str(path), number, _LIST_ITEM.sub(r"\2", entry)
 
 
 def _checked(entries: Iterable[tuple[str, int, str]]) -> list[str]:
@@ -85,6 +96,8 @@ def _checked(entries: Iterable[tuple[str, int, str]]) -> list[str]:
             check(Document(origin, text), documents.Allow)
         except DocumentError as error:
             problems += [Problem(origin, line, 1, "", problem.message) for problem in error.problems]
+            if len(problems) >= MAX_PROBLEMS:
+                break
     if problems:
         raise DocumentError(problems)
     return texts

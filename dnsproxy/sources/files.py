@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import Problem
 from dnsproxy.rules.policy import load
+from dnsproxy.sources import folder
 from dnsproxy.sources.source import Contribution
-from dnsproxy.util import files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,12 +28,13 @@ NAME: Final = "files"
 
 
 class Loaded(NamedTuple):
-    """The checked documents: for the proxy, and for DynDNS."""
+    """The checked documents: for the proxy, and for DynDNS. `unread` names policies that were left out."""
 
     endpoints: EndpointTable
     policy: Policy
     records: documents.Documents
     notes: tuple[Problem, ...]
+    unread: tuple[Problem, ...] = ()
 
 
 def load_documents(config: Config) -> Loaded:
@@ -41,7 +42,8 @@ def load_documents(config: Config) -> Loaded:
 
     A fault in a document of DynDNS is no reason against a policy: it stands in `records.faults`.
     """
-    texts = files.read_policies(config.policy.directory)
+    selection = folder.configured(config.policy)
+    texts = selection.texts
     records = documents.load(texts)
     policies = [(file, text) for file, text in texts if file not in records.broken]
     endpoints, policy = load(
@@ -50,12 +52,13 @@ def load_documents(config: Config) -> Loaded:
         inside=config.firewall.has_clients,
         host=config.firewall.host,
     )
-    return Loaded(endpoints, policy, records, (*policy.notes, *records.notes))
+    notes = (*selection.unread, *selection.notes, *policy.notes, *records.notes)
+    return Loaded(endpoints, policy, records, notes, tuple(selection.unread))
 
 
 def load_domains(config: Config) -> documents.Documents:
     """Read and check the documents of DynDNS alone."""
-    return documents.load(files.read_policies(config.policy.directory))
+    return documents.load(folder.configured(config.policy).texts)
 
 
 def no_documents(config: Config) -> Loaded:
@@ -65,12 +68,19 @@ def no_documents(config: Config) -> Loaded:
 
 def contribution(loaded: Loaded) -> Contribution:
     """Return the files' share in the rules. Its first endpoint is the host."""
-    return Contribution(loaded.endpoints.endpoints, loaded.policy.statements)
+    return Contribution(loaded.endpoints.endpoints, loaded.policy.statements, errors=loaded.unread)
 
 
 def watched(config: Config) -> list[Path]:
     """Return the paths whose changes start a reload."""
     return [config.policy.directory]
+
+
+def dropped(before: Loaded, after: Loaded) -> list[Problem]:
+    """Return why files that are in force would be left out. A file that has been read is optional no more."""
+    in_force = {statement.place.file for statement in before.policy.statements}
+    in_force.update(endpoint.file for endpoint in before.endpoints.endpoints)
+    return [problem for problem in after.unread if problem.file in in_force]
 
 
 def opened(before: Loaded, after: Loaded) -> list[Problem]:

@@ -14,19 +14,23 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import io
 import os
+import re
+import sys
 from stat import S_ISDIR, S_ISREG
 from time import thread_time
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, BinaryIO, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.util.text import decode
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
     from pathlib import Path
 
 SUFFIXES = (".yaml", ".yml")
+ALL_SUFFIXES = (*SUFFIXES, ".json")  # in upper or lower case
+MAX_FILES = 100_000  # in one tree
 LARGEST = 16 * 1024 * 1024  # octets of one file
 TOGETHER = 64 * 1024 * 1024  # characters of files that are read together
 SETTLE = (
@@ -34,37 +38,50 @@ SETTLE = (
 )
 QUIET, CHANGING = 100, 10  # a pause between looks lasts so many times what a look takes
 DIRECTORY = "directory"
+NO_FILES = "holds no *.yaml file: write an Endpoint for each client into it, or mount what should be there"
+_WATCHED = re.compile(r"\.(?:ya?ml|json)\b[^/]*$", re.IGNORECASE).search
 
 Mark: TypeAlias = tuple[str | int, ...]
 Signature: TypeAlias = tuple[Mark, ...]
 
 
 def read_text(path: Path, largest: int = LARGEST, *, errors: str = "strict") -> str:
-    """Return the text of a regular UTF-8 file; DocumentError says why it cannot be read and what to do.
+    """Return the text of a regular file; DocumentError says why it cannot be read and what to do.
 
-    `errors` says what becomes of other octets, as for `open`.
+    `errors` says what becomes of octets that are not UTF-8 or UTF-16, as for `open`.
     """
     try:
-        octets = io.BytesIO(_read(path, largest))
-        return io.TextIOWrapper(octets, encoding="utf-8-sig", errors=errors).read()
+        mode = path.stat().st_mode
+        if not (S_ISREG(mode) or S_ISDIR(mode)):  # opening a folder has an error of its own
+            message = "is not a regular file (a pipe would be waited for without end); name a file"
+            raise DocumentError.of(path, message)
+        with path.open("rb") as file:
+            return _text(file, path, largest, errors)
     except OSError as error:
         raise _unreadable(path, error) from None
-    except UnicodeDecodeError as error:
-        raise DocumentError.of(path, f"byte {error.start + 1} is not UTF-8; save the file as UTF-8") from None
 
 
-def _read(path: Path, largest: int) -> bytes:
-    """Return the octets of a regular file that is not too large."""
-    mode = path.stat().st_mode
-    if not (S_ISREG(mode) or S_ISDIR(mode)):  # opening a folder has an error of its own
-        message = "is not a regular file (a pipe would be waited for without end); name a file"
-        raise DocumentError.of(path, message)
-    with path.open("rb") as file:
-        octets = file.read(largest + 1)
+def read_input(path: Path) -> str:
+    """Return the text of a file or a pipe on the command line; `-` is standard input."""
+    try:
+        if str(path) == "-":
+            return _text(sys.stdin.buffer, path, LARGEST, "surrogateescape")
+        with path.open("rb") as file:
+            return _text(file, path, LARGEST, "surrogateescape")
+    except OSError as error:
+        raise DocumentError.of(path, f"cannot be read: {error.strerror}") from None
+
+
+def _text(file: BinaryIO, path: Path, largest: int, errors: str) -> str:
+    octets = file.read(largest + 1)
     if len(octets) > largest:
         message = f"is larger than {largest >> 20} MiB: is it the right file? Divide it if so"
         raise DocumentError.of(path, message)
-    return octets
+    try:
+        return decode(octets, errors)
+    except UnicodeDecodeError as error:
+        message = f"byte {error.start + 1} is not {error.encoding.upper()}; save the file as UTF-8"
+        raise DocumentError.of(path, message) from None
 
 
 def read_policies(directory: Path) -> list[tuple[str, str]]:
@@ -75,10 +92,7 @@ def read_policies(directory: Path) -> list[tuple[str, str]]:
     """
     paths = policy_files(directory)
     if not paths:
-        message = (
-            "holds no *.yaml file: write an Endpoint for each client into it, or mount what should be there"
-        )
-        raise DocumentError.of(directory, message)
+        raise DocumentError.of(directory, NO_FILES)
     return _read_each(paths)
 
 
@@ -113,25 +127,65 @@ def _read_each(paths: Iterable[Path], together: int = TOGETHER) -> list[tuple[st
 
 
 def policy_files(directory: Path) -> list[Path]:
-    """Return the `*.yaml` and `*.yml` files of a folder in lexical order.
+    """Return the `*.yaml` and `*.yml` files of a folder in lexical order."""
+    names, _ = _listing(directory)
+    return [directory / name for name in names if name.endswith(SUFFIXES)]
+
+
+def walk(directory: Path) -> tuple[list[str], list[Problem]]:
+    """Return the relative names of all files in a tree, upper ones first, and the errors of subfolders.
+
+    What several links lead to counts once, so a loop of links ends.
+    """
+    names, folders = _listing(directory)
+    errors: list[Problem] = []
+    seen = {_identity(f"{directory}/{name}") for name in (".", *names)} if folders else set()
+
+    def is_new(name: str) -> bool:
+        known = len(seen)
+        seen.add(_identity(f"{directory}/{name}"))
+        return len(seen) > known
+
+    for folder in filter(is_new, folders):  # the list grows meanwhile
+        if len(names) + len(folders) > MAX_FILES:
+            message = f"has more than {MAX_FILES:,} files, too many to search: is it the right folder?"
+            return names, [*errors, Problem(str(directory), 0, 0, "", message)]
+        try:
+            inner_names, inner_folders = _listing(directory / folder)
+        except DocumentError as error:
+            errors += error.problems
+        else:
+            names += filter(is_new, (f"{folder}/{name}" for name in inner_names))
+            folders += (f"{folder}/{name}" for name in inner_folders)
+    return names, errors
+
+
+def _identity(path: str) -> object:
+    try:
+        found = os.stat(path)  # noqa: PTH116 - a Path costs more than the call
+    except OSError:
+        return path
+    return found.st_dev, found.st_ino
+
+
+def _listing(directory: Path) -> tuple[list[str], list[str]]:
+    """Return the files and the subfolders of a folder, in lexical order.
 
     Symbolic links are followed. Names that begin with a dot are left out: editors' swap files, and the
     `..data` by which kubelet swaps a mounted ConfigMap (the plain names beside it lead through it). A
     dangling link stays in, so that reading it says so: a policy must not vanish in silence.
     """
-    names = _policy_names(directory)
-    return [directory / name for name in names if not os.path.isdir(directory / name)]  # noqa: PTH112 - unlike Path.is_dir, it raises nothing
-
-
-def _policy_names(directory: Path) -> list[str]:
+    names: list[str] = []
+    folders: list[str] = []
     try:
-        return sorted(
-            entry
-            for entry in os.listdir(directory)  # noqa: PTH208 - names only
-            if entry.endswith(SUFFIXES) and not entry.startswith(".")
-        )
+        with os.scandir(directory) as entries:
+            for entry in entries:
+                if not entry.name.startswith(".") and entry.name != "lost+found":
+                    is_folder = os.path.isdir(entry) if entry.is_symlink() else entry.is_dir()  # noqa: PTH112 - raises nothing
+                    (folders if is_folder else names).append(entry.name)
     except OSError as error:
         raise _unreadable(directory, error) from None
+    return sorted(names), sorted(folders)
 
 
 def _unreadable(path: Path, error: OSError) -> DocumentError:
@@ -188,10 +242,25 @@ def _marks(path: Path) -> Iterable[Mark]:
     if mark[1] != DIRECTORY:
         return
     try:
-        for name in _policy_names(path):
-            yield _mark(f"{mark[0]}/{name}")
+        names, errors = walk(path)
+        yield from ((error.file, error.message) for error in errors)
+        for name in filter(_WATCHED, names):
+            file = f"{mark[0]}/{name}"
+            yield _mark(file) if name.endswith(SUFFIXES) or _is_manifest(file) else (file,)
     except DocumentError as error:
         yield (mark[0], str(error))
+
+
+def _is_manifest(file: str) -> bool:
+    """Tell a policy from a log in JSON, which never rests and would put off every reload."""
+    try:
+        if not os.path.isfile(file):  # noqa: PTH113 - see _mark
+            return False
+        with open(file, "rb") as stream:  # noqa: PTH123 - see _mark
+            start = decode(stream.read(65_536), "replace")
+    except OSError:
+        return False
+    return "apiVersion" in start or '"spec"' in start
 
 
 def _mark(path: str | Path) -> Mark:

@@ -1,14 +1,6 @@
 """YAML text -> plain values with their places in the text, and then checked models.
 
 A fault has file:line:column, its path in the document, and the expected form.
-
-libyaml makes the nodes (fast, and it refuses more than 1,000 levels); this file makes the values from them,
-because PyYAML's own constructors lack four things:
-
-- every value keeps its place in the text;
-- a key that stands twice is an error, not a silent loss;
-- the size of a document is known before its aliases are followed, so an alias bomb does no harm;
-- plain words have the meaning of YAML 1.2: `no` and `on`, `22:22` and `0443` are text.
 """
 
 from __future__ import annotations
@@ -17,31 +9,24 @@ import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar, get_args
 
-import yaml
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
 from pydantic.alias_generators import to_camel
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.util import yamlparse
+from dnsproxy.util.text import placeholder
+from dnsproxy.util.yamlparse import MAX_PROBLEMS, Budget, LimitError, Node, keys_of, position
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable
 
 Path: TypeAlias = tuple[str | int, ...]
-Step: TypeAlias = tuple[yaml.Node, yaml.Node]  # the key of a value (in a list, the value itself), the value
+Step: TypeAlias = tuple[Node, Node]  # the key of a value (in a list, the value itself), the value
 M = TypeVar("M", bound=BaseModel)
 
-MAX_DEPTH = 64  # levels; Kubernetes documents need about 15, and Python's recursion ends at 1,000
-MAX_VALUES = 1_000_000  # in one document, all aliases followed; 10,000 patterns need some 40,000
+MAX_DEPTH, MAX_VALUES = yamlparse.MAX_DEPTH, yamlparse.MAX_VALUES
+_MAX_LISTED = 100_000  # errors; pydantic lists all or none, at 1 KB each
 
-_PLAIN, _TEXT = "plain", "tag:yaml.org,2002:str"
-_INTEGER = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,17})").fullmatch
-_FLOAT = re.compile(r"[-+]?(?:[0-9]{1,17}\.[0-9]{0,17}|\.[0-9]{1,17})(?:[eE][-+]?[0-9]{1,3})?").fullmatch
-_WORDS = {
-    **dict.fromkeys(("", "~", "null", "Null", "NULL")),
-    **dict.fromkeys(("true", "True", "TRUE"), True),
-    **dict.fromkeys(("false", "False", "FALSE"), False),
-}
-_TAGGED = "a tag (!...) is not used here: remove it, or write a value that starts with ! in quotes"
 _BARE_KEY = re.compile(r"[A-Za-z_][-\w]*").fullmatch
 
 
@@ -134,7 +119,7 @@ class Document:
 
     file: str
     value: Any
-    node: yaml.Node | None = None
+    node: Node | None = None
     at: Path = ()
     index: dict[int, dict[str, Step]] = field(default_factory=dict, repr=False)
 
@@ -151,8 +136,7 @@ class Document:
             if step is None:
                 break
             spot, node = step
-        mark = (spot if key else node).start_mark
-        return mark.line + 1, mark.column + 1
+        return position(spot if key else node)
 
     def problem(self, path: Path, message: str, *, key: bool = False) -> Problem:
         """Return a Problem with the value at `path`, or with its key."""
@@ -168,19 +152,17 @@ class Document:
             node, value = step[1], value[part]
         return Document(self.file, value, node, self.at + path, self.index)
 
-    def _step(self, node: yaml.Node, part: str | int) -> Step | None:
+    def _step(self, node: Node, part: str | int) -> Step | None:
         """Return the key and the value of `part` in a node; None if it is missing."""
-        if isinstance(node, yaml.MappingNode):
-            return self._keys(node).get(str(part))
-        if isinstance(node, yaml.SequenceNode) and isinstance(part, int) and part < len(node.value):
-            return node.value[part], node.value[part]
+        if isinstance(node, int):
+            return None
+        if node.is_mapping:
+            if id(node) not in self.index:  # kept, since every key may have an error
+                self.index[id(node)] = keys_of(node)
+            return self.index[id(node)].get(str(part))
+        if isinstance(part, int) and part < len(node.children):
+            return node.children[part], node.children[part]
         return None
-
-    def _keys(self, node: yaml.MappingNode) -> dict[str, Step]:
-        """Return the entries of a mapping by key. They are kept, since every key may have a fault."""
-        if id(node) not in self.index:
-            self.index[id(node)] = {key.value: (key, value) for key, value in node.value}
-        return self.index[id(node)]
 
 
 def path_text(path: Path) -> str:
@@ -197,146 +179,22 @@ def _part_text(part: str | int) -> str:
 # --- text to documents
 
 
-class _Composer(yaml.CSafeLoader):
-    """Makes nodes, and leaves plain words as they are."""
-
-    def resolve(self, kind: type, value: str, implicit: tuple[bool, bool]) -> str:  # noqa: ARG002 - PyYAML's signature
-        return _PLAIN if kind is yaml.ScalarNode and implicit[0] else _TEXT
-
-    def descend_resolver(self, parent: object, index: object) -> None:
-        """Skip PyYAML's path resolvers."""
-
-    def ascend_resolver(self) -> None:
-        """Skip PyYAML's path resolvers."""
+def parse(text: str, file: str, budget: Budget | None = None) -> list[Document]:
+    """Return the documents of a YAML text, without empty ones. Texts read together share a budget."""
+    return [Document(file, value, node) for value, node in yamlparse.read(text, file, budget or Budget())]
 
 
-def parse(text: str, file: str) -> list[Document]:
-    """Return the documents of a YAML text, without empty ones. DocumentError has every fault."""
-    problems: list[Problem] = []
-    documents = []
-    try:
-        for node in _compose(text):
-            build = _Builder(file, problems)
-            value, size = build.value(node, 0)
-            if size > MAX_VALUES:
-                build.refuse(node, f"more than {MAX_VALUES:,} values once its aliases are written out")
-            elif value is not None:
-                documents.append(Document(file, value, node))
-    except yaml.MarkedYAMLError as error:
-        problems.append(_broken(file, error))
-    except (yaml.reader.ReaderError, UnicodeEncodeError) as error:
-        problems.append(_unreadable(file, text, error))
-    if problems:
-        raise DocumentError(problems)
+def parse_all(texts: Iterable[tuple[str, str]], problems: list[Problem]) -> list[Document]:
+    """Return the documents of some (file, text), and add their errors; LimitError if they are too large."""
+    budget, documents = Budget(), []
+    for file, text in texts:
+        try:
+            documents += parse(text, file, budget)
+        except LimitError:
+            raise
+        except DocumentError as error:
+            problems += error.problems
     return documents
-
-
-def _compose(text: str) -> Iterator[yaml.Node]:
-    loader = _Composer(text)
-    try:
-        while loader.check_node() and (node := loader.get_node()) is not None:
-            yield node
-    finally:
-        loader.dispose()
-
-
-def _broken(file: str, error: yaml.MarkedYAMLError) -> Problem:
-    mark = error.problem_mark or error.context_mark
-    context = f" ({error.context})" if error.context else ""
-    hint = _hint(error)
-    line, column = (mark.line + 1, mark.column + 1) if mark else (0, 0)
-    return Problem(file, line, column, "", f"not YAML: {error.problem}{context}{hint}")
-
-
-def _hint(error: yaml.MarkedYAMLError) -> str:
-    if "start any token" in (error.problem or ""):
-        return ": indent with spaces, not tabs"
-    if "alias" in (error.context or ""):
-        return ': a star at the start of a value is YAML\'s; write it in quotes, such as "*.example.com"'
-    return ""
-
-
-def _unreadable(file: str, text: str, error: yaml.reader.ReaderError | UnicodeEncodeError) -> Problem:
-    at = error.start if isinstance(error, UnicodeEncodeError) else error.position
-    before = text[:at]
-    line, column = before.count("\n") + 1, at - before.rfind("\n")
-    foreign = "\udc80" <= text[at : at + 1] <= "\udcff"  # an octet that was no UTF-8
-    message = (
-        "this is not UTF-8; save the file as UTF-8"
-        if foreign
-        else "not YAML: a control character stands here"
-    )
-    return Problem(file, line, column, "", message)
-
-
-class _Builder:
-    """Makes values from the nodes of one document. A node behind several aliases is read once."""
-
-    def __init__(self, file: str, problems: list[Problem]) -> None:
-        self.file = file
-        self.problems = problems
-        self.done: dict[int, tuple[Any, int] | None] = {}
-
-    def value(self, node: yaml.Node, depth: int) -> tuple[Any, int]:
-        """Return the value of a node, and the number of values in it, with all aliases followed."""
-        if isinstance(node, yaml.ScalarNode):
-            return self.scalar(node), 1
-        if id(node) in self.done:
-            return self.again(node)
-        self.done[id(node)] = None  # until it is ready: an alias that finds None is inside its own value
-        made: tuple[Any, int] = (None, 1)
-        if depth >= MAX_DEPTH:
-            self.refuse(node, f"nested deeper than {MAX_DEPTH} levels")
-        elif node.tag != _TEXT:
-            self.refuse(node, _TAGGED)
-        elif isinstance(node, yaml.SequenceNode):
-            made = self.sequence(node, depth + 1)
-        elif isinstance(node, yaml.MappingNode):
-            made = self.mapping(node, depth + 1)
-        self.done[id(node)] = made
-        return made
-
-    def again(self, node: yaml.Node) -> tuple[Any, int]:
-        made = self.done[id(node)]
-        if made is None:
-            self.refuse(node, "an alias stands inside the value that it stands for")
-        return made or (None, 1)
-
-    def sequence(self, node: yaml.SequenceNode, depth: int) -> tuple[list[Any], int]:
-        made = [self.value(child, depth) for child in node.value]
-        return [value for value, _ in made], 1 + sum(size for _, size in made)
-
-    def mapping(self, node: yaml.MappingNode, depth: int) -> tuple[dict[str, Any], int]:
-        values: dict[str, Any] = {}
-        total = 1
-        for key, child in node.value:
-            if not isinstance(key, yaml.ScalarNode) or key.value == "<<":
-                self.refuse(key, "a key is one word here: no merge key (<<), list or mapping; write it out")
-                continue
-            if key.value in values:
-                self.refuse(key, f"the key {key.value!r} stands twice in this mapping")
-            values[key.value], size = self.value(child, depth)
-            total += size
-        return values, total
-
-    def scalar(self, node: yaml.ScalarNode) -> Any:  # noqa: ANN401 - any plain value
-        if node.tag == _PLAIN:
-            return _plain(node.value)
-        if node.tag != _TEXT:
-            self.refuse(node, _TAGGED)
-        return node.value
-
-    def refuse(self, node: yaml.Node, message: str) -> None:
-        mark = node.start_mark
-        self.problems.append(Problem(self.file, mark.line + 1, mark.column + 1, "", message))
-
-
-def _plain(text: str) -> Any:  # noqa: ANN401 - any plain value
-    if text in _WORDS:
-        return _WORDS[text]
-    if _INTEGER(text):
-        return int(text)
-    return float(text) if _FLOAT(text) else text
 
 
 # --- documents to checked models
@@ -360,6 +218,8 @@ def flat(document: Document) -> list[Document]:
     if not isinstance(value, dict) or not str(value.get("kind")).endswith("List"):
         return [document]
     items = value.get("items")
+    if items is None and "spec" in value:  # a kind such as AccessList
+        return [document]
     if not isinstance(items, list):
         raise DocumentError([document.problem(("items",), "a List holds its objects under items")])
     return [part for place in range(len(items)) for part in flat(document.part("items", place))]
@@ -370,8 +230,13 @@ def check(document: Document, model: type[M]) -> M:
     try:
         return model.model_validate(document.value)
     except ValidationError as error:
-        problems = [_problem(document, model, fault) for fault in error.errors(include_url=False)]
-        raise DocumentError(sorted(problems, key=lambda each: (each.line, each.column))) from None
+        count = error.error_count()
+        listed = error.errors(include_url=False)[:MAX_PROBLEMS] if count <= _MAX_LISTED else []
+    problems = [_problem(document, model, details) for details in listed]
+    problems.sort(key=lambda problem: (problem.line, problem.column))
+    if count > len(listed):
+        problems.append(document.problem((), f"has {count:,} errors in all: is it the right file?"))
+    raise DocumentError(problems)
 
 
 def _problem(document: Document, model: type[BaseModel], fault: Any) -> Problem:  # noqa: ANN401 - pydantic's ErrorDetails
@@ -398,6 +263,8 @@ def _path(value: Any, loc: tuple[Any, ...], *, absent: bool) -> Path:  # noqa: A
 
 def _message(fault: Any) -> str:  # noqa: ANN401 - pydantic's ErrorDetails
     kind, context = fault["type"], fault.get("ctx", {})
+    if isinstance(fault["input"], str) and (message := placeholder(fault["input"])):
+        return message
     if kind in _EXPECTED:
         found = _KINDS.get(type(fault["input"]), "something else")
         quotes = (

@@ -68,6 +68,15 @@ def target(operation) -> str:
     return operation.path.format(namespace="default", name=name, address="93.184.216.34", number=1)
 
 
+async def test_a_huge_body_gets_a_short_400(tmp_path):
+    keys = json.dumps({f"k{number}": 1 for number in range(70_000)})
+    async with asking(World(), tmp_path) as call:
+        for body in "[" * 500_000, '{"a":' * 100_000, keys, json.dumps({"name": "!" * 500_000}):
+            async with call.session.post("http://d/v1/grants", data=body) as answer:
+                assert answer.status == 400
+                assert len(await answer.read()) < 500
+
+
 ANSWERED = [operation for operation in api.OPERATIONS if operation.answer is not str]
 
 
@@ -345,7 +354,9 @@ async def test_health_names_what_is_not_ready(tmp_path):
         ("GET", "/v1/zombies?endpoint=nobody", 404, "no endpoint 'nobody'"),
         ("GET", "/v1/endpoints/default/nobody", 404, "no endpoint 'default/nobody'"),
         ("POST", "/v1/grants?seconds=9&name=192.0.2.1", 400, "'192.0.2.1' is an address, and a grant is for"),
-        ("POST", "/v1/grants?seconds=9&name=https://a.test/", 400, "is a URL: write the name alone, a.test"),
+        ("POST", "/v1/grants?seconds=9&name=https://a.test/x", 400, "has a path"),
+        ("POST", "/v1/grants?seconds=9&name=a.test:443/tcp", 400, "one port, for TCP and UDP"),
+        ("POST", "/v1/grants?seconds=9&name=https://a.test&port=80", 400, "one port"),
         ("POST", "/v1/grants?seconds=86401&name=a.test", 400, "a grant lasts a day at most: allow a name in"),
         ("DELETE", "/v1/grants/7", 404, "there is no grant '7': `dnsproxy grants list` shows them"),
         ("GET", "/v1/nothing", 404, "there is no /v1/nothing; see /openapi.json"),

@@ -71,7 +71,7 @@ def test_names_that_are_accepted(entry):
         ('{matchName: "*.a"}', "toFQDNs[0].matchName: '*.a' has a '*'"),
         ('{matchName: "."}', "toFQDNs[0].matchName: the root name '.' alone is refused by Cilium's schema"),
         ("{matchPattern: a..b}", "toFQDNs[0].matchPattern: 'a..b' has an empty label"),
-        ("{matchPattern: .a}", "toFQDNs[0].matchPattern: '.a' has an empty label"),
+        ("{matchPattern: .a}", "toFQDNs[0].matchPattern: '.a' begins with a dot"),
         ("{matchPattern: 'a b'}", "toFQDNs[0].matchPattern: 'a b' has ' '"),
         ("{matchPattern: '[a-z].x'}", "this is no regular expression"),
         ("{matchName: " + "a" * 256 + "}", "has 256 characters; a name has at most 255"),

@@ -73,7 +73,7 @@ def test_anchors_and_aliases():
         ("a: !!python/name:os.system x\n",
          "f:1:4: a tag (!...) is not used here"),
         ("a: !x [1]\n", "f:1:4: a tag (!...) is not used here: remove it"),
-        ("a: &x {b: 1}\nc: {<<: *x}\n", "f:2:5: a key is one word here: no merge key"),
+        ("a: &x [1]\nc: {<<: *x}\n", "f:2:5: a merge key (<<) takes a mapping"),
         ("? [a]\n: 1\n", "f:1:3: a key is one word here"),
         ("a: 1\nb: x\x01y\n", "f:2:5: not YAML: a control character"),
         ("a: \ud800", "f:1:4: not YAML: a control character"),
@@ -103,9 +103,19 @@ def test_an_alias_bomb_is_refused_before_anything_walks_it():
     text = "a0: &a0 [x]\n" + "".join(
         f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]\n" for n in range(1, 40)
     )
-    assert problems(parse, text, "f") == [
-        "f:1:1: more than 1,000,000 values once its aliases are written out"
-    ]
+    (problem,) = problems(parse, text, "f")
+    assert problem.startswith("f:7:10: too large")
+
+
+def test_aliases_add_to_the_depth():
+    text = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1, 100))
+    assert problems(parse, text, "f") == ["f:64:12: nested deeper than 64 levels"]
+
+
+def test_own_keys_win_over_merged_ones_and_earlier_over_later():
+    (document,) = parse("a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc: {x: 3, <<: [*a, *b]}\nd: {'<<': 1}", "f")
+    assert (document.value["c"], document.value["d"]) == ({"x": 3, "y": 1, "z": 2}, {"<<": 1})
+    assert [document.where(("c", key)) for key in "xyz"] == [(3, 8), (1, 17), (2, 17)]
 
 
 @given(st.text(max_size=60) | st.text(alphabet="ab:-[]{}&*!|>'\"#%@`,?\n\t 0.~<", max_size=60))
@@ -313,21 +323,10 @@ def test_no_document_has_a_limit_without_words():
     assert used <= LIMITS | others | {"validate_default"}
 
 
-class Counted(list):
-    """A list that counts how often it is gone through."""
-
-    walks = 0
-
-    def __iter__(self):
-        self.walks += 1
-        return super().__iter__()
-
-
-def test_many_faults_in_one_mapping_go_through_it_once():
-    (document,) = parse("name: x\n" + "".join(f"wrong{place}: 1\n" for place in range(50)), "f")
-    document.node.value = Counted(document.node.value)
-    assert len(problems(check, document, Outer)) == 50
-    assert document.node.value.walks == 1
+def test_only_the_first_errors_are_listed():
+    *listed, last = problems(checked, "name: x\n" + "".join(f"wrong{place}: 1\n" for place in range(5000)))
+    assert len(listed) == 100
+    assert "5,000 errors" in last
 
 
 @pytest.mark.parametrize(

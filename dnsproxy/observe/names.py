@@ -1,0 +1,49 @@
+"""Rules for names that do less than they seem to, for `check` and `why`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import Problem
+from dnsproxy.rules.entries import no_name
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy
+
+_PRIVATE_ZONES: Final = (".local.", ".svc.", ".internal.", ".lan.", ".home.arpa.")
+
+
+def notes(policy: Policy, *, private: bool) -> Iterator[Problem]:
+    """Yield a note for each name that will open nothing. `private`: the settings permit private addresses."""
+    for statement in policy.statements:
+        for pattern, grant in statement.grants:
+            if pattern.text.endswith(_PRIVATE_ZONES) and not (private or grant.cidrs):
+                message = (
+                    f"{pattern.written} probably has a private address, which stays closed unless its "
+                    "network is in the setting `policy.private`"
+                )
+            elif wrong := no_name(pattern.written):  # Cilium accepts an address as a name
+                message = f"opens nothing: {wrong}"
+            else:
+                continue
+            yield Problem(grant.rule.file, grant.rule.line, grant.rule.column, grant.rule.path, message)
+
+
+def near_rule(policy: Policy, endpoint: Endpoint, name: bytes) -> str:
+    """Return a remark on the endpoint's rule that would match a name with `**.` in place of `*.`, or ""."""
+    statements = policy.selecting(endpoint)
+    parent = name[name[0] + 1 :]
+    while len(parent) > 1:
+        for number in policy.index.match(parent):
+            for statement, (grant, *_) in policy.index.grants[number].items():
+                rule = grant.rule
+                if statement in statements and rule.text.startswith("*."):
+                    return (
+                        f"the star of {rule.text} ({rule.file}:{rule.line}) stands for one label, "
+                        f"*{rule.text} would match any depth"
+                    )
+        parent = parent[parent[0] + 1 :]
+    return ""
