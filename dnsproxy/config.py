@@ -429,7 +429,7 @@ class Config(yamldoc.Model):
 
     @model_validator(mode="after")
     def _governable(self) -> Self:
-        self.firewall._managed = self.kubernetes is not None  # noqa: SLF001 - a part of these settings
+        self.firewall._managed = self.has_sources  # noqa: SLF001 - a part of these settings
         if not self.firewall.governs:
             return self
         if self.sets.backend == "show":
@@ -441,6 +441,11 @@ class Config(yamldoc.Model):
                 "the firewall needs a table for both address families: inet NAME", "sets", "table"
             )
         return self
+
+    @property
+    def has_sources(self) -> bool:
+        """Whether endpoints and policies come from a cluster or an engine, too."""
+        return self.kubernetes is not None
 
     @property
     def notes(self) -> list[Problem]:

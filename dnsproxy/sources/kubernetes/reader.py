@@ -149,7 +149,7 @@ class _ClusterReader(CiliumReader):
             networks=peers.networks,
             entities=tuple(sorted(entities)),
             groups=tuple(map(self.groups.of, selections)),
-            cluster=tuple(map(self.groups.of, _CLUSTER[:-1])) if is_outside else (),
+            cluster=tuple(map(self.groups.of, _CLUSTER)) if is_outside else (),
         )
 
     def _selections(self, path: Path, rule: EgressPeers) -> Iterator[Selection]:
