@@ -98,6 +98,7 @@ def domains_resume(admin: Admin, fqdn: str) -> None:
 @click.command()
 @click.option("--once", is_flag=True, help="Look at each record once, and tell the result.")
 @click.option("--fqdn", metavar="NAME", help="With --once: this host name, without any document.")
+@click.option("--username", metavar="NAME", help="With --fqdn: the user name, if it is not the host name.")
 @click.option(
     "--password-file",
     metavar="FILE",
@@ -106,7 +107,15 @@ def domains_resume(admin: Admin, fqdn: str) -> None:
 )
 @click.option("--dry-run", is_flag=True, help="With --once: send nothing, and tell what would be sent.")
 @options.config
-def dyndns(config: Path, fqdn: str | None, password_file: Path | None, *, once: bool, dry_run: bool) -> int:
+def dyndns(
+    config: Path,
+    fqdn: str | None,
+    password_file: Path | None,
+    *,
+    once: bool,
+    dry_run: bool,
+    username: str | None = None,
+) -> int:
     """Keep the DynDNS records alone, without the proxy, until stopped.
 
     \b
@@ -118,12 +127,14 @@ def dyndns(config: Path, fqdn: str | None, password_file: Path | None, *, once: 
     """
     if not once and (fqdn or password_file or dry_run):
         raise click.UsageError("--fqdn, --password-file and --dry-run go with --once")
+    if username is not None and not fqdn:
+        raise click.UsageError("--username goes with --once --fqdn")
     if once:
         from dnsproxy.config import read
         from dnsproxy.daemon import dyndns_once as single
 
         settings = read("", str(config)) if fqdn and not config.exists() else inputs.settings(config)
-        return single.run(settings, fqdn, password_file, dry_run=dry_run)
+        return single.run(settings, fqdn, password_file, dry_run=dry_run, username=username)
     from dnsproxy.daemon import dyndns as alone
 
     return alone.run(inputs.settings(config))

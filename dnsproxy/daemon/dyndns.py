@@ -27,7 +27,10 @@ from dnsproxy.state.storage import open_storage
 from dnsproxy.util import files
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from dnsproxy.config import Config
+    from dnsproxy.dyndns.sync import Sync
 
 log = structlog.get_logger("dnsproxy")
 
@@ -56,7 +59,7 @@ async def _run(config: Config) -> None:
         companions.start("documents", partial(_follow, config, seen, reload))
         companions.start("reload", partial(_reload, config, domains, reload))
         companions.start("addresses", partial(_follow_addresses, domains))
-        companions.start("administration", partial(_administer, config, domains))
+        companions.start("administration", partial(administer, config, lambda: domains.sync))
         companions.start("watchdog", reassure_watchdog)
         log.info("ready", domains=len(found.domains))
         notify("READY=1")
@@ -92,9 +95,9 @@ async def _follow_addresses(domains: Domains) -> None:
             domains.look_again()
 
 
-async def _administer(config: Config, domains: Domains) -> None:
+async def administer(config: Config, sync: Callable[[], Sync | None]) -> None:
     """Answer to the admin API, metrics and health checks until cancelled."""
     token = read_token(config.admin.token_file) if config.admin.token_file else b""
     where = {"path": config.admin.socket, "listen": config.admin.listen, "metrics": config.metrics.listen}
-    async with serve_records(lambda: domains.sync, token=token, **where):
+    async with serve_records(sync, token=token, **where):
         await asyncio.Event().wait()

@@ -53,10 +53,17 @@ class DryRun:
         """Store nothing."""
 
 
-def run(config: Config, fqdn: str | None, password_file: Path | None, *, dry_run: bool) -> int:
+def run(
+    config: Config,
+    fqdn: str | None,
+    password_file: Path | None,
+    *,
+    dry_run: bool,
+    username: str | None = None,
+) -> int:
     """Update one host, or all documents without `fqdn`. Return 0 only if every record is right."""
     logs.configure("error", config.log.format)
-    found = load_domains(config) if fqdn is None else described(fqdn, password_file)
+    found = load_domains(config) if fqdn is None else described(fqdn, password_file, username)
     for fault in found.faults:
         print(f"left out: {fault}")
     if not found.domains and not found.faults:
@@ -64,14 +71,14 @@ def run(config: Config, fqdn: str | None, password_file: Path | None, *, dry_run
     return eventloop.run(_run(config, found, dry_run=dry_run))
 
 
-def described(fqdn: str, password_file: Path | None) -> Documents:
+def described(fqdn: str, password_file: Path | None, username: str | None = None) -> Documents:
     """Return the document that the options stand for; DocumentError if one of them is wrong."""
     place = {"env": "DYNDNS_PASSWORD"} if password_file is None else {"file": str(password_file.absolute())}
     document = {
         "apiVersion": f"{GROUP}/{VERSION}",
         "kind": "Domain",
         "metadata": {"name": "once"},
-        "spec": {"fqdn": fqdn, "password": place},
+        "spec": {"fqdn": fqdn, "password": place, "username": username},
     }
     found = load([("the options", yaml.safe_dump(document))])
     if found.faults:

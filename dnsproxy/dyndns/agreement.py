@@ -234,6 +234,12 @@ class Poll:
 
     def _behind_carrier(self) -> str:
         source, said = next(iter(self._carriers().items()))
+        if source in self._absent:  # miniupnpd also says so if its outer address is a private one
+            return (
+                f"{source} says {said}. Either IPv4 passes a carrier's NAT (CGNAT, DS-Lite): keep IPv6 alone"
+                " (families: [ipv6]), or ask the provider for an IPv4 address of your own. Or this router is"
+                " behind a second router: list only services outside under sources, such as dns:opendns"
+            )
         return (
             f"{source} says {said}: IPv4 passes a carrier's NAT (CGNAT), so nobody"
             " outside can reach this host over it. Keep IPv6 alone (families: [ipv6]), or ask the provider"

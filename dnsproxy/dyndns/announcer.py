@@ -26,9 +26,10 @@ Hook: TypeAlias = "Callable[[Event], Awaitable[None]]"
 class Announcer:
     """Announces events. `run` calls the hook, one event after the other, so that no record waits for it."""
 
-    def __init__(self, hook: Hook | None) -> None:
+    def __init__(self, hook: Hook | None, on_event: Callable[[Event], None] | None = None) -> None:
         self.events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._hook = hook
+        self._on_event = on_event
         self._queue: asyncio.Queue[Event] = asyncio.Queue(EVENTS_KEPT)
 
     def announce(self, event: Event) -> None:
@@ -36,6 +37,8 @@ class Announcer:
         self.events.append(event)
         level = log.warning if event.type == "Warning" else log.info
         level("dyndns", reason=event.reason, object=event.object, fqdn=event.fqdn, message=event.message)
+        if self._on_event is not None:
+            self._on_event(event)
         if event.reason in HOOKED and not self._queue.full():
             self._queue.put_nowait(event)
 

@@ -24,7 +24,7 @@ from dnsproxy import __version__
 from dnsproxy.util import tls
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 LARGEST_BODY: Final = 65_536  # octets of a body
 USER_AGENT: Final = f"dnsproxy-dyndns/{__version__}"
@@ -46,6 +46,7 @@ class Question:
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     body: bytes | None = None
     family: AddressFamily = AF_UNSPEC  # of the socket
+    may_send: Callable[[], bool] | None = None  # asked last, when the connection is open
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +100,7 @@ async def _fetch(question: Question, limits: Limits, cafile: str | None) -> Resp
         auto_decompress=False,
         trust_env=False,
         middlewares=(_once(),),
+        trace_configs=[_last_check(question.may_send)] if question.may_send else None,
     )
     headers = {"User-Agent": USER_AGENT, "Accept": "*/*", "Accept-Encoding": "identity", **question.headers}
     async with (
@@ -112,6 +114,16 @@ async def _fetch(question: Question, limits: Limits, cafile: str | None) -> Resp
         ) as response,
     ):
         return Response(response.status, response.headers, await _body(response.content))
+
+
+def _last_check(may_send: Callable[[], bool]) -> aiohttp.TraceConfig:
+    async def check(*_: object) -> None:
+        if not may_send():
+            raise aiohttp.ClientConnectionError
+
+    trace = aiohttp.TraceConfig()
+    trace.on_request_headers_sent.append(check)  # despite its name, it runs just before they are written
+    return trace
 
 
 def _once() -> aiohttp.ClientMiddlewareType:

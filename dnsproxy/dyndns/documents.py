@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from dnsproxy.dyndns.models import (
     GROUP,
-    KEY,
     VERSION,
     DomainDocument,
     DomainSpec,
@@ -33,7 +32,7 @@ if TYPE_CHECKING:
 class PasswordPlace(NamedTuple):
     """The place of a password outside the documents."""
 
-    kind: Literal["file", "env", "credential"]
+    kind: Literal["file", "env", "credential", "secret"]
     name: str
 
 
@@ -148,7 +147,10 @@ def load(texts: Iterable[tuple[str, str]]) -> Documents:
     secrets = {each.key: each.model for each in objects if isinstance(each.model, SecretDocument)}
     objects = _without(_secret_faults(objects, secrets), objects, faults)
     found = [
-        (each.document, _domain(each.model, secrets, _files(each.document, each.model, objects)))
+        (
+            each.document,
+            to_domain(each.model, _password(each.model, secrets), _files(each.document, each.model, objects)),
+        )
         for each in objects
         if isinstance(each.model, DomainDocument)
     ]
@@ -219,9 +221,8 @@ def _secret_faults(objects: list[_Object], secrets: _Secrets) -> Iterator[_Fault
     for each in objects:
         key = _secret_key(each.model) if isinstance(each.model, DomainDocument) else None
         secret = secrets.get(key) if key else None
-        if key and secret and not secret.password:
-            missing = "has no key" if secret.password is None else "has nothing under its key"
-            message = f"the Secret {'/'.join(key)} {missing} {KEY!r}"
+        if key and secret and secret.problem:
+            message = f"the Secret {'/'.join(key)} {secret.problem}"
             yield each, each.document.problem(("spec", "password"), message)
 
 
@@ -249,7 +250,10 @@ def _files(document: Document, model: DomainDocument, objects: list[_Object]) ->
     return frozenset((document.file, *(secret.document.file for secret in secrets)))
 
 
-def _domain(model: DomainDocument, secrets: _Secrets, files: frozenset[str] = frozenset()) -> Domain:
+def to_domain(
+    model: DomainDocument, password: Password | PasswordPlace | Missing, files: frozenset[str] = frozenset()
+) -> Domain:
+    """Return the record that a checked document describes."""
     spec, hostname = model.spec, ascii_name(model.spec.fqdn)
     return Domain(
         namespace=model.namespace,
@@ -260,7 +264,7 @@ def _domain(model: DomainDocument, secrets: _Secrets, files: frozenset[str] = fr
         interval=spec.interval * 60.0,
         endpoint=spec.endpoint,
         username=spec.username or hostname,
-        password=_password(model, secrets),
+        password=password,
         fixed=tuple(_fixed(spec)),
         search=_search(spec),
         refresh=None if spec.refresh_days is None else spec.refresh_days * 86_400.0,

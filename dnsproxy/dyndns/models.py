@@ -314,6 +314,18 @@ class SecretDocument(KubernetesObject):
         found = ((self.data or {}) | (self.string_data or {})).get(KEY)
         return None if found is None else stripped(found)
 
+    @property
+    def problem(self) -> str:
+        """Why the password cannot be used, as the end of a sentence; empty if it can."""
+        password = self.password
+        if password is None:
+            return f"has no key {KEY!r}"
+        if not password:
+            return f"has nothing under its key {KEY!r}"
+        if re.search(rb"[\r\n]", password.reveal()):
+            return f"has a line end inside its key {KEY!r}: store the password alone, on one line"
+        return ""
+
 
 def stripped(password: Password) -> Password:
     """Return a password without the newline that editors and `echo` leave at its end."""

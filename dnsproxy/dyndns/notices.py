@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from dnsproxy.dyndns.outcomes import Code
+from dnsproxy.dyndns.outcomes import Code, printable
 from dnsproxy.dyndns.plan import LOST_AFTER, NOCHG_MOST, RULES, Kind
 from dnsproxy.dyndns.status import advice
+from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -41,6 +42,12 @@ class Notice(NamedTuple):
     reason: str = ""
     type: Literal["Normal", "Warning"] = "Normal"
     message: str = ""
+
+
+def of_enabled(*, enabled: bool) -> Notice:
+    """Return the notice that the record is disabled."""
+    message = "enabled is false: nothing is sent, and the provider keeps the last address"
+    return Notice("disabled", "" if enabled else "yes", "DynDnsUpdateDisabled", "Normal", message)
 
 
 def of_password(problem: str) -> Notice:
@@ -93,7 +100,6 @@ def of_recovery(told: Mapping[str, str], target: Target) -> Iterator[Notice]:
 
 def of_resume(why: str) -> Iterator[Notice]:
     """Yield the notices that a hold has ended."""
-    yield Notice("update")
     yield Notice("hold")
     yield Notice("", "", "DynDnsUpdateResumed", "Normal", why)
 
@@ -102,35 +108,31 @@ def of_reply(state: RecordState, target: Target, reply: Reply) -> Iterator[Notic
     """Yield the notices about a reply; `state` is the one after it."""
     if RULES[reply.code].kind is Kind.SUCCESS:
         yield from _of_success(state, target, reply)
-        return
-    code, sentence = reply.code.value, advice(reply.code, state.text)
-    yield Notice("update", code, "DynDnsUpdateFailed", "Warning", sentence)
-    if state.hold is not None:
+    elif state.hold is not None:
         yield of_hold(state.hold, state.text)
 
 
 def of_hold(hold: UpdateHold, text: str) -> Notice:
     """Return the notice that nothing is sent for a while, or until a person acts."""
-    code = hold.code.value
+    code, sentence = hold.code.value, advice(hold.code, text)
     if hold.until is None:
-        sentence = advice(hold.code, text)
         halted = f"{sentence}; nothing is sent until the document or the password changes, or resume"
         return Notice("hold", code, "DynDnsUpdateHalted", "Warning", halted)
     minutes = (hold.until - hold.since) / 60
     blocked = RULES[hold.code].kind is Kind.BLOCKED
-    reason = "DynDnsUpdateBlocked" if blocked else "DynDnsUpdateDelayed"
-    delayed = f"{code}: tried again after {minutes:.0f} minutes, later each time"
+    reason = "DynDnsUpdateBlocked" if blocked else "DynDnsUpdateFailed"
+    delayed = f"{sentence}; tried again after {minutes:.0f} minutes, later each time"
     return Notice("hold", code, reason, "Warning", delayed)
 
 
 def _of_success(state: RecordState, target: Target, reply: Reply) -> Iterator[Notice]:
-    yield Notice("update")
     yield Notice("hold")
     yield Notice("trouble")
     told = f"{', '.join(target.addresses)} ({reply.code.value})"
     yield Notice("", "", "DynDnsUpdateCompleted", "Normal", told)
     if reply.stored and not set(reply.stored) & set(target.packed):
-        others = f"the provider says it stored other addresses: {state.text}"
+        stored = printable(", ".join(map(to_text, reply.stored)))
+        others = f"{', '.join(target.addresses)} was sent, but the provider says that it stored {stored}"
         yield Notice("", "", "DnsMismatch", "Warning", others)
     often = reply.code is Code.NOCHG and len(state.nochg) >= NOCHG_MOST
     asks = "nochg three times within a day: does another program update this record, too?"

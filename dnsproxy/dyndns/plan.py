@@ -408,12 +408,14 @@ def from_row(row: bytes | None, clock: Clock) -> RecordState:
     if row is None:
         return RecordState()
     try:
-        return _restored(json.loads(row), clock)
+        return parse_row(row, clock)
     except (ValueError, TypeError, KeyError, AttributeError):
         return RecordState(attempt_at=clock.now)
 
 
-def _restored(row: dict[str, Any], clock: Clock) -> RecordState:
+def parse_row(text: bytes, clock: Clock) -> RecordState:
+    """Return the state in a row as `from_row` does, but raise if it is damaged."""
+    row = json.loads(text)
     written = Clock(*row.pop("clock"))
     same = bool(clock.boot) and clock.boot == written.boot
     shift = 0.0 if same else (clock.now - clock.wall) - (written.now - written.wall)

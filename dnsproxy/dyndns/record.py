@@ -62,7 +62,7 @@ class Shared(NamedTuple):
     """The objects that all records share.
 
     `chance` returns a random number from 0 to 1; `in_thread` runs a slow function beside the event loop;
-    `looked` is set after each pass.
+    `looked` is set after each pass, and `on_pass` gets its result.
     """
 
     calls: Calls
@@ -73,6 +73,7 @@ class Shared(NamedTuple):
     chance: Callable[[], float]
     in_thread: Callable[..., Awaitable[Any]]
     looked: asyncio.Event
+    on_pass: Callable[[RecordView], None] | None = None
 
 
 class Record:
@@ -130,12 +131,15 @@ class Record:
             self._show(next_run=upcoming)
             await self._sleep(upcoming)
             self._wake.clear()
+            domain = self.view.domain
             try:
                 upcoming = await self._pass()
                 await self._store()
             except Exception as error:  # a bug must not end the other records
                 upcoming = self._report_bug(error)
             self._shared.looked.set()
+            if self._shared.on_pass is not None and self.view.domain is domain:
+                self._shared.on_pass(replace(self.view, next_run=upcoming))
 
     async def once(self) -> None:
         """Make one pass, and a second one if the first search missed an address."""
@@ -162,6 +166,7 @@ class Record:
     async def _pass(self) -> float:
         domain = self.view.domain
         self._show(last_loop=self._now())
+        self._tell([notices.of_enabled(enabled=domain.enabled)])
         if not domain.enabled:
             return self._rest_disabled()
         password = await self._shared.calls.password(domain)
@@ -229,6 +234,7 @@ class Record:
             return self._now() + plan.SPACING
         reply = await self._shared.calls.publish(target.request(password))
         state = plan.settle(self.view.state, target, reply, self._now(), stop_on_abuse=domain.stop_on_abuse)
+        state = replace(state, attempt_at=self._now())  # a slow request may have arrived only now
         if (halt := plan.halt(state)) is not None:
             self._refused = password
             sealed = await self._shared.in_thread(password.sealed, os.urandom(16))

@@ -7,7 +7,7 @@ imported with the first Domain document, because most users have none.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
@@ -82,8 +82,13 @@ class Domains:
             await asyncio.sleep(self._restart_delay)
 
 
-def make_sync(config: Config, storage: Storage | None, publisher: Publisher | None = None) -> Sync:
-    """Return the records with their connections to the world. `publisher` replaces the providers."""
+def make_sync(
+    config: Config,
+    storage: Storage | None,
+    publisher: Publisher | None = None,
+    **parts: Any,  # noqa: ANN401 - arguments of Sync
+) -> Sync:
+    """Return the records with their connections to the world. `publisher` and `parts` replace usual ones."""
     from dnsproxy.dyndns.detect import Detector  # noqa: PLC0415 - 10 MB that most do without
     from dnsproxy.dyndns.hook import Heartbeat, Hook  # noqa: PLC0415
     from dnsproxy.dyndns.passwords import Passwords  # noqa: PLC0415
@@ -94,12 +99,8 @@ def make_sync(config: Config, storage: Storage | None, publisher: Publisher | No
     section = config.dyndns
     hook = Hook(section.hook_command, section.hook_url) if section.hook_command or section.hook_url else None
     heartbeat = Heartbeat(section.heartbeat_url) if section.heartbeat_url else None
+    usual = {"detector": Detector(), "read_password": Passwords().read, "clocks": Clocks(boot=times.boot())}
+    arguments: dict[str, Any] = usual | parts
     return Sync(
-        Detector(),
-        publisher or Provider(),
-        Passwords().read,
-        storage,
-        hook=hook,
-        heartbeat=heartbeat,
-        clocks=Clocks(boot=times.boot()),
+        publisher=publisher or Provider(), storage=storage, hook=hook, heartbeat=heartbeat, **arguments
     )

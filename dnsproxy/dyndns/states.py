@@ -64,7 +64,8 @@ class States:
         try:
             loaded = await self._storage.load()
         except Exception as error:
-            self._complain(error)
+            self.problem = str(error) or type(error).__name__
+            log.error("the state of DynDNS cannot be read", error=self.problem)  # noqa: TRY400 - no bug
             return
         self._rows = {key: row for key, row in loaded.items() if key.startswith(KEY_PREFIX)}
         self._loaded = True
@@ -83,12 +84,17 @@ class States:
             return RecordState(attempt_at=self._started)
         return plan.from_row(row, self._clocks.read())
 
+    def put(self, hostname: str, state: RecordState) -> bytes:
+        """Keep a state in memory, and return its row."""
+        self._rows[KEY_PREFIX + hostname] = row = plan.to_row(state, self._clocks.read())
+        return row
+
     async def save(self, hostname: str, state: RecordState) -> bool:
         """Store a state; return False if the disk fails.
 
         Without a storage the next process knows as much: it assumes a request just before its start.
         """
-        self._rows[KEY_PREFIX + hostname] = row = plan.to_row(state, self._clocks.read())
+        row = self.put(hostname, state)
         if self._storage is None:
             return True
         try:

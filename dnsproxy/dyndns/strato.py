@@ -27,7 +27,7 @@ from dnsproxy.dyndns.outcomes import Code, Reply, Request, printable
 from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 WORDS: Final = {
     code.value: code
@@ -58,10 +58,11 @@ class Provider:
 
     limits: Limits = LIMITS
     cafile: str | None = None
+    may_send: Callable[[], bool] | None = None  # as in Question
 
     async def publish(self, request: Request) -> Reply:
         """Send one update, once. A failure is a Reply, too; ValueError if the request must never be sent."""
-        answer = await fetch(question(request), self.limits, self.cafile)
+        answer = await fetch(replace(question(request), may_send=self.may_send), self.limits, self.cafile)
         if isinstance(answer, Failure):
             return Reply(_TROUBLE[answer.trouble], answer.reason)
         return understood(answer, request, time.time())

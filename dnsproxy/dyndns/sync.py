@@ -13,7 +13,7 @@ import structlog
 
 from dnsproxy.dyndns.announcer import Announcer
 from dnsproxy.dyndns.calls import Calls
-from dnsproxy.dyndns.plan import Phase
+from dnsproxy.dyndns.plan import Phase, RecordState
 from dnsproxy.dyndns.record import TURN, Record, Shared, Turns
 from dnsproxy.dyndns.states import Clocks, States
 from dnsproxy.dyndns.status import DomainStatus, Event, RecordView, status
@@ -48,7 +48,8 @@ class Sync:
     """All records. `run` updates them until cancelled; `update` gives the list of them.
 
     Without a `storage` each start waits for as long as two requests have to be apart. `events` has the last
-    events; `updates`, `checks` and `seconds` are the numbers of `Calls`.
+    events; `updates`, `checks` and `seconds` are the numbers of `Calls`. `on_event` gets each event, and
+    `on_pass` the view of a record after each of its passes.
     """
 
     def __init__(
@@ -63,13 +64,15 @@ class Sync:
         clocks: Clocks = Clocks(),  # noqa: B008 - immutable
         chance: Callable[[], float] = random.random,
         in_thread: Callable[..., Awaitable[Any]] = asyncio.to_thread,
+        on_event: Callable[[Event], None] | None = None,
+        on_pass: Callable[[RecordView], None] | None = None,
     ) -> None:
-        calls, announcer = Calls(detector, publisher, read_password, clocks.now), Announcer(hook)
+        calls, announcer = Calls(detector, publisher, read_password, clocks.now), Announcer(hook, on_event)
         self.states = States(storage, clocks)
         self.events = announcer.events
         self.updates, self.checks, self.seconds = calls.updates, calls.checks, calls.seconds
         self._shared = Shared(
-            calls, self.states, announcer, clocks, Turns(), chance, in_thread, asyncio.Event()
+            calls, self.states, announcer, clocks, Turns(), chance, in_thread, asyncio.Event(), on_pass
         )
         self._heartbeat = heartbeat
         self._changed = asyncio.Event()
@@ -93,6 +96,18 @@ class Sync:
         """Search for our addresses now, because this host's own have changed."""
         for record in self._records.values():
             record.wake()
+
+    def wake(self, hostname: str) -> None:
+        """Start the next pass of one record now."""
+        if hostname in self._records:
+            self._records[hostname].wake()
+
+    def restore(self, hostname: str, state: RecordState) -> None:
+        """Start a record again, from a state that another process has stored."""
+        self.states.put(hostname, state)
+        if hostname in self._tasks:
+            self._tasks[hostname].cancel()
+            self._changed.set()
 
     def force(self, name: str) -> str | None:
         """Publish a record even if nothing has changed; return the reason if that is not possible."""
@@ -118,6 +133,9 @@ class Sync:
     async def run(self) -> None:
         """Keep the records up to date until cancelled."""
         await self.states.load(self._wanted)
+        if self.states.problem:
+            now, message = self._shared.clocks.wall(), self.states.problem
+            self._shared.announcer.announce(Event(now, "Warning", "DynDnsStateLost", "", "", message))
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._shared.announcer.run(), name="dyndns hook")
             tasks.create_task(self._run_heartbeat(), name="dyndns heartbeat")
@@ -160,6 +178,7 @@ class Sync:
         for task in gone:
             task.cancel()
             log.info("a record is kept no longer; at the provider it stays as it is", task=task.get_name())
+        gone += [self._tasks.pop(name) for name, task in list(self._tasks.items()) if task.cancelling()]
         if gone:
             await asyncio.wait(gone)
         self._records = {name: self._records[name] for name in self._tasks}

@@ -3,8 +3,8 @@ from __future__ import annotations
 import base64
 
 import pytest
+from dyndns_world import document, faults
 from dyndns_world import document as domain
-from dyndns_world import faults
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace, load
 from dnsproxy.dyndns.models import ENDPOINT
@@ -232,3 +232,10 @@ def test_the_fingerprint_follows_the_spec_and_not_the_metadata():
     assert len(prints) == 3
     assert one(domain()).fingerprint == one(domain("b", fqdn="www.example.de")).fingerprint
     assert one(domain(enabled="true")).fingerprint == one(domain()).fingerprint  # a default written out
+
+
+@pytest.mark.parametrize("password", [r"one\ntwo", r"one\rtwo", r"one\n\n"])
+def test_a_line_end_inside_a_password_is_refused(password):
+    secret = f'apiVersion: v1\nkind: Secret\nmetadata: {{name: s}}\nstringData: {{password: "{password}"}}'
+    (error,) = faults(secret, document(password="{name: s}"))
+    assert "the Secret default/s has a line end inside" in error

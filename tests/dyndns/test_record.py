@@ -195,8 +195,8 @@ WORDS = [
     # code, requests in a day, seconds until the second one, phase, the event of what follows
     (Code.BADAUTH, 1, None, "halted", "DynDnsUpdateHalted"),
     (Code.ABUSE, 5, 3600, "held", "DynDnsUpdateBlocked"),
-    (Code.DNSERR, 7, 1800, "held", "DynDnsUpdateDelayed"),
-    (Code.TIMEOUT, 52, 300, "retrying", "DynDnsUpdateDelayed"),
+    (Code.DNSERR, 7, 1800, "held", "DynDnsUpdateFailed"),
+    (Code.TIMEOUT, 52, 300, "retrying", "DynDnsUpdateFailed"),
 ]
 
 
@@ -215,7 +215,7 @@ async def test_a_word(code, requests, second, phase, then):
         assert shown.consecutive_failures == requests
         assert (shown.held_until is None) is (second is None)
         assert RULES[code].advice in shown.message
-        assert world.reasons() == ["DynDnsUpdateFailed", then]  # once, not 52 times
+        assert world.reasons() == [then]  # once, not 52 times
         assert world.sync.updates == {("www.example.de", code.value): requests}
         world.provider.out = None
         await minutes(DAY)
@@ -313,7 +313,7 @@ async def test_a_host_that_goes_and_comes_keeps_its_spacing_and_what_was_accepte
             assert world.sent() == before
 
 
-async def test_a_disabled_record_has_no_timer_no_result_and_no_event():
+async def test_a_disabled_record_has_no_timer_and_no_result():
     world = World()
     async with world.running(domain()):
         await minutes(6)
@@ -323,7 +323,7 @@ async def test_a_disabled_record_has_no_timer_no_result_and_no_event():
         await minutes(DAY)
         shown = world.status()
         assert (shown.phase, shown.enabled, shown.last_result) == ("disabled", False, None)
-        assert len(world.events) == told
+        assert world.reasons()[told:] == ["DynDnsUpdateDisabled"]
         assert world.sent() == [V4]
         assert world.sync.force("www") == "the record is disabled"
 
@@ -517,6 +517,7 @@ async def test_a_server_that_stored_something_else_is_told_of_and_not_asked_agai
         await minutes(DAY)
     assert world.sent() == [V4]
     assert world.reasons() == ["DynDnsUpdateCompleted", "DnsMismatch", "DynDnsUpdateSkipped"]
+    assert world.events[1].message == f"{V4} was sent, but the provider says that it stored {OTHER}"
 
 
 async def test_who_says_nochg_too_often_is_told_of():
@@ -541,3 +542,29 @@ async def test_another_host_user_or_endpoint_is_published_though_the_address_is_
         await minutes(6)
         assert len(world.times("new.example.de")) == 2
         assert min(gaps(world.times("new.example.de"))) >= 300
+
+
+async def test_disabling_makes_one_event_also_across_restarts():
+    world = World()
+    for _ in range(2):
+        async with world.running(domain(enabled="false")):
+            await minutes(20)
+    assert world.reasons() == ["DynDnsUpdateDisabled"]
+
+
+async def test_a_lost_state_makes_an_event():
+    world = World()
+    world.disk.broken = True
+    async with world.running(domain()):
+        await minutes(1)
+    assert world.reasons() == ["DynDnsStateLost"]
+
+
+async def test_five_minutes_count_from_the_end_of_a_slow_request():
+    world = World()
+    world.provider.delay = 25
+    async with world.running(domain(ipAddress=V4)):
+        await minutes(1)
+        world.update(domain(ipAddress=OTHER))
+        await minutes(10)
+    assert gaps(world.times()) == [pytest.approx(325, abs=1)]

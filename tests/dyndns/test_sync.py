@@ -111,7 +111,8 @@ async def test_halts_and_holds_outlive_restarts_and_boots(code):
         async with world.running(domain()):
             await minutes(0.9)
     assert world.sent() == [V4]
-    assert world.reasons().count("DynDnsUpdateFailed") == 1
+    assert len(set(world.reasons())) == 1
+    assert code is Code.BADAUTH or len(world.events) == 1  # only a halt is told at each start
 
 
 async def test_a_halted_record_is_told_of_at_each_start():
@@ -120,7 +121,7 @@ async def test_a_halted_record_is_told_of_at_each_start():
     for _ in range(3):
         async with world.running(domain()):
             await minutes(1)
-    assert world.reasons() == ["DynDnsUpdateFailed"] + ["DynDnsUpdateHalted"] * 3
+    assert world.reasons() == ["DynDnsUpdateHalted"] * 3
     assert "DynDNS is not enabled" in world.events[-1].message
 
 

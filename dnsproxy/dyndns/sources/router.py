@@ -162,17 +162,20 @@ async def _discover(where: str, limits: Limits) -> list[RouterService]:
         node.findtext("{*}serviceType"): (node.findtext("{*}controlURL") or "").strip()
         for node in root.findall(".//{*}service")
     }
-    places = [RouterService(_joined(location, found[kind]), kind) for kind in SERVICES if found.get(kind)]
+    base = (root.findtext("{*}URLBase") or "").strip() or location
+    places = [
+        RouterService(_joined(location, base, found[kind]), kind) for kind in SERVICES if found.get(kind)
+    ]
     if not places:
         raise SourceError("is no router that tells its address (no WANIPConnection)")
     return places
 
 
-def _joined(location: str, url: str) -> str:
+def _joined(location: str, base: str, url: str) -> str:
     """Return the URL that a description names, which must be at the device that it describes."""
     try:
-        whole = urljoin(location, url)
-        if urlsplit(whole).netloc == urlsplit(location).netloc and whole.startswith("http://"):
+        whole = urljoin(base, url)
+        if urlsplit(whole).hostname == urlsplit(location).hostname and whole.startswith("http://"):
             return whole
     except ValueError:
         pass
@@ -180,13 +183,16 @@ def _joined(location: str, url: str) -> str:
 
 
 class _Listener(asyncio.DatagramProtocol):
-    """Takes the first answer to a search that names a place at the device which sent it."""
+    """Takes the first answer of a router that names a place at the device which sent it."""
 
     def __init__(self) -> None:
         self.location: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     def datagram_received(self, data: bytes, sender: tuple[str, int]) -> None:
-        location = _header(data)
+        # Some devices, such as bridges for lamps, answer every search. A router may name a later version.
+        if not _header(data, "st").startswith(SEARCH.removesuffix("1")):
+            return
+        location = _header(data, "location")
         try:
             own = urlsplit(location).hostname == sender[0]
         except ValueError:
@@ -199,10 +205,10 @@ class _Listener(asyncio.DatagramProtocol):
             self.location.set_exception(error)
 
 
-def _header(data: bytes) -> str:
+def _header(data: bytes, wanted: str) -> str:
     lines = data.decode("latin-1").splitlines()
     named = (line.partition(":") for line in lines[1:] if lines[0].startswith("HTTP/1.1 200"))
-    return next((value.strip() for name, _, value in named if name.strip().lower() == "location"), "")
+    return next((value.strip() for name, _, value in named if name.strip().lower() == wanted), "")
 
 
 async def _location(target: tuple[str, int], patience: float) -> str:

@@ -150,8 +150,8 @@ async def ssdp(*answers):
         transport.close()
 
 
-def located(location):
-    return f"HTTP/1.1 200 OK\r\nCACHE-CONTROL: max-age=120\r\nLocation: {location}\r\nST: x\r\n\r\n"
+def located(location, kind=router.SEARCH):
+    return f"HTTP/1.1 200 OK\r\nCACHE-CONTROL: max-age=120\r\nLocation: {location}\r\nST: {kind}\r\n\r\n"
 
 
 def description(**services):
@@ -199,6 +199,7 @@ async def test_an_answer_that_leads_elsewhere_is_not_followed():
     async with serving(igd(description(WANIPConnection_1="/ctl"), ctl=address("8.8.8.8"))) as web:
         others = [
             "nonsense",
+            located(f"http://127.0.0.1:{web.port}/lamp", "urn:schemas-upnp-org:device:basic:1"),
             "HTTP/1.1 200 OK\r\n\r\n",
             located("http://127.0.0.2:1/x"),
             located("file:///etc/passwd"),
@@ -241,3 +242,11 @@ async def test_silence_ends_and_the_question_was_put_twice():
 async def test_of_ipv6_such_a_router_tells_nothing():
     with pytest.raises(SourceError, match="interface:NAME"):
         await router.ask("igd", 16, PATIENT)
+
+
+async def test_urlbase_may_name_another_port_of_the_router():
+    async with serving(lambda seen: address("8.8.8.8")) as control:
+        service = f"<service><serviceType>{IP1}</serviceType><controlURL>/ctl</controlURL></service>"
+        described = reply(200, f"<root><URLBase>http://127.0.0.1:{control.port}</URLBase>{service}</root>")
+        async with serving(lambda seen: described) as web:
+            assert await ask_igd(web) == from_text("8.8.8.8")
