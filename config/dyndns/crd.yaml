@@ -218,4 +218,22 @@ spec:
               cgnat:
                 description: Whether IPv4 ends at the carrier, so that nobody gets in.
                 type: boolean
+              conditions:
+                type: array
+                items:
+                  type: object
+                  properties:
+                    type:
+                      type: string
+                    status:
+                      type: string
+                    reason:
+                      type: string
+                    message:
+                      type: string
+                    lastTransitionTime:
+                      type: string
+                      format: date-time
+                    observedGeneration:
+                      type: integer
             type: object

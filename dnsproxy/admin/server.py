@@ -74,7 +74,7 @@ async def serve(
         if port is not None and token:
             sockets["port"] = stack.enter_context(port())
         if metrics is not None:
-            sockets["metrics"] = stack.enter_context(open_port(*metrics))
+            sockets["metrics"] = stack.enter_context(open_port(*metrics, public=True))  # see metrics.public
         async with asyncio.TaskGroup() as tasks:
             answering = tasks.create_task(_answer(state, sockets, open_port=port, token=token, **shown))
             try:
@@ -184,9 +184,9 @@ def _remove(path: Path, identity: tuple[int, int]) -> None:
 # -- loopback ports -----------------------------------------------------------------------------------------
 
 
-def open_port(address: str, port: int) -> socket.socket:
-    """Return a listening TCP socket on a loopback address."""
-    if not ip_address(address).is_loopback:
+def open_port(address: str, port: int, *, public: bool = False) -> socket.socket:
+    """Return a listening TCP socket, on a loopback address unless it may be public."""
+    if not public and not ip_address(address).is_loopback:
         raise NetworkError(
             f"{address} is no loopback address; only 127.0.0.1 and the like, and ::1, are served"
         )

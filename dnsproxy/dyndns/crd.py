@@ -19,17 +19,26 @@ COLUMNS: Final = (  # those of the original; cli/domains.py has the same
     ("Last Run", ".status.lastLoop", "string"),
     ("Enabled", ".spec.enabled", "boolean"),
 )
+CONDITION: Final = {key: {"type": "string"} for key in ("type", "status", "reason", "message")} | {
+    "lastTransitionTime": {"type": "string", "format": "date-time"},
+    "observedGeneration": {"type": "integer"},
+}
 
 
 def definition() -> dict[str, Any]:
     """Return the definition as plain values."""
     spec = schema_of(DomainSpec)
     spec["properties"]["interval"]["format"] = "int32"
+    status = schema_of(DomainStatus)
+    status["properties"]["conditions"] = {
+        "type": "array",
+        "items": {"type": "object", "properties": CONDITION},
+    }
     return custom_resource(
         f"{GROUP}/{VERSION}",
         {"kind": "Domain", "listKind": "DomainList", "plural": "domains", "singular": "domain"},
         "Namespaced",
-        {"spec": spec, "status": schema_of(DomainStatus)},
+        {"spec": spec, "status": status},
         subresources={"status": {}},
         additionalPrinterColumns=[
             {"name": name, "jsonPath": path, "type": type_} for name, path, type_ in COLUMNS

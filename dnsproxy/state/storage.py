@@ -59,7 +59,7 @@ class OwnStorage:
         """Return all rows by key; DnsproxyError if they were lost."""
         state = await self._call(self._store.load)
         if state.notes:
-            raise DnsproxyError(LOST)
+            raise DnsproxyError(f"{LOST}: {state.notes[0]}")
         return state.memo  # type: ignore[no-any-return]
 
     async def remember(self, key: str, value: bytes | None) -> None:

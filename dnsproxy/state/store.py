@@ -212,16 +212,18 @@ class Store:
 
     def remember(self, key: str, value: bytes | None) -> None:
         """Store a value under a key for the next start; None deletes it. Errors are those of `write`."""
-        with self._transaction() as connection:
+        with self._transaction(durable=True) as connection:
             _memorise(connection, {key: value})
 
     @contextmanager
-    def _transaction(self) -> Iterator[sqlite3.Connection]:
+    def _transaction(self, *, durable: bool = False) -> Iterator[sqlite3.Connection]:
         if not self.acquire():
             raise DnsproxyError(f"{self.path}: another instance holds it; it is written when that one ends")
         try:
             with self._told("written", self.path):
                 connection = self._writable()
+            # With NORMAL, a power cut can lose the last commits. A DynDNS attempt must not be one of them.
+            connection.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
             connection.execute("BEGIN IMMEDIATE")
             try:
                 yield connection

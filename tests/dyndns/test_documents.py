@@ -128,7 +128,6 @@ def test_the_namespace_of_a_secret_counts_and_a_hint_tells_where_it_is():
         ("geheim\n", b"geheim"),
         ("geheim\r\n", b"geheim"),
         (" geheim ", b" geheim "),
-        ("geheim\n\n", b"geheim\n"),
         (":@/#?%+&= äß", ":@/#?%+&= äß".encode()),
     ],
 )

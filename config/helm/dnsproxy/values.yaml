@@ -26,3 +26,25 @@ agent:
   # A node without an agent restricts nothing.
   tolerations: [{operator: Exists}]
   podAnnotations: {}
+
+# DynDNS for Domain objects (docs/dyndns.md). It works without the agent.
+controller:
+  enabled: false
+  # One works; the others stand by.
+  replicas: 1
+  # The only namespace whose Domains and Secrets it may read. Empty: all.
+  namespace: ""
+  # The only Secrets that it may read. Empty: any, by its name.
+  secretNames: []
+  # The update service of Domains that name none, and others that they may name.
+  endpoint: https://dyndns.strato.com/nic/update
+  otherEndpoints: []
+  # The sources of the address; a Domain may choose among them. Empty: the built-in web and DNS services.
+  sources: {ipv4: [], ipv6: []}
+  # The sections log and dyndns of docs/configuration.md.
+  settings: {}
+  env: []
+  resources:
+    requests: {cpu: 10m, memory: 96Mi}
+  nodeSelector: {kubernetes.io/os: linux}
+  tolerations: []

@@ -1,0 +1,76 @@
+"""`dnsproxy controller`: DynDNS for the Domain objects of a Kubernetes cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from dnsproxy.cli import inputs, options
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+
+@click.command()
+@click.option(
+    "--kubeconfig",
+    metavar="FILE",
+    type=click.Path(path_type=Path),
+    help="Instead of the pod's account or $KUBECONFIG.",
+)
+@click.option("--namespace", metavar="NAME", default="", help="Only the Domains of this namespace.")
+@click.option("--endpoint", metavar="URL", help="The update service of Domains that name none: STRATO's.")
+@click.option("--other-endpoint", metavar="URL", multiple=True, help="Another one that Domains may name.")
+@click.option("--ipv4-source", metavar="SOURCE", multiple=True, help="Instead of the built-in sources.")
+@click.option("--ipv6-source", metavar="SOURCE", multiple=True, help="The same for IPv6.")
+@options.config
+def controller(
+    config: Path,
+    *,
+    kubeconfig: Path | None,
+    namespace: str,
+    endpoint: str | None,
+    other_endpoint: Sequence[str],
+    ipv4_source: Sequence[str],
+    ipv6_source: Sequence[str],
+) -> int:
+    """Keep the DynDNS records of a cluster's Domain objects.
+
+    \b
+      dnsproxy controller
+      dnsproxy controller --namespace home --ipv4-source fritzbox:192.168.178.1
+
+    Sources and other endpoints may be repeated; Domains can name only these. Of the settings, the sections
+    log, admin, metrics and dyndns apply.
+    """
+    from dnsproxy.config import read
+    from dnsproxy.daemon import controller as replica
+    from dnsproxy.dyndns.detect import BUILT_IN
+    from dnsproxy.dyndns.kubernetes.objects import Allowed
+    from dnsproxy.dyndns.models import ENDPOINT, Endpoint, Source
+    from dnsproxy.kube import credentials
+
+    endpoints = [
+        *_checked("--endpoint", [endpoint or ENDPOINT], Endpoint),
+        *_checked("--other-endpoint", other_endpoint, Endpoint),
+    ]
+    outside = [source for source in BUILT_IN[4] if source != "gateway"]  # a pod's gateway is its node
+    sources = {
+        "ipv4": _checked("--ipv4-source", ipv4_source, Source) or outside,
+        "ipv6": _checked("--ipv6-source", ipv6_source, Source) or BUILT_IN[16],
+    }
+    named = click.get_current_context().get_parameter_source("config") is not ParameterSource.DEFAULT
+    settings = inputs.settings(config) if named or config.exists() else read("admin: {socket: null}", "")
+    return replica.run(settings, credentials.find(kubeconfig), Allowed(endpoints, sources), namespace)
+
+
+def _checked(option: str, values: Sequence[str], kind: Any) -> Sequence[str]:  # noqa: ANN401 - an annotated type
+    from pydantic import TypeAdapter, ValidationError
+
+    try:
+        return [TypeAdapter(kind).validate_python(value) for value in values]
+    except ValidationError as error:
+        raise click.BadParameter(str(error.errors()[0]["ctx"]["error"]), param_hint=option) from None
