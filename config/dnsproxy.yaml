@@ -97,6 +97,9 @@ firewall:
 # With {}, the pods of this node are endpoints, and policies come from the API server: docs/kubernetes.md.
 kubernetes: null
 
+# With {}, containers of Docker or Podman are endpoints, and their labels are policies: docs/containers.md.
+docker: null
+
 limits:
   # Queries in flight. One client can take half of the places, never all. Further ones get SERVFAIL.
   queries: 16384

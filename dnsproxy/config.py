@@ -166,6 +166,13 @@ def _interface(text: str) -> str:
     return text
 
 
+def _engine(text: str) -> str:
+    found = re.fullmatch(r"unix:///[^\0]+|tcp://(?:[\w.-]+|\[[0-9a-fA-F:]+\]):([0-9]{1,5})", text)
+    if not found or not 0 < int(found[1] or 1) <= 65535:
+        raise ValueError(f"{text!r} is no address such as unix:///run/docker.sock or tcp://127.0.0.1:2375")
+    return text
+
+
 def _path(text: str) -> Path:
     if not text:
         raise ValueError("an empty path; expected the path of a file or directory")
@@ -370,6 +377,15 @@ class KubernetesSection(yamldoc.Model):
     dns: list[Address] = Field(default=[])
 
 
+class DockerSection(yamldoc.Model):
+    """The containers of Docker or Podman are endpoints, and their labels are policies."""
+
+    host: Annotated[str, _from_text(_engine, "the address of the engine")] | None = None
+    unknown: Literal["hold", "allow"] = "hold"
+    interfaces: list[Interface] = Field(default=[])
+    dns: list[Address] = Field(default=[])
+
+
 class LimitsSection(yamldoc.Model):
     """Limits on queries and connections that are open at the same time."""
 
@@ -408,6 +424,7 @@ class Config(yamldoc.Model):
     sets: SetsSection = yamldoc.empty()
     firewall: FirewallSection = yamldoc.empty()
     kubernetes: KubernetesSection | None = None
+    docker: DockerSection | None = None
     limits: LimitsSection = yamldoc.empty()
     state: StateSection = yamldoc.empty()
     warm_up: WarmUpSection = yamldoc.empty()
@@ -445,7 +462,7 @@ class Config(yamldoc.Model):
     @property
     def has_sources(self) -> bool:
         """Whether endpoints and policies come from a cluster or an engine, too."""
-        return self.kubernetes is not None
+        return self.kubernetes is not None or self.docker is not None
 
     @property
     def notes(self) -> list[Problem]:

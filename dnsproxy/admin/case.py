@@ -35,6 +35,7 @@ from dnsproxy.observe.causes import (
     Finding,
     Target,
     explain,
+    for_label,
     freedom,
     judged,
     new_policy,
@@ -45,6 +46,7 @@ from dnsproxy.observe.causes import (
 from dnsproxy.proxy.seen import SeenConnection
 from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.compiled import HOST_SERVICES, Destination, Flow, version_of
+from dnsproxy.rules.destinations import is_selected
 from dnsproxy.rules.policy import Grants
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses
@@ -76,6 +78,14 @@ def addresses_of(place: Place, name: bytes) -> tuple[bytes, ...]:
     return (*place.cache.addresses(name), *place.zombies.addresses(name))
 
 
+def caveat_of(state: State, endpoint: Endpoint) -> Finding | None:
+    """Return why the policy of an endpoint does not decide about its packets, if that is so."""
+    caveat = endpoint.caveat
+    if caveat is None or not (caveat.shared or is_selected(state.plan.force, endpoint)):
+        return None
+    return Finding(f"{endpoint.key} {caveat.problem}", f"# {caveat.fix}")
+
+
 class Case:
     """One endpoint and one target.
 
@@ -103,6 +113,11 @@ class Case:
     async def explain(self) -> tuple[Finding, list[str]]:
         """Return the finding and the evidence."""
         state, table, endpoint = self._state, self._state.endpoints(), self._endpoint
+        if caveat := caveat_of(state, endpoint):
+            return caveat, []
+        if state.plan.force.neighbour(address_of(endpoint, table) or b"", self._target.name):
+            answer = f"nothing here blocks it for {endpoint.key}: it is a container in the same network"
+            return Finding(answer, "# does that container listen on the port?", fine=True), []
         facts = judged(state.plan.policy, table, endpoint, self._name, self._view) if self._name else {}
         known = [client.source for client in islice(state.exchange.clients.of(endpoint), SHOWN)]
         source, *_ = sources = known or table.neighbours_of(endpoint) or [address_of(endpoint, table) or b""]
@@ -163,7 +178,7 @@ class Case:
         evidence += [
             f"beside   {found.problem}" for found in obstacles if found.problem not in finding.answer
         ]
-        return await self._with_suspects(finding, evidence)
+        return await self._with_suspects(for_label(finding), evidence)
 
     def _interception(self) -> Finding | None:
         """Return the finding for port 53 of an address, where the proxy decides."""
@@ -399,6 +414,10 @@ def _for_now(finding: Finding, facts: Facts) -> Iterator[str]:
 async def _firewall(state: State, endpoint: Endpoint) -> dict[str, Any]:
     """Return whether the firewall is in force, and whether it refuses anything to an endpoint."""
     found, plan = sets_status(state), state.plan
+    if plan.force.gaps and plan.force.gaps == tuple(
+        plan.policy.caveats(state.endpoints().endpoints, gaps=True)
+    ):
+        found = state.manager.status()  # all gaps are those of other endpoints
     facts: dict[str, Any] = {"free": freedom(plan.policy, endpoint)}
     if found["state"] == SETS_ONLY:
         if plan.policy.connections(endpoint).audited:  # rules of others know no audit mode

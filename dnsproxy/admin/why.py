@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dnsproxy.admin.case import KEPT, LINK_LOCAL, NAMES, Case, addresses_of
+from dnsproxy.admin.case import KEPT, LINK_LOCAL, NAMES, Case, addresses_of, caveat_of
 from dnsproxy.admin.refusals import (
     RECENT,
     SHOWN,
@@ -74,7 +74,8 @@ async def why(state: State, text: str = "", client: str = "") -> WhyRow:
         return _row(explain(Facts(client=addresses.to_text(stranger.source), known=False)), [told])
     if last is None:
         whom = "anybody" if who is None else who.key
-        return _row(Finding(f"nothing was refused to {whom} in the last week", "dnsproxy status", fine=True))
+        nothing = Finding(f"nothing was refused to {whom} in the last week", "dnsproxy status", fine=True)
+        return _row((caveat_of(state, who) if who else None) or nothing)
     finding, evidence = await Case(state, *last).explain()
     return _row(finding, dict.fromkeys([*evidence, *refusal_lines(state, last[0].key, None)]))
 
@@ -163,6 +164,8 @@ def _concern(place: Place, target: Target, *, refused: bool) -> int:
     """
     if refused:
         return 0
+    if place.view.endpoint.managed and not place.view.endpoint.prefixes:  # it sends nothing of its own
+        return 4
     if addresses_of(place, target.name) if target.name else place.names(target.address):
         return 1
     return 2 if not target.name or place.view.verdict(target.name).allowed else 3

@@ -125,6 +125,10 @@ class Packets:
         """Return the packet cache of an endpoint, which is always the same object."""
         return self._endpoints.setdefault(endpoint, Replies())
 
+    def forget(self, endpoint: str) -> None:
+        """Drop the packet cache of an endpoint that was removed."""
+        self._endpoints.pop(endpoint, Replies()).clear()
+
     def put(self, packets: Replies, query: PacketKey, packet: Packet) -> None:
         """Enter the replies to a query without its ID. If there is no room, the largest cache is emptied."""
         if self._entered >= self.most:

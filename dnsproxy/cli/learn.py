@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING
@@ -40,11 +41,13 @@ def learn(
       dnsproxy learn ci            read it
       dnsproxy learn ci --apply    put it in force: everything else is refused
 
-    Each line has its reason beside it. The end tells what would still be refused.
+    Each line has its reason beside it. The end tells what would still be refused. For a container with
+    dnsproxy labels, it prints the new label.
     """
     from dnsproxy.cli import client
     from dnsproxy.observe import learn, workloads
     from dnsproxy.proxy.seen import ENTRIES
+    from dnsproxy.rules import containers
     from dnsproxy.rules.endpoints import HOST_KEY
 
     admin = client.connect(socket, config)
@@ -58,7 +61,7 @@ def learn(
     settings = inputs.settings(config)
     folder, firewall = settings.policy.directory, settings.firewall
     texts = dict(inputs.texts([folder], recursive=settings.policy.recursive))
-    table, policy = inputs.load(list(texts.items()), settings)
+    table, _ = inputs.load(list(texts.items()), settings)
     who = _endpoint(admin, table, rows[0]["endpoint-id"])
     if is_pod := who.source == "kubernetes":
         if apply:
@@ -67,7 +70,9 @@ def learn(
             )
         # The cluster's policies are not in the files. They allow nothing of what was seen.
         texts["cluster"] = workloads.head(who, None) + "    []"
-        _, policy = inputs.load(list(texts.items()), settings)
+    if by_label := containers.POLICY in who.labels:  # nor is that of a label
+        texts["label"] = json.dumps(containers.document(who.labels[containers.POLICY], []))
+    _, policy = inputs.load(list(texts.items()), settings)
     needs = partial(
         learn.needs,
         ports_known=firewall.host if who.key == HOST_KEY else firewall.has_clients,
@@ -85,7 +90,8 @@ def learn(
         texts[str(path)] = learn.document(
             who, lines, path, head=workloads.head(who, sorted(lines)) if is_pod else ""
         )
-        print(texts[str(path)])
+        label = f"{learn.label(who, lines)}\n# Set this label, and remove {containers.MODE}."
+        print(label if by_label and not apply else texts[str(path)])
         _, policy = inputs.load(list(texts.items()), settings)
     for pattern, count in possible.items():
         print(f"# If no stranger can have a name there, --wildcard '{pattern}' makes one line of {count}.")

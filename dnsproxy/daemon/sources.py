@@ -17,4 +17,8 @@ def configured(config: Config) -> list[Source]:
         from dnsproxy.sources.kubernetes.agent import NodeAgent  # noqa: PLC0415
 
         sources.append(NodeAgent(config.kubernetes, credentials.find(config.kubernetes.kubeconfig)))
+    if config.docker is not None:
+        from dnsproxy.sources.docker.source import DockerSource  # noqa: PLC0415
+
+        sources.append(DockerSource(config.docker))
     return sources

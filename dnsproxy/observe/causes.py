@@ -21,7 +21,7 @@ from dnsproxy.firewall.elements import port_text, ports_text
 from dnsproxy.observe import judge
 from dnsproxy.observe.judge import rule_place
 from dnsproxy.observe.names import near_rule
-from dnsproxy.rules import icmp
+from dnsproxy.rules import containers, icmp
 from dnsproxy.rules.entries import SCHEMES, to_ascii
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.pattern import is_sayable
@@ -188,6 +188,8 @@ def judged(
 
 def policy_of(policy: Policy, endpoint: Endpoint) -> str:
     """Return the place for another rule: file and line of `allow` in an EgressPolicy for the endpoint."""
+    if containers.POLICY in endpoint.labels:
+        return containers.PLACE
     native = [statement for statement in policy.selecting(endpoint) if statement.allow_line]
     if endpoint.source == "kubernetes" and not native:
         return f"an EgressPolicy for this pod in the namespace {endpoint.namespace}"
@@ -338,6 +340,13 @@ def on_port(port: Port) -> str:
     return f"{'on port' if _has_ports(port) else 'for'} {port_text(*port, port[1])}"
 
 
+def for_label(finding: Finding) -> Finding:
+    """Return a finding whose advice is an entry, not a line of a list, if it is for a container's label."""
+    line, found, remark = finding.advice.partition(f"   # under `allow` in {containers.PLACE}")
+    entry = line.removeprefix("- ").strip('"').replace('"', "'")
+    return finding._replace(advice=f"{entry}   # add it to {containers.PLACE}{remark}") if found else finding
+
+
 def new_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator[str]:
     """Yield a whole document for a proposed line, as evidence, if the endpoint has no EgressPolicy yet."""
     if finding.advice.startswith("- ") and endpoint.labels and policy_of(policy, endpoint) == NO_POLICY:
@@ -346,7 +355,7 @@ def new_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator
             f"policy   {{apiVersion: dnsproxy/v1, kind: EgressPolicy, "
             f'metadata: {{name: "{endpoint.name}", namespace: '
             f'"{endpoint.namespace}"}}, spec: {{endpointSelector: {{matchLabels: '
-            f"{json.dumps(dict(endpoint.labels))}}}, allow: [{entry}]}}}}"
+            f"{json.dumps(containers.lasting_labels(endpoint))}}}, allow: [{entry}]}}}}"
         )
 
 

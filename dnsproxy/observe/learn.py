@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules import containers
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.documents import EgressPolicy, read
 from dnsproxy.rules.fields import PROTOCOLS
@@ -220,7 +221,7 @@ def place(folder: Path, endpoint: Endpoint) -> Path:
 
 def alike(endpoint: Endpoint, others: Iterable[Endpoint]) -> list[str]:
     """Return the keys of all endpoints that get the learned policy of one, because they have its labels."""
-    labels = endpoint.labels.items()
+    labels = containers.lasting_labels(endpoint).items()
     return [
         each.key for each in others if each.namespace == endpoint.namespace and labels <= each.labels.items()
     ]
@@ -245,6 +246,15 @@ def document(endpoint: Endpoint, lines: Lines, path: Path, *, audit: bool = Fals
     return text
 
 
+def label(endpoint: Endpoint, lines: Lines) -> str:
+    """Return the label of a container with more entries, as a line for a compose file."""
+    entries = containers.split(endpoint.labels.get(containers.ALLOW, ""))
+    for (subject, ports), behind in sorted(lines.items(), key=_by_domain):
+        entry = _entry(subject, ports, {address for need in behind for address in need.private})
+        entries.append(entry.strip('"').replace('"', "'"))
+    return f"{containers.ALLOW}: {json.dumps(', '.join(dict.fromkeys(entries)))}"
+
+
 def _head(endpoint: Endpoint, *, audit: bool) -> str:
     if not endpoint.labels:
         message = "has no labels, and a policy selects by labels: give it one, such as `labels: {app: ci}`"
@@ -256,7 +266,7 @@ apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {{name: "learned-{endpoint.name}", namespace: "{endpoint.namespace}"}}
 spec:{mode}
-  endpointSelector: {{matchLabels: {json.dumps(dict(endpoint.labels), ensure_ascii=False)}}}
+  endpointSelector: {{matchLabels: {json.dumps(containers.lasting_labels(endpoint), ensure_ascii=False)}}}
   allow:
 """
 

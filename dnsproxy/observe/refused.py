@@ -27,14 +27,14 @@ NAMES: Final = 8  # in one event; an address can have a hundred thousand
 LATEST: Final = 1_000
 
 REASONS: Final = {"stranger": "unknown client", "forged": "forged sender"}
+REMOVED: Final = "removed"
 NOT_ALLOWED: Final = "the policy refuses this connection"
 
 
 class RefusedConnections:
     """Counts reports in `counts`, by sender and by the outcome `denied` or `audited`.
 
-    A sender is the key of an endpoint, `stranger` or `forged`. The operator decides how many endpoints there
-    are, so `counts` needs no bound.
+    A sender is the key of an endpoint, `stranger` or `forged`. Former endpoints add up as `removed`.
     """
 
     def __init__(self, plan: Plan, seen: Seen, rate: int = EVENTS) -> None:
@@ -94,6 +94,9 @@ class RefusedConnections:
         if table is not self._table:
             self._table = table
             self._found = {comment(f"{each.namespace}.{each.name}"): each for each in table.endpoints}
+            senders = {*REASONS, REMOVED, *(endpoint.key for endpoint in table.endpoints)}
+            for key, outcome in [count for count in self.counts if count[0] not in senders]:
+                self.counts[REMOVED, outcome] += self.counts.pop((key, outcome))
         return self._found.get(sender)
 
     def _names(self, key: str, address: bytes) -> tuple[tuple[bytes, float], ...]:

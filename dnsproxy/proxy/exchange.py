@@ -219,6 +219,12 @@ class Exchange:
 
     def enforce(self, force: InForce) -> None:
         """Put other rules in force, also for the queries in flight."""
+        keys = {endpoint.key for endpoint in force.endpoints.endpoints}
+        for endpoint in self._force.endpoints.endpoints:
+            if endpoint.key not in keys:
+                self.packets.forget(endpoint.key)
+                if endpoint.managed:  # one of a file may be back with the next reload
+                    self.seen.forget(endpoint.key)
         self._force = force
         self.clients.enforce(force)
         self._reader.enforce(force)
@@ -284,6 +290,8 @@ class Exchange:
             self._record(client, name, message.qtype(wire, end), None, now)
             self._notice_loop(wire, end)
             return sink, self._denial(client, wire, end), peer
+        if self._force.hosts and (addresses := self._force.neighbour(source, name)):
+            return sink, message.with_addresses(wire, end, addresses), peer
         verdict = view.verdicts.get(name) or view.verdict(name)
         owner = name
         if not verdict.allowed or wire[end - 3] > 250:  # no type that clients often ask for is that high

@@ -166,11 +166,16 @@ class Seen:
             recent.age()
         memory.changed = True
 
+    def forget(self, endpoint: str) -> None:
+        """Drop the entries of an endpoint, also on disk."""
+        if self._memories.pop(endpoint, None) is not None:
+            self._gone.add(endpoint)
+            if len(self._gone) > self._endpoints:  # nobody takes them: there is no state on disk
+                self._gone.pop()
+
     def _new(self, endpoint: str) -> Memory:
         if len(self._memories) >= self._endpoints:
-            oldest = next(iter(self._memories))
-            del self._memories[oldest]
-            self._gone.add(oldest)
+            self.forget(next(iter(self._memories)))
         memory = self._memories[endpoint] = Memory(self._entries)
         return memory
 

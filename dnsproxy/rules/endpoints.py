@@ -26,6 +26,18 @@ Claim: TypeAlias = "str | Network | bytes"  # the key of an endpoint, a prefix, 
 LOOPBACK: tuple[Network, ...] = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
 
 
+class Caveat(NamedTuple):
+    """Why a policy would not work for an endpoint, as the words behind its key, and what helps.
+
+    With `gap`, its packets go around its rules. With `shared`, they count for another endpoint.
+    """
+
+    problem: str
+    fix: str
+    gap: bool = False
+    shared: bool = False
+
+
 @dataclass(frozen=True, eq=False)
 class Endpoint:
     """A client with its labels, and with the prefixes and MAC addresses that it sends from.
@@ -46,6 +58,8 @@ class Endpoint:
     source: str = "files"
     managed: bool = False  # a pod or a container: without a policy, it notices nothing
     links: tuple[int, ...] = ()  # the numbers of the veths that it sends through; none: any
+    inherited: Mapping[str, str] = field(default_factory=dict)  # labels of its image, which never allow
+    caveat: Caveat | None = None
     key: str = field(init=False)  # `namespace/name`, unique
 
     def __post_init__(self) -> None:

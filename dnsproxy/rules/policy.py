@@ -39,12 +39,14 @@ from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import Connections, Rule, SetKind
 from dnsproxy.rules.resolvers import Resolvers, denial_at, resolvers_of, rules_at
-from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, labels_of, statements
+from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, holds, labels_of, statements
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+    from dnsproxy.rules.statements import Labels
 
 
 __all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]
@@ -95,7 +97,7 @@ class BoundedMemo:
     def __init__(self, limit: int = MAX_REMEMBERED) -> None:
         self.limit = limit
         self.count = 0
-        self._filled: list[dict[Any, Any]] = []
+        self._filled: dict[int, dict[Any, Any]] = {}  # by identity
 
     def put(self, memo: dict[Any, T], key: object, value: T) -> T:
         """Put a value into one of the dicts, and return it."""
@@ -104,10 +106,15 @@ class BoundedMemo:
         if not self.limit:
             return value
         if not memo:
-            self._filled.append(memo)
+            self._filled[id(memo)] = memo
         memo[key] = value
         self.count += 1
         return value
+
+    def drop(self, memo: dict[Any, Any]) -> None:
+        """Empty one of the dicts, and let go of it."""
+        self.count -= len(memo)
+        self._filled.pop(id(memo), memo).clear()
 
     def close(self) -> None:
         """Empty all dicts, and keep them empty."""
@@ -115,7 +122,7 @@ class BoundedMemo:
         self._empty()
 
     def _empty(self) -> None:
-        for filled in self._filled:
+        for filled in self._filled.values():
             filled.clear()
         self._filled.clear()
         self.count = 0
@@ -349,6 +356,7 @@ class Policy:
         self._stated: dict[tuple[str, str] | None, dict[int, Statement]] = {}  # by label, then by place
         for at, statement in enumerate(stated):
             self._stated.setdefault(statement.one_label(), {})[at] = statement
+        self._restrictions: dict[Statement, Statement] = {}
         self._by_statements: dict[tuple[Statement, ...], _Group] = {}
         self._groups: dict[Endpoint, _Group] = {}
         for endpoint in endpoints.endpoints:
@@ -365,17 +373,49 @@ class Policy:
 
     def _chosen(self, endpoint: Endpoint) -> tuple[Statement, ...]:
         """Return the statements that select an endpoint, in document order."""
-        labels = labels_of(endpoint)
+        labels = own = labels_of(endpoint)
+        if endpoint.inherited:
+            labels = labels_of(replace(endpoint, labels={**endpoint.inherited, **endpoint.labels}))
         possible = dict(self._stated.get(None, {}))
         for key, values in labels.items():
             for value in values:
                 possible.update(self._stated.get((key, value), {}))
         found = (possible[at] for at in sorted(possible))
+        if endpoint.inherited:
+            return tuple(self._despite_image(found, endpoint, own, labels))
         return tuple(each for each in found if each.selects(endpoint, labels, self._host))
+
+    def _despite_image(
+        self, candidates: Iterable[Statement], endpoint: Endpoint, own: Labels, whole: Labels
+    ) -> Iterator[Statement]:
+        """Yield what selects an endpoint. A statement whose match depends on the image only restricts."""
+        for statement in candidates:
+            doubtful = [term for term in statement.requirements if holds(term, own) != holds(term, whole)]
+            certain = tuple(term for term in statement.requirements if term not in doubtful)
+            if not replace(statement, requirements=certain).selects(endpoint, own, self._host):
+                continue
+            if not doubtful:
+                yield statement
+            elif statement.refuses:
+                yield self._restrictions.setdefault(statement, statement.restriction())
+
+    def caveats(self, endpoints: Iterable[Endpoint], *, gaps: bool) -> Iterator[str]:
+        """Yield the gaps, or the other caveats, of the endpoints that have a policy."""
+        for endpoint in endpoints:
+            if (caveat := endpoint.caveat) is None or caveat.gap != gaps:
+                continue
+            selecting = self.selecting(endpoint)
+            # A policy for all containers does not mean those in the host's network, such as our own.
+            if caveat.shared and not any(statement.requirements for statement in selecting):
+                continue
+            if selecting or self.restricts(endpoint):
+                yield f"{endpoint.key} {caveat.problem}; {caveat.fix}"
 
     def forget(self, endpoint: Endpoint) -> None:
         """Forget an endpoint that was removed."""
-        self._groups.pop(endpoint, None)
+        if self._groups.pop(endpoint, None) is not None:
+            for key in [key for key in self._views if key[0] is endpoint]:
+                self.memo.drop(self._views.pop(key).verdicts)
 
     def view(
         self,

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from dnsproxy.wire.addresses import is_own, is_public, judged
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface
     from dnsproxy.rules.groups import Group, Members
     from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import Network
+
+# By the address of a client: tables of wire names, with the addresses that the proxy itself answers.
+Hosts: TypeAlias = "Mapping[bytes, Sequence[Mapping[bytes, Sequence[bytes]]]]"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +59,11 @@ class InForce:
     interfaces: tuple[ManagedInterface, ...] = ()
     peers: Mapping[Group, Members] = field(default_factory=dict)
     gaps: tuple[str, ...] = ()  # why packets of an endpoint with a policy can go around the firewall
+    hosts: Hosts = field(default_factory=dict)
+
+    def neighbour(self, client: bytes, name: bytes) -> Sequence[bytes]:
+        """Return the addresses of a wire name, if it is that of a container beside the client."""
+        return next((table[name] for table in self.hosts.get(client, ()) if name in table), ())
 
     def is_local(self, address: bytes) -> bool:
         """Tell whether an address is one of this host."""

@@ -148,6 +148,10 @@ class Statement:
             return False
         return self._holds(labels)
 
+    def restriction(self) -> Statement:
+        """Return the statement with its default deny and its denials, and without all that it allows."""
+        return replace(self, dns_rules=[], grants=[], opened=[], allow_line=0)
+
     def one_label(self) -> tuple[str, str] | None:
         """Return a label (key, value) that all selected endpoints must have; None if there is none."""
         single = (each for each in self.requirements if each.operator == "In" and len(each.values or ()) == 1)

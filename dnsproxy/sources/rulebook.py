@@ -204,6 +204,7 @@ class Rulebook:
         """Yield the errors of all sources, and the claims that have lost against an earlier source."""
         contributions = self._contributions.values()
         yield from (str(error) for contribution in contributions for error in contribution.errors)
+        yield from self.force.policy.caveats(self.force.endpoints.endpoints, gaps=False)
         for conflict in conflicts(_endpoints(contributions)):
             yield f"{conflict}: the claim from {conflict.second.source} loses against {conflict.first.source}"
 
@@ -263,7 +264,11 @@ class Rulebook:
             dns=self._dns,
             interfaces=tuple(self._interfaces(policy)),
             peers=self._peers(),
-            gaps=tuple(gap for contribution in contributions for gap in contribution.gaps),
+            gaps=(
+                *(gap for contribution in contributions for gap in contribution.gaps),
+                *policy.caveats(endpoints.endpoints, gaps=True),
+            ),
+            hosts=dict(entry for contribution in contributions for entry in contribution.hosts.items()),
             dns_servers=frozenset().union(*(contribution.dns_servers for contribution in contributions)),
         )
 

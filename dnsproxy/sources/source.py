@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.seen import Seen
     from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
     from dnsproxy.rules.groups import Group, Members
+    from dnsproxy.rules.snapshot import Hosts
     from dnsproxy.rules.statements import Statement
 
 
@@ -39,6 +40,7 @@ class Contribution:
     interfaces: tuple[ManagedInterface, ...] = ()
     restricts: bool = True
     gaps: tuple[str, ...] = ()
+    hosts: Hosts = field(default_factory=dict)
     errors: tuple[Problem, ...] = field(default=(), compare=False)
     snapshot: Callable[[], bytes] | None = field(default=None, compare=False)
 

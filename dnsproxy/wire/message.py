@@ -45,7 +45,7 @@ from dnsproxy.wire.addresses import unmapped
 from dnsproxy.wire.names import MAX_NAME, ROOT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator
+    from collections.abc import Callable, Container, Iterable, Iterator
 
 # Response codes, RFC 1035 section 4.1.1 and RFC 6891 section 9.
 NOERROR: Final = 0
@@ -747,6 +747,16 @@ def reply(
         return head[:3] + bytes((head[3] & 0xF0,)) + _COUNTS[0][1] + query[_HEADER:end] + opt
     room = SMALLEST - _HEADER - len(body) - _OPT_RECORD.size
     return head + counts + body + _opt(_ede(ede, room) if ede else b"", dnssec_ok=asked[1])
+
+
+def with_addresses(query: bytes, end: int, addresses: Iterable[bytes]) -> bytes:
+    """Return our own answer with those addresses that have the type of the query. No client keeps it."""
+    empty, kind = reply(query, end, NOERROR), qtype(query, end)
+    size = {_A: 4, _AAAA: 16}.get(kind, 0)
+    head = b"\xc0\x0c" + query[end - 4 : end] + bytes(4) + size.to_bytes(2)  # the question, with TTL 0
+    room = (SMALLEST - len(empty)) // (len(head) + size)
+    records = [head + address for address in addresses if len(address) == size][:room]
+    return b"".join((empty[:6], len(records).to_bytes(2), empty[8:end], *records, empty[end:]))
 
 
 def readdressed(answer: bytes, query: bytes, end: int) -> bytes:

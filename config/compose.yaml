@@ -1,0 +1,35 @@
+# The proxy beside one restricted service: docs/containers.md.
+name: dnsproxy
+
+services:
+  app:
+    image: busybox
+    command: [sleep, "86400"]
+    init: true
+    labels:
+      dnsproxy.allow: "example.com:80"
+    # Without this, Docker 28 asks DNS from the host. No server has this address: the proxy answers for it.
+    dns: [192.0.2.53]
+    depends_on:
+      dnsproxy: {condition: service_healthy}
+
+  dnsproxy:
+    image: dnsproxy
+    build: ..
+    pull_policy: never
+    container_name: dnsproxy
+    restart: unless-stopped
+    network_mode: host
+    cap_drop: [ALL]
+    cap_add: [NET_ADMIN, NET_BIND_SERVICE]
+    group_add: ["${DOCKER_GID:?set it to the number that stat -c %g /run/docker.sock prints}"]
+    read_only: true
+    tmpfs: ["/run/dnsproxy:uid=999,gid=999,mode=755"]
+    volumes:
+      - ./containers.yaml:/etc/dnsproxy/dnsproxy.yaml:ro
+      - state:/var/lib/dnsproxy
+      # This socket is root on the host, also with `ro`. The guide shows how to filter it.
+      - /run/docker.sock:/run/docker.sock:ro
+
+volumes:
+  state:

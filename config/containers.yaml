@@ -1,0 +1,4 @@
+# The settings of the proxy in compose.yaml. dnsproxy.yaml explains all keys.
+docker: {}
+# The firewall brings the queries of containers here, so port 53 of the host stays free.
+listen: ["127.0.0.1:5300"]

@@ -1,0 +1,114 @@
+"""From the inventory of an engine to endpoints and policies."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_network
+from typing import TYPE_CHECKING
+
+from dnsproxy.errors import Problem
+from dnsproxy.rules.containers import NAME, POLICY, SOURCE
+from dnsproxy.rules.documents import MAX_ENDPOINT_NAME
+from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
+from dnsproxy.sources.docker import labels, networks
+from dnsproxy.sources.source import Contribution
+from dnsproxy.wire.addresses import from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from dnsproxy.config import DockerSection
+    from dnsproxy.rules.endpoints import Caveat
+    from dnsproxy.sources.docker.labels import LabelPolicy, PolicyLabels
+    from dnsproxy.sources.docker.networks import Host
+    from dnsproxy.sources.docker.objects import Container, Inventory
+
+
+class Translator:
+    """Makes contributions. Unchanged endpoints and policies keep their objects, and so their rules."""
+
+    def __init__(self, settings: DockerSection) -> None:
+        self._settings = settings
+        self._policies: dict[PolicyLabels, LabelPolicy] = {}
+        self._endpoints: dict[str, tuple[object, Endpoint]] = {}  # by ID, with what each was made of
+
+    def contribution(self, inventory: Inventory, here: Host) -> Contribution:
+        """Return what an inventory means on this host."""
+        containers = sorted(_without_stale_claims(inventory, here), key=lambda container: container.name)
+        policies: dict[PolicyLabels, LabelPolicy] = {}
+        endpoints, errors = {}, []
+        for container in containers:
+            policy = None
+            if ours := labels.policy_labels(container):
+                policy = policies[ours] = (
+                    policies.get(ours) or self._policies.get(ours) or labels.policy_of(ours)
+                )
+                errors += [Problem(f"{SOURCE}/{container.name}", 0, 0, "", error) for error in policy.errors]
+            elif not container.started:
+                continue
+            caveat = networks.caveat(inventory.containers[container.id], inventory, here, self._settings.dns)
+            inputs = container.name, [(port.addresses, port.link) for port in container.attachments], caveat
+            known = self._endpoints.get(container.id)
+            endpoints[container.id] = (
+                known if known and known[0] == inputs else (inputs, _endpoint(container, policy, caveat))
+            )
+        self._policies, self._endpoints = policies, endpoints
+        bridges = dict.fromkeys((*networks.bridges(inventory, here), *self._settings.interfaces))
+        gateways = {
+            text for container in containers for port in container.attachments for text in port.gateways
+        }
+        return Contribution(
+            tuple(endpoint for _, endpoint in endpoints.values()),
+            tuple(policies[key].statement for key in sorted(policies)),
+            dns_servers=frozenset(map(from_text, gateways if inventory.podman else ())),
+            hosts=networks.podman_hosts(containers) if inventory.podman else {},
+            interfaces=tuple(ManagedInterface(name, self._settings.unknown == "hold") for name in bridges),
+            errors=tuple(errors),
+        )
+
+
+def _without_stale_claims(inventory: Inventory, here: Host) -> Iterator[Container]:
+    """Yield the containers with unique names, and with the addresses that they still have on our bridges.
+
+    The news of a container's end may come after that of its successor, or never. Its link goes at once.
+    """
+    names: set[str] = set()
+    addresses: set[str] = set()
+    for container in reversed(inventory.containers.values()):
+        attachments = tuple(
+            attachment
+            for attachment in container.attachments
+            if not container.shares_network
+            and networks.is_routed(attachment, inventory, here)
+            and (not attachment.link or attachment.link in here.interfaces)
+            and addresses.isdisjoint(attachment.addresses)
+        )
+        name = container.name
+        if name in names or len(name) > MAX_ENDPOINT_NAME:
+            name = f"{name[: MAX_ENDPOINT_NAME - 13]}_{container.id[:12]}"
+        names.add(name)
+        addresses.update(address for attachment in attachments for address in attachment.addresses)
+        unchanged = (name, attachments) == (container.name, container.attachments)
+        yield container if unchanged else replace(container, name=name, attachments=attachments)
+
+
+def _endpoint(container: Container, policy: LabelPolicy | None, caveat: Caveat | None) -> Endpoint:
+    # To a selector, `any:dnsproxy.name` is `dnsproxy.name`.
+    given = {
+        key: value for key, value in container.labels.items() if key.rpartition(":")[2] not in (NAME, POLICY)
+    }
+    inherited = {key: given.pop(key) for key in container.inherited.intersection(given)}
+    links = tuple(attachment.link for attachment in container.attachments)
+    return Endpoint(
+        SOURCE,
+        container.name,
+        given | {NAME: container.name} | ({POLICY: policy.name} if policy else {}),
+        tuple(
+            ip_network(address) for attachment in container.attachments for address in attachment.addresses
+        ),
+        source=SOURCE,
+        managed=True,
+        links=links if all(links) else (),
+        inherited=inherited,
+        caveat=caveat,
+    )

@@ -1,0 +1,103 @@
+"""The API that Docker and Podman share. Its socket is root on the host, so this client can only GET.
+
+Paths have no version: each engine then uses its newest, and the few fields that we read are in all of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from contextlib import asynccontextmanager
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import aiohttp
+
+from dnsproxy.errors import DnsproxyError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+SOCKETS: Final = ("/run/docker.sock", "/run/podman/podman.sock")
+TIMEOUT: Final = 20.0  # seconds; a question about a starting container is answered only when it runs
+MAX_REPLY: Final = 64 << 20  # bytes
+MAX_EVENT: Final = 4 << 20  # bytes; an event has all labels of its container
+
+# The engine filters, so health checks (three events each) cost us nothing. Podman knows `die` as `died`.
+_EVENTS: Final = (
+    "create", "init", "start", "restore", "rename", "die", "died", "destroy", "remove",
+    "connect", "disconnect",
+)  # fmt: skip
+
+
+class EngineError(DnsproxyError):
+    """The engine cannot be reached, or has refused a request."""
+
+
+class NotFoundError(EngineError):
+    """The engine has no such object, or none any more."""
+
+
+class Engine:
+    """A client for `unix://PATH` or `tcp://HOST:PORT`; None: the first of the usual sockets that exists."""
+
+    def __init__(self, host: str | None) -> None:
+        usual = next((path for path in SOCKETS if os.access(path, os.F_OK)), SOCKETS[0])
+        self.host = host or f"unix://{usual}"
+
+    async def __aenter__(self) -> Self:
+        scheme, _, place = self.host.partition("://")
+        self._session = aiohttp.ClientSession(
+            f"http://{'engine' if scheme == 'unix' else place}",
+            connector=aiohttp.UnixConnector(place) if scheme == "unix" else None,
+            timeout=aiohttp.ClientTimeout(),
+            read_bufsize=MAX_EVENT // 2,
+        )
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._session.close()
+
+    async def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
+        """Return the object at a path."""
+        async with self._request(path) as response, asyncio.timeout(TIMEOUT):
+            body = bytearray()
+            async for chunk in response.content.iter_any():
+                body += chunk
+                if len(body) > MAX_REPLY:
+                    raise ValueError(f"the reply has more than {MAX_REPLY >> 20} MB")
+            return json.loads(body)
+
+    async def events(self, subscribed: asyncio.Event) -> AsyncIterator[dict[str, Any]]:
+        """Yield the events from the time when `subscribed` is set. Their end is an EngineError."""
+        filters = json.dumps({"type": ["container", "network"], "event": _EVENTS})
+        async with self._request("/events", filters=filters) as response:
+            subscribed.set()
+            async for line in response.content:
+                if line.strip():
+                    yield json.loads(line)
+        raise EngineError(f"{self.host} has ended its events")
+
+    @asynccontextmanager
+    async def _request(self, path: str, **query: str) -> AsyncIterator[aiohttp.ClientResponse]:
+        request = f"GET {path} at {self.host}"
+        try:
+            async with asyncio.timeout(TIMEOUT):
+                response = await self._session.get(path, params=query, allow_redirects=False)
+            async with response:
+                if response.status == HTTPStatus.NOT_FOUND:
+                    raise NotFoundError(f"{request}: not found")
+                if response.status == HTTPStatus.FORBIDDEN:
+                    raise EngineError(f"{request} is forbidden: allow it in the proxy before the engine")
+                if response.status != HTTPStatus.OK:
+                    raise EngineError(f"{request}: {response.status} {response.reason}")
+                yield response
+        except TimeoutError:
+            raise EngineError(f"{request}: no answer in {TIMEOUT:g} s") from None
+        except aiohttp.ClientConnectorError as error:
+            denied = isinstance(error.os_error, PermissionError)
+            fix = "give dnsproxy the group of the socket" if denied else "start it, or set docker.host"
+            raise EngineError(f"cannot reach the engine at {self.host}: {error.strerror}; {fix}") from None
+        except (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError, ValueError) as error:
+            raise EngineError(f"{request}: {error}") from None

@@ -1,0 +1,71 @@
+"""The labels `dnsproxy.allow` and `dnsproxy.mode` as a policy."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from hashlib import blake2b
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.errors import DocumentError
+from dnsproxy.rules import containers, documents
+from dnsproxy.rules.containers import ALLOW, MODE, PLACE, SOURCE, split
+from dnsproxy.rules.statements import statements
+from dnsproxy.util.yamldoc import Document, check, parse
+
+if TYPE_CHECKING:
+    from dnsproxy.rules.statements import Statement
+    from dnsproxy.sources.docker.objects import Container
+
+
+class PolicyLabels(NamedTuple):
+    """Our labels on a container: the user's, and the keys of the image's. Equal ones share a policy."""
+
+    own: tuple[tuple[str, str], ...]
+    inherited: tuple[str, ...]
+
+
+class LabelPolicy(NamedTuple):
+    """A policy for the endpoints whose label POLICY is `name`, and what is wrong with its labels."""
+
+    name: str
+    statement: Statement
+    errors: tuple[str, ...]
+
+
+def policy_labels(container: Container) -> PolicyLabels | None:
+    """Return our labels on a container, also misspelt ones; None if it has none."""
+    keys = sorted(key for key in container.labels if key.lower().startswith("dnsproxy."))
+    own = tuple((key, container.labels[key]) for key in keys if key not in container.inherited)
+    return PolicyLabels(own, tuple(key for key in keys if key in container.inherited)) if keys else None
+
+
+def policy_of(labels: PolicyLabels) -> LabelPolicy:
+    """Return the policy of some labels. With an error in the user's, it is enforced and allows nothing."""
+    own = dict(labels.own)
+    allow, errors = _entries(own.pop(ALLOW, ""))
+    if (mode := own.pop(MODE, "enforce")) not in ("audit", "enforce"):
+        errors.append(f"{MODE}: expected audit or enforce, not {mode!r}")
+    errors += [f"{key}: unknown label, expected {ALLOW} or {MODE}" for key in own]
+    if errors:
+        allow, mode, errors = [], "enforce", [f"{error}; its labels allow nothing" for error in errors]
+    errors += [
+        f"{key}: may come from the image, so it only restricts; set another value on the container"
+        for key in labels.inherited
+    ]
+    name = f"label-{blake2b(repr(labels).encode(), digest_size=8).hexdigest()}"
+    policy = containers.document(name, allow, mode)
+    (statement,), _ = statements(documents.read(Document(PLACE, policy)))
+    return LabelPolicy(name, replace(statement, source=SOURCE), tuple(errors[:5]))
+
+
+def _entries(text: str) -> tuple[list[object], list[str]]:
+    """Return the entries of the label ALLOW as an EgressPolicy has them, and their errors."""
+    entries, errors = [], []
+    for entry in split(text):
+        try:
+            document = parse(entry, PLACE)[0] if entry.startswith("{") else Document(PLACE, entry)
+            check(document, documents.Allow)
+            entries.append(document.value)
+        except DocumentError as error:
+            errors.append(f"{ALLOW}: {entry!r}: {error.problems[0].message}")
+    return entries, errors

@@ -1,0 +1,142 @@
+"""The networks of containers as this host sees them: bridges, names of neighbours, and ways around us."""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections import defaultdict
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.linux import host
+from dnsproxy.rules.endpoints import Caveat
+from dnsproxy.sources.docker.objects import DEFAULT_NETWORK, Network
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+    from dnsproxy.rules.snapshot import Hosts
+    from dnsproxy.sources.docker.objects import Attachment, Container, Inventory
+
+ASKS_FROM_HOST: Final = (
+    28  # from this version on, Docker asks all servers of the host's resolv.conf from there
+)
+
+
+class Host(NamedTuple):
+    """The interfaces by number, the packed addresses, and the servers in resolv.conf."""
+
+    interfaces: Mapping[int, str]
+    addresses: Collection[bytes] = ()
+    resolvers: Sequence[str] = ()
+
+
+def survey() -> Host:
+    """Look at this host; this blocks."""
+    text = ""
+    with suppress(OSError):
+        text = Path("/etc/resolv.conf").read_text(errors="replace")
+    return Host(dict(socket.if_nameindex()), host.read(), re.findall(r"(?m)^nameserver\s+(\S+)", text))
+
+
+def bridges(inventory: Inventory, here: Host) -> list[str]:
+    """Return the engine's bridges, as patterns that have those of later networks too."""
+    if inventory.podman:
+        usual = ["podman*", "cni-podman*"]
+    else:
+        others = [name for name in here.interfaces.values() if not re.fullmatch("br-[0-9a-f]{12}", name)]
+        usual = list(_patterns("br-", others))
+    named = {network.bridge for network in inventory.networks.values()}
+    named |= {port.bridge for container in inventory.containers.values() for port in container.attachments}
+    prefixes = tuple(pattern.removesuffix("*") for pattern in usual)
+    return usual + sorted(name for name in named if name and not name.startswith(prefixes))
+
+
+def _patterns(prefix: str, others: Sequence[str]) -> Iterator[str]:
+    """Yield patterns for a prefix with hex digits behind it, which spare other interfaces such as br-lan."""
+    if any(name.startswith(prefix) for name in others):
+        for digit in "0123456789abcdef":
+            yield from _patterns(prefix + digit, others)
+    else:
+        yield f"{prefix}*"
+
+
+def is_routed(attachment: Attachment, inventory: Inventory, here: Host) -> bool:
+    """Tell whether packets pass a bridge of this host. A sandbox such as gVisor hides the link's address."""
+    if inventory.networks.get(attachment.network, Network()).driver != "bridge":
+        return False
+    return bool(attachment.link) or any(from_text(text) in here.addresses for text in attachment.gateways)
+
+
+def caveat(
+    container: Container, inventory: Inventory, here: Host, default_dns: Sequence[str]
+) -> Caveat | None:
+    """Return why a policy would not work for a container. `default_dns` is `dns` of the engine's settings."""
+    if not container.started:
+        return None
+    if container.shares_network:
+        return _shared(container, inventory)
+    move = "attach it to bridge networks only"
+    if container.mode.startswith(("slirp4netns", "pasta", "ns:")):
+        return Caveat(f"is not restricted: its network is {container.mode}", move, gap=True)
+    embedded = False  # it asks Docker's own resolver
+    for attachment in container.attachments:
+        network = inventory.networks.get(attachment.network, Network())
+        if not is_routed(attachment, inventory, here):
+            where = f"{attachment.network} ({network.driver})"
+            return Caveat(
+                f"is not restricted in the network {where}: it is no bridge of this host", move, gap=True
+            )
+        embedded |= not (inventory.podman or network.internal or attachment.network == DEFAULT_NETWORK)
+    chosen = container.dns or default_dns
+    by_version = not chosen and inventory.version >= ASKS_FROM_HOST
+    if embedded and (by_version or any(map(_is_loopback, chosen or here.resolvers))):
+        return Caveat(
+            "has Docker ask DNS from the host, so denied names resolve and allowed connections are refused",
+            "give it `dns: [192.0.2.53]`, or --dns 192.0.2.53",
+        )
+    return None
+
+
+def _shared(container: Container, inventory: Inventory) -> Caveat:
+    if container.mode == "host":
+        whose, fix = "the host", "attach it to a bridge network"
+    else:
+        key = container.mode.removeprefix("container:")
+        whose = inventory.containers[key].name if key in inventory.containers else key[:12]
+        fix = f"move the policy to {whose}"
+    problem = f"shares the network of {whose}, whose policy counts instead of its own"
+    return Caveat(problem, fix, gap=True, shared=True)
+
+
+def _is_loopback(server: str) -> bool:
+    try:
+        return ip_address(server).is_loopback
+    except ValueError:
+        return False
+
+
+def podman_hosts(containers: Iterable[Container]) -> Hosts:
+    """Return the names of each container's neighbours.
+
+    Podman's server chooses them by the sender of a query, and gives them a TTL of up to a day. So they can
+    be neither forwarded nor cached.
+    """
+    zones: dict[str, dict[bytes, list[bytes]]] = defaultdict(dict)
+    hosts = {}
+    for container in containers:
+        own = tuple(zones[attachment.network] for attachment in container.attachments)
+        for attachment, zone in zip(container.attachments, own, strict=True):
+            addresses = list(map(from_text, attachment.addresses))
+            hosts.update(dict.fromkeys(addresses, own))
+            if attachment.network == "podman":  # the default network has no names
+                continue
+            for alias in {container.name, *attachment.aliases}:
+                with suppress(ValueError):  # too long for DNS
+                    for name in (alias, f"{alias}.dns.podman"):
+                        zone.setdefault(names.from_text(name.lower()), []).extend(addresses)
+    return hosts

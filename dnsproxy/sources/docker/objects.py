@@ -1,0 +1,126 @@
+"""The engine's objects, reduced on arrival. Nothing else is kept: a container's environment has secrets."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+DEFAULT_NETWORK: Final = "bridge"
+NO_IMAGE: Final = "none"  # Podman can run a folder
+_COMPOSE: Final = "com.docker.compose."
+
+
+@dataclass(frozen=True, slots=True)
+class Network:
+    """A network. `bridge` is the name of its interface, if the user has chosen one."""
+
+    driver: str = "bridge"
+    bridge: str = ""
+    internal: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """A container in one network. `link` is the number of its veth (0: not found), a port of `bridge`."""
+
+    network: str
+    addresses: tuple[str, ...]
+    gateways: tuple[str, ...] = ()
+    aliases: tuple[str, ...] = ()
+    link: int = field(default=0, compare=False)
+    bridge: str = field(default="", compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Container:
+    """A container. `started` is the time of its start, and empty unless it runs.
+
+    `inherited` are the keys of the labels that may come from its image. `mode` is `host`, `container:ID`, or
+    something else for a network namespace of its own.
+    """
+
+    id: str
+    name: str
+    started: str = ""
+    image: str = ""
+    labels: dict[str, str] = field(default_factory=dict)
+    inherited: frozenset[str] = frozenset()
+    mode: str = ""
+    dns: tuple[str, ...] = ()
+    attachments: tuple[Attachment, ...] = ()
+
+    @property
+    def is_build_step(self) -> bool:
+        """Whether it is a `RUN` of BuildKit, which only its network knows."""
+        return not self.image
+
+    @property
+    def shares_network(self) -> bool:
+        """Whether its packets are those of the host, or of another container."""
+        return self.mode == "host" or self.mode.startswith("container:")
+
+
+@dataclass(slots=True)
+class Inventory:
+    """All that is known of an engine. `containers` are by ID, and the one that changed last is the last."""
+
+    podman: bool = False
+    version: int = 0  # the major one
+    boot: str = ""  # the numbers of links count for one boot of the host
+    networks: dict[str, Network] = field(default_factory=dict)
+    containers: dict[str, Container] = field(default_factory=dict)
+
+
+def read_network(reply: Mapping[str, Any]) -> Network:
+    """Reduce an entry of `/networks`."""
+    bridge = (reply.get("Options") or {}).get("com.docker.network.bridge.name", "")
+    return Network(reply["Driver"], bridge, bool(reply.get("Internal")))
+
+
+def read_container(reply: Mapping[str, Any]) -> Container:
+    """Reduce `/containers/ID/json`."""
+    state, settings = reply["State"], reply["HostConfig"]
+    runs = bool(state.get("Pid"))  # `Running` is true between two restarts, and false in Podman's pause
+    return Container(
+        reply["Id"],
+        reply["Name"].removeprefix("/"),
+        started=state["StartedAt"] if runs else "",
+        image=reply["Image"] or NO_IMAGE,
+        labels=reply["Config"].get("Labels") or {},
+        mode=settings.get("NetworkMode") or "",
+        dns=tuple(settings.get("Dns") or ()),
+        attachments=tuple(read_attachments(reply)) if runs else (),
+    )
+
+
+def read_attachments(reply: Mapping[str, Any]) -> Iterator[Attachment]:
+    """Yield the networks in which a container has an address; also for an entry of `/containers/json`."""
+    for name, entry in sorted(((reply.get("NetworkSettings") or {}).get("Networks") or {}).items()):
+        if addresses := _addresses(entry, "IPAddress", "GlobalIPv6Address"):
+            gateways = _addresses(entry, "Gateway", "IPv6Gateway")
+            yield Attachment(name, addresses, gateways, tuple(entry.get("Aliases") or ()))
+
+
+def read_build_steps(reply: Mapping[str, Any]) -> Iterator[Container]:
+    """Yield the members of `/networks/bridge` with an ID of BuildKit. That of a container has 64 digits."""
+    for key, entry in sorted((reply.get("Containers") or {}).items()):
+        if re.fullmatch("[0-9a-z]{25}", key):
+            attachment = Attachment(DEFAULT_NETWORK, _addresses(entry, "IPv4Address", "IPv6Address"))
+            yield Container(key, f"buildkit-{key[:12]}", started="unknown", attachments=(attachment,))
+
+
+def _addresses(entry: Mapping[str, Any], *keys: str) -> tuple[str, ...]:
+    return tuple(entry[key].partition("/")[0] for key in keys if entry.get(key))
+
+
+def inherited_keys(labels: Mapping[str, str], of_image: Mapping[str, str]) -> frozenset[str]:
+    """Return the keys of the labels that a container may have from its image. The engine does not say."""
+    equal = frozenset(key for key, value in labels.items() if of_image.get(key) == value)
+    if f"{_COMPOSE}config-hash" in labels.keys() - equal:
+        # Compose made this container, and always sets these. It also writes them into images that it builds.
+        return equal - {f"{_COMPOSE}{key}" for key in ("project", "service", "version")}
+    return equal

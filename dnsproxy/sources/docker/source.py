@@ -1,0 +1,122 @@
+"""The source for Docker and Podman.
+
+    engine.py ──> watcher.py ──> Inventory (objects.py) ──> endpoints.py ──> Contribution
+
+The inventory outlives a connection to the engine and, as the snapshot, the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import structlog
+from pydantic import TypeAdapter, ValidationError
+
+from dnsproxy.errors import DnsproxyError, Problem
+from dnsproxy.linux import veths
+from dnsproxy.rules.containers import SOURCE
+from dnsproxy.sources.docker import networks
+from dnsproxy.sources.docker.endpoints import Translator
+from dnsproxy.sources.docker.engine import Engine, EngineError
+from dnsproxy.sources.docker.objects import Inventory
+from dnsproxy.sources.docker.watcher import Watcher
+from dnsproxy.sources.source import Contribution, Publish, memo_key
+from dnsproxy.util import times
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from dnsproxy.config import DockerSection
+
+RECONNECT: Final = 0.5  # seconds; new containers wait meanwhile
+
+_SNAPSHOT: Final = TypeAdapter(Inventory)
+
+log = structlog.get_logger("dnsproxy")
+
+
+class DockerSource:
+    """Publishes the containers of one engine, and the policies in their labels."""
+
+    name = SOURCE
+
+    def __init__(self, settings: DockerSection) -> None:
+        self._settings = settings
+        self._translator = Translator(settings)
+        self._inventory = Inventory(boot=times.boot())
+        self._complete = False  # the inventory was restored or listed
+        self._watcher: Watcher | None = None
+        self._outage = ""
+        self._logged: tuple[Problem, ...] = ()
+        self._changed = asyncio.Event()
+
+    def restore(self, memo: Mapping[str, bytes]) -> Contribution | None:
+        """Return the containers that the last process knew; after a reboot, only the bridges."""
+        try:
+            stored = _SNAPSHOT.validate_json(memo[memo_key(SOURCE)])
+        except (KeyError, ValidationError):
+            return None
+        boot = self._inventory.boot
+        self._inventory = stored if stored.boot == boot else replace(stored, boot=boot, containers={})
+        self._complete = True
+        return self._translator.contribution(self._inventory, networks.survey())
+
+    async def run(self, publish: Publish) -> None:
+        """Follow the engine and the links of this host until cancelled."""
+        with veths.following(self._links_changed):
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._follow_engine())
+                while True:
+                    await self._changed.wait()
+                    self._changed.clear()
+                    await self._publish(publish)
+
+    def _links_changed(self) -> None:
+        self._changed.set()
+        if self._watcher is not None:
+            self._watcher.links_changed()
+
+    async def _follow_engine(self) -> None:
+        while True:
+            try:
+                async with Engine(self._settings.host) as engine:
+                    self._watcher = Watcher(engine, self._inventory, self._changed.set)
+                    await self._watcher.run()
+            except* EngineError as errors:
+                self._watcher = None
+                if self._outage != str(errors.exceptions[0]):
+                    self._outage = str(errors.exceptions[0])
+                    self._changed.set()
+            await asyncio.sleep(RECONNECT)
+
+    async def _publish(self, publish: Publish) -> None:
+        if self._watcher and self._watcher.listed:
+            self._complete, self._outage = True, ""
+        reasons = [self._outage, *(self._watcher.errors.values() if self._watcher else ())]
+        errors = tuple(
+            Problem(SOURCE, 0, 0, "", f"the last state stays in force: {reason}")
+            for reason in reasons[:5]
+            if reason
+        )
+        if not self._complete:
+            self._log(errors)
+            return
+        # The copy comes first: a link that is newer than the survey would count as gone.
+        inventory = replace(self._inventory, containers=dict(self._inventory.containers))
+        contribution = self._translator.contribution(inventory, await asyncio.to_thread(networks.survey))
+        errors += contribution.errors
+        self._log(errors)
+        with suppress(DnsproxyError, OSError):  # the daemon reports a refusal, and tries again
+            await publish(
+                replace(contribution, errors=errors, snapshot=partial(_SNAPSHOT.dump_json, inventory))
+            )
+
+    def _log(self, errors: tuple[Problem, ...]) -> None:
+        for error in errors:
+            if error not in self._logged:
+                log.error("containers", error=str(error))
+        self._logged = errors

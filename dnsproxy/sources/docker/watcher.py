@@ -1,0 +1,229 @@
+"""Keeps an inventory up to date, for the time of one connection to the engine.
+
+An event only says which object to read again, so late and repeated ones do no harm. Each object is read by a
+task of its own: the engine answers about a starting container only when it runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.linux import veths
+from dnsproxy.sources.docker import objects
+from dnsproxy.sources.docker.engine import EngineError, NotFoundError
+from dnsproxy.wire.addresses import from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from dnsproxy.sources.docker.engine import Engine
+    from dnsproxy.sources.docker.objects import Attachment, Container, Inventory
+
+RELIST: Final = 30.0  # seconds between two listings, which find lost events and a silent engine
+RETRY: Final = 1.0  # seconds until an object is read again after an error
+STARTING: Final = 5.0  # seconds after its last event in which a new link may be a stopped container's
+STOPPED: Final = 100  # containers that are kept after their end, for `learn` and `why`
+
+_NETWORKS, _BUILDS = "networks", "builds"  # keys of work, beside the IDs of containers
+
+
+class Watcher:
+    """Calls `changed` after each change of `inventory`, of `errors`, or of `listed`."""
+
+    def __init__(self, engine: Engine, inventory: Inventory, changed: Callable[[], None]) -> None:
+        self.listed = False  # each running container was asked for
+        self.errors: dict[str, str] = {}  # about single objects, which stay as they were
+        self._engine = engine
+        self._inventory = inventory
+        self._changed = changed
+        self._tasks = asyncio.TaskGroup()
+        self._reading: dict[str, asyncio.Task[None]] = {}
+        self._outdated: set[str] = set()
+        self._starting: dict[str, float] = {}  # IDs, with the time of their last event
+        self._links_changed = asyncio.Event()
+        self._scanning = asyncio.Lock()
+        self._scans = 0
+        self._links: dict[bytes, veths.Veth] = {}
+
+    async def run(self) -> None:
+        """Follow the engine until it fails with an EngineError, which may come in a group."""
+        version = await self._engine.get("/version")
+        self._inventory.podman = any("Podman" in part["Name"] for part in version.get("Components") or ())
+        major = re.match(r"\d+", version["Version"])
+        self._inventory.version = int(major[0]) if major else 0
+        subscribed = asyncio.Event()
+        async with self._tasks:
+            self._tasks.create_task(self._follow_events(subscribed))
+            await subscribed.wait()
+            await self._list()
+            await asyncio.wait(self._reading.values())
+            self.listed = True
+            self._tasks.create_task(self._follow_links())
+            self._tasks.create_task(self._retry())
+            while True:
+                self._changed()
+                await asyncio.sleep(RELIST)
+                await self._list()
+
+    def links_changed(self) -> None:
+        """Take note that an interface of this host has come, changed or gone."""
+        self._links_changed.set()
+
+    # -- what to read -----------------------------------------------------------------------------------
+
+    async def _follow_events(self, subscribed: asyncio.Event) -> None:
+        async for event in self._engine.events(subscribed):
+            actor = event["Actor"]
+            if event["Type"] == "container":
+                self._starting[actor["ID"]] = asyncio.get_running_loop().time()
+                self._refresh(actor["ID"])
+            elif event["Action"] in ("connect", "disconnect"):  # Podman names the container as the actor
+                self._refresh((actor.get("Attributes") or {}).get("container") or actor["ID"])
+            else:
+                self._refresh(_NETWORKS)
+
+    async def _follow_links(self) -> None:
+        """Read who may have a new link: a build step has no event, and those of Podman come late."""
+        while True:
+            await self._links_changed.wait()
+            self._links_changed.clear()
+            since = asyncio.get_running_loop().time() - STARTING
+            starting = [key for key, time in self._starting.items() if time >= since]
+            for key in starting if self._inventory.podman else [_BUILDS]:
+                self._refresh(key)
+            await asyncio.sleep(0.02)  # one new link makes a dozen events
+
+    async def _retry(self) -> None:
+        while True:
+            await asyncio.sleep(RETRY)
+            for key in self.errors:
+                self._refresh(key)
+
+    async def _list(self) -> None:
+        """Read the containers that differ from the engine's list; at first, all of them."""
+        running = {entry["Id"]: entry for entry in await self._engine.get("/containers/json")}
+        known = {key: value for key, value in self._inventory.containers.items() if not value.is_build_step}
+        links = {link.number for link in (await self._scan()).values()}
+        for key in running.keys() | known.keys():
+            container, entry = known.get(key), running.get(key, {})
+            if not (
+                self.listed
+                and container
+                and bool(container.started) == bool(entry)
+                and [port.addresses for port in container.attachments if port.link in links]
+                == [port.addresses for port in objects.read_attachments(entry)]
+            ):
+                self._refresh(key)
+        self._refresh(_NETWORKS)
+        if not self._inventory.podman:
+            self._refresh(_BUILDS)
+
+    def _refresh(self, key: str) -> None:
+        self._outdated.add(key)
+        if key not in self._reading:
+            self._reading[key] = self._tasks.create_task(self._read(key))
+
+    # -- reading ----------------------------------------------------------------------------------------
+
+    async def _read(self, key: str) -> None:
+        while key in self._outdated:
+            self._outdated.remove(key)
+            try:
+                await (self._read_networks() if key == _NETWORKS else self._read_containers(key))
+            except EngineError as error:
+                self.errors[key] = str(error)
+                self._changed()
+            else:
+                if self.errors.pop(key, None):
+                    self._changed()
+        del self._reading[key]
+
+    async def _read_networks(self) -> None:
+        listed = await self._engine.get("/networks")
+        self._inventory.networks = {entry["Name"]: objects.read_network(entry) for entry in listed}
+        self._changed()
+
+    async def _read_containers(self, key: str) -> None:
+        containers = await self._inspect(key)
+        links: dict[bytes, veths.Veth] = {}
+        if any(container.attachments for container in containers):
+            # Addresses are reused at once. A link is a container's only if it had the address all the while.
+            links = await self._scan()
+            if await self._inspect(key) != containers:
+                self._outdated.add(key)
+                return
+        self._put(key, [await self._completed(container, links) for container in containers])
+
+    async def _inspect(self, key: str) -> list[Container]:
+        try:
+            if key == _BUILDS:
+                return list(objects.read_build_steps(await self._engine.get("/networks/bridge")))
+            return [objects.read_container(await self._engine.get(f"/containers/{key}/json"))]
+        except NotFoundError:
+            return []
+
+    async def _scan(self) -> dict[bytes, veths.Veth]:
+        """Return the newest link of each address, from a shared scan that begins after this call."""
+        begun = self._scans
+        async with self._scanning:
+            if self._scans == begun:
+                self._scans += 1
+                links = await asyncio.to_thread(veths.scan)
+                self._links = {address: link for link in links if link.master for address in link.addresses}
+            return self._links
+
+    async def _completed(self, container: Container, links: dict[bytes, veths.Veth]) -> Container:
+        """Return a container with its links, and with the origin of its labels."""
+        known = self._inventory.containers.get(container.id)
+        same_run = known.attachments if known and known.started == container.started else ()
+        attachments = tuple(_linked(attachment, links, same_run) for attachment in container.attachments)
+        if any(not port.link and port.network not in self._inventory.networks for port in attachments):
+            await self._read_networks()  # Podman has no event for a new one
+        inherited = known.inherited if known else await self._inherited(container)
+        return replace(container, attachments=attachments, inherited=inherited)
+
+    async def _inherited(self, container: Container) -> frozenset[str]:
+        if not container.labels or container.image == objects.NO_IMAGE:
+            return frozenset()
+        try:
+            image = await self._engine.get(f"/images/{container.image}/json")
+        except NotFoundError:  # it was removed by force, and may have had any label
+            return frozenset(container.labels)
+        return objects.inherited_keys(container.labels, (image.get("Config") or {}).get("Labels") or {})
+
+    def _put(self, key: str, containers: Sequence[Container]) -> None:
+        known = self._inventory.containers
+        former = [step.id for step in known.values() if step.is_build_step] if key == _BUILDS else [key]
+        for gone in former:
+            known.pop(gone, None)
+        known.update((container.id, container) for container in containers)
+        stopped = [container.id for container in known.values() if not container.started]
+        for oldest in stopped[:-STOPPED]:
+            del known[oldest]
+            self._starting.pop(oldest, None)
+        if key not in stopped:
+            self._starting.pop(key, None)
+        if former or containers:
+            self._changed()
+
+
+def _linked(
+    attachment: Attachment, links: dict[bytes, veths.Veth], known: Sequence[Attachment]
+) -> Attachment:
+    """Return an attachment with its link. It keeps a known one, also if another link takes its address."""
+    for former in known:
+        if former == attachment and _exists(former.link):
+            return former
+    link = links.get(from_text(attachment.addresses[0]))
+    return replace(attachment, link=link.number, bridge=link.master) if link else attachment
+
+
+def _exists(link: int) -> bool:
+    try:
+        return bool(socket.if_indextoname(link))
+    except OSError:
+        return False
