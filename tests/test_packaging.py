@@ -167,7 +167,7 @@ def test_the_service_has_two_rights_and_leaves_the_sets_alone():
 
 
 def test_the_service_calls_commands_that_exist():
-    for line in unit("dnsproxy.service")["ExecStart"] + unit("dnsproxy.service")["ExecStartPre"]:
+    for line in unit("dnsproxy.service")["ExecStart"] + unit("dnsproxy.service")["ExecReload"]:
         program, *arguments = shlex.split(line)
         assert Path(program).name == "dnsproxy"
         command = [sys.executable, "-m", "dnsproxy", arguments[0], "--help"]

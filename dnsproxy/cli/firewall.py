@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from dnsproxy.cli import inputs, options
+from dnsproxy.errors import DocumentError
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from dnsproxy.config import Config
 
 
+SOCKET = (
+    "dnsproxy.socket is active, so the next query starts the daemon, and with it the firewall. To stay off: "
+    "systemctl stop dnsproxy.socket dnsproxy.service && dnsproxy firewall off"
+)
 NONE = "# No rules: neither firewall.inside nor firewall.host is set.\n"
 
 
@@ -42,8 +49,11 @@ def show(config: Path) -> None:
 def off(config: Path) -> None:
     """Remove the table of the daemon, with all rules and sets. Every client can then reach everything."""
     from dnsproxy.daemon import firewall as plane
+    from dnsproxy.install import service
 
     settings = inputs.settings(config)
+    if service.show("dnsproxy.socket").get("ActiveState") == "active":
+        print(f"dnsproxy: warning: {SOCKET}", file=sys.stderr)
     found = plane.remove(settings)
     print(
         f"{settings.sets.table}: {'removed; nothing is restricted any more' if found else 'there was none'}"
@@ -52,16 +62,38 @@ def off(config: Path) -> None:
 
 @firewall.command()
 @options.config
-def close(config: Path) -> None:
-    """Refuse everything from inside until the daemon starts, if `firewall.closed_at_boot` is set.
+@click.option(
+    "--state", metavar="FOLDER", type=click.Path(readable=False, path_type=Path), default="/var/lib/dnsproxy",
+    show_default=True, help="The daemon's state.directory, in case the settings have an error.",
+)  # fmt: skip
+def close(config: Path, state: Path) -> None:
+    """Refuse everything until the daemon starts, if `firewall.closed_at_boot` is set.
 
-    For the unit dnsproxy-boot.service, which runs before the network is there.
+    For the unit dnsproxy-boot.service, which runs before the network is there. If the settings have an error,
+    it closes what the daemon governed last, or else all forwarding, and exits with 3.
     """
+    from dnsproxy.config import Config
+    from dnsproxy.daemon import boot
     from dnsproxy.daemon import firewall as plane
 
-    settings = inputs.settings(config)
-    if settings.firewall.closed_at_boot and settings.firewall.inside:
-        plane.close(settings)
-        print(f"closed for {', '.join(settings.firewall.inside)} until the daemon starts")
-    else:
-        print("left open: firewall.closed_at_boot and firewall.inside are not both set")
+    try:
+        settings = inputs.settings(config)
+        if settings.firewall.closed_at_boot and (settings.firewall.inside or settings.firewall.host):
+            _close(settings)
+        else:
+            print("left open: it takes firewall.closed_at_boot, and firewall.inside or firewall.host")
+    except DocumentError:
+        if last := boot.recorded(state):
+            _close(last)
+        else:
+            plane.close_forwarding(Config())
+            print("all forwarding is closed until the daemon starts")
+        raise
+
+
+def _close(settings: Config) -> None:
+    from dnsproxy.daemon import firewall as plane
+
+    plane.close(settings)
+    closed = [*settings.firewall.inside, *(["this host"] if settings.firewall.host else [])]
+    print(f"closed for {', '.join(closed)} until the daemon starts")

@@ -19,6 +19,7 @@ from dnsproxy.cli import (
     domains,
     firewall,
     health,
+    init,
     inputs,
     learn,
     legacy,
@@ -33,6 +34,7 @@ from dnsproxy.cli import (
 )
 from dnsproxy.cli.exec import exec_
 from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.util import journal
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -45,6 +47,7 @@ A DNS proxy that enforces names: the addresses in an allowed answer are in nftab
 Start here:
   dnsproxy demo                            see it work, in network namespaces of its own
   dnsproxy exec --allow NAME -- COMMAND    one command that reaches only these names
+  dnsproxy init router|host|docker|dyndns  set it up as a service
   dnsproxy check                           check the settings and all policies
   dnsproxy why NAME -e ENDPOINT --files    would this name be allowed?
   dnsproxy firewall show                   the firewall rules that this leads to
@@ -63,7 +66,7 @@ While it runs:
 \b
 Exit codes:
   0 fine       1 failed, or denied   2 wrong usage   3 configuration
-  4 network    5 rights              6 kernel
+  4 network    5 capabilities        6 kernel
 """
 
 
@@ -121,7 +124,8 @@ def _failed(errors: Sequence[DnsproxyError]) -> int:
             else [f"dnsproxy: {error}"]
         )
     ]
-    print(*dict.fromkeys(lines), sep="\n", file=sys.stderr)
+    text = "\n".join(dict.fromkeys(lines))
+    print(journal.with_level("error", text) if journal.is_stderr() else text, file=sys.stderr)
     return errors[0].exit_code
 
 
@@ -187,7 +191,7 @@ def completion(shell: str) -> None:
 
 for command in (
     uninstall.uninstall,
-    check.check, firewall.firewall, status.status, health.health, state.reload,
+    init.init, check.check, firewall.firewall, status.status, health.health, state.reload,
     monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
     cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,
     domains.domains, domains.dyndns, exec_,

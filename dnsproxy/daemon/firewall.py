@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
-from dnsproxy.daemon import build, logins, resolvconf, revocation
+from dnsproxy.daemon import boot, build, logins, resolvconf, revocation
 from dnsproxy.daemon.interception import OwnPorts, dns_settings
 from dnsproxy.daemon.tasks import REFUSALS
 from dnsproxy.errors import DnsproxyError, DocumentError, FirewallError, KernelError, NetworkError
 from dnsproxy.firewall import ruleset
+from dnsproxy.firewall.chains import PROHIBITED, Chain, Hook
 from dnsproxy.firewall.maps import neighbour_sets
 from dnsproxy.linux import host, interfaces, version
 from dnsproxy.linux.interfaces import numbers, problems
@@ -143,6 +144,7 @@ async def open_plane(config: Config, sets: NftSets, ports: OwnPorts | None = Non
             "this kernel lets every program remove the firewall; it is repaired within a second",
             hint="Linux 6.9 or newer keeps it",
         )
+    await asyncio.to_thread(boot.record, config)
     return Plane(kept, settings)
 
 
@@ -215,18 +217,25 @@ def remove(config: Config) -> bool:
 
 
 def close(config: Config) -> None:
-    """Refuse every sender from inside, until a daemon starts and knows its endpoints."""
+    """Refuse every sender from inside, and this host if it is a client, until a daemon starts."""
+    endpoints, policy = load([], enforcement="always", host=config.firewall.host)
+    force = InForce(policy, endpoints, dns=dns_settings(config, config.listen, ()))
+    _hold(config, ruleset.wanted(force, settings_of(config)))
 
-    async def close_all(kept: NftFirewall) -> None:
+
+def close_forwarding(config: Config) -> None:
+    """Forward nothing at all until a daemon starts: for a boot at which the interfaces are not known."""
+    chain = Chain(((PROHIBITED,),), hook=Hook("filter", "forward", 0))
+    _hold(config, ruleset.Firewall(config.sets.table, {"dnsproxy/closed": chain}))
+
+
+def _hold(config: Config, firewall: ruleset.Firewall) -> None:
+    async def enforce(kept: NftFirewall) -> None:
         await kept.claim()
-        endpoints, policy = load([])
-        await kept.enforce(
-            ruleset.wanted(
-                InForce(policy, endpoints, dns=dns_settings(config, config.listen, ())), settings_of(config)
-            )
-        )
+        await kept.enforce(firewall)
 
-    asyncio.run(_with_firewall(config, close_all))
+    with build.lock_table(config, ()):
+        asyncio.run(_with_firewall(config, enforce))
 
 
 async def _with_firewall(config: Config, use: Callable[[NftFirewall], Awaitable[T]]) -> T:

@@ -12,6 +12,8 @@ from typing import Any
 
 import structlog
 
+from dnsproxy.util import journal
+
 
 def configure(level: str, style: str) -> None:
     """Send structlog and the standard library's loggers to standard error.
@@ -29,6 +31,7 @@ def configure(level: str, style: str) -> None:
             structlog.stdlib.ProcessorFormatter.remove_processors_meta,
             structlog.processors.format_exc_info,
             structlog.processors.JSONRenderer() if json else _console(),
+            *([_for_journal] if journal.is_stderr() else []),
         ],
     )
     handler = logging.StreamHandler()
@@ -44,6 +47,10 @@ def configure(level: str, style: str) -> None:
         logger_factory=structlog.stdlib.LoggerFactory(),
         wrapper_class=structlog.stdlib.BoundLogger,
     )
+
+
+def _for_journal(_logger: object, level: str, text: object) -> str:
+    return journal.with_level(level, str(text))
 
 
 def _console() -> structlog.dev.ConsoleRenderer:

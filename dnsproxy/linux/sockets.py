@@ -36,6 +36,12 @@ def accepted() -> list[Direction]:
     ]
 
 
+def bound_to(port: int) -> set[bytes]:
+    """Return the packed addresses at which a server has a port, for UDP or TCP."""
+    servers = (*_listed("udp"), *(entry for entry in _listed("tcp") if entry.state == _LISTEN))
+    return {entry.local[0] for entry in servers if entry.local[1] == port}
+
+
 def own_udp_ports() -> set[int]:
     """Return the ports of the UDP sockets of this process."""
     files = set()

@@ -1,0 +1,10 @@
+# After a change: dnsproxy check && systemctl restart dnsproxy
+listen: $listen
+upstream:
+  # Empty: the servers in /etc/resolv.conf.
+  servers: $servers
+dns:
+  # Clients without a policy keep the DNS server that they use.
+  intercept: selected
+log:
+  format: text

@@ -1,0 +1,20 @@
+# All clients without an endpoint of their own. No policy selects them, so they are free.
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: everybody}
+spec:
+  addresses:
+  - 0.0.0.0/0
+  - "::/0"
+---
+# Records what each endpoint with the label `device` does, and refuses nothing.
+# `dnsproxy learn NAME --apply` turns the record into a policy that refuses everything else.
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: audit}
+spec:
+  mode: audit
+  endpointSelector:
+    matchExpressions:
+    - {key: device, operator: Exists}
+  allow: []

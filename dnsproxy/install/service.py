@@ -1,0 +1,117 @@
+"""The installed units as systemd reports them, and the files that their user cannot reach."""
+
+from __future__ import annotations
+
+import grp
+import os
+import pwd
+import re
+import subprocess
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from dnsproxy.config import STDOUT
+from dnsproxy.errors import Problem
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from dnsproxy.config import Config
+
+Unit: TypeAlias = dict[str, str]  # the properties of `systemctl show`
+
+SERVICES: Final = "dnsproxy.service", "dnsproxy-dyndns.service"
+DYNAMIC_USER: Final = 61184  # the first ID that systemd gives to one; it owns no file of the operator
+HIDDEN: Final = {"ProtectHome": ("/home", "/root", "/run/user"), "PrivateTmp": ("/tmp", "/var/tmp")}
+OWN: Final = {"StateDirectory": "/var/lib", "LogsDirectory": "/var/log", "RuntimeDirectory": "/run"}
+
+
+def show(name: str) -> Unit:
+    """Return the properties of a unit; none if systemd does not run."""
+    if Path("/run/systemd/system").is_dir():  # sd_booted(3)
+        with suppress(OSError, subprocess.SubprocessError):
+            text = subprocess.check_output(
+                ["systemctl", "show", name], text=True, stderr=subprocess.DEVNULL, timeout=30
+            )
+            return dict(line.partition("=")[::2] for line in text.splitlines())
+    return {}
+
+
+def is_hidden(path: Path) -> bool:
+    """Tell whether the packaged units hide a path from the service."""
+    folders = [folder for group in HIDDEN.values() for folder in group]
+    return _is_below(path, folders) or _is_below(path.resolve(), folders)
+
+
+def problems(path: Path, config: Config, documents: Iterable[Path]) -> Iterator[Problem]:
+    """Yield what root can use but the service with the settings at `path` cannot."""
+    if os.geteuid() != 0:
+        return
+    unit = next((unit for unit in map(show, SERVICES) if _settings_of(unit) == path.resolve()), None)
+    if unit is None:
+        return
+    own = [f"{base}/{name}" for key, base in OWN.items() for name in unit.get(key, "").split()]
+    optional = config.upstream.zone, config.state.preload, config.admin.token_file
+    read = map(Path.absolute, (path, config.policy.directory, *documents, *filter(None, optional)))
+    yield from _unreadable(unit, [file for file in read if not _is_below(file, [*own, "/run/credentials"])])
+    writable = [*own, *(folder.lstrip("-+") for folder in unit.get("ReadWritePaths", "").split())]
+    for section, key in ("events", "file"), ("state", "directory"), ("admin", "socket"):
+        file = getattr(getattr(config, section), key)
+        if (
+            unit.get("ProtectSystem") == "strict"
+            and file not in (None, STDOUT)
+            and not _is_below(file, writable)
+        ):
+            message = f"{unit['Id']} cannot write {file}: choose a path in {', '.join(writable)}"
+            yield config.problem((section, key), message)
+
+
+def _settings_of(unit: Unit) -> Path | None:
+    found = re.search(r" (?:--config|-c)[ =](\S+)", unit.get("ExecStart", ""))
+    return Path(found[1]).resolve() if found else None
+
+
+def _unreadable(unit: Unit, files: list[Path]) -> Iterator[Problem]:
+    hidden = [folder for key, group in HIDDEN.items() if unit.get(key) == "yes" for folder in group]
+    modes = {file: os.R_OK | (os.X_OK if file.is_dir() else 0) for file in files if file.exists()}
+    with _as_user_of(unit):
+        denied = {file for file, mode in modes.items() if not os.access(file, mode, effective_ids=True)}
+    for file in modes:
+        if _is_below(file.resolve(), hidden):
+            yield Problem(
+                str(file), 0, 0, "", f"{unit['Id']} cannot see this folder: move it to /etc/dnsproxy"
+            )
+        elif file in denied and denied.isdisjoint(file.parents):
+            message = (
+                f"the user of {unit['Id']} cannot read it: make it and its folders readable (chmod a+rX), "
+                "or pass a password with LoadCredential="
+            )
+            yield Problem(str(file), 0, 0, "", message)
+
+
+@contextmanager
+def _as_user_of(unit: Unit) -> Iterator[None]:
+    """Take the IDs of a service for a moment, so that the kernel judges, also by folders and ACLs."""
+    name = unit.get("User") or "root"
+    user, groups = DYNAMIC_USER, [DYNAMIC_USER]
+    with suppress(KeyError):  # a dynamic user exists only while the service runs
+        account = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
+        user, groups = account.pw_uid, os.getgrouplist(account.pw_name, account.pw_gid)
+    for group in f"{unit.get('Group', '')} {unit.get('SupplementaryGroups', '')}".split():
+        with suppress(KeyError):
+            groups.append(int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid)
+    own_group, own_groups = os.getegid(), os.getgroups()
+    try:
+        os.setgroups(groups)
+        os.setegid(groups[0])
+        os.seteuid(user)
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(own_group)
+        os.setgroups(own_groups)
+
+
+def _is_below(path: Path, folders: Iterable[str]) -> bool:
+    return any(map(path.is_relative_to, folders))
