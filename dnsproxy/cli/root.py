@@ -15,6 +15,7 @@ from dnsproxy.cli import (
     allow,
     cache,
     check,
+    controller,
     doctor,
     domains,
     firewall,
@@ -194,7 +195,7 @@ for command in (
     init.init, check.check, firewall.firewall, status.status, health.health, state.reload,
     monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
     cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,
-    domains.domains, domains.dyndns, exec_,
+    domains.domains, domains.dyndns, controller.controller, exec_,
     legacy.policy, legacy.template, legacy.zombies,
 ):  # fmt: skip
     cli.add_command(command)
