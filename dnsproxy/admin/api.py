@@ -26,7 +26,7 @@ from aiohttp import web
 from pydantic import ValidationError
 
 from dnsproxy import __version__
-from dnsproxy.admin import domains, drafts, grants
+from dnsproxy.admin import clients, domains, drafts, grants, history
 from dnsproxy.admin.address import AddressRow, holders
 from dnsproxy.admin.endpoints import EndpointDetail, EndpointRow, endpoint, endpoints, row
 from dnsproxy.admin.lookups import Filter, LookupRow, ZombieRow, lookups, zombies
@@ -36,6 +36,7 @@ from dnsproxy.admin.openapi import LINES, Operation, document
 from dnsproxy.admin.parameters import (
     OfAdded,
     OfClean,
+    OfClient,
     OfDraft,
     OfEndpoint,
     OfEvents,
@@ -215,6 +216,11 @@ async def _clean(call: Call) -> Steps | ForgottenRow:
     return ForgottenRow(pairs)
 
 
+def _seen(call: Call) -> Steps:
+    allowed = call.query.allowed and call.query.allowed == "true"
+    return seen(call.state, call.endpoint, call.query.most, allowed=allowed)
+
+
 async def _why(call: Call) -> WhyRow:
     try:
         return await why(call.state, call.query.target, call.query.endpoint)
@@ -294,9 +300,25 @@ async def _pass(call: Call) -> ConntrackRow:
 async def _draft(call: Call) -> drafts.DraftRow:
     """Return the policy file with a new rule; with POST, write it too."""
     who = _found(call.state, call.query.endpoint)
+    return await _drafted(
+        call, call.query.target, lambda text: drafts.draft(call.state, who, read_target(text))
+    )
+
+
+async def _draft_client(call: Call) -> drafts.DraftRow:
+    """Return a file with an endpoint for a client; with POST, write it too."""
+    state, query = call.state, call.query
+    return await _drafted(
+        call, query.address, lambda text: clients.draft(state, addresses.from_text(text), query.name)
+    )
+
+
+async def _drafted(
+    call: Call, target: str, make: Callable[[str], Awaitable[drafts.DraftRow]]
+) -> drafts.DraftRow:
     try:
         async with call.state.drafting:
-            made = await drafts.draft(call.state, who, read_target(call.query.target))
+            made = await make(target)
             faults = await drafts.write(call.state, made) if call.request.method == "POST" else []
     except ValueError as error:
         raise ApiError(400, str(error)) from None
@@ -305,7 +327,7 @@ async def _draft(call: Call) -> drafts.DraftRow:
     if faults:
         raise ApiError(422, "files have faults, so the rule was not written", faults)
     if call.request.method == "POST":
-        log.info("rule written", file=made.file, target=call.query.target, by=_asker(call.request))
+        log.info("rule written", file=made.file, target=target, by=_asker(call.request))
     return made
 
 
@@ -511,6 +533,15 @@ OPERATIONS: Final = (
               _add, EndpointRow, OfAdded, fails=(409, 422)),
     Operation("DELETE", "/v1/endpoints/{namespace}/{name}", "Remove an endpoint that was added", _remove,
               RemovedRow, fails=(404, 409)),
+    Operation("GET", "/v1/clients", "List the clients behind endpoints with whole networks",
+              lambda call: clients.clients(call.state, call.endpoint), list[clients.ClientRow], OfEndpoint,
+              fails=(404,)),
+    Operation("GET", "/v1/clients/draft", "Show a file with an endpoint for a client, in audit mode",
+              _draft_client, drafts.DraftRow, OfClient, fails=(409,)),
+    Operation("POST", "/v1/clients/draft", "Write this endpoint, and put it in force", _draft_client,
+              drafts.DraftRow, OfClient, fails=(409, 422)),
+    Operation("GET", "/v1/history", "List the numbers of the last 24 hours, by minute",
+              lambda call: history.samples(call.state), list[history.SampleRow]),
     Operation("GET", "/v1/lookups", "List the names that were learned", _lookups, list[LookupRow], OfLookups,
               fails=(404,)),
     Operation("DELETE", "/v1/lookups", "Forget names", _clean, ForgottenRow | list[LookupRow], OfClean,
@@ -528,8 +559,7 @@ OPERATIONS: Final = (
     Operation("GET", "/v1/zombies", "List the addresses that are kept for connections",
               lambda call: zombies(call.state, call.endpoint), list[ZombieRow], OfEndpoint, fails=(404,)),
     Operation("GET", "/v1/seen", "List the names and connections that were refused lately",
-              lambda call: seen(call.state, call.endpoint, call.query.most),
-              list[SeenNameRow | SeenConnectionRow], OfSeen, fails=(404,)),
+              _seen, list[SeenNameRow | SeenConnectionRow], OfSeen, fails=(404,)),
     Operation("GET", "/v1/why", "Why a client cannot reach a target, or can", _why, WhyRow, OfWhy,
               fails=(404,)),
     Operation("GET", "/v1/why/{address}", "The names, leases and elements of an address", _address,

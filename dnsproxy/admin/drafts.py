@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -27,6 +28,7 @@ class DraftRow(Row):
     file: str
     text: str
     endpoints: list[str]
+    writable: bool = True  # under the systemd unit, the daemon cannot write its policies
 
 
 async def draft(state: State, endpoint: Endpoint, target: Target) -> DraftRow:
@@ -36,7 +38,7 @@ async def draft(state: State, endpoint: Endpoint, target: Target) -> DraftRow:
     alike = learn.alike(endpoint, state.endpoints().endpoints)
     free = any(freedom(state.plan.policy, each) for each in state.endpoints().endpoints if each.key in alike)
     text = await asyncio.to_thread(_text, endpoint, need, file, free=free)
-    return DraftRow(str(file), text, alike)
+    return DraftRow(str(file), text, alike, os.access(file.parent, os.W_OK))
 
 
 def _need(state: State, key: str, target: Target) -> learn.Need:

@@ -88,6 +88,9 @@ class OfSeen(OfEndpoint):
     """The refusals to list."""
 
     most: Annotated[int, Field(ge=1, description="names of each endpoint, and as many connections")] = 10_000
+    allowed: Annotated[
+        Literal["true", "false"], Field(description="only those that are allowed by now, or only the others")
+    ] | None = None  # fmt: skip
 
 
 _Texts = Annotated[str, Field(max_length=4096)]
@@ -112,6 +115,15 @@ class OfDraft(Parameters):
 
     target: Annotated[str, Field(max_length=2048, description="a name or an address, with a port or without")]
     endpoint: _Client
+
+
+class OfClient(Parameters):
+    """A client that is to get an endpoint of its own."""
+
+    address: Annotated[str, Field(max_length=64, description="its IP address")]
+    name: Annotated[
+        str, Field(pattern=r"^[a-z0-9]([-a-z0-9]{0,48}[a-z0-9])?$", description="of the new endpoint")
+    ] | None = None  # fmt: skip
 
 
 class OfAdded(Parameters):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final, Never, cast
+from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, cast
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.registry import Collector as Source
@@ -15,7 +15,7 @@ from dnsproxy.admin.server import serve
 from dnsproxy.admin.status import ReadyRow
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
     from contextlib import AbstractAsyncContextManager
 
     from prometheus_client.metrics_core import Metric
@@ -23,12 +23,17 @@ if TYPE_CHECKING:
     from dnsproxy.admin.state import State
     from dnsproxy.dyndns.sync import Sync
 
+Reload: TypeAlias = (
+    "Callable[[], Awaitable[list[str]]]"  # reads the documents again, and returns their errors
+)
+
 
 @dataclass(frozen=True, slots=True)
 class RecordsOnly:
     """The part of a `State` that exists without a proxy."""
 
     domains: Callable[[], Sync | None]
+    reload: Reload | None = None
 
 
 class RecordsReader(Source):
@@ -67,10 +72,17 @@ RECORDS: Final = (
 )
 
 
-def serve_records(sync: Callable[[], Sync | None], **where: Any) -> AbstractAsyncContextManager[None]:  # noqa: ANN401 - as `serve`
+def serve_records(
+    sync: Callable[[], Sync | None],
+    reload: Reload | None = None,
+    **where: Any,  # noqa: ANN401 - as `serve`
+) -> AbstractAsyncContextManager[None]:
     """Serve while the block runs; `where` is the same as for `serve`."""
-    state = RecordsOnly(sync)
+    state = RecordsOnly(sync, reload)
+    operations = (*RECORDS, *(call for call in OPERATIONS if reload and call.path == "/v1/reload"))
     registry = CollectorRegistry()
     registry.register(RecordsReader(state))
     ProcessCollector(registry=registry)
-    return serve(cast("State", state), registry=registry, operations=RECORDS, health=RECORDS_HEALTH, **where)
+    return serve(
+        cast("State", state), registry=registry, operations=operations, health=RECORDS_HEALTH, **where
+    )

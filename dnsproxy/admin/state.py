@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol, Typ
 
 from pydantic import WithJsonSchema
 
-from dnsproxy.linux import host
+from dnsproxy.linux import host, interfaces
 from dnsproxy.observe.reach import reach
 from dnsproxy.observe.surroundings import Surroundings
 from dnsproxy.util import times
@@ -129,6 +129,8 @@ class State:
         self.source_problems: Callable[[], Iterable[str]] = tuple
         self.refused_packets: Mapping[str, int] = {}
         self.surroundings = Surroundings()
+        self.history: list[Row] = []  # history.py fills it
+        self.neighbours: Callable[[], Mapping[bytes, interfaces.Neighbour]] = dict
         self.probed: dict[str, set[bytes]] = {}  # names that `why` has asked for endpoints that were silent
         if daemon is not None:
             self._look_at(daemon)
@@ -144,6 +146,7 @@ class State:
         self.add, self.remove, self.grants = rules.add, rules.added.remove, rules.grants
         self.source_problems = rules.problems
         self.reload = files.now
+        self.neighbours = lambda: interfaces.neighbours(files.config.firewall.inside)
         self.refused_packets = daemon.refused.packets
         if daemon.manager.governor.firewall is not None:
             self.surroundings = Surroundings(files.config.sets.table, daemon.refused.latest)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dnsproxy.cli import check, inputs, probes, status
 from dnsproxy.cli.output import counted
 from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.install import service
 from dnsproxy.linux import version
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import DNS_PORT
@@ -61,6 +62,7 @@ def settings(case: Case) -> Iterator[Finding]:
         case.settings = inputs.settings(case.config)
         faults, _ = check.checked_settings(case.settings)
         texts = inputs.policies(case.settings)
+        faults += service.problems(case.config, case.settings, texts)
         case.endpoints, case.policy = inputs.load(texts, case.settings)
     except DocumentError as error:
         yield from map(_fault, error.problems)
@@ -74,7 +76,7 @@ def settings(case: Case) -> Iterator[Finding]:
 
 
 def _fault(problem: Problem) -> Finding:
-    return Finding(FAIL, str(problem), "mend it and see `dnsproxy check`")
+    return Finding(FAIL, str(problem), "fix it and see `dnsproxy check`")
 
 
 def daemon(case: Case) -> Iterator[Finding]:

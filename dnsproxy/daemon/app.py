@@ -20,8 +20,10 @@ from typing import TYPE_CHECKING, TypeAlias, cast
 import structlog
 
 from dnsproxy import config as settings
+from dnsproxy.admin import history
 from dnsproxy.admin.server import read_token, serve
 from dnsproxy.admin.state import State as Shown
+from dnsproxy.admin.status import sets_status
 from dnsproxy.cache.gc import Collector
 from dnsproxy.daemon import build, eventloop, logs
 from dnsproxy.daemon.handover import Succession
@@ -202,7 +204,8 @@ class Proxy:
             cast("Plane", firewall).companions(rules, self.plan, manager, self.refused) if firewall else {}
         )
         self._administration = AsyncExitStack()
-        self._administer = partial(self._serve_admin, Shown(self), token)
+        self._shown = Shown(self)
+        self._administer = partial(self._serve_admin, self._shown, token)
         self._succession: Succession | None = None
         if store and self.keeper:
             self._succession = Succession(
@@ -294,8 +297,13 @@ class Proxy:
         self._start_late(all_sockets, former)
         if self._standalone:
             _start_collector()
-            notify("READY=1")
-        log.info("ready", listen=self.served, **self.rules.summary())
+            notify("READY=1", self._service_status())
+            self._companions.start("service status", self._keep_service_status)
+        if self.manager.problem is None and self.manager.ready.is_set():
+            log.info("ready", listen=self.served, **self.rules.summary())
+        else:
+            reason = self.manager.problem or "the kernel has not taken the rules yet"
+            log.error("ready for DNS, but not enforcing", reason=reason, listen=self.served)
         self.rules.note()
         self.ready.set()
 
@@ -318,6 +326,7 @@ class Proxy:
         for source in self.rules.sources:
             self._follow(source)
         start("snapshots", self.rules.keep_stored)
+        start("history", partial(history.record, self._shown))
         start("grants", self.rules.grants.run)
         self._tend_firewall()
         if self.keeper is not None and self._succession is not None:
@@ -438,6 +447,18 @@ class Proxy:
                 self.exchange.age(slept, asyncio.get_running_loop().time())
             for sink, wire, peer in self.exchange.expire(asyncio.get_running_loop().time()):
                 sink.send(wire, peer)
+
+    def _service_status(self) -> str:
+        status = sets_status(self._shown)
+        return "STATUS=" + ": ".join(filter(None, (status["state"], status["problem"]))).replace("\n", " ")
+
+    async def _keep_service_status(self) -> None:
+        """Keep the line in `systemctl status` true."""
+        told = ""
+        while True:
+            if (status := self._service_status()) != told:
+                notify(told := status)
+            await asyncio.sleep(1.0)
 
     async def _watch_servers(self) -> None:
         """Log once when a server stops answering, and once when it is back."""

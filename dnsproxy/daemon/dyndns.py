@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from dnsproxy.admin.records import serve_records
+from dnsproxy.admin.records import Reload, serve_records
 from dnsproxy.admin.server import read_token
 from dnsproxy.daemon import eventloop, logs
 from dnsproxy.daemon.tasks import Companions
@@ -54,12 +54,13 @@ async def _run(config: Config) -> None:
     loop.add_signal_handler(signal.SIGHUP, reload.set)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    read = partial(_read, config, domains, asyncio.Lock())
     async with Companions() as companions:
         companions.start("domains", domains.run)
         companions.start("documents", partial(_follow, config, seen, reload))
-        companions.start("reload", partial(_reload, config, domains, reload))
+        companions.start("reload", partial(_reload, read, reload))
         companions.start("addresses", partial(_follow_addresses, domains))
-        companions.start("administration", partial(administer, config, lambda: domains.sync))
+        companions.start("administration", partial(administer, config, lambda: domains.sync, read))
         companions.start("watchdog", reassure_watchdog)
         log.info("ready", domains=len(found.domains))
         notify("READY=1")
@@ -75,18 +76,25 @@ async def _follow(config: Config, seen: files.Signature, reload: asyncio.Event) 
         reload.set()
 
 
-async def _reload(config: Config, domains: Domains, reload: asyncio.Event) -> None:
+async def _reload(read: Reload, reload: asyncio.Event) -> None:
     """Read the documents again after each change and each SIGHUP."""
     while True:
         await reload.wait()
         reload.clear()
+        await read()
+
+
+async def _read(config: Config, domains: Domains, reading: asyncio.Lock) -> list[str]:
+    """Put the documents in force, and return their errors."""
+    async with reading:
         try:
             found = await asyncio.to_thread(load_domains, config)
         except DocumentError as error:
             log.error("the documents cannot be read; the former ones stay in force", error=str(error))  # noqa: TRY400
-        else:
-            domains.update(found)
-            log.info("documents in force", domains=len(found.domains))
+            return [str(error)]
+        domains.update(found)
+    log.info("documents in force", domains=len(found.domains))
+    return list(map(str, found.faults))
 
 
 async def _follow_addresses(domains: Domains) -> None:
@@ -95,9 +103,9 @@ async def _follow_addresses(domains: Domains) -> None:
             domains.look_again()
 
 
-async def administer(config: Config, sync: Callable[[], Sync | None]) -> None:
+async def administer(config: Config, sync: Callable[[], Sync | None], reload: Reload | None = None) -> None:
     """Answer to the admin API, metrics and health checks until cancelled."""
     token = read_token(config.admin.token_file) if config.admin.token_file else b""
     where = {"path": config.admin.socket, "listen": config.admin.listen, "metrics": config.metrics.listen}
-    async with serve_records(sync, token=token, **where):
+    async with serve_records(sync, reload, token=token, **where):
         await asyncio.Event().wait()

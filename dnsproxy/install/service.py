@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.config import STDOUT
+from dnsproxy.dyndns import documents
 from dnsproxy.errors import Problem
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ def is_hidden(path: Path) -> bool:
     return _is_below(path, folders) or _is_below(path.resolve(), folders)
 
 
-def problems(path: Path, config: Config, documents: Iterable[Path]) -> Iterator[Problem]:
+def problems(path: Path, config: Config, texts: list[tuple[str, str]]) -> Iterator[Problem]:
     """Yield what root can use but the service with the settings at `path` cannot."""
     if os.geteuid() != 0:
         return
@@ -53,7 +54,12 @@ def problems(path: Path, config: Config, documents: Iterable[Path]) -> Iterator[
         return
     own = [f"{base}/{name}" for key, base in OWN.items() for name in unit.get(key, "").split()]
     optional = config.upstream.zone, config.state.preload, config.admin.token_file
-    read = map(Path.absolute, (path, config.policy.directory, *documents, *filter(None, optional)))
+    places = (domain.password for domain in documents.load(texts).domains)
+    passwords = [
+        place.name for place in places if isinstance(place, documents.PasswordPlace) and place.kind == "file"
+    ]
+    named = map(Path, (*passwords, *(file for file, _ in texts)))
+    read = map(Path.absolute, (path, config.policy.directory, *named, *filter(None, optional)))
     yield from _unreadable(unit, [file for file in read if not _is_below(file, [*own, "/run/credentials"])])
     writable = [*own, *(folder.lstrip("-+") for folder in unit.get("ReadWritePaths", "").split())]
     for section, key in ("events", "file"), ("state", "directory"), ("admin", "socket"):

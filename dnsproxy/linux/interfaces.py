@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import struct
 import sys
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 _GET_LINKS = 18  # RTM_GETLINK; linux/rtnetlink.h
 _LINK = 16  # octets of struct ifinfomsg, which come before the attributes
 _NAME, _MASTER, _INFO = 3, 10, 18  # IFLA_IFNAME, IFLA_MASTER, IFLA_LINKINFO; linux/if_link.h
+_GET_NEIGHBOURS, _NEIGHBOUR = 30, 12  # RTM_GETNEIGH, and the octets of struct ndmsg
+_ADDRESS, _MAC, _AGES = 1, 2, 3  # NDA_DST, NDA_LLADDR, NDA_CACHEINFO (in hundredths of a second)
 _EVENTS = 1  # RTMGRP_LINK
 SETTLE = 0.3  # seconds after a change of an interface, in which further ones join it
 _MASTER_KIND = 4  # IFLA_INFO_SLAVE_KIND
@@ -33,6 +36,28 @@ class Link(NamedTuple):
     name: str
     number: int
     bridge: int
+
+
+class Neighbour(NamedTuple):
+    """A machine on a link of this host, and the seconds since the kernel has heard of it."""
+
+    mac: bytes
+    age: float
+    inside: bool
+
+
+def neighbours(inside: Sequence[str]) -> dict[bytes, Neighbour]:
+    """Read the kernel's neighbour table once, by packed address."""
+    links = {number for number, name in socket.if_nameindex() if matches(name, inside)}
+    found = {}
+    with host.open_netlink() as reader:
+        for head, attributes in host.dump(reader, _GET_NEIGHBOURS, _NEIGHBOUR):
+            mac = attributes.get(_MAC, b"")
+            if len(mac) == 6 and any(mac) and not mac[0] & 1:  # neither loopback nor a group
+                confirmed, _, updated = struct.unpack_from("3I", attributes[_AGES])
+                link = int.from_bytes(head[4:8], sys.byteorder)
+                found[attributes[_ADDRESS]] = Neighbour(mac, min(confirmed, updated) / 100, link in links)
+    return found
 
 
 def problems(inside: Iterable[str]) -> list[str]:

@@ -191,6 +191,7 @@ def policy_of(policy: Policy, endpoint: Endpoint) -> str:
     if containers.POLICY in endpoint.labels:
         return containers.PLACE
     native = [statement for statement in policy.selecting(endpoint) if statement.allow_line]
+    native.sort(key=lambda statement: not statement.audit)  # one in audit mode is often shared, and temporary
     if endpoint.source == "kubernetes" and not native:
         return f"an EgressPolicy for this pod in the namespace {endpoint.namespace}"
     return f"{native[-1].place.file}:{native[-1].allow_line}" if native else NO_POLICY
@@ -375,7 +376,7 @@ def _wrong_signature(facts: Facts) -> Finding | None:
     if facts.reply is None or not facts.reply.bogus:
         return None
     answer = f"{facts.name} gets no answer: the upstream server finds its DNSSEC signatures wrong"
-    return Finding(answer, f"delv {facts.name}   # shows the fault; only the owner of the name can mend it")
+    return Finding(answer, f"delv {facts.name}   # shows the error; only the owner of the name can fix it")
 
 
 def _no_answer(facts: Facts) -> Finding | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dnsproxy.proxy.activity import CLIENTS, Activity
 from dnsproxy.proxy.queries import Client
 from dnsproxy.rules.destinations import Destination, destination, named_servers, passes
 
@@ -25,6 +26,7 @@ class Clients:
         self.known: tuple[dict[bytes, Client], dict[bytes, Client]] = ({}, {})
         self.only_server: dict[bytes, bytes] = {}
         self.heard: set[str] = set()  # the endpoints that have asked since the start
+        self.activity: dict[bytes, Activity] = {}  # by address; it outlives the rules
         self._servers: dict[bytes, set[bytes]] = {}  # that each address has asked
         self._force = force
         self._flights = flights
@@ -41,6 +43,15 @@ class Clients:
         self.known = ({}, {})
         self.only_server = {}
         self._servers = {}
+
+    def make_room(self) -> None:
+        """If no further client's activity can be kept, drop the half that has been silent longest."""
+        if len(self.activity) >= CLIENTS:
+            for source in sorted(self.activity, key=lambda source: self.activity[source].last)[
+                : CLIENTS // 2
+            ]:
+                del self.activity[source]
+                self.forget(source)
 
     def forget(self, source: bytes) -> None:
         """Find the endpoint of a client's address anew with its next query."""
@@ -85,6 +96,8 @@ class Clients:
                 force, endpoint, server, protocol
             )
             client.places = self._flights.places(endpoint.key)
+            if endpoint.is_wide and (source in self.activity or len(self.activity) < CLIENTS):
+                client.activity = self.activity.setdefault(source, Activity())
             if not stream:
                 client.packets = self._packets.of(endpoint.key)
             if len(server) == len(source) and self._is_only_server(endpoint, server):

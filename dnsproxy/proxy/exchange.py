@@ -292,6 +292,9 @@ class Exchange:
             return sink, self._denial(client, wire, end), peer
         if self._force.hosts and (addresses := self._force.neighbour(source, name)):
             return sink, message.with_addresses(wire, end, addresses), peer
+        if (activity := client.activity) is not None and (stream or peer is not None):  # not a query of ours
+            activity.last = now
+            activity.queries.append(wire[:end])
         verdict = view.verdicts.get(name) or view.verdict(name)
         owner = name
         if not verdict.allowed or wire[end - 3] > 250:  # no type that clients often ask for is that high
@@ -437,6 +440,9 @@ class Exchange:
                 continue
             replies.append(wire[:2] + packet[wire[1] & 3])
             peers.append(peer)
+            if (activity := client.activity) is not None:
+                activity.last = now
+                activity.queries.append(wire)
             if events is not None:
                 for event in packet[6]:
                     events.append(new_event(type(event), (now, event[1], client.source, *event[3:])))

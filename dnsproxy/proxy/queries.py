@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from dnsproxy.cache.answers import Replies
 
 if TYPE_CHECKING:
+    from dnsproxy.proxy.activity import Activity
     from dnsproxy.proxy.servers import Server
     from dnsproxy.rules.policy import Verdict, View
     from dnsproxy.rules.snapshot import InForce
@@ -40,6 +41,7 @@ class Client:
     server: bytes = b""  # this and the next two: see Destination
     trusted: bool = True
     opened: bool = False
+    activity: Activity | None = None  # behind a wide endpoint
 
     def server_for(self, verdict: Verdict) -> bytes:
         """Return the server for a name. One that fills shared sets is asked only where the operator said."""

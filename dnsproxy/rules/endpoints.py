@@ -70,6 +70,11 @@ class Endpoint:
         """Its key, prefixes and MAC addresses, which no other endpoint may have."""
         return frozenset((self.key, *self.prefixes, *self.macs))
 
+    @cached_property
+    def is_wide(self) -> bool:
+        """Whether it has a whole network, and so stands for many clients."""
+        return any(prefix.num_addresses > 1 for prefix in self.prefixes)
+
     @property
     def renamed(self) -> Endpoint:
         """The same endpoint under a name that no document can have."""

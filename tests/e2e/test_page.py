@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import re
@@ -12,6 +13,7 @@ import subprocess
 import threading
 import time
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
@@ -26,6 +28,9 @@ from dnsproxy.wire import names
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
+EVERYBODY = (
+    "{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: everybody}, spec: {addresses: [10.0.0.0/8]}}"
+)
 WWW, OTHER = "198.51.100.1", "198.51.100.2"
 
 
@@ -62,6 +67,64 @@ def test_the_page_shows_what_is_refused_and_allows_it(gateway):
         page.locator("#grants li").filter(has_text="www.shut.test").wait_for()
         assert ask(gateway.client, "www.shut.test") == [OTHER]
         open_connection(gateway.client, OTHER).close()
+        page.mouse.move(0, 0)
+        for allowed_by_now in "www.shut.test", f"{OTHER}:443":
+            page.evaluate("getLists().then(share)")
+            refusal(page, allowed_by_now).wait_for(state="detached")
+        assert page.context.faults == []
+
+
+def day_of_samples(route):
+    """Answer in place of a daemon that has run for a day."""
+    now, chance, samples = datetime.now(UTC), random.Random(1), []
+    for minute in range(1440):
+        load = 12 + 7 * math.cos(minute / 229) + math.sin(minute / 17) + chance.random()
+        numbers = {"queries": load, "denied": load / 9, "held": load / 8, "cached": 60 + load}
+        at = (now - timedelta(minutes=1439 - minute)).isoformat()
+        samples.append({"time": at, "latency": 1 + (minute % 300 < 20), "elements": int(load), **numbers})
+    route.fulfill(json=samples)
+
+
+def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway, tmp_path):
+    (gateway.policies / "endpoints.yaml").write_text(EVERYBODY)
+    gateway.admin("POST", "/v1/reload")
+    for namespace, name in (gateway.client, "www.shut.test"), (gateway.other, "www.open.test"):
+        assert ask(namespace, name)
+    mac = gateway.client.run("ip", "-brief", "link", "show", "router").stdout.split()[2]
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        page.route("**/v1/history", day_of_samples)
+        page.reload()
+        page.locator("#charts .scale").filter(has_text=re.compile(r"^(\d\d:\d\d){2}now$")).first.wait_for()
+        line = page.locator("#charts path:not([class])").first
+        assert line.get_attribute("d").count("L") > 1400
+        page.get_by_role("button", name="1 hour").click()
+        assert 50 < line.get_attribute("d").count("L") < 60
+
+        page.locator("#clients li").filter(has_text="10.2.0.5").wait_for()
+        page.get_by_label("Find").fill("10.1.0.5")
+        (row,) = page.locator("#clients li").all()
+        assert re.search(f"{mac} · everybody · .*www.shut.test$", row.text_content())
+        row.get_by_role("button").click()
+        page.get_by_label("Name of the endpoint").fill("everybody")
+        page.get_by_text("the name everybody is taken").wait_for()
+        page.get_by_label("Name of the endpoint").fill("tv")
+        page.get_by_text("dnsproxy learn tv").wait_for()
+        page.screenshot(path=tmp_path / "draft.png")
+        page.get_by_role("button", name="Write this file").click()
+        page.get_by_role("status").filter(has_text="is in force").wait_for()
+        assert gateway.admin("GET", "/v1/endpoints/default/tv")["addresses"] == [mac]
+        page.get_by_label("Find").fill("")
+        assert ask(gateway.client, "www.shut.test") == [OTHER]
+
+        full_disk = {
+            "json": {"name": "x", "notes": []},
+            "headers": {"Dnsproxy-Warning": "in force, not stored"},
+        }
+        page.route(re.compile(r"/v1/grants\?"), lambda route: route.fulfill(**full_disk))
+        page.mouse.move(0, 0)
+        refusal(page, "audit mode: it passed").get_by_role("button", name="Allow").click()
+        page.get_by_role("status").filter(has_text="Warning: in force, not stored").wait_for()
         assert page.context.faults == []
 
 
@@ -261,13 +324,14 @@ def test_it_is_accessible(gateway, scheme, width):
     axe = pytest.importorskip("axe_playwright_python.sync_playwright").Axe()
     assert ask(gateway.client, "www.shut.test") == []
     assert ask(gateway.client, "www.open.test") == [WWW]
+    assert ask(gateway.client, "more.shut.test") == []
     options = {"color_scheme": scheme, "viewport": {"width": width, "height": 800}, "bypass_csp": True}
     with chromium(gateway) as browser:
         page = log_in(gateway, browser, **options)
         refusal(page, "www.shut.test").get_by_role("button", name="Allow").click()
         page.locator("#grants li").wait_for()
         shown = [axe.run(page)]
-        refusal(page, "www.shut.test").get_by_role("button", name="Make a rule").click()
+        refusal(page, "more.shut.test").get_by_role("button", name="Make a rule").click()
         page.locator("#document").wait_for()
         shown.append(axe.run(page))
     for result in shown:
@@ -319,13 +383,13 @@ def at_home(made, monkeypatch):
     documents = []
     for name, (address, allowed, _) in HOME.items():
         head = {"apiVersion": "dnsproxy/v1", "metadata": {"name": name, "labels": {"app": name}}}
-        documents.append(head | {"kind": "Endpoint", "spec": {"addresses": [address]}})
+        documents += [head | {"kind": "Endpoint", "spec": {"addresses": [address]}}] if allowed else []
         spec = {
             "endpointSelector": {"matchLabels": {"app": name}},
             "allow": [f"{each}:443" for each in allowed],
         }
         documents += [head | {"kind": "EgressPolicy", "spec": spec}] if allowed else []
-    (made.policies / "endpoints.yaml").unlink()
+    (made.policies / "endpoints.yaml").write_text(EVERYBODY)
     (made.policies / "policy.yaml").write_text(yaml.safe_dump_all(documents))
     trusted = authority(made.directory)
     monkeypatch.setenv("SSL_CERT_FILE", trusted.cafile)

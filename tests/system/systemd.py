@@ -56,19 +56,29 @@ class Machine:
     Each of `links` is an interface of the machine, whose other end has the same name in the box. `connect()`
     sets these ends up, during each boot. The units are installed and not enabled. systemd-networkd and
     systemd-resolved run; `offline("systemctl", "disable", ...)` changes that.
+
+    Unless it is `installed`, the machine has nothing of dnsproxy but a wheel in /root.
     """
 
-    def __init__(self, box, links=("wan",), connect=lambda: None):
+    def __init__(self, box, links=("wan",), connect=lambda: None, *, installed=True):
         require("systemd-nspawn")
         self._box, self._links, self._connect = box, links, connect
         self._boots = 0
         base = debian(RELEASE, *PACKAGES)
         layers = f"{_dependencies(box, base)}:{base}"
+        install = f"""
+            chroot {ROOT} {PIP} --no-deps --no-build-isolation /src
+            cp config/systemd/* {ROOT}/etc/systemd/system
+        """
+        leave_wheel = f"""
+            chroot {ROOT} {PIP.replace("install", "wheel")} --no-deps --no-build-isolation -w /root /src
+            printf '[global]\\nno-index=yes\\nfind-links=/wheels\\n' >{ROOT}/etc/pip.conf
+            rm -r {ROOT}/src {ROOT}/opt/dnsproxy
+        """
         box.sh(f"""
             {_overlay(layers, "/run/machine/changes", "/run/machine/work")}
             cd {TREE}; mkdir {ROOT}/src; cp -r dnsproxy config pyproject.toml README.md {ROOT}/src
-            chroot {ROOT} {PIP} --no-deps --no-build-isolation /src
-            cp config/systemd/* {ROOT}/etc/systemd/system
+            {install if installed else leave_wheel}
             ln -sf ../run/systemd/resolve/stub-resolv.conf {ROOT}/etc/resolv.conf
         """)
         self.offline("systemctl", "enable", "systemd-networkd", "systemd-resolved")

@@ -1,0 +1,97 @@
+"""The single clients behind wide endpoints such as `everybody`, and an endpoint of its own for one."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.admin.drafts import DraftRow
+from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.observe.causes import freedom, name_for
+from dnsproxy.proxy.activity import QUERIES
+from dnsproxy.wire import addresses
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from dnsproxy.linux.interfaces import Neighbour
+
+TOP: Final = 5
+DRAFT: Final = """\
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {{name: "{name}", labels: {{device: "{name}"}}}}
+spec:
+  {key}:
+  - {value}
+---
+# Use the device for a while, then: dnsproxy learn {name} --apply
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {{name: "audit-{name}"}}
+spec:
+  mode: audit
+  endpointSelector: {{matchLabels: {{device: "{name}"}}}}
+  allow: []
+"""
+
+
+@dataclass
+class ClientRow(Row):
+    """An address of a wide endpoint. `names` are the most frequent ones in its last queries to the proxy."""
+
+    address: str
+    mac: str | None
+    endpoint_id: str
+    last_time: Time | None
+    names: list[str]
+
+
+async def clients(state: State, endpoint: str | None = None) -> Steps:
+    """List the clients that have asked the proxy, and the neighbours inside, which may ask another server."""
+    return in_steps(_rows(state, endpoint, await asyncio.to_thread(state.neighbours)))
+
+
+def _rows(
+    state: State, key: str | None, neighbours: Mapping[bytes, Neighbour]
+) -> Iterator[tuple[int, list[ClientRow]]]:
+    active = {address: seen for address, seen in state.exchange.clients.activity.items() if seen.queries}
+    inside = {address for address, neighbour in neighbours.items() if neighbour.inside}
+    for address in sorted(inside.union(active)):
+        endpoint = state.endpoints().find(address)
+        if endpoint is None or not endpoint.is_wide or key not in (None, endpoint.key):
+            yield 1, []
+            continue
+        activity, neighbour = active.get(address), neighbours.get(address)
+        times = [activity.last] if activity else []
+        times += [state.clock() - neighbour.age] if neighbour else []
+        top = activity.names().most_common(TOP) if activity else []
+        row = ClientRow(
+            address=addresses.to_text(address),
+            mac=neighbour.mac.hex(":") if neighbour else None,
+            endpoint_id=endpoint.key,
+            last_time=state.time(max(times)),
+            names=names_as_text(name for name, _ in top),
+        )
+        yield QUERIES + TOP * TEXT_COST, [row]
+
+
+async def draft(state: State, address: bytes, name: str | None) -> DraftRow:
+    """Return a new file with an endpoint for a client, in audit mode; DnsproxyError if it can have none."""
+    text, table = addresses.to_text(address), state.endpoints()
+    name, owner = name or name_for(text), table.find(address)
+    file, key = state.folder() / f"device_{name}.yaml", f"default/{name}"
+    if owner is not None and not owner.is_wide:
+        raise DnsproxyError(f"{text} has an endpoint of its own already: {owner.key}")
+    if key in table.claims or await asyncio.to_thread(os.path.lexists, file):
+        raise DnsproxyError(f"the name {name} is taken: choose another")
+    neighbour = (await asyncio.to_thread(state.neighbours)).get(address)
+    field, value = ("macs", neighbour.mac.hex(":")) if neighbour else ("addresses", text)
+    document = DRAFT.format(name=name, key=field, value=json.dumps(value))
+    if owner is not None and not freedom(state.plan.policy, owner):
+        document = f"# Caution: this frees the device from the policies of {owner.key}.\n{document}"
+    return DraftRow(str(file), document, [key], os.access(file.parent, os.W_OK))
