@@ -24,6 +24,7 @@ from dnsproxy.dyndns.models import (
 from dnsproxy.dyndns.outcomes import Known, Password, Search, Wanted
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.util.yamldoc import Document, check, flat, parse
+from dnsproxy.util.yamlparse import Budget, LimitError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -130,12 +131,14 @@ def load(texts: Iterable[tuple[str, str]]) -> Documents:
     """Return the records in some (file, text). A document with a fault is left out, the others count."""
     faults: list[Problem] = []
     objects: list[_Object] = []
-    broken = set()
+    broken, budget = set(), Budget()
     for file, text in texts:
         if not any(word in text for word in _WORDS):
             continue
         try:
-            documents = [part for document in parse(text, file) for part in flat(document)]
+            documents = [part for document in parse(text, file, budget) for part in flat(document)]
+        except LimitError:
+            raise
         except DocumentError as error:
             faults += error.problems
             if not any(word in text for word in _POLICY_WORDS):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import binascii
 import re
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Annotated, Any, Final, Literal, Self, TypeAlias
 from urllib.parse import urlsplit
@@ -19,6 +20,7 @@ from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from dnsproxy.dyndns.agreement import is_publishable
 from dnsproxy.dyndns.outcomes import SOURCE, Password
+from dnsproxy.util.text import decode
 from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName
 from dnsproxy.wire.addresses import Network, from_text
 
@@ -328,5 +330,8 @@ class SecretDocument(KubernetesObject):
 
 
 def stripped(password: Password) -> Password:
-    """Return a password without the newline that editors and `echo` leave at its end."""
-    return Password(password.reveal().removesuffix(b"\n").removesuffix(b"\r"))
+    """Return a password without what editors and `echo` add: a byte order mark, UTF-16, empty lines."""
+    octets = password.reveal()
+    with suppress(UnicodeDecodeError):  # then it is sent in the encoding that it has
+        octets = decode(octets).encode()
+    return Password(b"\n".join(line for line in octets.splitlines() if line.strip()))

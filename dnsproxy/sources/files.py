@@ -35,6 +35,7 @@ class Loaded(NamedTuple):
     records: documents.Documents
     notes: tuple[Problem, ...]
     unread: tuple[Problem, ...] = ()
+    skipped: tuple[Problem, ...] = ()  # files without a policy
 
 
 def load_documents(config: Config) -> Loaded:
@@ -53,7 +54,7 @@ def load_documents(config: Config) -> Loaded:
         host=config.firewall.host,
     )
     notes = (*selection.unread, *selection.notes, *policy.notes, *records.notes)
-    return Loaded(endpoints, policy, records, notes, tuple(selection.unread))
+    return Loaded(endpoints, policy, records, notes, tuple(selection.unread), tuple(selection.notes))
 
 
 def load_domains(config: Config) -> documents.Documents:
@@ -80,7 +81,7 @@ def dropped(before: Loaded, after: Loaded) -> list[Problem]:
     """Return why files that are in force would be left out. A file that has been read is optional no more."""
     in_force = {statement.place.file for statement in before.policy.statements}
     in_force.update(endpoint.file for endpoint in before.endpoints.endpoints)
-    return [problem for problem in after.unread if problem.file in in_force]
+    return [problem for problem in after.unread + after.skipped if problem.file in in_force]
 
 
 def opened(before: Loaded, after: Loaded) -> list[Problem]:

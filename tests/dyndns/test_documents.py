@@ -233,7 +233,7 @@ def test_the_fingerprint_follows_the_spec_and_not_the_metadata():
     assert one(domain(enabled="true")).fingerprint == one(domain()).fingerprint  # a default written out
 
 
-@pytest.mark.parametrize("password", [r"one\ntwo", r"one\rtwo", r"one\n\n"])
+@pytest.mark.parametrize("password", [r"one\ntwo", r"one\rtwo", r"one\n\ntwo"])
 def test_a_line_end_inside_a_password_is_refused(password):
     secret = f'apiVersion: v1\nkind: Secret\nmetadata: {{name: s}}\nstringData: {{password: "{password}"}}'
     (error,) = faults(secret, document(password="{name: s}"))

@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 
 import pytest
+from structlog.testing import capture_logs
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Password
@@ -19,8 +20,9 @@ async def read(kind: str, name: object, **environment: str) -> Password | Missin
         (b"geheim", b"geheim"),
         (b"geheim\n", b"geheim"),
         (b" ge heim \r\n", b" ge heim "),
-        (b"geheim\n\n", b"geheim\n"),
-        (b"\xff\xfe", b"\xff\xfe"),
+        (b"geheim\n\n", b"geheim"),
+        (b"geh\xe4im", b"geh\xe4im"),
+        (b"\xef\xbb\xbfgeheim\r\n", b"geheim"),
         (b"x" * (LONGEST_PASSWORD - 1) + b"\n", b"x" * (LONGEST_PASSWORD - 1)),
     ],
 )
@@ -38,10 +40,12 @@ async def test_a_file_is_read_each_time(tmp_path):
 async def test_what_is_no_password_is_missing_and_says_why(tmp_path):
     (tmp_path / "empty").write_bytes(b"\n")
     (tmp_path / "long").write_bytes(b"geheim" * LONGEST_PASSWORD)
+    (tmp_path / "two").write_bytes(b"user\ngeheim\n")
     os.mkfifo(tmp_path / "pipe")  # that nobody writes to: it must not be waited for
     for name, why in (
         ("empty", "is empty"),
         ("long", "more than 4096 octets"),
+        ("two", "several lines"),
         ("pipe", "is no file"),
         ("none", "No such file"),
         (".", "directory"),
@@ -51,6 +55,15 @@ async def test_what_is_no_password_is_missing_and_says_why(tmp_path):
         assert why in found.reason
         assert str(tmp_path / name) in found.reason
         assert "geheim" not in found.reason
+
+
+async def test_a_space_at_the_end_is_named_once():
+    passwords = Passwords({"PW": "geheim "})
+    with capture_logs() as logged:
+        for _ in range(2):
+            await passwords.read(PasswordPlace("env", "PW"))
+    assert str(logged).count("ends with a space") == 1
+    assert "geheim" not in str(logged)
 
 
 async def test_a_variable():

@@ -1,0 +1,298 @@
+"""Files and folders as people write them, through `check`, `why` and a reload."""
+
+import io
+import json
+import subprocess
+import sys
+
+import pytest
+import yaml
+from command_line import TREE
+
+from dnsproxy.cli import inputs
+from dnsproxy.daemon.build import UpstreamSource
+from dnsproxy.daemon.reload import Reloader
+from dnsproxy.daemon.resolvconf import default_servers
+from dnsproxy.dyndns.documents import PasswordPlace
+from dnsproxy.dyndns.passwords import Passwords
+from dnsproxy.sources.files import load_documents, load_domains
+from dnsproxy.sources.rulebook import Rulebook
+from dnsproxy.util.files import signature
+
+SETTINGS = "listen: ['10.10.0.1:53']\nupstream: {servers: [10.99.0.53]}\nfirewall: {inside: [br0]}\n"
+CLIENT = """apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: app, labels: {app: app}}
+spec: {addresses: [10.10.0.11]}
+"""
+HEAD = "metadata: {name: app}\nspec:\n  endpointSelector: {matchLabels: {app: app}}\n"
+API = "{toFQDNs: [{matchName: api.example.com}], toPorts: [{ports: [{port: '443'}]}]}"
+
+
+def native(*entries):
+    lines = "".join(f"  - {entry}\n" for entry in entries)
+    return f"apiVersion: dnsproxy/v1\nkind: EgressPolicy\n{HEAD}  allow:\n{lines}"
+
+
+def cilium(*rules, port=53):
+    dns = f"{{ports: [{{port: '{port}'}}], rules: {{dns: [{{matchPattern: '*.example.com'}}]}}}}"
+    server = f"{{toEndpoints: [{{matchLabels: {{k8s-app: kube-dns}}}}], toPorts: [{dns}]}}"
+    lines = "".join(f"  - {rule}\n" for rule in (server, *rules))
+    return f"apiVersion: cilium.io/v2\nkind: CiliumNetworkPolicy\n{HEAD}  egress:\n{lines}"
+
+
+def other(version, kind, spec="{}"):
+    return f"---\napiVersion: {version}\nkind: {kind}\nmetadata: {{name: x}}\nspec: {spec}\n"
+
+
+POLICY = native("api.example.com:443")
+JSON = json.dumps(yaml.safe_load(POLICY), indent="\t")
+
+
+class Site:
+    def __init__(self, root, dnsproxy):
+        self.folder, self.file, self._dnsproxy = root / "policies.d", root / "dnsproxy.yaml", dnsproxy
+        self.file.write_text(SETTINGS)
+        self.write("client.yaml", CLIENT)
+
+    @property
+    def settings(self):
+        return inputs.settings(self.file)
+
+    def write(self, name, text):
+        (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.folder / name).write_text(text)
+
+    def run(self, *arguments, code=0):
+        ended, out, err = self._dnsproxy(*arguments, "--config", self.file)
+        assert ended == code, out + err
+        return " ".join((out + err).split())
+
+    def assert_enforced(self, allowed="api.example.com:443"):
+        assert "may connect" in self.run("why", allowed, "--files")
+        assert "is denied" in self.run("why", "other.example.net", "--files", code=1)
+
+
+@pytest.fixture
+def site(tmp_path, dnsproxy):
+    return Site(tmp_path, dnsproxy)
+
+
+@pytest.mark.parametrize(
+    ("text", "note"),
+    [
+        (cilium(API, "{toCIDR: [198.51.100.53/32], toPorts: [{ports: [{port: '53'}]}]}"), ""),
+        (cilium(API, "{toCIDRSet: [{cidr: '2001:db8::53/128'}], toPorts: [{ports: [{port: '53'}]}]}"), ""),
+        (cilium(API, port=5353), ""),
+        (cilium(API, port=1053), ""),
+        (cilium("{toEntities: [world], toPorts: [{ports: [{port: '443'}]}]}"), ""),
+        (cilium("{toCIDR: [0.0.0.0/0], toPorts: [{ports: [{port: '443'}]}]}"), ""),
+        (cilium(API, "toEntities: [cluster-mesh]"), "only a cluster knows"),
+        (cilium(API, "{toCIDR: [192.0.2.0/24], toPorts: [{ports: [{port: '0', protocol: GRE}]}]}"), ""),
+        (cilium(API, "{toCIDR: [192.0.2.0/24], toPorts: [{ports: [{protocol: ESP}]}]}"), ""),
+        (cilium(API, "toFQDNs: [{matchName: db.shop.svc.cluster.local}]"), "`policy.private`"),
+        (POLICY + "  - nas.home.arpa\n", "`policy.private`"),
+        (cilium(API, "toFQDNs: [{matchPattern: 192.168.1.*}]"), "opens nothing"),
+        (cilium("&web " + API.replace("api", "a"), "{<<: *web, toFQDNs: [matchName: api.example.com]}"), ""),
+        (native("&web {name: a.test, ports: [443]}", "{name: api.example.com, <<: [*web]}"), ""),
+        (POLICY + other("networking.k8s.io/v1", "NetworkPolicy", "{policyTypes: [Ingress]}"), "skipped"),
+        (POLICY + other("apps/v1", "Deployment", "{image: '${IMAGE}'}"), "this Deployment is no egress"),
+        (POLICY + other("v1", "Endpoints") + other("example.org/v1", "AccessList"), "skipped"),
+        (POLICY.replace("name: app", "name: app, annotations: {a: '${B}'}"), ""),
+    ],
+    ids=lambda text: text[-50:],
+)
+def test_accepted(site, text, note):
+    site.write("app.yaml", text)
+    assert note in site.run("check")
+    site.assert_enforced()
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (other("networking.k8s.io/v1", "NetworkPolicy", "{policyTypes: [Egress]}"), "not be enforced"),
+        (other("projectcalico.org/v3", "GlobalNetworkPolicy", "{egress: [{}]}"), "not be enforced"),
+        (other("cilium.io/v2", "CilliumNetworkPolicy"), "did you mean 'CiliumNetworkPolicy'"),
+        (other("dnsproxy/v1", "Endpoints"), "did you mean 'Endpoint'"),
+        (cilium("toFQDNs: [{matchName: 'login.${SITE}'}]"), "variable was not replaced"),
+        (cilium("toCIDR: [${NET}]"), "variable was not replaced"),
+        (POLICY.replace("{app: app}", "{app: $(APP)}"), "variable was not replaced"),
+        (native("{{ .Values.host }}"), "was not rendered"),
+        ("{{- if .Values.enabled }}\n" + POLICY + "{{- end }}\n", "was not rendered"),
+        ("{{ if .Values.enabled }}\n" + POLICY, "was not rendered"),
+        (native("*.a.test:443  # web"), 'in quotes: - "*.a.test:443"'),
+        (cilium("toFQDNs: [{matchPattern: **.b.test}]"), '- toFQDNs: [{matchPattern: "**.b.test"}]'),
+    ],
+    ids=lambda text: text[-50:],
+)
+def test_refused(site, text, message):
+    site.write("app.yaml", text)
+    assert message in site.run("check", code=3)
+
+
+@pytest.mark.parametrize("setting", ["upstream: {servers: ['${DNS}']}", "cache:\n  answers: ${COUNT}"])
+def test_a_variable_in_the_settings(site, setting):
+    site.file.write_text(setting)
+    assert "variable was not replaced" in site.run("check", code=3)
+
+
+def test_why_takes_an_international_name(site):
+    site.write("app.yaml", native("straße.example"))
+    site.assert_enforced("https://straße.example/")
+    site.run("why", "strasse.example", "--files", code=1)
+
+
+@pytest.mark.parametrize("text", [native("'*.r.test:443'"), cilium("toFQDNs: [matchPattern: '*.r.test']")])
+def test_why_names_the_rule_with_one_star(site, text):
+    site.write("app.yaml", text)
+    for name in "a.b.r.test", "a.b.c.r.test":
+        assert "**.r.test would match" in site.run("why", name, "--files", code=1)
+    assert "**" not in site.run("why", "r.test", "--files", code=1)
+
+
+def test_equal_notes_are_printed_once(site):
+    site.write("app.yaml", cilium("&a {toEntities: [cluster]}", "*a", "*a"))
+    assert site.run("check").count("only a cluster knows") == 1
+
+
+@pytest.mark.parametrize(("name", "text"), [("a.json", JSON), ("a.YAML", POLICY), ("a.Yml", POLICY)])
+def test_other_suffixes_are_read_and_watched(site, name, text):
+    site.write(name, text)
+    site.assert_enforced()
+    before = signature([site.folder])
+    site.write(name, text + "\n")
+    assert signature([site.folder]) != before
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "note"),
+    [
+        ("package.json", "{}", "holds no policy"),
+        ("empty.YAML", "", "holds no policy"),
+        ("a.json", JSON.replace("api.example.com", "*"), "repeats a name"),
+        ("a.YAML", CLIENT.replace("name: app", "name: old"), "repeats a name or an address"),
+        ("a.json", JSON[:-9], "the file is not read"),
+        ("a.yaml.txt", POLICY, "does not end in .yaml"),
+        ("policy", POLICY, "does not end in .yaml"),
+        ("kustomization.yaml", "resources: [app.yaml]", "for kustomize"),
+        ("kustomization.yml", "patches:\n- target:\n    kind: CiliumNetworkPolicy", "for kustomize"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_a_file_that_is_left_out_is_named(site, name, text, note):
+    site.write("app.yaml", POLICY)
+    site.write(name, text)
+    assert note in site.run("check").partition(f"/{name}:")[2]
+    site.assert_enforced()
+
+
+@pytest.mark.parametrize(("name", "text"), [("apps/app.yaml", POLICY), ("apps/a/b/app.json", JSON)])
+def test_a_subfolder_is_named_or_read(site, name, text):
+    before = signature([site.folder])
+    site.write(name, text)
+    assert signature([site.folder]) != before
+    site.write("apps/values.yaml", "replicas: 1")
+    (site.folder / "apps/loop").symlink_to("..")
+    assert "apps: note: not read: this subfolder has 1 file" in site.run("check")
+    loaded = load_documents(site.settings)
+    (problem,) = Rulebook(site.settings.policy, loaded, ()).problems()
+    assert "policy.recursive" in problem
+    assert problem in map(str, loaded.notes)
+    assert site.run("check", site.folder).endswith("1 policy: ok")
+    site.file.write_text(SETTINGS + "policy: {recursive: true}")
+    site.assert_enforced()
+
+
+def test_a_tree_may_have_overlays_but_no_errors(site):
+    for overlay in "dev", "prod":
+        site.write(f"{overlay}/app.yaml", POLICY)
+    assert "repeats a name" in site.run("check", site.folder)
+    site.write("prod/app.yaml", native("a..b"))
+    assert "empty label" in site.run("check", site.folder, code=3)
+
+
+def test_a_mounted_configmap_counts_once(site):
+    site.write("..2026_01_01/apps/app.yaml", POLICY)
+    (site.folder / "..data").symlink_to("..2026_01_01")
+    (site.folder / "apps").symlink_to("..data/apps")
+    site.file.write_text(SETTINGS + "policy: {recursive: true}")
+    site.assert_enforced()
+    assert site.run("check", site.folder) == "2 documents, 2 endpoints, 1 policy: ok"
+
+
+async def test_a_reload_keeps_a_json_policy_that_got_an_error(site):
+    site.write("app.json", JSON)
+    applied = []
+    loaded, upstream = load_documents(site.settings), UpstreamSource(frozenset())
+    reloader = Reloader(site.settings, site.file, loaded, upstream, lambda *new: applied.append(new), id)
+    for text in JSON[:-9], JSON[:9], "":
+        site.write("app.json", text)
+        (error,) = await reloader.now()
+        assert "app.json" in error
+    assert not applied
+
+
+@pytest.mark.parametrize(
+    ("text", "code"), [(POLICY + other("v1", "Service"), 0), (other("v1", "Pod"), 3), ("", 3)]
+)
+def test_standard_input(site, monkeypatch, text, code):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+    assert ("holds no policy" if code else "1 policy: ok") in site.run("check", "-", code=code)
+
+
+def test_a_folder_without_documents_is_no_success(site):
+    site.write("empty/README", "")
+    assert "holds no policy" in site.run("check", site.folder / "empty", code=3)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+async def test_files_as_windows_saves_them(site, encoding):
+    site.write("app.yaml", POLICY)
+    site.write("domain.yaml", (TREE / "config/dyndns/domain.yaml").read_text())
+    (domain,) = load_domains(site.settings).domains
+    for path in site.file, *site.folder.iterdir():
+        path.write_bytes(("\n" + path.read_text()).replace("\n", "  \r\n\r\n").encode(encoding))
+    site.assert_enforced()
+    assert load_domains(site.settings).domains == (domain,)
+    (site.folder / "password").write_bytes("\r\nexample-wörd\r\n \r\n".encode(encoding))
+    password = await Passwords().read(PasswordPlace("file", str(site.folder / "password")))
+    assert password.reveal() == "example-wörd".encode()
+
+
+@pytest.mark.parametrize(
+    ("text", "server"),
+    [
+        (b"# caf\xe9\nnameserver 192.0.2.1\n", "192.0.2.1:53"),
+        (b"search b\xfcro\r\nnameserver 192.0.2.2 ; \x96\r\n", "192.0.2.2:53"),
+        (b"nameserver fe80::1%eth0\n", "[fe80::1%eth0]:53"),
+        (b"nameserver fe80::53%2\n", "[fe80::53%2]:53"),
+    ],
+)
+def test_resolv_conf(site, text, server):
+    site.file.with_name("resolv.conf").write_bytes(text)
+    site.file.write_text("upstream: {resolv_conf: resolv.conf}")
+    assert list(map(str, default_servers(site.settings, ()).servers)) == [server]
+
+
+def check_in_500_mb(site):
+    command = ["prlimit", "--as=500000000", sys.executable, "-m", "dnsproxy", "check", site.folder]
+    return subprocess.run(command, cwd=TREE, capture_output=True, text=True, timeout=100, check=False)
+
+
+@pytest.mark.parametrize("width", [600, 200])  # one file of the second size is within the limit
+def test_aliases_count_over_all_files(site, width):
+    text = cilium(f"&r {{toFQDNs: [&n {{matchName: a.test}}{', *n' * width}]}}", *["*r"] * width)
+    for number in range(10):
+        site.write(f"{number}.yaml", text.replace("name: app", f"name: p{number}"))
+    done = check_in_500_mb(site)
+    assert done.returncode == 3
+    assert done.stderr.count("250,000 list entries") == 1
+
+
+@pytest.mark.parametrize(("rules", "code", "message"), [(100_000, 0, ": ok"), (600_000, 3, "too large")])
+def test_a_long_list(site, rules, code, message):
+    site.write("app.yaml", native(*(f"name{number}.example.com" for number in range(rules))))
+    done = check_in_500_mb(site)
+    assert done.returncode == code
+    assert message in done.stdout + done.stderr
