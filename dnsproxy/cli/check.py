@@ -49,7 +49,11 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     settings = None if paths else inputs.settings(config)
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
-        selection = folder.configured(settings.policy) if settings else folder.named(paths, "check")
+        selection = (
+            folder.configured(settings.policy, optional=settings.has_sources)
+            if settings
+            else folder.named(paths, "check")
+        )
         texts = selection.texts
         notes += selection.unread + selection.notes
         notes += _checked_domains(texts, faults)

@@ -29,7 +29,7 @@ def policies(given: Config) -> Texts:
     """Return the policy files of the settings, read as `run` reads them: an empty folder is a fault."""
     from dnsproxy.sources import folder
 
-    return folder.configured(given.policy).texts
+    return folder.configured(given.policy, optional=given.has_sources).texts
 
 
 def texts(paths: Iterable[Path], *, recursive: bool = False) -> Texts:

@@ -60,7 +60,7 @@ def learn(
         )
     settings = inputs.settings(config)
     folder, firewall = settings.policy.directory, settings.firewall
-    texts = dict(inputs.texts([folder], recursive=settings.policy.recursive))
+    texts = dict(inputs.policies(settings))
     table, _ = inputs.load(list(texts.items()), settings)
     who = _endpoint(admin, table, rows[0]["endpoint-id"])
     if is_pod := who.source == "kubernetes":

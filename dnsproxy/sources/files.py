@@ -43,7 +43,7 @@ def load_documents(config: Config) -> Loaded:
 
     A fault in a document of DynDNS is no reason against a policy: it stands in `records.faults`.
     """
-    selection = folder.configured(config.policy)
+    selection = folder.configured(config.policy, optional=config.has_sources)
     texts = selection.texts
     records = documents.load(texts)
     policies = [(file, text) for file, text in texts if file not in records.broken]

@@ -47,12 +47,16 @@ class Selection:
     notes: list[Problem] = field(default_factory=list)
 
 
-def configured(section: PolicySection) -> Selection:
-    """Read the policy folder. An empty one is an error: a volume that is not mounted must free nobody."""
+def configured(section: PolicySection, *, optional: bool = False) -> Selection:
+    """Read the policy folder. An empty one is an error: a volume that is not mounted must free nobody.
+
+    Beside another source the folder is `optional`, and may be empty or missing.
+    """
     reader = _Reader("read" if section.recursive else "name")
-    reader.add_folder(section.directory)
+    if section.directory.exists() or not optional:
+        reader.add_folder(section.directory)
     selection = reader.read()
-    if not selection.texts:
+    if not (selection.texts or optional):
         raise DocumentError([_about(section.directory, files.NO_FILES), *selection.unread])
     return selection
 

@@ -84,15 +84,14 @@ def _text(file: BinaryIO, path: Path, largest: int, errors: str) -> str:
         raise DocumentError.of(path, message) from None
 
 
-def read_policies(directory: Path, *, optional: bool = False) -> list[tuple[str, str]]:
+def read_policies(directory: Path) -> list[tuple[str, str]]:
     """Return (file, text) of every policy file in lexical order; DocumentError names all unreadable ones.
 
     A folder without any, and a file without a word, are faults: a volume that is not mounted or a copy that
-    was cut short must not pass for a policy that restricts nobody. An `optional` folder, beside another
-    source, may be empty or missing.
+    was cut short must not pass for a policy that restricts nobody.
     """
-    paths = [] if optional and not directory.exists() else policy_files(directory)
-    if not (paths or optional):
+    paths = policy_files(directory)
+    if not paths:
         raise DocumentError.of(directory, NO_FILES)
     return _read_each(paths)
 

@@ -6,7 +6,7 @@ import pytest
 from core import Core
 
 from dnsproxy.firewall.elements import comment
-from dnsproxy.firewall.ruleset import EVENTS
+from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import NAMES, RefusedConnections
 from dnsproxy.proxy.seen import Seen

@@ -83,12 +83,12 @@ def test_why_lists_what_holds_an_address(daemon):
 
 def test_the_global_cache_has_the_names_that_only_a_connection_keeps(daemon):
     names = {row["fqdn"].removesuffix(".demo.test.") for row in daemon.get("/v1/lookups?source=global")}
-    assert names == {"www", "cdn", "one.old", "two.old"}
+    assert names == {"www", "cdn", "granted", "one.old", "two.old"}
     assert {
-        "dnsproxy_cache_names 2.0",
-        'dnsproxy_cache_names{cache="endpoints"} 2.0',
-        'dnsproxy_cache_names{cache="global"} 4.0',
-        'dnsproxy_cache_ips{cache="global"} 6.0',
+        "dnsproxy_cache_names 3.0",
+        'dnsproxy_cache_names{cache="endpoints"} 3.0',
+        'dnsproxy_cache_names{cache="global"} 5.0',
+        'dnsproxy_cache_ips{cache="global"} 7.0',
     } <= set(daemon.get("/metrics").splitlines())
 
 
