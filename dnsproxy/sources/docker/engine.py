@@ -59,9 +59,9 @@ class Engine:
     async def __aexit__(self, *_: object) -> None:
         await self._session.close()
 
-    async def get(self, path: str) -> Any:  # noqa: ANN401 - JSON
+    async def get(self, path: str, **query: str) -> Any:  # noqa: ANN401 - JSON
         """Return the object at a path."""
-        async with self._request(path) as response, asyncio.timeout(TIMEOUT):
+        async with self._request(path, **query) as response, asyncio.timeout(TIMEOUT):
             body = bytearray()
             async for chunk in response.content.iter_any():
                 body += chunk
@@ -99,5 +99,7 @@ class Engine:
             denied = isinstance(error.os_error, PermissionError)
             fix = "give dnsproxy the group of the socket" if denied else "start it, or set docker.host"
             raise EngineError(f"cannot reach the engine at {self.host}: {error.strerror}; {fix}") from None
+        except aiohttp.ClientPayloadError:
+            raise EngineError(f"{request}: the connection was closed") from None
         except (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError, ValueError) as error:
             raise EngineError(f"{request}: {error}") from None

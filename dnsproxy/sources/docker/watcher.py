@@ -28,7 +28,7 @@ RETRY: Final = 1.0  # seconds until an object is read again after an error
 STARTING: Final = 5.0  # seconds after its last event in which a new link may be a stopped container's
 STOPPED: Final = 100  # containers that are kept after their end, for `learn` and `why`
 
-_NETWORKS, _BUILDS = "networks", "builds"  # keys of work, beside the IDs of containers
+_NETWORKS, _BUILDS, _NEWEST = "networks", "builds", "newest"  # keys of work, beside the IDs of containers
 
 
 class Watcher:
@@ -43,6 +43,7 @@ class Watcher:
         self._tasks = asyncio.TaskGroup()
         self._reading: dict[str, asyncio.Task[None]] = {}
         self._outdated: set[str] = set()
+        self._failed: set[str] = set()
         self._starting: dict[str, float] = {}  # IDs, with the time of their last event
         self._links_changed = asyncio.Event()
         self._scanning = asyncio.Lock()
@@ -93,14 +94,14 @@ class Watcher:
             self._links_changed.clear()
             since = asyncio.get_running_loop().time() - STARTING
             starting = [key for key, time in self._starting.items() if time >= since]
-            for key in starting if self._inventory.podman else [_BUILDS]:
+            for key in [*starting, _NEWEST] if self._inventory.podman else [_BUILDS]:
                 self._refresh(key)
             await asyncio.sleep(0.02)  # one new link makes a dozen events
 
     async def _retry(self) -> None:
         while True:
             await asyncio.sleep(RETRY)
-            for key in self.errors:
+            for key in self._failed:
                 self._refresh(key)
 
     async def _list(self) -> None:
@@ -133,11 +134,19 @@ class Watcher:
         while key in self._outdated:
             self._outdated.remove(key)
             try:
-                await (self._read_networks() if key == _NETWORKS else self._read_containers(key))
+                if key == _NETWORKS:
+                    await self._read_networks()
+                elif key == _NEWEST:
+                    await self._read_newest()
+                else:
+                    await self._read_containers(key)
             except EngineError as error:
-                self.errors[key] = str(error)
-                self._changed()
+                if key in self._failed:  # Podman fails once for a container that it is just removing
+                    self.errors[key] = str(error)
+                    self._changed()
+                self._failed.add(key)
             else:
+                self._failed.discard(key)
                 if self.errors.pop(key, None):
                     self._changed()
         del self._reading[key]
@@ -146,6 +155,12 @@ class Watcher:
         listed = await self._engine.get("/networks")
         self._inventory.networks = {entry["Name"]: objects.read_network(entry) for entry in listed}
         self._changed()
+
+    async def _read_newest(self) -> None:
+        for entry in await self._engine.get("/containers/json", limit="5"):
+            if entry["Id"] not in self._inventory.containers:
+                self._starting[entry["Id"]] = asyncio.get_running_loop().time()
+                self._refresh(entry["Id"])
 
     async def _read_containers(self, key: str) -> None:
         containers = await self._inspect(key)
