@@ -507,6 +507,11 @@ def _ready(call: Call) -> web.Response:
 async def _metrics(call: Call) -> web.Response:
     for _ in call.state.plan.caches.count_global(call.state.clock()):
         await asyncio.sleep(0)
+    return scrape(call)
+
+
+def scrape(call: Call) -> web.Response:
+    """Answer with the metrics of the registry."""
     registry = cast("CollectorRegistry", call.request.app[REGISTRY])
     text, kind = exposed(registry, call.request.headers.get("Accept", ""))
     return web.Response(body=text, headers={"Content-Type": kind})

@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.registry import Collector as Source
 
 from dnsproxy.admin import domains
-from dnsproxy.admin.api import HEALTH, OPERATIONS, ApiError, Call
+from dnsproxy.admin.api import HEALTH, OPERATIONS, ApiError, Call, scrape
 from dnsproxy.admin.metrics import of_records
 from dnsproxy.admin.server import serve
 from dnsproxy.admin.status import ReadyRow
@@ -56,8 +56,9 @@ def _ready(call: Call) -> ReadyRow:
     return ReadyRow("ok", [], domains.summary(call.state.domains())["problems"])
 
 
+_HANDLERS: Final = {"/readyz": _ready, "/healthz": _ready, "/metrics": scrape}
 RECORDS_HEALTH: Final = tuple(
-    replace(each, handler=_ready) if each.path in ("/readyz", "/healthz") else each for each in HEALTH
+    replace(operation, handler=_HANDLERS.get(operation.path, operation.handler)) for operation in HEALTH
 )
 
 

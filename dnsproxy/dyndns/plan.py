@@ -79,7 +79,7 @@ RULES: Final[dict[Code, ReplyRule]] = {
     Code.GOOD: ReplyRule(Kind.SUCCESS),
     Code.NOCHG: ReplyRule(Kind.SUCCESS),
     Code.BADAUTH: ReplyRule(
-        Kind.FATAL, advice="user name or password is wrong: mend username or the password of this record"
+        Kind.FATAL, advice="user name or password is wrong: fix username or the password of this record"
     ),
     Code.DONATOR: ReplyRule(Kind.FATAL, advice="the contract does not include this service"),
     Code.YOURS: ReplyRule(Kind.FATAL, advice="the host name belongs to another account"),
@@ -255,7 +255,7 @@ def resumed(state: RecordState) -> RecordState:
 def forced(state: RecordState, now: float) -> RecordState | str:
     """Return the state that makes a request due even if nothing has changed, or the reason against it."""
     if state.hold is not None and not _is_over(state.hold, now):
-        return f"held after {state.hold.code.value}: resume it first, once the cause is mended"
+        return f"held after {state.hold.code.value}: resume it first, once the cause is fixed"
     if state.forced_at is not None and (left := state.forced_at + FORCE_SPACING - now) > 0:
         return f"forced less than an hour ago: possible again in {left / 60:.0f} minutes"
     return replace(state, force=True, forced_at=now)

@@ -64,3 +64,8 @@ def test_a_host_needs_no_document(tmp_path):
     assert (domain.hostname, domain.password.kind) == ("www.example.de", "file")
     with pytest.raises(DocumentError, match="single label"):
         dyndns_once.described("localhost", None)
+
+
+def test_the_user_name_may_differ_from_the_host():
+    (domain,) = dyndns_once.described("www.example.de", None, "example.de").domains
+    assert (domain.hostname, domain.username) == ("www.example.de", "example.de")
