@@ -89,7 +89,7 @@ class Watch(Generic[T]):
             self._version = ""  # the second: etcd was restored from a backup
         elif error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and self.page > 1:
             self.page = max(1, self.page // 4)
-        else:
+        elif "(re)initializing" not in str(error):  # the answer to the first request for a new CRD
             self._set_error(str(error))
 
     async def _list(self, client: Client) -> None:
