@@ -20,7 +20,7 @@ from pydantic import WithJsonSchema
 
 from dnsproxy.linux import host, interfaces
 from dnsproxy.observe.reach import reach
-from dnsproxy.observe.surroundings import Surroundings
+from dnsproxy.observe.surroundings import Surroundings, query_port
 from dnsproxy.util import times
 from dnsproxy.wire import names
 
@@ -149,7 +149,9 @@ class State:
         self.neighbours = lambda: interfaces.neighbours(files.config.firewall.inside)
         self.refused_packets = daemon.refused.packets
         if daemon.manager.governor.firewall is not None:
-            self.surroundings = Surroundings(files.config.sets.table, daemon.refused.latest)
+            self.surroundings = Surroundings(
+                files.config.sets.table, daemon.refused.latest, query_port(files.config.listen)
+            )
         self.endpoints: Callable[[], EndpointTable] = lambda: rules.force.endpoints
         self.listening: Callable[[], Sequence[str]] = lambda: daemon.served
         self.faults: Callable[[], Mapping[str, str]] = lambda: files.faults

@@ -19,8 +19,8 @@ ONLY_SHOWN: Final = "shown, not enforced"  # the sets are printed, and the kerne
 AUDITING: Final = "auditing"  # the firewall was read back, and lets endpoints in audit mode pass
 SOUND: Final = ("enforcing", AUDITING, SETS_ONLY, ONLY_SHOWN)
 MEANINGS: Final = {
-    "enforcing": "the firewall was read back: clients reach what their policies open, and nothing else",
-    AUDITING: "the firewall was read back, and refuses nothing to the endpoints in audit mode",
+    "enforcing": "clients with a policy reach what it allows, and nothing else",
+    AUDITING: "the firewall is in place, and refuses nothing to the endpoints in audit mode",
     SETS_ONLY: "your firewall rules decide",
     ONLY_SHOWN: "sets are printed and exist nowhere, as sets.backend says; nothing is restricted or opened",
     "starting": "the sets are not read back yet",

@@ -196,7 +196,7 @@ def routing(case: Case) -> Iterator[Finding]:
     from dnsproxy.observe import surroundings
 
     table, inside = case.settings.sets.table, case.settings.firewall.inside
-    port = min(listener.port for listener in case.settings.listen)
+    port = surroundings.query_port(case.settings.listen)
     obstacles = dict.fromkeys(
         [*surroundings.of_interfaces(table, inside, port), *surroundings.saved_table(table)]
     )
@@ -444,7 +444,9 @@ def sandbox(_: Case) -> Iterator[Finding]:
     """Try `dnsproxy exec`. The daemon does not need it, so a failure is a warning."""
     if error := probes.sandbox_error():
         reason, *remedy = map(str.strip, error.splitlines())
-        yield Finding(WARN, f"`dnsproxy exec` does not work: {reason}", " ".join(remedy))
+        yield Finding(
+            WARN, f"`dnsproxy exec` does not work: {reason} (the daemon does not need it)", " ".join(remedy)
+        )
     else:
         yield Finding(OK, "`dnsproxy exec` can start a command")
 

@@ -57,9 +57,8 @@ def router(machine: Machine, program: Sequence[str], inside: Sequence[str], upst
     setup = _proxy("router", machine, program, listen, upstream, inside=json.dumps(list(inside)))
     setup.notes.insert(0, f"the clients are behind {', '.join(inside)}")
     setup.steps += [
-        "dnsproxy ui   # lists the devices",
-        "dnsproxy endpoints add tv MAC --label device=tv   # then use the device for a while",
-        "dnsproxy learn tv --apply",
+        "dnsproxy ui   # make an endpoint for a device there, then use the device for a while",
+        "dnsproxy learn NAME --apply",
     ]
     return setup
 
@@ -130,7 +129,7 @@ def _proxy(
     }
     notes = [
         f"the proxy listens on {', '.join(listen)}",
-        f"it asks {', '.join(servers)}{'' if upstream else ', following /etc/resolv.conf'}",
+        f"it asks {', '.join(upstream) or 'the DNS servers of this machine'}",
     ]
     return Setup(files, ["dnsproxy check", "systemctl enable --now dnsproxy", "dnsproxy status"], notes)
 

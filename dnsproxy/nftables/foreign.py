@@ -33,6 +33,7 @@ _COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt,
 _INTERVAL = 4  # a flag of a set
 _NEW, _NAT_STATES, _STATE_ALIAS = 0x08, 0xC0, 0x2000  # linux/netfilter/xt_conntrack.h
 _STATE_NEW = _NEW.to_bytes(4, sys.byteorder)
+_STATUS_DNAT = (0x20).to_bytes(4, sys.byteorder)  # IPS_DST_NAT
 
 
 class Packet(NamedTuple):
@@ -46,6 +47,7 @@ class Packet(NamedTuple):
     outgoing: str = ""
     source: bytes = b""
     target: bytes = b""
+    redirected: bool = False  # known to be behind DNAT
 
 
 class Dropper(NamedTuple):
@@ -197,6 +199,8 @@ class _Table:
             ("meta", 15): b"\2" if ipv4 else b"\12",
             ("meta", 16): bytes((packet.protocol,)),
         }
+        if packet.redirected:
+            known["ct", 2] = _STATUS_DNAT
         for index_key, name_key, interface in ((4, 6, packet.incoming), (5, 7, packet.outgoing)):
             if interface and name == "meta" and key in (index_key, name_key):
                 known[name, index_key] = socket.if_nametoindex(interface).to_bytes(4, sys.byteorder)

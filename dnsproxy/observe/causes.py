@@ -364,10 +364,8 @@ def _no_such_name(facts: Facts) -> Finding | None:
     if facts.reply is None or facts.reply.code != "NXDOMAIN":
         return None
     *_, name = facts.name, *(names.to_text(each).removesuffix(".") for each in facts.reply.cnames)
-    zone = name.partition(".")[2] or name
-    advice = (
-        f"upstream: {{routes: {{{zone}: [SERVER]}}}}   # if the name is right, and another server knows it"
-    )
+    zone = name.partition(".")[2] if name.count(".") > 1 else name  # never all of `com`
+    advice = f"routes: {{{zone}: [SERVER]}}   # under `upstream` in the settings, if another server knows it"
     who = f"{facts.name} is an alias of {name}, which" if facts.reply.cnames else name
     return Finding(f"{who} does not exist: the upstream server says NXDOMAIN", advice)
 

@@ -8,19 +8,22 @@ import re
 import shlex
 import socket
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.firewall.settings import SERVER_PORT, SPARE_PORT
 from dnsproxy.linux import flows, interfaces
 from dnsproxy.observe.judge import ANY_PUBLIC, HTTPS
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Destination, version_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
+    from dnsproxy.config import SocketAddress
     from dnsproxy.firewall.elements import TableId
     from dnsproxy.nftables.foreign import Packet
     from dnsproxy.nftables.nflog import Refused
@@ -53,13 +56,18 @@ def forwarding_off(version: int, interface: str) -> Iterator[Obstacle]:
         yield Obstacle(f"IPv{version} forwarding is off on this host", fix)
 
 
-def other_tables(packet: Packet, ours: TableId, what: str) -> Iterator[Obstacle]:
-    """Yield the chains of other tables that drop a packet; `what` are the words for it."""
+def other_tables(packet: Packet, ours: TableId, what: str, ports: Sequence[int] = ()) -> Iterator[Obstacle]:
+    """Yield the chains of other tables that drop a packet; `what` are the words for it.
+
+    With `ports`, the fix opens those for UDP and TCP, instead of the port of the packet.
+    """
     from dnsproxy.nftables import connection, foreign  # noqa: PLC0415 - it loads pyroute2
 
     # On the way through, dnsproxy still refuses what the policy does. Elsewhere, open no more than the port.
     rule = [f'iifname "{packet.incoming}"'] if packet.incoming else []
-    if packet.hook != "forward":
+    if ports:
+        rule.append(f"meta l4proto {{ udp, tcp }} th dport {{ {', '.join(map(str, ports))} }}")
+    elif packet.hook != "forward":
         rule.append(
             f"{PROTOCOLS[packet.protocol]} dport {packet.port}"
             if packet.port
@@ -71,19 +79,30 @@ def other_tables(packet: Packet, ours: TableId, what: str) -> Iterator[Obstacle]
             rules = " ".join(rule), "ct state established,related"
             fix = "nft " + shlex.quote("; ".join(f"insert rule {chain} {text} accept" for text in rules))
             if table == "filter" and name.isupper():  # iptables cannot read its table after a rule from nft
-                fix = _iptables("iptables" if family == "ip" else "ip6tables", name, packet)
+                fix = _iptables("iptables" if family == "ip" else "ip6tables", name, packet, ports)
             problem = f"another table {'drops' if certain else 'may drop'} {what}: chain {chain}"
             yield Obstacle(
                 problem, fix if certain else f"nft list table {family} {shlex.quote(table)}", certain
             )
 
 
-def _iptables(tool: str, chain: str, packet: Packet) -> str:
+def _iptables(tool: str, chain: str, packet: Packet, ports: Sequence[int]) -> str:
     rule = ["-i", packet.incoming] if packet.incoming else []
+    opened = [[*rule, "-p", protocol, "--dport", str(port)] for port in ports for protocol in ("udp", "tcp")]
     if packet.hook != "forward":
         rule += ["-p", str(packet.protocol), *(("--dport", str(packet.port)) if packet.port else ())]
-    rules = rule, ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"]
+    rules = *(opened or [rule]), ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"]
     return "; ".join(shlex.join([tool, "-I", chain, *words, "-j", "ACCEPT"]) for words in rules)
+
+
+def query_port(listen: Iterable[SocketAddress]) -> int:
+    """Return the port at which the queries of clients arrive, after the firewall's redirect."""
+    return min((port for address, port in listen if not ip_address(address).is_loopback), default=SPARE_PORT)
+
+
+def _dropped_queries(query: Packet, ours: TableId, what: str) -> Iterator[Obstacle]:
+    ports = sorted({query.port, SERVER_PORT, SPARE_PORT})
+    return other_tables(query._replace(redirected=query.port in (SERVER_PORT, SPARE_PORT)), ours, what, ports)
 
 
 def saved_table(ours: TableId, folder: Path = Path("/etc")) -> Iterator[Obstacle]:
@@ -102,7 +121,12 @@ def of_interfaces(table: TableId, inside: Iterable[str], dns_port: int = 53) -> 
 
     present = [name for _, name in socket.if_nameindex()]
     for name in (name for pattern in inside for name in fnmatch.filter(present, pattern)[:1]):
-        yield from other_tables(Packet("input", 4, 17, dns_port, name), table, f"DNS queries from {name}")
+        query = Packet("input", 4, 17, dns_port, name)
+        named = _dropped_queries(query._replace(port=SERVER_PORT), table, f"DNS from {name} to named servers")
+        yield from list(_dropped_queries(query, table, f"DNS queries from {name}")) or (
+            found._replace(certain=False)
+            for found in named  # many set-ups name no server
+        )
         for version, address in ANY_PUBLIC.items():
             outgoing = interfaces.towards(address)
             if version == 6 and not outgoing:
@@ -118,7 +142,10 @@ def of_interfaces(table: TableId, inside: Iterable[str], dns_port: int = 53) -> 
 class Surroundings:
     """The host around our firewall's `table`, and its `latest` reports. Without a table nothing is known."""
 
-    def __init__(self, table: TableId | None = None, latest: Iterable[Refused] = ()) -> None:
+    def __init__(
+        self, table: TableId | None = None, latest: Iterable[Refused] = (), dns_port: int = 53
+    ) -> None:
+        self._dns_port = dns_port
         self._table = table
         self._latest = latest
 
@@ -154,7 +181,7 @@ class Surroundings:
         """Return what stands in the way of a client's connection, and of its queries unless it `asks`."""
         if self._table is None:
             return []
-        steps = _obstacles(self._table, source, flow, from_host=from_host, asks=asks)
+        steps = _obstacles(self._table, self._dns_port, source, flow, from_host=from_host, asks=asks)
         return await asyncio.to_thread(lambda: list(steps))
 
     def saved(self) -> Obstacle | None:
@@ -163,7 +190,7 @@ class Surroundings:
 
 
 def _obstacles(
-    table: TableId, source: bytes, flow: Flow, *, from_host: bool, asks: bool
+    table: TableId, dns_port: int, source: bytes, flow: Flow, *, from_host: bool, asks: bool
 ) -> Iterator[Obstacle]:
     from dnsproxy.nftables.foreign import Packet  # noqa: PLC0415 - it loads pyroute2
 
@@ -181,5 +208,5 @@ def _obstacles(
     )
     yield from other_tables(packet, table, "the connection")
     if incoming and not asks:
-        query = Packet("input", version_of(source), 17, 53, incoming, source=source)
-        yield from other_tables(query, table, "its DNS queries")
+        query = Packet("input", version_of(source), 17, dns_port, incoming, source=source)
+        yield from _dropped_queries(query, table, "its DNS queries")

@@ -51,7 +51,7 @@ class Clients:
                 : CLIENTS // 2
             ]:
                 del self.activity[source]
-                self.forget(source)
+            self._clear()  # also those that found no room try again
 
     def forget(self, source: bytes) -> None:
         """Find the endpoint of a client's address anew with its next query."""

@@ -15,9 +15,11 @@ from pydantic import TypeAdapter
 from structlog.testing import capture_logs
 
 from dnsproxy.admin import api, server
-from dnsproxy.admin.parameters import OfAdded, OfClean, OfDraft, OfGrant
+from dnsproxy.admin.history import SampleRow
+from dnsproxy.admin.parameters import OfAdded, OfClean, OfClient, OfDraft, OfGrant
 from dnsproxy.admin.state import BUDGET, TEXT_COST
 from dnsproxy.errors import Cause, KernelError, SetError
+from dnsproxy.linux.interfaces import Neighbour
 from dnsproxy.observe.querylog import READER
 from dnsproxy.proxy.events import EVENT, ConnectionEvent, RequestEvent, ResponseEvent
 from dnsproxy.rules.pattern import match_pattern
@@ -85,10 +87,14 @@ async def test_every_answer_has_its_type(operation, tmp_path):
     world = busy()
     world.folder = tmp_path
     parameters = {OfClean: {"matchpattern": "*.example.com"}, OfAdded: ADDED, OfGrant: GRANT, OfDraft: DRAFT}
-    given = parameters.get(operation.query, {})
+    given = (parameters | {OfClient: {"address": "10.9.0.1"}}).get(operation.query, {})
+    world.state.history.append(SampleRow(world.state.time(world.now), 1.0, 0.0, 0.0, None, None, 2))
+    world.state.neighbours = lambda: {bytes((10, 9, 0, 1)): Neighbour(b"\2" * 6, 1.0, inside=True)}
     async with world.writing(), asking(world, tmp_path) as call:
         if operation.method == "DELETE":
             await call("PUT", "/v1/endpoints/default/added", **ADDED)
+        if "/clients" in operation.path:
+            await call("PUT", "/v1/endpoints/default/wide", addresses="10.9.0.0/16")
         if "/grants" in operation.path:
             await call("POST", "/v1/grants", **GRANT)
         status, body = await call(operation.method, target(operation), **given)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from admin_world import CI, World, rows
+from admin_world import CI, POLICY, World, rows
 
 from dnsproxy.admin.seen import seen
 from dnsproxy.wire import names
@@ -33,3 +33,21 @@ def test_refused_names_come_with_their_times_and_reason_then_connections_with_th
     assert rows(seen(world.state)) == found
     world.ask("second.example.org")
     assert [row["count"] for row in rows(seen(world.state, most=1))] == [1, 1]
+
+
+def test_refusals_that_a_new_rule_allows_can_be_told_apart():
+    world = World()
+    for name, port in ("new.example.net", 443), ("bad.example.net", 22):
+        world.ask(name)
+        target = from_text("93.184.216.34"), 6, port
+        world.exchange.seen.connection(
+            CI, target, [names.from_text("new.example.net")], world.now, audited=True
+        )
+
+    def listed(**choice):
+        return [row.get("name") or row["port"] for row in rows(seen(world.state, **choice))]
+
+    assert listed(allowed=True) == []
+    world.swap(POLICY.replace("*.example.com", "new.example.net"))
+    assert listed(allowed=True, most=1) == ["new.example.net.", 443]
+    assert listed(allowed=False) == ["bad.example.net.", 22]

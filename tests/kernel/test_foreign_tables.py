@@ -56,3 +56,14 @@ def test_rules_of_iptables_are_understood_and_fixed_by_iptables(net):
     net.router.run("sh", "-ec", "; ".join(found.fix for found in obstacles()))
     assert obstacles() == []
     assert ask(net.tv, SERVER[4]) == "web"
+
+
+@pytest.mark.parametrize(
+    ("accepted", "port", "certain"),
+    [("udp dport 53", 336, [True]), ("udp dport 53", 53, [False]), ("ct status dnat", 336, [])],
+)
+def test_redirected_queries_arrive_at_other_ports_than_53(net, accepted, port, certain):
+    chain = f"type filter hook input priority 0; {accepted} accept; drop;"
+    net.router.run("nft", f"flush ruleset; table inet theirs {{ chain input {{ {chain} }}; }}")
+    found = net.router.call(lambda: list(of_interfaces(("inet", "dnsproxy"), ["br*"], port)))
+    assert [obstacle.certain for obstacle in found] == certain

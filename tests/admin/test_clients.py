@@ -1,0 +1,56 @@
+"""The clients behind a wide endpoint, and the draft of an endpoint for one."""
+
+import pytest
+from admin_world import POLICY, World, rows
+from dns.message import make_query
+
+from dnsproxy.admin.clients import clients, draft
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux.interfaces import Neighbour
+from dnsproxy.proxy.activity import CLIENTS, QUERIES
+from dnsproxy.wire.addresses import from_text
+
+WIDE = POLICY.replace("[10.1.0.6]", "[10.0.0.0/8]")
+
+
+def ask(world, source, *asked):
+    world.now += 0.001
+    for name in asked:
+        query = make_query(name, "A").to_wire()
+        world.exchange.query(query, from_text(source), world.out, (source, 1024), world.now, stream=False)
+
+
+async def test_clients_come_with_their_recent_names_and_silent_neighbours_too():
+    world = World(WIDE)
+    inside, outside = (Neighbour(b"\2" * 6, 30.0, inside) for inside in (True, False))
+    world.state.neighbours = lambda: {from_text("10.2.0.2"): inside, from_text("10.2.0.3"): outside}
+    ask(world, "10.2.0.1", "old.test", "rare.test", *["often.test"] * (QUERIES - 1))
+    ask(world, "10.1.0.5", "own-endpoint.test")
+    world.ask("probe-of-why.test", "10.0.0.0")
+    world.swap(WIDE)
+    assert [(row["address"], row["mac"], row["names"]) for row in rows(await clients(world.state))] == [
+        ("10.2.0.1", None, ["often.test.", "rare.test."]),
+        ("10.2.0.2", "02:02:02:02:02:02", []),
+    ]
+
+
+async def test_the_list_has_a_limit_and_silent_clients_make_room():
+    world = World(WIDE)
+    sources = [f"10.2.{number >> 8}.{number & 255}" for number in range(CLIENTS + 1)]
+    for source in sources:
+        ask(world, source, "a.test")
+    assert len(rows(await clients(world.state))) == CLIENTS
+    world.exchange.clients.make_room()
+    ask(world, sources[-1], "a.test")
+    assert [row["address"] for row in rows(await clients(world.state))] == sources[CLIENTS // 2 :]
+
+
+async def test_a_draft_warns_if_it_frees_a_client_and_is_in_audit_mode():
+    world, address = World(WIDE), from_text("10.2.0.1")
+    made = await draft(world.state, address, None)
+    assert "frees the device from the policies of shop/web" in made.text
+    assert not made.writable
+    world.swap(f"{WIDE}---\n{made.text}")
+    assert world.policy.connections(world.endpoints.find(address)).audited
+    with pytest.raises(DnsproxyError, match="of its own already: default/client-10-2-0-1"):
+        await draft(world.state, address, "tv")
