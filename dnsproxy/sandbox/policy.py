@@ -46,8 +46,11 @@ def contribution(options: Options) -> Contribution:
     return Contribution((endpoint,), (*own, *policies), errors=tuple(notes))
 
 
-def read_policies(paths: Iterable[Path]) -> tuple[list[Statement], list[Problem]]:
+def read_policies(paths: Sequence[Path]) -> tuple[list[Statement], list[Problem]]:
     """Return the policies in files and folders, and notes on the parts that are not enforced."""
+    for path in paths:
+        if str(path) != "-" and not path.exists():
+            raise DocumentError.of(path, "does not exist; `dnsproxy exec --learn FILE` writes a first policy")
     selection = folder.named(paths, "read")
     problems: list[Problem] = []
     objects = documents.read_all(selection.texts, problems, selection.notes)

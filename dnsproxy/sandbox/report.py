@@ -53,9 +53,11 @@ class Report:
         """Return the content of `--report`."""
         reached: list[dict[str, Any]] = []
         refused: list[dict[str, Any]] = []
+        asked = set(map(_text, self._record.lookups))
         for name, lookup in self._record.lookups.items():
             row = {"type": "name", "name": _text(name), "count": lookup.queries}
             if lookup.refused:
+                row["incidental"] = self._is_by_product(_text(name), asked)
                 refused.append(row | {"reason": Refusal.POLICY.value, "allow": self._name_entry(name)})
             else:
                 reached.append(row)

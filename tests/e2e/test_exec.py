@@ -69,6 +69,8 @@ def test_each_refusal_is_reported_once_and_its_advice_works(host):
         "type": "connection", "address": WWW, "protocol": "tcp", "port": 443, "names": ["www.example.test"],
         "count": 1,
     }  # fmt: skip
+    incidental = {row["name"]: row["incidental"] for row in report["refused"] if row["type"] == "name"}
+    assert incidental == {"other.test": False, "other.test.lan.test": True}
     (host.home / "advice").write_text("\n".join(row["allow"] for row in report["refused"]))
     assert not host.probe(
         f"{allowed} --allow-file advice", {probe: result for probe, (_, result) in probes.items()}
