@@ -252,6 +252,9 @@ def _syntax_error(file: str, text: str, error: yaml.MarkedYAMLError) -> Problem:
     begun = _line_at(text, error.context_mark.index) if error.context_mark else ""
     context = f" ({error.context})" if error.context else ""
     message = placeholder(written + begun) or f"not YAML: {error.problem}{context}{_hint(error, written)}"
+    if (index := text.find("\xa0")) >= 0:  # from a web page; the parser stumbles some lines later
+        number = text.count("\n", 0, index) + 1
+        message += f"; line {number} has a no-break space (U+00A0), which YAML does not take for a space"
     return Problem(file, line, column, "", message)
 
 
@@ -261,6 +264,8 @@ def _line_at(text: str, index: int) -> str:
 
 
 def _hint(error: yaml.MarkedYAMLError, line: str) -> str:
+    if line.startswith("```"):
+        return ": remove the lines of the Markdown fence (```)"
     if "start any token" in (error.problem or ""):
         return ": indent with spaces, not tabs"
     if "alias" not in (error.context or ""):

@@ -118,6 +118,8 @@ def test_accepted(site, text, note):
         (cilium("toFQDNs: [{matchName: 'login.${SITE}'}]"), "variable was not replaced"),
         (cilium("toCIDR: [${NET}]"), "variable was not replaced"),
         (POLICY.replace("{app: app}", "{app: $(APP)}"), "variable was not replaced"),
+        (f"```yaml\n{POLICY}```\n", "Markdown fence"),
+        (POLICY.replace(": ", ":\xa0", 1), "line 1 has a no-break space"),
         (native("{{ .Values.host }}"), "was not rendered"),
         ("{{- if .Values.enabled }}\n" + POLICY + "{{- end }}\n", "was not rendered"),
         ("{{ if .Values.enabled }}\n" + POLICY, "was not rendered"),
