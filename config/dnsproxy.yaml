@@ -1,5 +1,5 @@
 # Every setting of dnsproxy, with its default and the reason for it. An empty file means the same.
-# docs/configuration.md explains the settings; `dnsproxy check --config FILE` finds faults.
+# docs/configuration.md explains the settings; `dnsproxy check --config FILE` finds errors.
 
 # Loopback only, so that no network is served by accident.
 listen: ["127.0.0.1:53", "[::1]:53"]
@@ -52,7 +52,7 @@ policy:
   strip_private: false
 
 cache:
-  # Answers that are kept, up to 40 MB. 0: every query goes to a server.
+  # Answers that are kept for all clients. 0: every query goes to a server.
   answers: 50000
   # Seconds that an answer may serve after its TTL while no server answers. 0: such queries fail.
   stale: 86400
@@ -60,7 +60,7 @@ cache:
   minimum_ttl: 3600
   # A longer TTL is shortened to this, also in the answer: some servers send 68 years.
   maximum_ttl: 604800
-  # Large services have hundreds of addresses for one name. 0: 4,096, the most that one answer can have.
+  # Large services have hundreds of addresses for one name. 0: the most that one answer can have.
   addresses_per_name: 1000
   # This limits the memory that one client can fill.
   names_per_endpoint: 100000
@@ -72,7 +72,7 @@ zombies:
   grace: 0
 
 sets:
-  # nft: change the firewall, or do not start. show: only print the changes. auto: nft if the rights allow it.
+  # nft: change the firewall, or do not start. show: only print the changes. auto: nft with CAP_NET_ADMIN, else show.
   backend: nft
   # The nftables table for the sets, as FAMILY NAME. inet is for IPv4 and IPv6.
   table: inet dnsproxy
@@ -89,7 +89,7 @@ firewall:
   host: false
   # With host: the users of upstream servers on this machine, such as [unbound]. Their DNS passes, so that there is no loop.
   resolver_users: []
-  # Whether nothing from the clients is forwarded until the daemon starts. Off: a broken daemon cuts off nobody.
+  # Whether clients connect nowhere until the daemon starts. Off: a broken daemon cuts off nobody.
   closed_at_boot: false
   # Refused packets a second that each endpoint may report. Further ones are refused without an event.
   log_rate: 5
@@ -101,7 +101,7 @@ kubernetes: null
 docker: null
 
 limits:
-  # Queries in flight. One client can take half of the places, never all. Further ones get SERVFAIL.
+  # Queries in flight. One endpoint can take at most half of what the others leave free. Further ones get SERVFAIL.
   queries: 16384
   # TCP connections, in all and from one client.
   tcp_connections: 1024

@@ -21,9 +21,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import yaml
+from admin_world import World
 from patience import PATIENCE
 
 from dnsproxy import config
+from dnsproxy.admin.metrics import Reader
+from dnsproxy.cli.root import cli
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.observe import querylog
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
@@ -91,6 +95,8 @@ def check(block: Block, file: str) -> None:
     """Check a YAML block as what it is: documents if it has kinds, else settings."""
     if "\nkind:" in block.text:
         load([(file, block.text)])
+    elif block.text.startswith("services:"):  # for compose
+        yaml.safe_load(block.text)
     else:
         config.read(block.text, file)
 
@@ -207,22 +213,31 @@ def test_the_map_names_every_page():
 # -- the first screen, and what the tables promise ------------------------------------------------------
 
 
-def test_the_readmes_first_screen_has_both_commands_and_a_policy():
+def test_the_readmes_first_screen_has_both_commands_and_the_guides():
     first = "\n".join((TREE / "README.md").read_text().splitlines()[:25])
     assert "make run" in first
     assert "make test" in first
-    assert "kind: EgressPolicy" in first
+    for guide in "exec", "router", "host", "containers", "kubernetes", "dyndns":
+        assert f"docs/{guide}.md" in first
+
+
+def test_the_reference_has_every_command_and_metric():
+    commands, metrics = ((TREE / "docs" / page).read_text() for page in ("commands.md", "metrics.md"))
+    for name, command in cli.commands.items():
+        assert command.hidden or f"`dnsproxy {name}" in commands
+    for metric in Reader(World().state, per_endpoint=True).collect():
+        assert re.search(f"`{metric.name.removeprefix('dnsproxy_')}(_total)?`", metrics), metric.name
 
 
 def test_exit_codes_in_the_manual_are_those_of_the_code():
-    manual = (TREE / "docs" / "operations.md").read_text()
+    manual = (TREE / "docs" / "commands.md").read_text()
     told = {int(code) for code in re.findall(r"^\| (\d) \|", manual, re.MULTILINE)}
     classes = [DnsproxyError, *DnsproxyError.__subclasses__()]
     assert told == {0, 2} | {each.exit_code for each in classes}
 
 
 def test_fields_of_events_in_the_manual_are_those_of_the_code():
-    manual = (TREE / "docs" / "operations.md").read_text()
+    manual = (TREE / "docs" / "metrics.md").read_text()
     client = b"\x7f\x00\x00\x01"
     for kind, sample in {
         "request": RequestEvent(0.0, "", client, stream=False, name=None, qtype=1, verdict=None),
@@ -236,7 +251,10 @@ def test_fields_of_events_in_the_manual_are_those_of_the_code():
 def test_messages_in_the_manual_are_those_of_the_code():
     source = "\n".join(path.read_text() for path in (TREE / "dnsproxy").rglob("*.py"))
     manual = (
-        (TREE / "docs" / "operations.md").read_text().partition("\n## Messages\n")[2].partition("\n## ")[0]
+        (TREE / "docs" / "troubleshooting.md")
+        .read_text()
+        .partition("\n## Messages\n")[2]
+        .partition("\n## ")[0]
     )
     told = [line.split("`")[1] for line in manual.splitlines() if line.startswith("| `")]
     assert len(told) > 10

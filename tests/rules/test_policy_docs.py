@@ -15,7 +15,10 @@ from dnsproxy.rules.pattern import match_name, match_pattern
 from dnsproxy.rules.policy import load
 from dnsproxy.wire.names import from_text
 
-TEXT = (Path(__file__).parents[2] / "docs/policy.md").read_text()
+TEXT = "\n".join(
+    (Path(__file__).parents[2] / "docs" / page).read_text() for page in ("policy.md", "cilium.md")
+)
+MORE = Path(__file__).with_name("wildcards.md").read_text()
 BLOCK = re.compile(r"^```yaml\n(.*?)^```\n(.*?)(?=^```yaml|\Z)", re.DOTALL | re.MULTILINE)
 EXAMPLES = [(match[1], match[2]) for match in BLOCK.finditer(TEXT)]
 PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}
@@ -39,7 +42,9 @@ def cells(line):
     )
 
 
-WILDCARDS = table(TEXT, "kind", "text", "name", "matches", "because")
+WILDCARDS = [
+    row for text in (TEXT, MORE) for row in table(text, "kind", "text", "name", "matches", "because")
+]
 
 
 @pytest.mark.parametrize(("kind", "text", "name", "matches"), [row[:4] for row in WILDCARDS])
@@ -50,7 +55,7 @@ def test_the_wildcard_table(kind, text, name, matches):
 
 
 def test_the_wildcard_table_is_found_whole():
-    assert len(WILDCARDS) == TEXT.count("\n| pattern | `") + TEXT.count("\n| name | `")
+    assert len(WILDCARDS) == len(re.findall(r"\n\| (pattern|name) \| `", TEXT + MORE))
     assert {row[3] for row in WILDCARDS} == {"yes", "no"}
 
 
