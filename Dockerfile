@@ -34,7 +34,7 @@ RUN apt-get update \
     && install -d -o dnsproxy -g dnsproxy -m 0755 /run/dnsproxy
 COPY --from=dependencies /opt/dnsproxy /opt/dnsproxy
 VOLUME /var/lib/dnsproxy
-ENV PATH=/opt/dnsproxy/sbin:/opt/dnsproxy/bin:$PATH PYTHONDONTWRITEBYTECODE=1
+ENV PATH=/opt/dnsproxy/sbin:/opt/dnsproxy/bin:$PATH PYTHONDONTWRITEBYTECODE=1 DNSPROXY_IMAGE=1
 USER 999:999
 HEALTHCHECK --interval=15s --timeout=10s --start-period=30s CMD ["dnsproxy", "health"]
 ENTRYPOINT ["dnsproxy"]

@@ -442,6 +442,8 @@ def _bypassed(case: Case, where: str, whose: str, reply: probes.DnsReply | str) 
 
 def sandbox(_: Case) -> Iterator[Finding]:
     """Try `dnsproxy exec`. The daemon does not need it, so a failure is a warning."""
+    if os.environ.get("DNSPROXY_IMAGE"):  # the daemon's container is confined on purpose
+        return
     if error := probes.sandbox_error():
         reason, *remedy = map(str.strip, error.splitlines())
         yield Finding(

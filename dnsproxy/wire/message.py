@@ -752,7 +752,7 @@ def reply(
 def with_addresses(query: bytes, end: int, addresses: Iterable[bytes]) -> bytes:
     """Return our own answer with those addresses that have the type of the query. No client keeps it."""
     empty, kind = reply(query, end, NOERROR), int.from_bytes(query[end - 4 : end])
-    size = {_A: 4, _AAAA: 16}.get(kind, 0)
+    size = _SIZES.get(kind, 0)
     head = b"\xc0\x0c" + query[end - 4 : end] + bytes(4) + size.to_bytes(2)  # the question, with TTL 0
     room = (SMALLEST - len(empty)) // (len(head) + size)
     records = [head + address for address in addresses if len(address) == size][:room]

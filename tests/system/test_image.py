@@ -71,7 +71,7 @@ def test_the_page_is_served(docker):
 
 
 def test_doctor_finds_nothing_missing(docker):
-    assert "not installed" not in docker("exec", "dnsproxy", "dnsproxy", "doctor")
+    assert not re.search("not installed|unconfined", docker("exec", "dnsproxy", "dnsproxy", "doctor"))
 
 
 def test_every_file_of_the_package_is_in_the_image(docker):
