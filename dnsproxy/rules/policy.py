@@ -23,6 +23,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
 from dnsproxy.errors import DocumentError, Problem, distinct
+from dnsproxy.rules import containers
 from dnsproxy.rules.compiled import combine
 from dnsproxy.rules.documents import EndpointDocument, Object, read_all
 from dnsproxy.rules.endpoints import (
@@ -526,7 +527,8 @@ class Policy:
     def lint(self, stated: Sequence[Statement]) -> list[Problem]:
         """Return notes on statements that have no effect, or a surprising one."""
         chosen = {statement for group in self._groups.values() for statement in group.statements}
-        notes = _selecting_nobody([each for each in stated if each not in chosen], self._groups)
+        of_files = (statement for statement in stated if statement.namespace != containers.SOURCE)
+        notes = _selecting_nobody([each for each in of_files if each not in chosen], self._groups)
         notes += _stray_stars(stated)
         doubtful = {statement: self._doubtful(statement) for statement in chosen}
         noted: set[Rule] = set()
