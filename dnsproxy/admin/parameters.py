@@ -21,6 +21,7 @@ from dnsproxy.rules.pattern import match_pattern
 if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
+_LABEL = "[-A-Za-z0-9_*]+"
 LONGEST = 86_400  # seconds of a grant; a name that is needed for longer belongs in a policy, for all to see
 
 
@@ -38,8 +39,7 @@ Pattern = Annotated[
         {
             "type": "string",
             "maxLength": 255,
-            "minLength": 1,
-            "examples": ["*.example.com"],
+            "pattern": rf"^(\.|{_LABEL}(\.{_LABEL})*\.?)$",
             "description": "names, as in a matchPattern: `*` inside a label, `**.` in front for whole labels",
         }
     ),

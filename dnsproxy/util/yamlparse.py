@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 MAX_DEPTH = 64  # levels; Kubernetes documents need about 15, and Python's recursion ends at 1,000
 MAX_ENTRIES = 250_000  # of lists, apart from ports: each may become a rule, which takes 1.5 KB
-MAX_VALUES = 1_500_000  # a Cilium rule with one name and its own port has ten
+MAX_VALUES = 1_500_000  # a Cilium rule with one name and its own port counts 14
 MAX_PROBLEMS = 100  # reported for one text or document
 _VALUE_LENGTH = 32  # a text counts once more for so many characters
 _LINE = 1 << 32
@@ -175,6 +175,7 @@ class _Parser:
         return values, Branch(place, False, tuple(nodes))
 
     def _mapping(self, place: int, depth: int) -> tuple[dict[str, Any], Node]:
+        self._budget.spend(1, 0, self._file, place)  # twice the memory of other values
         values: dict[str, Any] = {}
         children: list[Any] = []
         merged: list[tuple[dict[str, Any], Branch]] | None = None
@@ -200,6 +201,8 @@ class _Parser:
     def _key(self, event: Any, place: int, depth: int) -> str:  # noqa: ANN401 - any event
         if isinstance(event, yaml.ScalarEvent) and event.anchor is None:
             self._count_text(event.value, place)
+            if len(self._keys) > 1000:
+                self._keys.clear()
             return self._keys.setdefault(event.value, event.value)
         key, node = self._value(event, depth)
         if isinstance(node, Branch):  # YAML takes `{{ name }}` for a mapping with a mapping as its key

@@ -298,3 +298,9 @@ def test_a_long_list(site, rules, code, message):
     done = check_in_500_mb(site)
     assert done.returncode == code
     assert message in done.stdout + done.stderr
+
+
+@pytest.mark.deep
+def test_many_small_mappings(site):
+    site.write("app.yaml", f"ports: [{'{a: {b: {}}},' * 1_000_000}]")
+    assert check_in_500_mb(site).returncode == 3
