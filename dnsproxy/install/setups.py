@@ -85,7 +85,7 @@ def docker(machine: Machine, program: Sequence[str], upstream: Sequence[str]) ->
     setup.files[f"{UNITS}/dnsproxy.service.d/engine.conf"] = _fill("engine.conf", group=machine.engine_group)
     setup.notes.append("the service joins the group of the engine's socket, which is as powerful as root")
     setup.steps += [
-        "docker run --name job --dns 192.0.2.53 --label dnsproxy.watch=true IMAGE",
+        "docker run --name job --dns 192.0.2.53 --label audit-egress=true IMAGE",
         "dnsproxy learn docker/job   # while it runs",
     ]
     return setup

@@ -1,4 +1,4 @@
-# Records what each container with the label dnsproxy.watch does, and refuses nothing.
+# Records what each container with the label audit-egress does, and refuses nothing.
 # `dnsproxy learn docker/NAME` turns the record into a list of names.
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
@@ -7,5 +7,5 @@ spec:
   mode: audit
   endpointSelector:
     matchExpressions:
-    - {key: dnsproxy.watch, operator: Exists}
+    - {key: audit-egress, operator: Exists}
   allow: []
