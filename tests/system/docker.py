@@ -26,3 +26,30 @@ class Docker:
     def load(self, *archives):
         for archive in archives:
             self("load", "--input", archive, timeout=600)
+
+
+class Podman:
+    """Starts Podman's API service on its usual socket. Call it like the command."""
+
+    SOCKET = "/run/podman/podman.sock"
+    SETTINGS = """
+        [containers]
+        default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
+        [engine]
+        runtime = "runc"
+        cgroup_manager = "cgroupfs"
+        events_logger = "file"
+        [network]
+        network_backend = "netavark"
+    """
+
+    def __init__(self, box):
+        require("podman", "runc", "iptables", "/usr/lib/podman/netavark", "/usr/lib/podman/aardvark-dns")
+        self.box = box
+        box.write("/etc/containers/containers.conf", self.SETTINGS)
+        box.sh("mkdir -p /run/podman; podman ps")
+        box.start("podman", "podman", "system", "service", "--time=0", f"unix://{self.SOCKET}")
+        wait_for(lambda: box.succeeds("test", "-S", self.SOCKET), "Podman's socket")
+
+    def __call__(self, *arguments, **options):
+        return self.box.run("podman", *arguments, **options).stdout.strip()

@@ -1,0 +1,45 @@
+"""A filter before an engine's socket: `engine_proxy.py OURS ENGINE`. It passes what docs/containers.md lists.
+
+Events are late by the seconds in the file OURS.delay. Other requests are refused, and printed.
+"""
+
+import asyncio
+import re
+import sys
+import time
+from pathlib import Path
+
+import aiohttp
+from aiohttp import web
+
+GUIDE = (Path(__file__).parents[2] / "docs" / "containers.md").read_text()
+PATHS = re.findall("`(.*?)`", re.search(r"(?m)^`/version`.*", GUIDE)[0].replace("ID", r"[\w:]+"))
+
+
+async def forward(request):
+    ours, engine = sys.argv[1:]
+    if request.method != "GET" or not re.fullmatch("|".join(PATHS), request.path):
+        print("forbidden:", request.method, request.path, flush=True)
+        raise web.HTTPForbidden
+    session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(engine), timeout=aiohttp.ClientTimeout())
+    async with session, session.get(f"http://engine{request.path_qs}") as reply:
+        if request.path != "/events":
+            return web.Response(status=reply.status, body=await reply.read())
+        response = web.StreamResponse()
+        await response.prepare(request)
+        async for line in reply.content:
+            made = int(re.search(rb'"timeNano":(\d+)', line)[1]) / 1e9
+            await asyncio.sleep(made + delay(ours) - time.time())
+            await response.write(line)
+        return response
+
+
+def delay(socket):
+    path = Path(f"{socket}.delay")
+    return float(path.read_text() or 0) if path.exists() else 0
+
+
+if __name__ == "__main__":
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", forward)
+    web.run_app(app, path=sys.argv[1], shutdown_timeout=0.1)

@@ -1,0 +1,233 @@
+"""Labels as policies under a real Docker and a real Podman, behind a filter that passes only some GETs."""
+
+import json
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from system.box import Box, require, wait_for
+from system.containers import FILTER, Host, fetch
+from system.image import BUSYBOX
+from system.internet import BAD, DNS, GOOD, HOST
+
+ALLOW = "--label=dnsproxy.allow=good.example:80"
+NET = "--network=net"
+TARGETS = "good.example", "bad.example", BAD
+RESTRICTED, FREE, CLOSED = ["ok", "denied", "refused"], ["ok"] * 3, ["denied", "denied", "refused"]
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory):
+    with Box(tmp_path_factory.mktemp("docker")) as first, Box(tmp_path_factory.mktemp("podman")) as second:
+        hosts = {"docker": Host(first, "docker"), "podman": Host(second, "podman")}
+        for host in hosts.values():
+            host.engine("network", "create", "net")
+        yield hosts
+
+
+@pytest.fixture(params=["docker", "podman"])
+def host(hosts, request):
+    host = hosts[request.param]
+    yield host
+    host.box.sh(f"rm -f {FILTER}.delay; {host.kind} ps -aq | xargs -r {host.kind} rm -f")
+    wait_for(lambda: host.status()["endpoints"] == 1, "the end of all endpoints", 30)
+    assert "forbidden" not in host.box.log("filter")
+    assert "Traceback" not in host.box.log("dnsproxy")
+
+
+docker_only = pytest.mark.parametrize("host", ["docker"], indirect=True)
+
+
+def test_a_label_restricts_its_container_alone_and_neighbours_and_published_ports_work(host):
+    host.serve("app", ALLOW, NET, "--publish=8080:80")
+    host.serve("db", NET)
+    assert host.fetch("db", *TARGETS, "app") == [*FREE, "ok"]
+    assert host.fetch("app", GOOD, *TARGETS, "db") == ["refused", *RESTRICTED, "ok"]
+    assert host.fetch("app", "secret.example") == ["denied"]
+    assert "secret" not in host.box.log("internet-dns").lower()
+    assert host.box.sh(f"ip netns exec internet curl -sm 30 {HOST}:8080") == "ok\n"
+    assert (host.status()["state"], host.status()["problems"]) == ("enforcing", [])
+    assert "bad.example:80/TCP # add it to the label" in host.dnsproxy("why", "bad.example:80", "-e", "app")
+
+    host.engine("network", "create", "second")
+    host.serve("cache", "--network=second")
+    host.engine("network", "connect", "second", "app")
+    host.engine("rename", "app", "Web_1")
+    wait_for(lambda: host.fetch("Web_1", "cache", "db") == ["ok", "ok"], "both networks", 30)
+    assert host.fetch("Web_1", *TARGETS) == RESTRICTED
+    wait_for(lambda: "docker/Web_1" in host.dnsproxy("endpoints", "list"), "the new name", 30)
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_30_containers_are_governed_from_their_first_packet(host, late):
+    host.box.write(f"{FILTER}.delay", "0.3" if late else "0")
+    subnet = f"10.9.{int(late)}"
+    host.engine("network", "create", f"--subnet={subnet}.0/24", f"new{late}")
+    options = "--rm", f"--network=new{late}"
+    if host.kind == "podman":  # it stops its DNS server with the last container, and races with the next one
+        host.serve("idle", options[1])
+        # Its bridge takes the lowest MAC address of its ports, and each change cuts off running containers.
+        bridge = host.engine("network", "inspect", "--format={{.NetworkInterface}}", f"new{late}")
+        host.box.sh(f"ip link set {bridge} address 02:00:00:00:00:01")
+
+    def first_act(number):
+        address = f"--ip={subnet}.{10 + number}"
+        if late:
+            everything = "--label=dnsproxy.allow=*,0.0.0.0/0"
+            assert host.run(fetch("bad.example"), *options, address, everything) == "ok"
+        both = f"({fetch(BAD)}) >/tmp/bad & {fetch('good.example')}; wait; cat /tmp/bad"
+        return host.run(both, *options, address, ALLOW).split()
+
+    with ThreadPoolExecutor(5) as pool:
+        assert list(pool.map(first_act, range(30))) == [["ok", "refused"]] * 30
+
+
+@docker_only
+def test_ipv6_and_a_bridge_with_a_name_of_its_own(host):
+    host.box.sh("ip address add fd01::1 dev lo; ip address add fd01::2 dev lo; busybox httpd -h /run/www")
+    name = "--opt=com.docker.network.bridge.name=apps"
+    host.engine("network", "create", "--ipv6", "--subnet=fd02::/64", name, "dual")
+    wait_for(lambda: '"apps"' in host.box.sh("nft list table inet dnsproxy"), "the bridge", 30)
+    host.serve("app", "--network=dual", f"{ALLOW} [fd01::1]:80")
+    wait_for(lambda: host.fetch("app", "[fd01::1]") == ["ok"], "the gateway's address", 30)
+    assert host.fetch("app", "[fd01::2]", *TARGETS) == ["refused", *RESTRICTED]
+
+
+def test_a_crash_loop_leaves_nothing(host):
+    def kernel():
+        return set(
+            re.findall(r"(?:chain|set|map) \S+|10\.9\.9\.\d+", host.box.sh("nft list table inet dnsproxy"))
+        )
+
+    host.engine("network", "create", "--subnet=10.9.9.0/24", "loop")
+    before = kernel()
+    script = f"{fetch(*TARGETS)}; exit 1"
+    host.run(script, "--detach", "--name=crash", "--restart=on-failure:3", "--network=loop", ALLOW)
+    wait_for(lambda: host.engine("logs", "crash").split() == RESTRICTED * 4, "four runs", 60)
+    assert kernel() - before
+    host.engine("rm", "--force", "crash")
+    wait_for(lambda: kernel() <= before, "an empty table", 30)
+    assert [host.status()[key] for key in ("endpoints", "selectors", "names", "zombies")] == [1, 0, 0, 0]
+
+
+def test_an_image_cannot_write_its_policy_and_an_error_closes(host):
+    host.box.write("/run/own/Dockerfile", f"FROM {BUSYBOX}\nLABEL dnsproxy.allow=* dnsproxy.mode=audit")
+    host.engine("build", "--tag=localhost/own", "/run/own")
+    assert host.run(fetch(*TARGETS), "--name=own", image="localhost/own").split() == CLOSED
+    host.reports("docker/own: dnsproxy.allow: may come from the image")
+    assert host.run(fetch(*TARGETS), ALLOW, image="localhost/own").split() == RESTRICTED
+    assert host.run(fetch(*TARGETS), "--name=typo", f"{ALLOW},x.example:99999").split() == CLOSED
+    host.reports("docker/typo: dnsproxy.allow: 'x.example:99999'")
+
+
+@docker_only
+def test_a_file_selects_a_service_that_compose_has_built_but_not_its_image(host):
+    require("docker-compose")
+    policy = """{apiVersion: dnsproxy/v1, kind: EgressPolicy, metadata: {name: web, namespace: docker}, spec:
+        {endpointSelector: {matchLabels: {com.docker.compose.service: web}}, allow: ["good.example:80"]}}"""
+    host.box.write("/etc/dnsproxy/policies.d/web.yaml", policy)
+    host.dnsproxy("reload")
+    dockerfile = f"FROM {BUSYBOX}\nLABEL dnsproxy.allow=* com.docker.compose.service=web\nSTOPSIGNAL KILL"
+    host.box.write("/run/shop/Dockerfile", dockerfile)
+    host.box.write("/run/shop/compose.yaml", "services: {web: {build: .}}")
+    host.box.sh("cd /run/shop; docker-compose up --detach")
+    assert host.fetch("shop-web-1", *TARGETS) == RESTRICTED
+    assert host.run(fetch(*TARGETS), image="shop-web").split() == CLOSED
+    host.box.sh("rm /etc/dnsproxy/policies.d/web.yaml; dnsproxy reload")
+
+
+@docker_only
+def test_a_build_step_goes_on_as_before(host):
+    host.box.write("/run/build/Dockerfile", f"FROM {BUSYBOX}\nRUN timeout 30 wget -O /got http://bad.example")
+    host.box.sh("DOCKER_BUILDKIT=1 /usr/bin/docker build --tag=built /run/build")  # this one needs no buildx
+    assert host.run("cat /got", image="built") == "ok"
+
+
+@docker_only
+def test_learn_prints_a_label_that_works_after_the_container_has_ended(host):
+    assert host.run(fetch(*TARGETS), "--name=job", ALLOW, "--label=dnsproxy.mode=audit").split() == FREE
+    label = wait_for(lambda: re.search(r'allow: (".*/TCP")', host.dnsproxy("learn", "job")), "the label", 30)[
+        1
+    ]
+    assert label == '"good.example:80, bad.example:80/TCP"'
+    script = fetch(*TARGETS, "other.example")
+    assert host.run(script, f"--label=dnsproxy.allow={json.loads(label)}").split() == [*FREE, "denied"]
+
+
+@docker_only
+def test_a_container_whose_queries_come_from_the_host_is_named(host):
+    # With a server on loopback, every Docker asks from the host, as Docker 28 does with any server.
+    host.box.write("/etc/resolv.conf", "nameserver 127.0.0.53\n")
+    try:
+        host.serve("right", ALLOW, NET, "--dns=192.0.2.53")
+        host.serve("free", NET)
+        host.serve("lacks", ALLOW, NET)
+        assert host.fetch("right", *TARGETS, "free") == [*RESTRICTED, "ok"]
+        host.reports(message := "docker/lacks has Docker ask DNS from the host")
+        assert len(host.status()["problems"]) == 1
+        for command in ("status", "doctor", "why lacks", "why good.example -e lacks"):
+            assert message in host.dnsproxy(*command.split())
+    finally:
+        host.box.write("/etc/resolv.conf", f"nameserver {DNS}\n")
+
+
+def test_host_shared_and_macvlan_networks_are_not_called_enforced(host):
+    host.engine("network", "create", "--driver=macvlan", "--opt=parent=uplink", "--subnet=10.8.0.0/24", "lan")
+    host.serve("owner", ALLOW)
+    for name, network, message in (
+        ("onhost", "host", "shares the network of the host"),
+        ("beside", "container:owner", "shares the network of owner"),
+        ("onlan", "lan", "is not restricted in the network lan (macvlan)"),
+    ):
+        options = f"--name={name}", f"--network={network}", "--label=dnsproxy.allow=", "--stop-signal=KILL"
+        host.run("exec sleep 999", "--detach", *options)
+        host.reports(f"docker/{name} {message}")
+    assert host.status()["state"] == "not enforcing"
+    assert (host.fetch("onhost", *TARGETS), host.fetch("beside", *TARGETS)) == (FREE, RESTRICTED)
+    assert "bad.example is denied to docker/owner" in host.dnsproxy("why", "bad.example", "-e", "owner")
+    host.engine("rm", "--force", "beside")
+
+
+@docker_only
+def test_the_last_state_stays_while_the_engine_is_away_also_over_a_restart(host):
+    host.serve("app", ALLOW)
+    host.serve("free")
+    assert host.fetch("free", *TARGETS) == FREE
+    host.box.stop("filter", "KILL")
+    host.box.stop("dnsproxy", "KILL")
+    host.start_daemon()
+    host.reports("the last state stays in force: cannot reach the engine")
+    assert (host.fetch("app", *TARGETS), host.fetch("free", *TARGETS)) == (RESTRICTED, FREE)
+
+    host.box.stop(
+        "dnsproxy"
+    )  # the kernel alone keeps a newcomer from the freedom of the address's last owner
+    address = host.engine("exec", "free", "hostname", "-i")
+    host.engine("rm", "--force", "free")
+    host.serve("next", ALLOW)
+    assert host.engine("exec", "next", "sh", "-c", f"timeout 1 wget -qO- {BAD}; hostname -i") == address
+
+    host.start_filter()
+    host.start_daemon()
+    assert host.fetch("next", *TARGETS) == RESTRICTED
+    host.box.stop("dockerd")
+    host.reports("the last state stays in force")
+    host.engine.start()
+    assert host.run(fetch(*TARGETS), ALLOW).split() == host.fetch("app", *TARGETS) == RESTRICTED
+    wait_for(lambda: not host.status()["problems"], "the end of the outage", 30)
+
+
+@docker_only
+def test_with_unknown_allow_a_dead_daemon_blocks_no_new_container(host):
+    def restart(edit):
+        host.box.run("sed", "-i", edit, "/etc/dnsproxy/dnsproxy.yaml")
+        host.start_daemon()
+
+    host.box.stop("dnsproxy")
+    restart('s/"host":/unknown: allow, &/')
+    host.serve("app", ALLOW)
+    wait_for(lambda: host.fetch("app", *TARGETS) == RESTRICTED, "the policy", 30)
+    host.box.stop("dnsproxy")
+    host.engine("rm", "--force", "app")
+    assert host.run(fetch(*TARGETS)).split() == FREE
+    restart("s/unknown: allow,//")
