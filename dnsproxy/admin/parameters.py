@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -117,12 +118,25 @@ class OfDraft(Parameters):
     endpoint: _Client
 
 
-class OfClient(Parameters):
-    """A client that is to get an endpoint of its own."""
+_DEVICE = "^[a-z0-9]([-a-z0-9]{0,48}[a-z0-9])?$"
 
-    address: Annotated[str, Field(max_length=64, description="its IP address")]
+
+def _device(text: object) -> str:
+    if not re.fullmatch(_DEVICE, str(text)):
+        raise ValueError("expected up to 50 lower-case letters and digits, with hyphens between them")
+    return str(text)
+
+
+class OfClient(Parameters):
+    """A client that is to get an endpoint of its own, by its IP address; and the name of that endpoint."""
+
+    address: Annotated[
+        str,
+        Field(max_length=64),
+        WithJsonSchema({"anyOf": [{"type": "string", "format": family} for family in ("ipv4", "ipv6")]}),
+    ]
     name: Annotated[
-        str, Field(pattern=r"^[a-z0-9]([-a-z0-9]{0,48}[a-z0-9])?$", description="of the new endpoint")
+        str, PlainValidator(_device), WithJsonSchema({"type": "string", "pattern": _DEVICE})
     ] | None = None  # fmt: skip
 
 

@@ -90,6 +90,10 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
     gateway.admin("POST", "/v1/reload")
     for namespace, name in (gateway.client, "www.shut.test"), (gateway.other, "www.open.test"):
         assert ask(namespace, name)
+    # All but the first few come from the packet cache, and count too.
+    gateway.other.run("dig", "@10.1.0.1", "+nocookie", *["www.open.test"] * 5, *["www.shut.test"] * 9)
+    listed = {client["address"]: client["names"] for client in gateway.admin("GET", "/v1/clients")}
+    assert listed["10.2.0.5"] == ["www.shut.test.", "www.open.test."]
     mac = gateway.client.run("ip", "-brief", "link", "show", "router").stdout.split()[2]
     with chromium(gateway) as browser:
         page = log_in(gateway, browser)
@@ -125,6 +129,14 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
         page.mouse.move(0, 0)
         refusal(page, "audit mode: it passed").get_by_role("button", name="Allow").click()
         page.get_by_role("status").filter(has_text="Warning: in force, not stored").wait_for()
+
+        read_only = {"file": "/etc/a.yaml", "text": "a draft", "writable": False}
+        page.route(re.compile("/v1/clients/draft"), lambda route: route.fulfill(json=read_only))
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        page.locator("#clients li").filter(has_text="10.2.0.5").get_by_role("button").click()
+        page.get_by_role("button", name="Copy").click()
+        page.get_by_role("status").filter(has_text="Save it as /etc/a.yaml").wait_for()
+        assert page.evaluate("navigator.clipboard.readText()") == "a draft"
         assert page.context.faults == []
 
 
