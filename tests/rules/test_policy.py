@@ -871,7 +871,7 @@ def test_all_that_packets_make_a_policy_remember_has_one_bound():
         assert choose.choice(views).verdict(name).allowed
         assert world.view("ep1", server=f"192.0.2.{number % 250}").verdict(name).allowed
         assert memory.count <= 50
-        assert sum(map(len, memory._filled)) == memory.count
+        assert sum(map(len, memory._filled.values())) == memory.count
         assert sum(len(view.verdicts) for view in views) <= 50
     made = [scope._made for scope in world.policy._scopes.values() if scope._made]
     made += [group._made for group in world.policy._groups.values() if group._made]
