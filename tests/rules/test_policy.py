@@ -876,7 +876,7 @@ def test_all_that_packets_make_a_policy_remember_has_one_bound():
     made = [scope._made for scope in world.policy._scopes.values() if scope._made]
     made += [group._made for group in world.policy._groups.values() if group._made]
     assert made != []
-    assert all(any(each is filled for filled in memory._filled) for each in made)
+    assert all(any(each is filled for filled in memory._filled.values()) for each in made)
     assert views[0].verdicts == {} or len(views[0].verdicts) < 50
     assert before.allowed
     kept = [each for each in gc.get_objects() if isinstance(each, type(before))]
