@@ -165,12 +165,11 @@ class NodeAgent:
 
     async def _update_draft(self) -> None:
         due, self._due = self._due, set()
+        # Before any await: a pod must not be newer than the policies, nor its address newer than the links.
+        listed = list(self.cluster.local_pods.objects.values())
         try:
             if "policies" in due:
                 await self._read_policies()
-            listed = list(
-                self.cluster.local_pods.objects.values()
-            )  # first: an address in the API has its link
             if "node" in due:
                 self._survey = await asyncio.to_thread(node.survey, self._settings.cni_cache)
             if "selection" in due:
@@ -216,6 +215,7 @@ class NodeAgent:
             statements = tuple(statement for policy in selecting for statement in policy.statements)
         self._selecting = selecting
         filled, self._named = groups_of(statements)
+        filled.update(self._resolver.undecided(self._named))
         self._resolver.use(
             filled, self._survey.addresses, (address for entry in placed for address in entry.links)
         )

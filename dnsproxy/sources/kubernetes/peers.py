@@ -241,6 +241,16 @@ class Resolver:
         for version in (4, 6):
             yield from collapse_addresses(network for network in networks if network.version == version)
 
+    def undecided(self, groups: Iterable[Group]) -> Iterator[Group]:
+        """Yield the groups that may select the DNS pods by a label which their Service does not tell."""
+        servers = [self._labels(dns.namespace, dns.selector) for dns in self._cluster.dns_services()]
+        for group in groups:
+            if isinstance(selection := self._groups.selections[group], Pods):
+                for labels in servers:
+                    known = tuple(term for term in selection.terms if term.key in labels)
+                    if known != selection.terms and matches(known, labels):
+                        yield group
+
     def find_dns(self, groups: Iterable[Group]) -> bool:
         """Mark the groups that have the cluster's DNS server; tell whether a mark has changed."""
         services = list(self._cluster.dns_services())

@@ -52,6 +52,10 @@ class Policy:
         """What its errors lead to."""
         if self.in_force is not self.latest:
             return f"generation {self.in_force.generation} stays in force"
+        if not self.statements:
+            return "it restricts no pod"
+        if any(statement.denials for statement in self.statements):
+            return "it denies everything to the pods that it selects"
         return "it allows nothing to the pods that it selects"
 
 
@@ -186,7 +190,10 @@ def _closing(document: Document) -> Iterator[Statement]:
         switch = rule.get("enableDefaultDeny")
         default_deny = switch.get("egress") if isinstance(switch, dict) else None
         if default_deny is None:
-            default_deny = native or "egress" in rule
+            # A rule without any direction has a misspelt or misplaced one.
+            default_deny = (
+                native or "egress" in rule or rule.keys().isdisjoint(("ingress", "ingressDeny", "egressDeny"))
+            )
         if "nodeSelector" in rule or not (default_deny or rule.get("egressDeny")):
             continue
         selector = Selector()

@@ -78,6 +78,7 @@ class World:
     @property
     def force(self):
         filled, named = groups_of(self.read.statements)
+        filled.update(self.resolver.undecided(named))
         self.resolver.use(filled, frozenset([address("172.17.0.1")]), [self.local_pod])
         self.resolver.find_dns(named)
         table = EndpointTable([CLIENT, SIBLING, STRANGER], HOST)
@@ -182,7 +183,26 @@ def test_a_rule_without_ports_allows_queries_if_it_has_the_dns_server(peers, all
     assert view.verdict(names.from_text("a.example")).allowed is allowed
 
 
+@pytest.mark.parametrize(("label", "watched"), [("k8s-app: kube-dns", False), ("app: coredns", True)])
+def test_dns_pods_are_watched_for_a_label_that_their_service_does_not_tell(label, watched):
+    peers = f"toEndpoints: [{{matchLabels: {{io.kubernetes.pod.namespace: kube-system, {label}}}}}]"
+    ports = "toPorts: [{ports: [{port: '53'}], rules: {dns: [{matchPattern: '*'}]}}]"
+    world = World(f"egress: [{{{peers}, {ports}}}]")
+    world.pod("kube-system/dns", "10.244.2.2", {"k8s-app": "kube-dns", "app": "coredns"})
+    assert world.force.policy.view(CLIENT).verdict(names.from_text("a.example")).allowed
+    assert (world.cluster.pods in world.resolver.watches()) is watched
+
+
+@pytest.mark.parametrize(
+    ("direction", "told"),
+    [("ingress", "restricts no pod"), ("egress", "allows nothing"), ("egressDeny", "denies everything")],
+)
+def test_the_event_tells_what_an_error_leads_to(direction, told):
+    assert told in World(f"odd: 1, {direction}: [{{}}]").read.consequence
+
+
 BROKEN = {
+    "egres": ("egres: [{toEntities: [world]}]",),
     "unknown key": ("egress: [{toEntities: [world], toPort: []}]",),
     "remove `set`": ("allow: [8.8.8.8, {name: a.example, set: '4#inet#filter#admins'}]", "EgressPolicy"),
     "bytes": (f"allow: {[f'{number:060}.example' for number in range(5000)]}", "EgressPolicy"),
