@@ -171,6 +171,8 @@ class Case:
             *new_policy(finding, state.plan.policy, endpoint),
             *self._evidence(),
         ]
+        if explained.allowed is False and self._may_hide_a_pod():
+            evidence.append("unless   a rule opens the pod behind this Service: connect once, then ask again")
         if private and self._reply and not self._reply.addresses:
             evidence.append(
                 "stripped from the answer; to pass it and open nothing, add the zone to dns.unfiltered"
@@ -179,6 +181,12 @@ class Case:
             f"beside   {found.problem}" for found in obstacles if found.problem not in finding.answer
         ]
         return await self._with_suspects(for_label(finding), evidence)
+
+    def _may_hide_a_pod(self) -> bool:
+        """Tell whether the target is a Service whose backend no connection has shown yet."""
+        if self._endpoint.source != "kubernetes" or self._tried or self._translated or not self._address:
+            return False
+        return bool(self._name) and plain(self._name).endswith(f".svc.{self._state.cluster_domain()}")
 
     def _interception(self) -> Finding | None:
         """Return the finding for port 53 of an address, where the proxy decides."""
@@ -257,9 +265,11 @@ class Case:
         """Return the interface that has the address and all sources of the client on its link, or "".
 
         They need no router then, and our firewall lets them pass. A refused connection proves the contrary.
+        Pods are judged also on one bridge.
         """
         if (
             not self._address
+            or self._endpoint.source == "kubernetes"
             or self._tried
             or self._translated
             or not self._state.plan.governs(self._endpoint)

@@ -157,6 +157,9 @@ class State:
         self.faults: Callable[[], Mapping[str, str]] = lambda: files.faults
         self.reloaded: Callable[[], tuple[bool, float]] = lambda: (files.succeeded, files.ended_at)
         self.folder: Callable[[], Path] = lambda: files.config.policy.directory
+        self.cluster_domain: Callable[[], str] = lambda: (
+            files.config.kubernetes.domain if files.config.kubernetes else "cluster.local"
+        )
         self.domains: Callable[[], Sync | None] = lambda: daemon.domains.sync
         self.store: Callable[[], Mapping[str, Any] | None] = (
             daemon.keeper.status if daemon.keeper else lambda: None

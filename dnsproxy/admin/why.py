@@ -26,6 +26,7 @@ from dnsproxy.observe.causes import (
     read_client,
     read_target,
 )
+from dnsproxy.observe.workloads import full_name
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses
 
@@ -66,7 +67,10 @@ async def why(state: State, text: str = "", client: str = "") -> WhyRow:
     if text and who is None:
         return await _search(state, read_target(text))
     if text and client and who is not None:
-        return _row(*await Case(state, state.plan.places[who.key], read_target(text)).explain())
+        target = read_target(text)
+        if who.source == "kubernetes" and target.name and not text.endswith("."):
+            target = target._replace(name=full_name(target.name, who.namespace, state.cluster_domain()))
+        return _row(*await Case(state, state.plan.places[who.key], target).explain())
     last = await _last_refusal(state, who)
     stranger = next(_strangers(state), None) if who is None else None
     if stranger and (last is None or stranger.refused[0] > refusals_of(state, last[0].key)[0].last):

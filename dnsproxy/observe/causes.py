@@ -209,7 +209,8 @@ def _stray(policy: Policy, table: EndpointTable, endpoint: Endpoint, name: bytes
     """Return the rule that would allow a name if it was in the namespace of the endpoint."""
     for number in policy.index.match(name):
         for statement, (grant, *_) in policy.index.grants[number].items():
-            if statement.namespace not in (None, endpoint.namespace):
+            # In a cluster, that is another tenant's policy, and moving it would free their pods.
+            if statement.source != "kubernetes" and statement.namespace not in (None, endpoint.namespace):
                 moved = replace(endpoint, namespace=statement.namespace)
                 if statement.selects(moved, labels_of(moved), table.host):
                     return rule_place(grant.rule)

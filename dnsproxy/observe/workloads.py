@@ -1,4 +1,4 @@
-"""A learned policy for a pod: it selects the pod's workload, and goes through `kubectl apply`."""
+"""Pods in `why` and `learn`: short names of Services, and a policy that selects the pod's workload."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.rules.documents import CLUSTER_VERSION
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint
@@ -18,6 +19,14 @@ _UNSTABLE: Final = re.compile(
     r"(.*/)?(.*pod-template-(hash|generation)|controller-(revision-hash|uid)|job-(name|completion-index)"
     r"|pod-(name|index)|version|chart)|io\.cilium\.k8s\..*|topology\.kubernetes\.io/.*"
 ).fullmatch
+
+
+def full_name(name: bytes, namespace: str, domain: str) -> bytes:
+    """Complete the wire names `db` and `db.shop.svc`, as an EgressPolicy does."""
+    text = names.to_text(name).removesuffix(".")
+    if text and "." not in text:
+        text = f"{text}.{namespace}.svc"
+    return names.from_text(f"{text}.{domain}") if text.endswith(".svc") else name
 
 
 def selector(pod: Endpoint) -> dict[str, str]:

@@ -219,6 +219,7 @@ class NodeAgent:
         self._resolver.use(
             filled, self._survey.addresses, (address for entry in placed for address in entry.links)
         )
+        known_gaps = self._draft.gaps
         self._draft = Contribution(
             tuple(endpoint for endpoint in pods if endpoint.prefixes),
             statements,
@@ -235,6 +236,9 @@ class NodeAgent:
                 for error in policy.errors
             ),
         )
+        for gap in self._draft.gaps:
+            if gap not in known_gaps:
+                log.warning("not enforcing", reason=gap)
 
     def _endpoint(self, placed: Placed) -> Endpoint:
         pod, name = placed.pod, placed.pod.name

@@ -1,0 +1,49 @@
+"""Where `why` answers otherwise for a pod than for a machine."""
+
+import pytest
+from admin_world import CI, POLICY, World
+
+from dnsproxy.admin.why import why
+
+SERVICE = "db.default.svc.cluster.local"
+
+
+@pytest.fixture
+async def world():
+    world = World(POLICY.replace("git.example.net", SERVICE))
+    object.__setattr__(world.endpoints.named(CI), "source", "kubernetes")
+    world.plan.governs = lambda endpoint: endpoint.key == CI
+    world.state.cluster_domain = lambda: "cluster.local"
+    async with world.writing():
+        yield world
+
+
+async def test_a_pod_on_the_same_bridge_is_closed(world):
+    world.links = {"10.1.0.5": "cni0", "10.1.0.9": "cni0"}
+    assert "is closed to default/ci" in (await why(world.state, "10.1.0.9:80", CI)).answer
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("web", "web.default.svc.cluster.local"),
+        ("web.shop.svc:80", "web.shop.svc.cluster.local"),
+        ("web.", "web"),
+    ],
+)
+async def test_a_short_name_means_what_it_means_in_a_policy(world, typed, meant):
+    assert (await why(world.state, typed, CI)).answer.startswith(f"{meant} is denied")
+
+
+async def test_an_unknown_backend_is_admitted(world):
+    world.learn(CI, SERVICE, "10.96.0.7")
+    assert "the pod behind this Service" in str((await why(world.state, "10.96.0.7:80", CI)).evidence)
+
+
+async def test_the_advice_is_never_to_move_the_policy_of_another_tenant():
+    world = World(POLICY.replace("matchLabels: {app: web}", ""))
+    async with world.writing():
+        assert "another namespace" in (await why(world.state, "a.example.org", CI)).answer
+        for statement in world.plan.policy.statements:
+            object.__setattr__(statement, "source", "kubernetes")
+        assert "another namespace" not in (await why(world.state, "a.example.org", CI)).answer
