@@ -89,8 +89,11 @@ async def draft(state: State, address: bytes, name: str | None) -> DraftRow:
         raise DnsproxyError(f"{text} has an endpoint of its own already: {owner.key}")
     if key in table.claims or await asyncio.to_thread(os.path.lexists, file):
         raise DnsproxyError(f"the name {name} is taken: choose another")
-    neighbour = (await asyncio.to_thread(state.neighbours)).get(address)
-    field, value = ("macs", neighbour.mac.hex(":")) if neighbour else ("addresses", text)
+    neighbours = await asyncio.to_thread(state.neighbours)
+    mac = neighbours[address].mac if address in neighbours else b""
+    # A MAC address counts first. If clients share one, as behind a repeater, it would free the others too.
+    owners = {table.find(other) for other, neighbour in neighbours.items() if neighbour.mac == mac}
+    field, value = ("macs", mac.hex(":")) if mac and owners <= {owner, None} else ("addresses", text)
     document = DRAFT.format(name=name, key=field, value=json.dumps(value))
     if owner is not None and not freedom(state.plan.policy, owner):
         document = f"# Caution: this frees the device from the policies of {owner.key}.\n{document}"

@@ -54,3 +54,12 @@ async def test_a_draft_warns_if_it_frees_a_client_and_is_in_audit_mode():
     assert world.policy.connections(world.endpoints.find(address)).audited
     with pytest.raises(DnsproxyError, match="of its own already: default/client-10-2-0-1"):
         await draft(world.state, address, "tv")
+
+
+@pytest.mark.parametrize(("sibling", "key"), [("10.2.0.2", "macs:"), ("10.1.0.5", "addresses:")])
+async def test_a_draft_takes_no_mac_address_that_another_endpoint_uses(sibling, key):
+    world, address = World(WIDE), from_text("10.2.0.1")
+    world.state.neighbours = lambda: dict.fromkeys(
+        (address, from_text(sibling)), Neighbour(b"\2" * 6, 1.0, True)
+    )
+    assert key in (await draft(world.state, address, None)).text
