@@ -7,7 +7,7 @@ import time
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.daemon import firewall
+from dnsproxy.daemon import boot, firewall
 from dnsproxy.errors import DnsproxyError, NetworkError
 from dnsproxy.kube import credentials
 from dnsproxy.kube.client import ApiError, Client, Resource
@@ -28,8 +28,9 @@ def clean_node(config: Config) -> None:
             break
         except NetworkError:  # it still has the table
             time.sleep(0.05)
-    for path in config.state.directory.glob(f"{FILE}*") if config.state.directory else ():
-        path.unlink(missing_ok=True)
+    if folder := config.state.directory:
+        for path in (*folder.glob(f"{FILE}*"), folder / boot.FILE):
+            path.unlink(missing_ok=True)
 
 
 async def end_agents(agents: str, cleanup: str) -> None:
