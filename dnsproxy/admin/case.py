@@ -171,8 +171,6 @@ class Case:
             *new_policy(finding, state.plan.policy, endpoint),
             *self._evidence(),
         ]
-        if explained.allowed is False and self._may_hide_a_pod():
-            evidence.append("unless   a rule opens the pod behind this Service: connect once, then ask again")
         if private and self._reply and not self._reply.addresses:
             evidence.append(
                 "stripped from the answer; to pass it and open nothing, add the zone to dns.unfiltered"
@@ -181,12 +179,6 @@ class Case:
             f"beside   {found.problem}" for found in obstacles if found.problem not in finding.answer
         ]
         return await self._with_suspects(for_label(finding), evidence)
-
-    def _may_hide_a_pod(self) -> bool:
-        """Tell whether the target is a Service whose backend no connection has shown yet."""
-        if self._endpoint.source != "kubernetes" or self._tried or self._translated or not self._address:
-            return False
-        return bool(self._name) and plain(self._name).endswith(f".svc.{self._state.cluster_domain()}")
 
     def _interception(self) -> Finding | None:
         """Return the finding for port 53 of an address, where the proxy decides."""
@@ -205,7 +197,7 @@ class Case:
             return judge.facts_of(decision, own, self._port), []
         self._port = judge.in_family(self._port, version_of(self._address))
         original = Destination(self._address, self._port)
-        self._translated = await state.surroundings.translation(original)
+        self._translated = await state.surroundings.translation(original) or state.backend(original)
         final = self._translated or original
         flow = Flow(original, self._translated, local=table.find(final.address) is table.host)
         if flow.local and endpoint is table.host:

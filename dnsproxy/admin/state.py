@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from dnsproxy.observe.refused import RefusedConnections
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.proxy.servers import Server
+    from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.sources.rulebook import Rulebook
     from dnsproxy.state.keeper import Keeper
@@ -132,6 +133,7 @@ class State:
         self.history: list[Row] = []  # history.py fills it
         self.neighbours: Callable[[], Mapping[bytes, interfaces.Neighbour]] = dict
         self.probed: dict[str, set[bytes]] = {}  # names that `why` has asked for endpoints that were silent
+        self.backend: Callable[[Destination], Destination | None] = lambda _: None
         if daemon is not None:
             self._look_at(daemon)
         vars(self).update(replaced)
@@ -145,6 +147,7 @@ class State:
         self.servers, self.broken = daemon.servers, daemon.broken
         self.add, self.remove, self.grants = rules.add, rules.added.remove, rules.grants
         self.source_problems = rules.problems
+        self.backend = rules.backend
         self.reload = files.now
         self.neighbours = lambda: interfaces.neighbours(files.config.firewall.inside)
         self.refused_packets = daemon.refused.packets

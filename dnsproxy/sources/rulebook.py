@@ -21,7 +21,7 @@ from dnsproxy.rules.snapshot import DnsSettings, InForce
 from dnsproxy.sources import files
 from dnsproxy.sources.api import ApiSource
 from dnsproxy.sources.grants import TimedGrants
-from dnsproxy.sources.source import Contribution, memo_key
+from dnsproxy.sources.source import Contribution, ServiceDirectory, memo_key
 from dnsproxy.sources.strangers import HeldQueries
 from dnsproxy.util import times
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from dnsproxy.linux.neighbours import Neighbours
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.groups import Group, Members
     from dnsproxy.sources.files import Loaded
@@ -199,6 +200,11 @@ class Rulebook:
     async def _remember(self, key: str, value: bytes | None) -> None:
         if self._keeper is not None:
             await self._keeper.remember(key, value)
+
+    def backend(self, service: Destination) -> Destination | None:
+        """Return a destination behind a virtual address, if a source knows one."""
+        found = (source.backend(service) for source in self.sources if isinstance(source, ServiceDirectory))
+        return next(filter(None, found), None)
 
     def problems(self) -> Iterator[str]:
         """Yield the errors of all sources, and the claims that have lost against an earlier source."""

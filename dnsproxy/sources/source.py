@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.errors import Problem
     from dnsproxy.proxy.seen import Seen
+    from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
     from dnsproxy.rules.groups import Group, Members
     from dnsproxy.rules.snapshot import Hosts
@@ -73,6 +74,14 @@ class Observer(Protocol):
 
     def observe(self, seen: Seen) -> None:
         """Take the refused names and connections of the running proxy."""
+
+
+@runtime_checkable
+class ServiceDirectory(Protocol):
+    """A source that knows where DNAT leads before a connection shows it."""
+
+    def backend(self, service: Destination) -> Destination | None:
+        """Return one of the destinations behind a virtual address."""
 
 
 def memo_key(source: str) -> str:

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from dnsproxy.kube.credentials import Credentials
     from dnsproxy.kube.watch import Watch
     from dnsproxy.proxy.seen import Seen
+    from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.groups import Group
 
 CACHE_POLL: Final = 0.1  # seconds between two looks at the time of the CNI cache's folder
@@ -91,6 +92,10 @@ class NodeAgent:
         resolv_conf = Path("/etc/resolv.conf")
         text = resolv_conf.read_text(errors="replace") if resolv_conf.exists() else ""
         self._reporter.seen, seen.hides = seen, SearchList(self.cluster, text).made
+
+    def backend(self, service: Destination) -> Destination | None:
+        """Return a pod behind a Service, for `why`."""
+        return next(self._resolver.backends(service), None)
 
     async def run(self, publish: Publish) -> None:
         """Follow the cluster and the node until cancelled."""

@@ -63,6 +63,7 @@ class Service(NamedTuple):
     labels: Mapping[str, str]
     selector: Mapping[str, str]
     addresses: tuple[bytes, ...]
+    targets: Mapping[tuple[int, int], int | str]  # the pods' port for each protocol and port
 
 
 class Backends(NamedTuple):
@@ -141,8 +142,11 @@ def service(item: Json) -> Service:
     """Reduce a Service."""
     metadata, spec = item["metadata"], item["spec"]
     cluster_ips = packed(spec.get("clusterIPs", ()))
+    targets = {
+        (PROTOCOLS[port["protocol"]], port["port"]): port["targetPort"] for port in spec.get("ports", ())
+    }
     return Service(
-        metadata["namespace"], metadata["name"], labels(item), spec.get("selector", {}), cluster_ips
+        metadata["namespace"], metadata["name"], labels(item), spec.get("selector", {}), cluster_ips, targets
     )
 
 

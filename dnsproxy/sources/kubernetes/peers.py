@@ -12,6 +12,7 @@ from ipaddress import collapse_addresses, ip_address
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from dnsproxy.rules.compiled import Destination
 from dnsproxy.rules.groups import Group, Kind, Members
 from dnsproxy.rules.statements import NAMESPACE_LABEL, Labels
 from dnsproxy.sources.kubernetes.objects import NAMESPACE_LABELS, Pod, Service
@@ -67,6 +68,7 @@ class Resolver:
         self._cluster = cluster
         self._groups = groups
         self._used: dict[Group, Selection] = {}
+        self._filled: set[Group] = set()
         self._stale: set[Group] = set()
         self._pods: defaultdict[str, dict[str, Pod]] = defaultdict(dict)  # by namespace and name
         self._counts: dict[Pods, Counter[bytes]] = {}  # two pods may claim an address for a moment
@@ -77,8 +79,6 @@ class Resolver:
         self, groups: Collection[Group], host_addresses: frozenset[bytes], local_pods: Iterable[bytes]
     ) -> None:
         """Name the groups to fill from now on, and the addresses of this node and of its pods."""
-        for group in self._used.keys() - groups:
-            group.members = frozenset()
         self._stale.update(group for group in groups if group not in self._used)
         self._used = {group: self._groups.selections[group] for group in groups}
         node = self._cluster.nodes.objects.get(self._cluster.node)
@@ -157,6 +157,9 @@ class Resolver:
             if (members := frozenset(self._members(self._used[group]))) != group.members:
                 group.members = members
         self._stale.clear()
+        for group in self._filled.difference(self._used):  # only now: they were in force until this result
+            group.members = frozenset()
+        self._filled = set(self._used)
         return {group: group.members for group in self._used}
 
     def _members(self, selection: Selection) -> Iterable[object]:
@@ -240,6 +243,20 @@ class Resolver:
         ]
         for version in (4, 6):
             yield from collapse_addresses(network for network in networks if network.version == version)
+
+    def backends(self, destination: Destination) -> Iterator[Destination]:
+        """Yield the watched pods behind a port of a cluster IP."""
+        cluster_ip, port = destination
+        services = self._cluster.services.objects.values()
+        service = next((service for service in services if cluster_ip in service.addresses), None)
+        if service is None or not service.selector or port is None or port not in service.targets:
+            return
+        target = service.targets[port]
+        for pod in self._pods.get(service.namespace, {}).values():
+            number = next((named.number for named in pod.ports if named.name == target), target)
+            if isinstance(number, int) and service.selector.items() <= pod.labels.items():
+                same_family = (address for address in pod.addresses if len(address) == len(cluster_ip))
+                yield from (Destination(address, (port[0], number)) for address in same_family)
 
     def undecided(self, groups: Iterable[Group]) -> Iterator[Group]:
         """Yield the groups that may select the DNS pods by a label which their Service does not tell."""
