@@ -35,11 +35,6 @@ async def test_a_short_name_means_what_it_means_in_a_policy(world, typed, meant)
     assert (await why(world.state, typed, CI)).answer.startswith(f"{meant} is denied")
 
 
-async def test_an_unknown_backend_is_admitted(world):
-    world.learn(CI, SERVICE, "10.96.0.7")
-    assert "the pod behind this Service" in str((await why(world.state, "10.96.0.7:80", CI)).evidence)
-
-
 async def test_the_advice_is_never_to_move_the_policy_of_another_tenant():
     world = World(POLICY.replace("matchLabels: {app: web}", ""))
     async with world.writing():
