@@ -24,7 +24,7 @@ def reply_to(wire):
 class Uncached:
     """An exchange without a cache."""
 
-    def ready(self, datagrams, now):
+    def ready(self, datagrams, now, *, stream=False):
         return [], [], datagrams
 
 

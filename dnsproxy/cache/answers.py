@@ -1,6 +1,6 @@
 """Two caches of answers. Both are asked after the policy has allowed the name, and keep servers apart.
 
-    query -> packet cache    by the octets of the query behind its ID: the reply is sent as it is
+    query -> packet cache    by the octets of the query (proxy/ready.py): the reply is sent as it is
           -> answer cache    by question, flags and EDNS: judged and learned for this client, like an answer
                              of a server. The reply goes into the packet cache
           -> flight          else a server is asked, and the answer cache keeps its answer
@@ -63,7 +63,7 @@ when the answer ends; and the events of the query and its response, if events ar
 """
 
 
-PacketKey: TypeAlias = bytes | tuple[bytes, bytes]  # a query without its ID; with its server, if it keeps one
+PacketKey: TypeAlias = bytes | tuple[bytes, bytes]  # a canonical query; with its client's scope, if any
 
 
 def at_server(server: bytes, key: bytes) -> bytes:

@@ -25,10 +25,10 @@ looked for them in vain, without grace.
 
 Zombies are evicted in this order: idle zombies, which the last pass looked for in vain; new ones, which no
 whole pass has looked for; recent ones, which the pass before the last one saw; live ones, which the last or
-the running pass saw. Within each kind the longest idle goes first, then the one put up earlier, so the newest
-stay. The pairs have a limit as well, NAMES for each zombie on average. Without it, an endless connection to
-an address that serves ever new names would collect them all. A zombie with more than an equal share loses
-its oldest names.
+the running pass saw. Within each kind the longest idle goes first, then the one with fewer names, then the
+one put up earlier. The pairs have a limit as well, NAMES for each zombie on average. Without it, an endless
+connection to an address that serves ever new names would collect them all. A zombie with more than an equal
+share loses its oldest names.
 
 *Rounds.* `collect` is one round, cut into steps. Between two steps passes mark zombies, operators force them
 out, and endpoints go. So before a zombie is given up, its own connection is looked at again, and if it has
@@ -160,7 +160,7 @@ class Passes:
 
 
 Work: TypeAlias = "Iterator[tuple[list[Gone], int]]"  # per step: pairs gone for good, units of work spent
-Rank: TypeAlias = tuple[int, float, float, int, bytes]  # the lowest is evicted first; the last is the address
+Rank: TypeAlias = tuple[int, float, float, int, int, bytes]  # the lowest goes first; the last is the address
 
 
 class Zombies(Journaled):
@@ -470,7 +470,7 @@ def _last_sign(zombie: Zombie) -> float:
 
 def _rank(passes: Passes, zombie: Zombie) -> Rank:
     seen = EVICTION_ORDER.index(passes.seen(zombie))
-    return seen, zombie.alive_at, zombie.pending_at, zombie.turn, zombie.address
+    return seen, zombie.alive_at, zombie.pending_at, len(zombie.names), zombie.turn, zombie.address
 
 
 def _cut(items: Iterable[bytes], size: int) -> list[list[bytes]]:

@@ -98,8 +98,8 @@ class Clients:
             client.places = self._flights.places(endpoint.key)
             if endpoint.is_wide and (source in self.activity or len(self.activity) < CLIENTS):
                 client.activity = self.activity.setdefault(source, Activity())
-            if not stream:
-                client.packets = self._packets.of(endpoint.key)
+            client.packets = self._packets.of(endpoint.key)
+            client.scope = client.server + b"TCP" if stream else client.server
             if len(server) == len(source) and self._is_only_server(endpoint, server):
                 self.only_server[source] = source + server
         if server:

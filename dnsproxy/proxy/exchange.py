@@ -28,7 +28,7 @@ To *release* an answer to a query takes three steps, the same for every source o
     reply   the client gets the server's octets under its own ID, or TC if they are too many for it
 
 reader.py decides which addresses an answer teaches, and which ones are stripped from it. answers.py has the
-two caches of answers.
+two caches of answers. ready.py repeats replies, and backlog.py releases very large answers in steps.
 """
 
 from __future__ import annotations
@@ -37,25 +37,17 @@ from dataclasses import replace
 from math import ceil
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from dnsproxy.cache.answers import (
-    LAST,
-    OPT,
-    RETRY,
-    STALE_TTL,
-    Answers,
-    at_server,
-    life_of,
-    packet_of,
-    renewed,
-)
+from dnsproxy.cache.answers import LAST, OPT, RETRY, STALE_TTL, Answers, at_server, life_of
 from dnsproxy.errors import FormError
 from dnsproxy.namemanager.waiting import Hold
+from dnsproxy.proxy.backlog import LARGE, Backlog, CallLater
 from dnsproxy.proxy.clients import Clients
 from dnsproxy.proxy.events import new_event, request, response
 from dnsproxy.proxy.flights import OwnQueryError
 from dnsproxy.proxy.learner import Learner, target_addresses
 from dnsproxy.proxy.queries import Answer, Client, Query
 from dnsproxy.proxy.reader import Reader
+from dnsproxy.proxy.ready import ReadyReplies
 from dnsproxy.proxy.seen import Seen
 from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.util.histogram import Histogram
@@ -186,6 +178,7 @@ class Exchange:
         maximum_ttl: int = 604_800,
         events: Events | None = None,
         answers: Answers | None = None,
+        call_later: CallLater | None = None,
     ) -> None:
         """`ask_machine` finds the MAC address of a client and calls back with the time; False: it cannot.
 
@@ -195,7 +188,7 @@ class Exchange:
         `queries` limits the queries in flight. An endpoint may have as many as there are free places, so
         there is room for others. `clients` limits the client addresses that are remembered for each
         transport. Without `answers`, nothing is cached. `upstream_seconds` counts usable answers by the time
-        since the first query for them.
+        since the first query for them. With `call_later`, very large answers are released in steps.
         """
         self.flights = flights
         self.packets = plan.packets
@@ -215,6 +208,8 @@ class Exchange:
         self._limit = queries
         self._events = events
         self._reader = Reader(force, maximum_ttl)
+        self._ready = ReadyReplies(self.packets, self.aliases, self.seen, self.counts, self._notice_loop)
+        self._backlog = Backlog(self._release, call_later)
         self._answers_before_loop = -2  # the count of answers when a query of ours came back
 
     def enforce(self, force: InForce) -> None:
@@ -228,7 +223,7 @@ class Exchange:
         self._force = force
         self.clients.enforce(force)
         self._reader.enforce(force)
-        self.packets.clear()
+        self._ready.clear()
 
     def age(self, seconds: float, now: float) -> None:
         """Make answers, aliases and leases older: the host has slept, and the clock stood still."""
@@ -295,7 +290,8 @@ class Exchange:
         if (activity := client.activity) is not None and (stream or peer is not None):  # not a query of ours
             activity.last = now
             activity.queries.append(wire[:end])
-        verdict = view.verdicts.get(name) or view.verdict(name)
+        asked_before = view.verdicts.get(name)
+        verdict = asked_before or view.verdict(name)
         owner = name
         if not verdict.allowed or wire[end - 3] > 250:  # no type that clients often ask for is that high
             owner, verdict = self._except(view, name, message.qtype(wire, end), verdict, now)
@@ -306,7 +302,10 @@ class Exchange:
             if not verdict.audited:
                 counts["denied"] += 1
                 self._notice_loop(wire, end)
-                return sink, self._denial(client, wire, end), peer
+                denial = self._denial(client, wire, end)
+                if verdict is asked_before:  # random names take no room
+                    self._ready.keep_denial(client, wire, name, verdict, denial)
+                return sink, denial, peer
             counts["audited"] += 1
         query = Query(wire, end, name, owner, verdict, client, sink, peer, now)
         return self._resolve(query, now)
@@ -316,6 +315,8 @@ class Exchange:
         client, counts = query.client, self.counts
         if client.server:
             query.server = client.server_for(query.verdict)
+        if len(query.wire) > query.end + OPT and not message.is_signed(query.wire, query.end):
+            query.wire = message.between_servers(query.wire, query.end)  # cookies and padding end here
         if self.answers.most and (action := self._recall(query, now)) is not None:
             return action
         flights = self.flights
@@ -353,7 +354,7 @@ class Exchange:
 
         The reply stays the same. Otherwise a client could find out the IDs of queries in flight.
         """
-        if self.flights.has_sent(wire, end):
+        if self.flights.waiting and self.flights.has_sent(wire, end):
             self.counts["looped"] += 1
             self._answers_before_loop = self.counts["answers"]
 
@@ -412,43 +413,15 @@ class Exchange:
     # -- answers from the cache -------------------------------------------------------------------------
 
     def ready(
-        self, datagrams: Iterable[Datagram], now: float
+        self, datagrams: Iterable[Datagram], now: float, *, stream: bool = False
     ) -> tuple[list[bytes], list[Any], list[Datagram]]:
-        """Reply to queries over UDP from the packet caches of their clients.
+        """Reply to repeated queries, over TCP with `stream`.
 
         Return the replies, their peers, and the datagrams for which no reply is ready.
         """
         if not self.answers.most:  # nothing is cached
             return [], [], list(datagrams)
-        clients, events = self.clients.known[False], self._events
-        replies: list[bytes] = []
-        peers: list[Any] = []
-        others: list[Datagram] = []
-        for wire, source, peer in datagrams:
-            client = clients.get(source)
-            if client is None:
-                others.append((wire, source, peer))
-                continue
-            key = (client.server, wire[2:]) if client.server else wire[2:]
-            packet = client.packets.get(key)
-            if packet is not None and packet[4] <= now:
-                packet = renewed(packet, wire, now)
-                if packet is not None:
-                    client.packets[key] = packet
-            if packet is None:
-                others.append((wire, source, peer))
-                continue
-            replies.append(wire[:2] + packet[wire[1] & 3])
-            peers.append(peer)
-            if (activity := client.activity) is not None:
-                activity.last = now
-                activity.queries.append(wire)
-            if events is not None:
-                for event in packet[6]:
-                    events.append(new_event(type(event), (now, event[1], client.source, *event[3:])))
-        self.counts["queries"] += len(replies)
-        self.counts["hits"] += len(replies)
-        return replies, peers, others
+        return self._ready.find(self.clients.known[stream], datagrams, now, self._events)
 
     def _recall(self, query: Query, now: float) -> Action | None:
         """Answer a query from the cache. None: its client waits for a server."""
@@ -456,8 +429,6 @@ class Exchange:
         key = query.key = message.question_key(wire, query.end, name)
         if key and query.server:
             key = query.key = at_server(query.server, key)
-        if key and len(wire) > query.end + OPT:  # no server sends a cookie that kept answers do not have
-            query.wire = message.between_servers(wire, query.end)
         known = answers.find(key, now)
         if known is None:
             reason = answers.failures.reason(key, now)
@@ -496,10 +467,9 @@ class Exchange:
         stale = left < 1
         repeats = (
             left >= LAST
-            and not client.stream
             and query.verdict.allowed
             and query.verdict is not ZONE
-            and query.owner == wire[NAME : end - 4]  # in lower case, and allowed by itself
+            and query.owner == query.name  # allowed by itself
             and len(wire) - end in (0, OPT)
         )
         life = life_of(left) if repeats else 0.0
@@ -525,9 +495,7 @@ class Exchange:
             if self._events is not None:
                 asked = request(client, query.name, message.qtype(wire, end), query.verdict, now)
                 events = asked, response(query, reply, answer, "", now, 0.0, self._plan.permits)
-            packet = packet_of(replies, now + life, now + left, events)
-            key = (client.server, wire[2:]) if client.server else wire[2:]
-            self.packets.put(client.packets, key, packet)
+            self._ready.keep_answer(query, replies, now + life, now + left, events)
         return sink, replies[wire[1] % len(replies)], peer
 
     def _refresh(self, query: Query, patience: float, now: float) -> Action:
@@ -573,6 +541,8 @@ class Exchange:
             self.answers.keep(query, answer.wire, now)
         queries = flight.queries
         self.counts["answers"] += (count := len(queries))
+        if len(wire) > LARGE and (answer.addresses or answer.doubtful) and self._backlog.add(queries, answer):
+            return LATER
         if count == 1:
             return self._release(query, answer, now)
         return EACH, b"", [self._release(each, answer, now) for each in queries]
@@ -679,7 +649,7 @@ class Exchange:
 
     def stop(self, now: float) -> list[Action]:
         """End all queries in flight."""
-        return [self._give_up(flight, STOPPED, now) for flight in self.flights]
+        return self._backlog.drain(now) + [self._give_up(flight, STOPPED, now) for flight in self.flights]
 
     def _ask_another(self, flight: Flight, trouble: Trouble, now: float) -> Action:
         """Ask a server that was not asked yet; if there is none, end the flight."""

@@ -23,7 +23,8 @@ class Places:
     taken: int = 0
 
 
-Datagram: TypeAlias = tuple[bytes, bytes, Any]  # a query over UDP, the key of its client, and its peer
+Datagram: TypeAlias = tuple[bytes, bytes, Any]  # a query, the key of its client, and its peer
+Denial: TypeAlias = "tuple[bytes, str, bytes, int, Verdict]"  # reply without ID, endpoint, name, its `end`
 
 
 @dataclass(slots=True, eq=False)
@@ -42,6 +43,8 @@ class Client:
     trusted: bool = True
     opened: bool = False
     activity: Activity | None = None  # behind a wide endpoint
+    scope: bytes = b""  # its part of `packets`: each server and transport has its own rules and replies
+    denials: dict[bytes, Denial] = field(default_factory=dict)  # by the canonical form of the query
 
     def server_for(self, verdict: Verdict) -> bytes:
         """Return the server for a name. One that fills shared sets is asked only where the operator said."""

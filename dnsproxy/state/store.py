@@ -52,6 +52,7 @@ PIECE: Final = 1_000  # changed names or addresses in one row, packed in a quart
 OUTDATED: Final = 4  # octets of changes after a whole batch for each octet in it, before all is written anew
 SPARE: Final = 2_000_000  # octets of changes that may come on top of that
 FORMAT: Final = 4  # of `marshal`; every Python from 3.4 on reads it
+FLAT_FORMAT: Final = 2  # does not look for repeated objects, which holds the GIL long for 160,000 names
 WAL_KEPT: Final = 4 * 1024 * 1024  # octets to which the WAL is cut back after it had to grow
 BUSY: Final = 5.0  # seconds to wait for another program that holds the file
 
@@ -407,7 +408,7 @@ def _packed(batch: Batch) -> Iterator[bytes]:
     for table, changes in batch.tables.items():
         cleared, left = changes.cleared, iter(changes.rows.items())
         while (piece := dict(islice(left, PIECE))) or cleared:
-            yield marshal.dumps((table, cleared, piece), FORMAT)
+            yield marshal.dumps((table, cleared, piece), FLAT_FORMAT if table == "zombies" else FORMAT)
             cleared = []
 
 

@@ -94,6 +94,7 @@ class InterceptedConnection(ClientConnection):
 
     def __init__(self, listener: TcpListener, source: bytes, server: bytes, mark: int) -> None:
         super().__init__(listener, source)
+        self._key = source + server
         self._query = partial(listener.exchange.query, server=server)
         self._client = partial(listener.exchange.clients.find, source, stream=True, server=server)
         self._open_relay = partial(StreamRelay, server, mark)

@@ -1,7 +1,8 @@
 """DNS over TCP (RFC 7766): messages in a stream, and the connections of clients.
 
 Every message is preceded by its length in two octets (RFC 1035 section 4.2.2). A client may send many queries
-without waiting. Each answer leaves as soon as it is there. All resources that clients can take are limited:
+without waiting. Replies that are ready leave in one write, each other answer as soon as it is there. All
+resources that clients can take are limited:
 
     connections   in all and per client. `owner` tells the client of an address. All strangers together are
                   one client, and their idle connections are closed first if there are too many
@@ -28,6 +29,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter, deque
+from itertools import repeat
 from typing import TYPE_CHECKING, Final, cast
 
 from dnsproxy.errors import FormError
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.queries import Datagram
 
 BACKLOG: Final = 1_024
 ACCEPTS: Final = 64  # connections accepted in one turn; the socket is still readable if there are more
@@ -73,19 +76,26 @@ class Frames:
 
     def take(self) -> bytes | None:
         """Return the next whole message, or None; FormError for a length that no message has."""
-        octets = self._octets
-        if len(octets) < 2:
-            return None
-        end = 2 + int.from_bytes(octets[:2], "big")
-        if end < 2 + HEADER:
-            raise FormError(f"a message of {end - 2} octets in a stream, shorter than a DNS header")
-        if end > 2 + self._largest:
-            raise FormError(f"a message of {end - 2} octets in a stream, more than {self._largest}")
-        if len(octets) < end:
-            return None
-        wire = bytes(octets[2:end])
-        del octets[:end]
-        return wire
+        return next(iter(self.take_many(1)), None)
+
+    def take_many(self, most: int) -> list[bytes]:
+        """Return the next whole messages. FormError if the first has a length that no message has."""
+        octets, at, size = self._octets, 0, len(self._octets)
+        wires: list[bytes] = []
+        while at + 2 <= size and len(wires) < most:
+            length = octets[at] << 8 | octets[at + 1]
+            if not HEADER <= length <= self._largest:
+                if wires:
+                    break
+                limit = "shorter than a DNS header" if length < HEADER else f"more than {self._largest}"
+                raise FormError(f"a message of {length} octets in a stream, {limit}")
+            end = at + 2 + length
+            if end > size:
+                break
+            wires.append(bytes(octets[at + 2 : end]))
+            at = end
+        del octets[:at]
+        return wires
 
 
 class Streams:
@@ -197,6 +207,8 @@ class ClientConnection(asyncio.BufferedProtocol):
         self._streams = listener.streams
         self._loop = listener.loop
         self._frames = Frames(LARGEST_QUERY)
+        self._key = source  # of the client, for the exchange
+        self._unasked: deque[Datagram] = deque()  # taken from the frames, and without a ready reply
         self._in_flight = 0
         self._made = False
         self._full = False  # of queries in flight
@@ -262,16 +274,19 @@ class ClientConnection(asyncio.BufferedProtocol):
         """Write an answer."""
         del peer
         self._in_flight -= 1
-        if self._transport.is_closing():
-            return
-        frame = framed(wire)
-        if self._transport.get_write_buffer_size() + len(frame) > UNFETCHED:
-            self.close()
-            return
-        self.active = self._loop.time()
-        self._transport.write(frame)
-        if self._full or self._ended:
+        if self._write(framed(wire)) and (self._full or self._ended):
             self._wait()
+
+    def _write(self, frames: bytes) -> bool:
+        """Write answers, or return False if the connection is closed or has to be."""
+        if self._transport.is_closing():
+            return False
+        if self._transport.get_write_buffer_size() + len(frames) > UNFETCHED:
+            self.close()
+            return False
+        self.active = self._loop.time()
+        self._transport.write(frames)
+        return True
 
     def pause(self) -> None:
         """Take no more queries, and close when the others are answered."""
@@ -305,11 +320,13 @@ class ClientConnection(asyncio.BufferedProtocol):
             self._full = False
         try:
             while not (self._full or self._choked or self._finished or self._transport.is_closing()):
-                wire = self._frames.take()
-                if wire is None:
+                if self._unasked:
+                    self._ask(self._unasked.popleft()[0])
+                    left -= 1
+                elif wires := self._frames.take_many(left):
+                    left -= self._reply_from_cache(wires)
+                else:
                     break
-                self._ask(wire)
-                left -= 1
                 if not left:
                     self._wait()
                     return
@@ -317,6 +334,15 @@ class ClientConnection(asyncio.BufferedProtocol):
             self._frames = Frames()
             self._ended = True
         self._steer()
+
+    def _reply_from_cache(self, wires: list[bytes]) -> int:
+        """Write the replies that are ready, and return their number. The other queries are asked next."""
+        queries = zip(wires, repeat(self._key), repeat(None))
+        replies, _, others = self._listener.exchange.ready(queries, self._loop.time(), stream=True)
+        self._unasked += others
+        if replies:
+            self._write(b"".join(map(framed, replies)))
+        return len(replies)
 
     def _ask(self, wire: bytes) -> None:
         self.active = now = self._loop.time()

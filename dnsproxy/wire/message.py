@@ -117,6 +117,7 @@ _OUR_SIZE = SIZE.to_bytes(2)
 _DNSSEC_OK = 0x8000
 _EDE_OPTION = 15
 _HOP_OPTIONS = (10, 11, 12)  # COOKIE, TCP keepalive, PADDING: between two hosts, no part of the question
+_CLIENT_COOKIE = struct.pack(">3H", 12, 10, 8)  # RDLENGTH, code and length where it is the only option
 _ANY = 255
 _AUTHORITATIVE = 0x04  # the bit AA in the third octet
 _LARGEST_KEPT = 2_048  # octets; a cache would need 9 ms for each query for the largest answer
@@ -568,6 +569,36 @@ def question_key(query: bytes, end: int, name: bytes) -> bytes:
         return b""
     edns_part = query[end + 5 : end + 9] + _lasting_options(query, end + 11, len(query))
     return key if edns_part == b"\0\0\0\0" else key + edns_part
+
+
+def canonical(wire: bytes) -> tuple[bytes, int]:
+    """Return a query without its ID, in lower case and without EDNS options, and the end of its question.
+
+    (b"", 0) if an option is about the question. Little is checked: octets with the canonical form of a valid
+    query are valid too. The end is too early for a name with a zero octet in a label.
+    """
+    root = wire.find(0, _HEADER)
+    if root < 0:
+        return b"", 0
+    end = root + 5
+    options = len(wire) - end - 11
+    if options <= 0:
+        return wire[2:_HEADER] + wire[_HEADER:root].lower() + wire[root:], end
+    if (options == 12 and wire[end + 9 : end + 15] == _CLIENT_COOKIE) or _only_hop_options(wire, end + 11):
+        return b"".join((wire[2:_HEADER], wire[_HEADER:root].lower(), wire[root : end + 9], _EMPTY)), end
+    return b"", 0
+
+
+def _only_hop_options(wire: bytes, at: int) -> bool:
+    """Tell whether options about the connection fill the data of a record from `at` to the message's end."""
+    if int.from_bytes(wire[at - 2 : at]) != len(wire) - at:
+        return False
+    while at + 4 <= len(wire):
+        code, length = _PAIR.unpack_from(wire, at)
+        if code not in _HOP_OPTIONS:
+            return False
+        at += 4 + length
+    return at == len(wire)
 
 
 def between_servers(query: bytes, end: int) -> bytes:

@@ -23,7 +23,7 @@ TWO = [(NAME + ".", 60, "IN", "A", "93.184.216.34", "93.184.216.35")]
 
 
 class Cached(World):
-    """A world with caches. Over UDP, the listener looks into the packet cache first."""
+    """A world with caches. A listener looks into the packet cache first."""
 
     def __init__(self, answers=1000, stale=86_400, **settings):
         super().__init__(answers=Answers(answers, stale=stale), **settings)
@@ -33,7 +33,7 @@ class Cached(World):
     def ask(self, text, qtype="A", source=CI, now=100.0, *, stream=False, **options):
         query = dns.message.make_query(text, qtype, **options)
         wire = query.to_wire()
-        replies = () if stream else self.exchange.ready([(wire, source, "peer")], now)[0]
+        replies = self.exchange.ready([(wire, source, "peer")], now, stream=stream)[0]
         if replies:
             self.ready += 1
             self.client.append((replies[0], "peer"))
@@ -94,7 +94,7 @@ def test_a_query_that_repeats_gets_its_reply_from_the_packet_cache():
         {"use_edns": 0, "options": [dns.edns.GenericOption(12, bytes(20))]},
     ],
 )
-def test_cookies_and_padding_get_known_answers_and_stay_out_of_the_packet_cache(options):
+def test_cookies_and_padding_get_known_answers_from_the_packet_cache(options):
     world = Cached()
     world.ask(NAME, **options)
     [(_, asked)] = world.log
@@ -104,7 +104,7 @@ def test_cookies_and_padding_get_known_answers_and_stay_out_of_the_packet_cache(
         world.ask(NAME, **options)
         reply = world.reply()
         assert (reply.edns, reply.options, len(reply.answer)) == (0, (), 1)
-    assert world.ready == 0
+    assert world.ready == 1
 
 
 def test_each_client_gets_its_own_letter_case():
@@ -464,8 +464,10 @@ def test_large_replies_take_the_room_of_several():
 NAMES = ("www.example.com", "inside.example.com", "a.lookup.test", "denied.example.net")
 WHO = {CI: "ci", STRICT: "strict"}
 WIDE = DOCUMENTS.replace(*APART) + OTHER
+SPELLINGS = st.sampled_from((str.lower, str.upper, str.title))
+COOKIES = st.none() | st.binary(min_size=8, max_size=8)
 STEPS = st.one_of(
-    st.tuples(st.just("ask"), st.sampled_from((CI, STRICT)), st.sampled_from(NAMES), st.booleans()),
+    st.tuples(st.just("ask"), st.sampled_from((CI, STRICT)), st.sampled_from(NAMES), st.booleans(), SPELLINGS, COOKIES),
     st.tuples(st.just("answer"), st.integers(0, 3), st.sampled_from((1, 5, 20, 300))),
     st.tuples(st.just("wait"), st.sampled_from((0.9, 2.0, 6.0, 60.0, 4000.0))),
     st.tuples(st.sampled_from(("clean", "widen", "narrow", "withdraw", "doubt", "outdate", "collect"))),
@@ -483,11 +485,12 @@ class Model:
         self.fresh, self.outdated = {}, 0.0  # name -> when the kept answer ends
         self.asked = {"ci": set(), "strict": set()}
 
-    def ask(self, source, text, stream):
-        wire = dns.message.make_query(text, "A").to_wire()
+    def ask(self, source, text, stream, spell=str.lower, cookie=None):
+        options = cookie and [dns.edns.GenericOption(10, cookie)]
+        wire = dns.message.make_query(spell(text), "A", options=options).to_wire()
         allowed = self.world.view(WHO[source]).verdict(from_text(text)).allowed
         asked, replied = len(self.world.log), len(self.world.client)
-        replies = () if stream else self.exchange.ready([(wire, source, None)], self.now)[0]
+        replies = self.exchange.ready([(wire, source, None)], self.now, stream=stream)[0]
         if replies:
             self.world.client.append((replies[0], source))
         else:
@@ -500,6 +503,10 @@ class Model:
             self.asked[WHO[source]].add(text + ".")
         if not allowed or self.fresh.get(text, 0) >= self.now + 1:
             assert len(self.world.client) == replied + 1, "answered at once"
+            reply = dns.message.from_wire(self.world.client[-1][0])
+            assert (reply.id, str(reply.question[0].name)) == (int.from_bytes(wire[:2]), spell(text) + ".")
+            assert reply.rcode() == 0 if allowed else reply.rcode() != 0
+            assert reply.edns == (0 if cookie else -1)
 
     def answer(self, last, ttl):
         """Answer the newest question that waits, with an address that only its name has."""
@@ -556,7 +563,7 @@ class Model:
         """Compare replies with the specification."""
         for wire, source in replies:
             reply, who = dns.message.from_wire(wire), WHO[source]
-            text = str(reply.question[0].name).removesuffix(".")
+            text = str(reply.question[0].name).lower().removesuffix(".")
             for found in reply.answer:
                 [address] = map(str, found)
                 assert any(
@@ -579,4 +586,5 @@ def test_every_reply_is_one_that_a_plain_specification_allows(steps):
         model.world.acknowledge()
         for source in WHO:  # they go on asking
             model.ask(source, NAMES[0], stream=False)
+            model.ask(source, NAMES[0], stream=source == CI, spell=str.title, cookie=before.to_bytes(8))
         model.check(model.world.client[before:])

@@ -182,7 +182,7 @@ class Specification:
             state = 1
         else:
             state = 0
-        return state, undead.alive, undead.put_up, self.turns[place]
+        return state, undead.alive, undead.put_up, len(undead.names), self.turns[place]
 
     # A round
 

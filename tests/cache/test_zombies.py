@@ -165,12 +165,11 @@ def test_forcing_a_pair_leaves_other_addresses_names_and_strangers():  # 79, 80,
     assert pairs(these) == {(B, ONE)}
 
 
-def test_of_those_that_one_round_has_put_up_the_newest_stay():  # 83, where the lower address goes
+def test_of_equally_old_zombies_the_one_with_fewer_names_goes_and_then_the_earlier_one():  # 83
     these = zombies(maximum=2)
     for name, address in ((A, THREE), (B, THREE), (C, ONE), (C, TWO)):
         these.add(name, address, 0.0)
-    assert collect(these, 1.0) == gone("limit", (A, THREE), (B, THREE))
-    these.add(A, ONE, 0.0)
+    assert collect(these, 1.0) == gone("limit", (C, ONE))
     these.add(C, SIX, 0.0)
     assert collect(these, 1.0) == gone("limit", (C, TWO))
 

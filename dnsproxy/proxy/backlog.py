@@ -1,0 +1,68 @@
+"""Answers with very many addresses, released to a few queries at a time.
+
+Releasing 4,000 addresses to one query takes milliseconds, and hundreds of queries may wait for one answer.
+Endpoints take turns, and a query keeps its place among those in flight until it has had its turn.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from dnsproxy.wire.actions import EACH
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from dnsproxy.proxy.queries import Answer, Query
+    from dnsproxy.wire.actions import Action
+
+LARGE: Final = 4_096  # octets of an answer, about 250 addresses
+STEP: Final = 32_768  # octets of answers after which a step ends
+PAUSE: Final = 0.005  # seconds between two steps, for the several turns of the loop that a new name needs
+OCTETS: Final = 32 * 1024 * 1024  # of the replies that wait
+
+CallLater: TypeAlias = "Callable[[float, Callable[[float], None]], object]"  # calls back with the time
+
+
+class Backlog:
+    """The queries whose large answer has come. Without `call_later`, it takes none."""
+
+    def __init__(self, release: Callable[[Query, Answer, float], Action], call_later: CallLater | None) -> None:
+        self._release = release
+        self._call_later = call_later
+        self._queues: dict[str, deque[tuple[Query, Answer]]] = {}  # by endpoint, the next one first
+        self._octets = 0
+
+    def add(self, queries: Sequence[Query], answer: Answer) -> bool:
+        """Release an answer to its queries later. False: there is no room, so the caller has to do it."""
+        if self._call_later is None or self._octets >= OCTETS:
+            return False
+        if not self._queues:
+            self._call_later(PAUSE, self._step)
+        for query in queries:
+            query.client.places.taken += 1
+            self._queues.setdefault(query.endpoint_key, deque()).append((query, answer))
+        self._octets += len(queries) * len(answer.wire)
+        return True
+
+    def drain(self, now: float, keep: int = 0) -> list[Action]:
+        """Release answers until at most `keep` octets wait."""
+        actions = []
+        while self._queues and self._octets > keep:
+            endpoint = next(iter(self._queues))
+            queue = self._queues.pop(endpoint)
+            query, answer = queue.popleft()
+            if queue:
+                self._queues[endpoint] = queue
+            query.client.places.taken -= 1
+            self._octets -= len(answer.wire)
+            actions.append(self._release(query, answer, now))
+        return actions
+
+    def _step(self, now: float) -> None:
+        try:
+            EACH.send(b"", self.drain(now, keep=self._octets - STEP))
+        finally:
+            if self._queues and self._call_later is not None:
+                self._call_later(PAUSE, self._step)
