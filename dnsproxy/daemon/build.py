@@ -227,7 +227,13 @@ def make_exchange(
         alias_ttl=config.cache.minimum_ttl,
         maximum_ttl=config.cache.maximum_ttl,
         answers=Answers(config.cache.answers, stale=config.cache.stale),
+        call_later=_call_later,
     )
+
+
+def _call_later(seconds: float, callback: Callable[[float], None]) -> None:
+    loop = asyncio.get_running_loop()
+    loop.call_later(seconds, lambda: callback(loop.time()))
 
 
 def make_upstreams(config: Config, routes: Routes, exchange: Exchange) -> Upstreams:

@@ -147,7 +147,13 @@ def packed(rules: tuple[Rule, ...], endpoint: str) -> list[bytes]:
 
 @lru_cache(1024)
 def _samples(rules: tuple[Rule, ...], endpoint: str) -> tuple[bytes, ...]:
-    return tuple(b"".join(map(_packed_expression, _program(rule, endpoint))) for rule in rules)
+    return tuple(_sample(rule, endpoint) for rule in rules)
+
+
+@lru_cache(16_384)
+def _sample(rule: Rule, endpoint: str) -> bytes:
+    """Pack each rule once: a grant adds a few to a chain that may have thousands."""
+    return b"".join(map(_packed_expression, _program(rule, endpoint)))
 
 
 def _packed_expression(tree: Tree) -> bytes:

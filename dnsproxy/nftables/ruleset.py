@@ -246,7 +246,9 @@ def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Req
     yield from packing.map_elements(messages.DELETE_ELEMENTS, there, change.unmapped)
     for name in change.filled:
         yield packing.new_chain(table, name, chains[name].hook)
-        yield from map(packing.new_set, ruleset.sets_of(table, name, chains[name]))
+        present = set(ruleset.sets_of(table, name, there.chains[name]) if name in there.chains else ())
+        needed = ruleset.sets_of(table, name, chains[name])
+        yield from (packing.new_set(spec) for spec in needed if spec not in present)
     for name in change.filled:
         if name in there.chains and name not in change.unhooked:
             yield packing.delete_rules(table, name)
@@ -258,7 +260,7 @@ def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Req
         yield packing.delete_chain(table, name)
     for name in (*change.filled, *change.removed):
         if name in there.chains:
-            kept = ruleset.sets_of(table, name, chains[name]) if name in chains else []
+            kept = set(ruleset.sets_of(table, name, chains[name]) if name in chains else ())
             former = ruleset.sets_of(table, name, there.chains[name])
             yield from (packing.delete_set(spec) for spec in former if spec not in kept)
     yield from (

@@ -1,6 +1,6 @@
-"""Answers with very many addresses, released to a few queries at a time.
+"""Answers with very many records, read and released a few at a time.
 
-Releasing 4,000 addresses to one query takes milliseconds, and hundreds of queries may wait for one answer.
+An answer with 4,000 addresses takes milliseconds, and hundreds of them may arrive in one turn of the loop.
 Endpoints take turns, and a query keeps its place among those in flight until it has had its turn.
 """
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.queries import Answer, Query
     from dnsproxy.wire.actions import Action
 
-LARGE: Final = 4_096  # octets of an answer, about 250 addresses
 STEP: Final = 32_768  # octets of answers after which a step ends
 PAUSE: Final = 0.005  # seconds between two steps, for the several turns of the loop that a new name needs
 OCTETS: Final = 32 * 1024 * 1024  # of the replies that wait
@@ -28,7 +27,9 @@ CallLater: TypeAlias = "Callable[[float, Callable[[float], None]], object]"  # c
 class Backlog:
     """The queries whose large answer has come. Without `call_later`, it takes none."""
 
-    def __init__(self, release: Callable[[Query, Answer, float], Action], call_later: CallLater | None) -> None:
+    def __init__(
+        self, release: Callable[[Query, Answer, float], Action], call_later: CallLater | None
+    ) -> None:
         self._release = release
         self._call_later = call_later
         self._queues: dict[str, deque[tuple[Query, Answer]]] = {}  # by endpoint, the next one first

@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from dnsproxy.cache.answers import LAST, OPT, RETRY, STALE_TTL, Answers, at_server, life_of
 from dnsproxy.errors import FormError
 from dnsproxy.namemanager.waiting import Hold
-from dnsproxy.proxy.backlog import LARGE, Backlog, CallLater
+from dnsproxy.proxy.backlog import Backlog, CallLater
 from dnsproxy.proxy.clients import Clients
 from dnsproxy.proxy.events import new_event, request, response
 from dnsproxy.proxy.flights import OwnQueryError
@@ -209,7 +209,7 @@ class Exchange:
         self._events = events
         self._reader = Reader(force, maximum_ttl)
         self._ready = ReadyReplies(self.packets, self.aliases, self.seen, self.counts, self._notice_loop)
-        self._backlog = Backlog(self._release, call_later)
+        self._backlog = Backlog(self._release_large, call_later)
         self._answers_before_loop = -2  # the count of answers when a query of ours came back
 
     def enforce(self, force: InForce) -> None:
@@ -521,6 +521,13 @@ class Exchange:
         channel.answered_at = now
         if channel.server.failures and not channel.server.loops:  # in a loop, this may be a reply of ours
             channel.server.worked()
+        is_large = wire[6] and channel.stream and wire[3] & 15 == NOERROR  # it has 256 records or more
+        if is_large and self._backlog.add(
+            flight.queries, NO_ANSWER._replace(wire=wire, server=channel.server)
+        ):
+            self.flights.end(flight)
+            self.upstream_seconds.observe(now - query.started)
+            return LATER
         try:
             answer = self._reader.read(wire, query, channel.server, stream=channel.stream)
         except FormError:
@@ -541,11 +548,20 @@ class Exchange:
             self.answers.keep(query, answer.wire, now)
         queries = flight.queries
         self.counts["answers"] += (count := len(queries))
-        if len(wire) > LARGE and (answer.addresses or answer.doubtful) and self._backlog.add(queries, answer):
-            return LATER
         if count == 1:
             return self._release(query, answer, now)
         return EACH, b"", [self._release(each, answer, now) for each in queries]
+
+    def _release_large(self, query: Query, unread: Answer, now: float) -> Action:
+        """Read and release an answer from the backlog. Its flight has ended, so no other server is asked."""
+        try:
+            answer = self._reader.read(unread.wire, query, unread.server or "", stream=True)
+        except FormError:
+            self.counts["broken"] += 1
+            return self._fail(query, UNUSABLE, now)
+        self.answers.keep(query, answer.wire, now)  # too large to be kept, but it ends the one before
+        self.counts["answers"] += 1
+        return self._release(query, answer, now)
 
     def _doubt_sender(
         self, flight: Flight | None, channel: Channel, wire: bytes, now: float

@@ -89,6 +89,7 @@ class TimedGrants:
         self._wall = wall
         self._last = 0  # the number of the last grant
         self._grants: dict[int, TimedGrant] = {}
+        self._compiled: dict[TimedGrant, Timed] = {}
         self._events: Events | None = None
 
     def __iter__(self) -> Iterator[TimedGrant]:
@@ -116,10 +117,11 @@ class TimedGrants:
 
     def for_policy(self) -> dict[str | None, tuple[Timed, ...]]:
         """Return the grants of each endpoint; None has those of all endpoints."""
-        found: dict[str | None, tuple[Timed, ...]] = {}
-        for grant in self:
-            found[grant.endpoint] = (*found.get(grant.endpoint, ()), grant.for_policy())
-        return found
+        self._compiled = {grant: self._compiled.get(grant) or grant.for_policy() for grant in self}
+        found: dict[str | None, list[Timed]] = {}
+        for grant, timed in self._compiled.items():
+            found.setdefault(grant.endpoint, []).append(timed)
+        return {endpoint: tuple(timed) for endpoint, timed in found.items()}
 
     async def add(
         self, endpoint: str | None, name: str, port: int | None, seconds: int, by: str

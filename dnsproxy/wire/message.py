@@ -630,7 +630,7 @@ def keepable(answer: bytes, end: int, *, plain: bool = False) -> tuple[int, byte
     for them has no other.
     """
     code = answer[3] & 15
-    if answer[2] & TRUNCATED or code not in (NOERROR, NXDOMAIN):
+    if answer[2] & TRUNCATED or code not in (NOERROR, NXDOMAIN) or answer[6]:  # 256 records are too large
         return 0, b""
     size, fields = _plain_records(answer, end) if plain else (0, ())
     if fields and (least := min(fields[1::4])) > 0:  # nearly always

@@ -467,7 +467,14 @@ WIDE = DOCUMENTS.replace(*APART) + OTHER
 SPELLINGS = st.sampled_from((str.lower, str.upper, str.title))
 COOKIES = st.none() | st.binary(min_size=8, max_size=8)
 STEPS = st.one_of(
-    st.tuples(st.just("ask"), st.sampled_from((CI, STRICT)), st.sampled_from(NAMES), st.booleans(), SPELLINGS, COOKIES),
+    st.tuples(
+        st.just("ask"),
+        st.sampled_from((CI, STRICT)),
+        st.sampled_from(NAMES),
+        st.booleans(),
+        SPELLINGS,
+        COOKIES,
+    ),
     st.tuples(st.just("answer"), st.integers(0, 3), st.sampled_from((1, 5, 20, 300))),
     st.tuples(st.just("wait"), st.sampled_from((0.9, 2.0, 6.0, 60.0, 4000.0))),
     st.tuples(st.sampled_from(("clean", "widen", "narrow", "withdraw", "doubt", "outdate", "collect"))),

@@ -24,7 +24,10 @@ def cached_world():
 
 def variant(rng, name):
     spelled = "".join(rng.choice((letter, letter.upper())) for letter in name)
-    options = [dns.edns.GenericOption(10, rng.randbytes(8)), dns.edns.GenericOption(12, bytes(rng.randrange(9)))]
+    options = [
+        dns.edns.GenericOption(10, rng.randbytes(8)),
+        dns.edns.GenericOption(12, bytes(rng.randrange(9))),
+    ]
     query = dns.message.make_query(spelled, "A", use_edns=0, options=options[: rng.randrange(3)], id=1)
     return query.to_wire()
 
@@ -94,15 +97,15 @@ def test_no_cookie_reaches_a_server_without_the_cache_either():
 def test_a_large_answer_is_released_in_steps_and_at_the_latest_when_the_proxy_stops():
     steps = []
     world = World(call_later=lambda _, step: steps.append(step))
-    for _ in range(20):
-        world.ask(ALLOWED, stream=True)
     addresses = [f"93.184.{number // 250}.{number % 250}" for number in range(600)]
-    world.answer([(ALLOWED + ".", 60, "IN", "A", *addresses)], stream=True)
+    for _ in range(8):
+        world.ask(ALLOWED, stream=True)
+        world.answer([(ALLOWED + ".", 60, "IN", "A", *addresses)], stream=True)
     places = world.flights.places("default/ci")
-    for released in (4, 8):
-        steps.pop()(101.0)
-        world.acknowledge()
-        assert (len(world.client), places.taken) == (released, 20 - released)
+    assert (world.client, world.waiting, places.taken) == ([], [], 8)
+    steps.pop()(101.0)
+    world.acknowledge()
+    assert (len(world.client), places.taken, len(steps)) == (4, 4, 1)
     for action in world.exchange.stop(101.0):
         world.act(action)
-    assert (len(world.client), places.taken) == (20, 0)
+    assert (len(world.client), places.taken) == (8, 0)
