@@ -17,12 +17,14 @@ from measure import Tree
 from dnsproxy.demo.lab import Lab, wait_for
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from dnsproxy.demo.lab import Namespace
 
 NAMES, QUERIES, ROUNDS = 100, 150_000, 7
-SERVER, ONE, TWO = "192.0.2.53", "10.1.0.5", "10.1.0.6"
+SERVER, ROUTER, ONE, TWO = "192.0.2.53", "10.1.0.1", "10.1.0.5", "10.1.0.6"
 CASES = {  # client and server
-    "sent to the proxy": (ONE, "10.1.0.1"),
+    "sent to the proxy": (ONE, ROUTER),
     "to a server that is not named": (ONE, "192.0.2.99"),
     "to the only named server": (ONE, SERVER),
     "to one of several named servers": (TWO, SERVER),
@@ -32,7 +34,6 @@ SETTINGS = {
     "upstream": {"servers": [SERVER]},
     "policy": {"directory": "policies", "private": ["203.0.113.0/24"]},
     "firewall": {"inside": ["client"]},
-    "state": {"directory": None},
     "admin": {"socket": "admin.sock"},
 }
 
@@ -48,29 +49,39 @@ def documents(name: str, address: str, *servers: str) -> list[dict[str, object]]
     ]
 
 
-def start(lab: Lab) -> tuple[Namespace, Tree]:
-    """Return the clients' namespace, and the daemon on their router."""
+def network(
+    lab: Lab, clients: Sequence[str], ttl: int = 3_600, hosts: str = ""
+) -> tuple[Namespace, Namespace]:
+    """Return the namespaces of the clients and of their router. The server behind it also knows `hosts`."""
     client, router, world = map(lab.namespace, ("client", "router", "world"))
-    lab.link(client, router, [f"{ONE}/24", f"{TWO}/24"], ["10.1.0.1/24"])
+    lab.link(client, router, [f"{address}/24" for address in clients], [f"{ROUTER}/24"])
     lab.link(world, router, [f"{SERVER}/24"], ["192.0.2.1/24"])
-    client.route("default", "10.1.0.1")
+    client.route("default", ROUTER)
     router.forward()
-    world.popen("dnsmasq", "-dRh", "--conf-file=/dev/null", "--address=/test/203.0.113.1", "--local-ttl=3600")
+    (lab.directory / "hosts").write_text(hosts)
+    zone = "--address=/test/203.0.113.1", f"--addn-hosts={lab.directory}/hosts", f"--local-ttl={ttl}"
+    world.popen("dnsmasq", "-dRh", "--conf-file=/dev/null", *zone)
+    return client, router
+
+
+def start_daemon(lab: Lab, router: Namespace, objects: Sequence[object], state: str | None = None) -> Tree:
+    """Start the daemon with these endpoints and policies."""
     policies = lab.directory / "policies"
     policies.mkdir()
-    both = documents("one", ONE, SERVER) + documents("two", TWO, SERVER, "192.0.2.54")
-    (policies / "all.yaml").write_text(yaml.safe_dump_all(both))
+    (policies / "all.yaml").write_text(yaml.safe_dump_all(objects))
     config, log = lab.directory / "dnsproxy.yaml", lab.directory / "dnsproxy.log"
-    config.write_text(yaml.safe_dump(SETTINGS))
+    config.write_text(yaml.safe_dump(SETTINGS | {"state": {"directory": state}}))
     daemon = router.popen(sys.executable, "-m", "dnsproxy", "run", "--config", str(config), log=log)
     wait_for(lambda: '"ready"' in log.read_text(), 60, "the daemon")
-    return client, Tree(daemon.pid)
+    return Tree(daemon.pid)
 
 
 def main() -> None:
     """Print the median of each case."""
     with Lab() as lab:
-        client, daemon = start(lab)
+        client, router = network(lab, (ONE, TWO))
+        both = documents("one", ONE, SERVER) + documents("two", TWO, SERVER, "192.0.2.54")
+        daemon = start_daemon(lab, router, both)
         questions = lab.directory / "questions"
         questions.write_text("".join(f"n{number}.test A\n" for number in range(NAMES)))
         load = ("dnsperf", "-d", str(questions), "-n", str(QUERIES // NAMES), "-q", "256", "-b", "2048")

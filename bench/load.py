@@ -41,8 +41,8 @@ class Load:
         return self.completed / self.seconds
 
     def failed(self, expected: str = "NOERROR") -> int:
-        """Return how many queries got no answer, or another one than expected."""
-        return self.sent - self.codes.get(expected, 0)
+        """Return how many queries got no answer, or none of the expected codes, separated by blanks."""
+        return self.sent - sum(self.codes.get(code, 0) for code in expected.split())
 
 
 @dataclass(frozen=True)
@@ -53,6 +53,8 @@ class Demand:
     outstanding: int = 100
     tcp: bool = False
     once: bool = False
+    binary: bool = False  # the files have whole messages, as on a stream
+    rate: int = 0  # queries a second; 0: as many as are answered
 
 
 def ask(run: Run, demand: Demand, seconds: float) -> Load:
@@ -63,6 +65,7 @@ def ask(run: Run, demand: Demand, seconds: float) -> Load:
         "dnsperf", "-s", "127.0.0.1", "-p", str(PORT), "-l", f"{seconds:g}",
         *(["-n", "1"] if demand.once else []), "-q", str(demand.outstanding // clients),
         "-c", str(SOCKETS if clients == 1 else 1), "-T", "1", *transport,
+        *(["-B"] if demand.binary else []), *(["-Q", str(demand.rate)] if demand.rate else []),
     ]  # fmt: skip
 
     def said(client: str, queries: Path) -> str:

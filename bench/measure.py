@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -47,13 +48,19 @@ def _children(pid: int) -> list[int]:
     return found
 
 
+def process_time(pid: int) -> float:
+    """Return the CPU seconds of a process by its clock (clock_getcpuclockid(3)): finer than ticks."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def _cpu(pid: int) -> float:
     """User and system time of a process with the threads and children it has waited for (proc(5), stat)."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        own = process_time(pid)
     except OSError:
         return 0.0  # ended meanwhile; its parent counts it from now on
-    return sum(map(int, fields[11:15])) * _TICK
+    return own + sum(map(int, fields[13:15])) * _TICK
 
 
 def _field(path: Path, key: str) -> float:

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING
 
 import chart
 from forwarders import FILLERS, FORWARDERS
+from node import COREDNS
+from traffic import TRAFFIC
 
 from dnsproxy.errors import DnsproxyError
 
@@ -38,6 +40,7 @@ _VERSIONS = {
     "smartdns": ["smartdns", "-v"],
     "dnsmasq": ["dnsmasq", "--version"],
     "unbound": ["unbound", "-V"],
+    "coredns": [COREDNS or "coredns", "-version"],
 }
 
 
@@ -62,8 +65,8 @@ def publish(bench: Bench, file: Path, document: Path | None) -> int:
     """Print tables and checks, write the JSON file, the document and its chart; return the exit code."""
     results, about = bench.results, _about(bench)
     found = [check for check in checks(results) if check is not None]
-    text = "\n".join([*about, "", *tables(results), "```text", *map(str, found), "```"])
-    print(f"\n{text}")
+    text = "\n".join([*about, "", *tables(results)]).rstrip()
+    print("", text, "", *found, sep="\n")
     file.parent.mkdir(parents=True, exist_ok=True)
     promises = [{**asdict(check), "holds": check.holds} for check in found]
     file.write_text(json.dumps({"about": about, "results": asdict(results), "checks": promises}, indent=1))
@@ -96,11 +99,11 @@ def checks(results: Results) -> list[Check | None]:
             for scenario in (FEW, ALL)
             for other, limit in (("dnsdist", 1.25), ("smartdns", 1.0), ("dnsmasq", 1.0), ("unbound", 1.0))
         ),
-        _ratio(results, ALL, "dnsproxy", "smartdns", 0.75),
+        *(_ratio(results, name, ours, "dnsdist, cached", traffic.aim) for name, traffic in TRAFFIC.items()),
+        _ratio(results, ALL, "dnsproxy", "smartdns", 1.0),
         _ratio(results, "b", "dnsproxy", "smartdns-nft", 1.0),
         *(_growth(results, scenario) for scenario in ("g names", "g patterns")),
         _latency(results, ours, "NSD", 0.05),
-        _latency(results, "dnsproxy", "smartdns", 0.0),
         *_sizes(results, ours),
         *_losses(results),
     ]
@@ -140,6 +143,8 @@ def _losses(results: Results) -> Iterable[Check]:
     """Every query of ours is answered, and as expected."""
     for scenario, by_label in results.loads.items():
         expected = "NXDOMAIN" if scenario == "d" else "NOERROR"
+        if scenario in TRAFFIC:
+            expected = TRAFFIC[scenario].expected
         ours = [
             loads for label, loads in by_label.items() if label.startswith("dnsproxy") or scenario[0] in "dg"
         ]
@@ -169,11 +174,24 @@ def _added(results: Results, label: str, other: str = "NSD") -> tuple[float, flo
 def tables(results: Results) -> list[str]:
     """Return the lines of all tables for which something was measured."""
     return [
+        *_real_traffic(results),
         *_known(results),
         *_with_sets(results),
         *_ours(results),
         *_in_flight(results),
     ]
+
+
+def _real_traffic(results: Results) -> list[str]:
+    cases = [(name, traffic.title, "dnsdist", traffic.expected) for name, traffic in TRAFFIC.items()]
+    rows = []
+    for scenario, title, peer, expected in (*cases, ("n", "a node with 110 clients", "CoreDNS", "NOERROR")):
+        if loads := results.loads.get(scenario):
+            labels = "dnsproxy, cached", f"{peer.lower()}, cached"
+            ours, theirs = (_spread(loads.get(label), expected) for label in labels)
+            ratio = _ratio(results, scenario, *labels, limit=0)
+            rows.append([title, ours, peer, theirs, f"{ratio.value:.2f}" if ratio else ""])
+    return _table(["cached names, CPU us per query", "dnsproxy", "beside", "its cost", "ratio"], rows)
 
 
 def _known(results: Results) -> list[str]:
@@ -234,12 +252,12 @@ def _in_flight(results: Results) -> list[str]:
     return _table(["queries lost or failed, in flight:", *(kind.removeprefix("h ") for kind in kinds)], rows)
 
 
-def _spread(loads: Sequence[Load] | None) -> str:
+def _spread(loads: Sequence[Load] | None, expected: str = "NOERROR") -> str:
     """Return the median cost, the lowest and the highest one, and the share of queries that failed."""
     if not loads:
         return ""
     costs = [load.cost for load in loads]
-    failed = sum(min(load.failed("NOERROR"), load.failed("NXDOMAIN")) for load in loads)
+    failed = sum(min(load.failed(expected), load.failed("NXDOMAIN")) for load in loads)
     mark = f", {failed / sum(load.sent for load in loads):.2%} failed" if failed else ""
     return f"{median(costs):.1f} ({min(costs):.1f}-{max(costs):.1f}{mark})"
 

@@ -1,7 +1,7 @@
 """The CPU time, latency and memory of a query, ours beside other programs', in one run.
 
-    sudo make bench                          everything, in at most twenty minutes
-    sudo make bench BENCH=--quick            everything, in three to five minutes
+    sudo make bench                          everything, in about 25 minutes
+    sudo make bench BENCH=--quick            everything, in about five minutes
     .venv/bin/python bench/run.py --scenario a --only dnsproxy,dnsdist
 
 Needs root, since it makes network namespaces and fills nftables sets; nothing outside of them is touched.

@@ -3,6 +3,7 @@
     a  known names                    c  names whose answers rotate      g  more names, more rules
     b  names seen for the first time  d  denied names                    h  many queries in flight
     f  known names over TCP           l  latency at a steady pace        s  start and restart
+    t  the traffic of real clients    n  a node with 110 clients
 
 The programs of a scenario take turns, each round in another order.
 """
@@ -12,14 +13,18 @@ from __future__ import annotations
 import signal
 import time
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from forwarders import FILLERS, FORWARDERS, OURS, Forwarder, Run
 from latency import Delays, connected, paced, query
 from load import Demand, Load, ask, prime
+from node import COREDNS, Node
+from traffic import TRAFFIC
 from world import CLIENTS, DOMAIN, FRESH, KNOWN, PORT, UPSTREAM
+
+from dnsproxy.demo.lab import Lab
 
 if TYPE_CHECKING:
     import socket
@@ -147,6 +152,29 @@ def known(bench: Bench) -> None:
         take_turns(bench, f"a {count:,}", [Entry(run.label, run, demand) for run in runs])
 
 
+def real_traffic(bench: Bench) -> None:
+    """Scenario t: cached names as clients really ask for them, beside dnsdist."""
+    programs = [program for program in bench.chosen(FORWARDERS) if program.name in ("dnsproxy", "dnsdist")]
+    runs = [Run(program, bench.workshop, cached=True) for program in programs]
+    with started(runs):
+        for scenario, traffic in TRAFFIC.items():
+            demand = traffic.demand(bench.workshop)
+            for run in runs * 2:
+                ask(run, replace(demand, once=True), 30)
+            take_turns(bench, scenario, [Entry(run.label, run, demand, traffic.expected) for run in runs])
+
+
+def on_a_node(bench: Bench) -> None:
+    """Scenario n: cached names of 110 clients, beside CoreDNS."""
+    with ExitStack() as stack:
+        programs = ("dnsproxy", "coredns") if COREDNS else ("dnsproxy",)
+        nodes = {program: Node(program, stack.enter_context(Lab()), stack) for program in programs}
+        for program in programs * bench.rounds:
+            load = nodes[program].ask(bench.seconds)
+            bench.results.loads.setdefault("n", {}).setdefault(f"{program}, cached", []).append(load)
+            bench.say(f"n         {program:24} {load.cost:7.1f} us {load.rate:9,.0f}/s")
+
+
 def fresh(bench: Bench) -> None:
     """Scenario b: every answer brings new addresses into a set, of a new process each time."""
     queries, few = bench.workshop.numbered("f", FRESH), bench.workshop.numbered("n", FEW)
@@ -268,6 +296,8 @@ SCENARIOS: dict[str, Callable[[Bench], None]] = {
     "l": waiting,
     "f": over_tcp,
     "d": denied,
+    "t": real_traffic,
+    "n": on_a_node,
     "b": fresh,
     "c": rotating,
     "g": growing,

@@ -30,6 +30,7 @@ PORT = 5310
 CLIENTS = tuple(f"127.0.0.{last}" for last in range(7, 17))
 KNOWN = 20_000
 FRESH = 20_000  # two addresses each; one client may have 42,000, see cache/caches.py
+SHORT_LIVED = 500  # names t0, t1 ... with a TTL of 30 seconds, and an address of each family
 DOMAIN = "bench.example"
 _FIRST = int(IPv4Address("20.0.0.0"))
 
@@ -96,7 +97,11 @@ class Workshop:
             f"{name} A {IPv4Address(_FIRST + 2 * at)}\n{name} A {IPv4Address(_FIRST + 2 * at + 1)}\n"
             for at, name in enumerate(names)
         )
-        (self.directory / "zone").write_text(head + "".join(records))
+        short_lived = (
+            f"t{number} 30 A {IPv4Address(_FIRST - 1 - number)}\nt{number} 30 AAAA 2a00::{number + 1:x}\n"
+            for number in range(SHORT_LIVED)
+        )
+        (self.directory / "zone").write_text("".join((head, *records, *short_lived)))
 
 
 class World:
