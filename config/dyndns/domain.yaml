@@ -1,5 +1,14 @@
 # A host whose address record at STRATO follows the public IPv4 address of this machine.
 # The documents of the original controller, unchanged; copy them into policy.directory.
+# The Secret comes first, since kubectl applies documents in their order.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: strato-dyndns-password
+type: Opaque
+data:
+  password: cGFzc3dvcmQ=          # base64; stringData takes plain text
+---
 apiVersion: dyndns.contrib.strato.com/v1alpha1
 kind: Domain
 metadata:
@@ -10,11 +19,3 @@ spec:
   interval: 5                     # minutes between two checks; 5 is the least
   password:
     name: strato-dyndns-password
----
-apiVersion: v1
-kind: Secret
-metadata:
-  name: strato-dyndns-password
-type: Opaque
-data:
-  password: cGFzc3dvcmQ=          # base64; stringData takes plain text
