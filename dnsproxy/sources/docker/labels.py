@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from hashlib import blake2b
 from typing import TYPE_CHECKING, NamedTuple
@@ -60,12 +61,21 @@ def policy_of(labels: PolicyLabels) -> LabelPolicy:
 
 def _entries(text: str) -> tuple[list[object], list[str]]:
     """Return the entries of the label ALLOW as an EgressPolicy has them, and their errors."""
+    # A shell removes quotes, but `- key="value"` in a compose file does not. `[fd00::1]` is an address.
+    if re.match(r"""\s*(["']|\[(?![0-9a-fA-F]*:[0-9a-fA-F]*:))""", text):
+        return [], [f"{ALLOW}: write it without quotes or brackets, as in a.example:443, b.example:80"]
     entries, errors = [], []
     for entry in split(text):
+        if re.fullmatch(r"\d+(-\d+)?(/[A-Za-z]+)?", entry):  # `80` would pass for a name
+            errors.append(f"{ALLOW}: {entry!r} is a port without a name: write NAME:{entry}")
+            continue
         try:
             document = parse(entry, PLACE)[0] if entry.startswith("{") else Document(PLACE, entry)
             check(document, documents.Allow)
             entries.append(document.value)
         except DocumentError as error:
-            errors.append(f"{ALLOW}: {entry!r}: {error.problems[0].message}")
+            message = error.problems[0].message
+            errors.append(
+                f"{ALLOW}: {message}" if repr(entry) in message else f"{ALLOW}: {entry!r}: {message}"
+            )
     return entries, errors
