@@ -167,6 +167,7 @@ class Case:
         if finding.fine and (reason := await self._unreachable(explained)):
             finding = explain(replace(explained, down=reason))
         evidence = [
+            *(f"error    {text}" for text in state.source_problems() if text.startswith(f"{endpoint.key}: ")),
             *_for_now(finding, explained),
             *new_policy(finding, state.plan.policy, endpoint),
             *self._evidence(),

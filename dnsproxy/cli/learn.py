@@ -56,7 +56,8 @@ def learn(
     if not audited:
         raise DnsproxyError(
             f"{endpoint} did nothing in audit mode that its policy does not allow: give it a policy with "
-            "`mode: audit` and `allow: []`, let it work, and try again"
+            "`mode: audit` and `allow: []`, let it work, and try again. For a container, set the label "
+            f"{containers.MODE}=audit"
         )
     settings = inputs.settings(config)
     folder, firewall = settings.policy.directory, settings.firewall

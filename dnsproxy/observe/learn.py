@@ -324,6 +324,9 @@ def write(path: Path, text: str) -> None:
     """Replace a policy file in one step, so that nobody reads the half of it. DocumentError if that fails."""
     beside = path.with_name(f".{path.name}.new")  # no policy file, because of the dot
     try:
+        if not path.parent.exists():  # the folder is optional where labels are the policies
+            path.parent.mkdir()
+            path.parent.chmod(0o755)  # for the user of the service, whatever the umask
         beside.write_text(text)
         beside.chmod(path.stat().st_mode if path.exists() else 0o644)
         beside.replace(path)

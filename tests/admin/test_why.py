@@ -358,3 +358,8 @@ spec: {addresses: [0.0.0.0/0]}
 async def test_a_wrong_client_is_told(world):
     with pytest.raises(ValueError, match="no endpoint 'nobody'"):
         await why(world.state, WWW, "nobody")
+
+
+async def test_an_error_of_the_endpoints_source_is_evidence(world):
+    world.state.source_problems = lambda: [f"{CI}: unknown label", f"{CI}2: unknown label"]
+    assert of((await why(world.state, "evil.test", CI)).evidence, "error") == [f"{CI}: unknown label"]

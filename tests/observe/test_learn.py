@@ -336,4 +336,9 @@ def test_an_endpoint_without_labels_is_told_to_get_one(job, tmp_path):
 
 def test_a_file_that_cannot_be_written_is_named(tmp_path):
     with pytest.raises(DocumentError, match="cannot be written: No such file or directory; be root"):
-        write(tmp_path / "missing" / "learned.yaml", "")
+        write(tmp_path / "missing" / "policies.d" / "learned.yaml", "")
+
+
+def test_a_missing_policy_folder_is_made(tmp_path):
+    write(path := tmp_path / "policies.d" / "learned.yaml", "text")
+    assert (path.read_text(), path.parent.stat().st_mode & 0o777) == ("text", 0o755)
