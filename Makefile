@@ -61,7 +61,7 @@ suite: $(VENV)/.dev ## the tests
 deep: $(VENV)/.dev ## the tests with 100,000 examples for every property, and full-size attacks
 	DNSPROXY_DEEP=1 $(PYTEST) --timeout=0
 
-bench: $(VENV)/.run ## the cost of a query beside other programs, as root: twenty minutes, or three (BENCH=--quick)
+bench: $(VENV)/.run ## the cost of a query beside other programs, as root: 25 minutes, or five (BENCH=--quick)
 	@tools/parts bench
 	$(BIN)/python bench/run.py --write docs/performance.md $(BENCH)
 
