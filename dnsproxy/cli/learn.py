@@ -49,6 +49,7 @@ def learn(
     from dnsproxy.proxy.seen import ENTRIES
     from dnsproxy.rules import containers
     from dnsproxy.rules.endpoints import HOST_KEY
+    from dnsproxy.rules.groups import PRIVATE
 
     admin = client.connect(socket, config)
     rows = admin.get("/v1/seen", endpoint=endpoint)
@@ -77,7 +78,7 @@ def learn(
     needs = partial(
         learn.needs,
         ports_known=firewall.host if who.key == HOST_KEY else firewall.has_clients,
-        permitted=settings.policy.private,
+        permitted=(*settings.policy.private, *(PRIVATE if is_pod else ())),
     )
     lines, doubts = learn.lines_for(needs(audited), policy, who, wildcards)
     possible = learn.possible_wildcards(lines)

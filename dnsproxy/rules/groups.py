@@ -8,12 +8,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
+from ipaddress import ip_network
 from struct import pack
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from dnsproxy.wire.addresses import inside
 
 Members: TypeAlias = frozenset[Any]  # of the type that `Kind` names
+
+# Where a name in a cluster's policy may have addresses, beside the public ones.
+PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
 
 
 class Kind(Enum):

@@ -11,7 +11,7 @@ from pydantic import Field
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumNetworkPolicy, EgressPeers, PortProtocol
 from dnsproxy.rules.fields import Selector
-from dnsproxy.rules.groups import Group, Kind
+from dnsproxy.rules.groups import PRIVATE, Group, Kind
 from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.rules.peers import ENTITIES, NOBODY, Peers
 from dnsproxy.rules.statements import NAMESPACE_LABEL, CiliumReader, Statement, Term, statements
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.documents import Object
 
-PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
 ANYWHERE: Final = tuple(map(ip_network, ("0.0.0.0/0", "::/0")))
 _LOCAL: Final = "0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/127", "fe80::/10"
 # Cloud metadata that is not link-local: AWS, Google, Azure, Alibaba, Oracle.
