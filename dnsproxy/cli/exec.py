@@ -97,7 +97,7 @@ def exec_(**options: Any) -> NoReturn:  # noqa: ANN401 - click's own
     """Run one command that reaches only the allowed names. Needs no root and no daemon.
 
     \b
-      dnsproxy exec --allow github.com --allow '*.pypi.org:443' -- make
+      dnsproxy exec --allow github.com --allow '*.gitlab.com:443' -- make
       dnsproxy exec --learn egress.yaml -- make
       dnsproxy exec --policy egress.yaml -- make
 

@@ -49,7 +49,8 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.writer import Sets
     from dnsproxy.nftables.sets import NftSets
-    from dnsproxy.proxy.exchange import AskMachine, Events
+    from dnsproxy.proxy.events import Events
+    from dnsproxy.proxy.exchange import AskMachine
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.snapshot import InForce
 

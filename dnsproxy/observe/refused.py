@@ -19,7 +19,7 @@ from dnsproxy.proxy.seen import NAMES as KNOWN
 if TYPE_CHECKING:
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.nftables.nflog import Refused
-    from dnsproxy.proxy.exchange import Events
+    from dnsproxy.proxy.events import Events
     from dnsproxy.proxy.seen import Seen
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 

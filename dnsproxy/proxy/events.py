@@ -9,7 +9,7 @@ The exchange makes those of queries, `refused.py` those of connections, `grants.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -141,3 +141,10 @@ def octets(event: Event) -> int:
     if isinstance(event, ResponseEvent):
         return EVENT + ADDRESS * len(event.addresses) + NAME * len(event.cnames)
     return EVENT + NAME * len(event.names) if isinstance(event, ConnectionEvent) else EVENT
+
+
+class Events(Protocol):
+    """Takes events: a ring, or something that passes them on."""
+
+    def append(self, event: tuple[Any, ...], /) -> None:
+        """Take one event; never blocks, never raises."""

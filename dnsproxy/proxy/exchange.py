@@ -42,7 +42,7 @@ from dnsproxy.errors import FormError
 from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.backlog import Backlog, CallLater
 from dnsproxy.proxy.clients import Clients
-from dnsproxy.proxy.events import new_event, request, response
+from dnsproxy.proxy.events import Events, new_event, request, response
 from dnsproxy.proxy.flights import OwnQueryError
 from dnsproxy.proxy.learner import Learner, target_addresses
 from dnsproxy.proxy.queries import Answer, Client, Query
@@ -104,13 +104,6 @@ NO_EDNS: Final = message.NO_EDNS  # a released name
 NOT_APPLIED: Final = (message.NOT_READY, "the firewall did not take the addresses")
 
 AskMachine: TypeAlias = "Callable[[bytes, Callable[[float], None]], bool]"
-
-
-class Events(Protocol):
-    """Takes events: a ring, or something that passes them on."""
-
-    def append(self, event: tuple[Any, ...], /) -> None:
-        """Take one event; never blocks, never raises."""
 
 
 class Holds(Protocol):

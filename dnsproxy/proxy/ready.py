@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.aliases import Aliases
     from dnsproxy.cache.answers import Packets
-    from dnsproxy.proxy.exchange import Events
+    from dnsproxy.proxy.events import Events
     from dnsproxy.proxy.queries import Client, Datagram, Denial, Query
     from dnsproxy.proxy.seen import Seen
     from dnsproxy.rules.policy import Verdict

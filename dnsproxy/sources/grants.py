@@ -33,7 +33,7 @@ from dnsproxy.wire import names
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
-    from dnsproxy.proxy.exchange import Events
+    from dnsproxy.proxy.events import Events
     from dnsproxy.rules.policy import Timed
 
 MEMO: Final = "grants"  # the key under which the state on disk has them
