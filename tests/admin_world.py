@@ -115,7 +115,7 @@ class World(Core):
         self.unreachable = ""
         self.links: dict[str, str] = {}
         self.tried: list[tuple[str, int]] = []
-        self.folder = Path("/nowhere")
+        self.folder = Path("/proc/nowhere")  # not even root can make it
         self.declared = self.endpoints
         self.added = AddedEndpoints(self.add, self.remember)
         self.grants = TimedGrants(
