@@ -1,0 +1,523 @@
+"""The chart with the real image on two nodes: kube-proxy with iptables on a bridge, and with nftables on ptp.
+
+The tests share one cluster and one release; the last ones upgrade and uninstall it.
+"""
+
+import json
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import yaml
+from system.api_proxy import ApiProxy
+from system.box import wait_for
+from system.cluster import BUSYBOX, INTERNET_DNS, SERVER, SITES, Cluster
+from system.image import project_image
+
+TREE = Path(__file__).parents[2]
+NODES = ("n1", "n2")
+GOOD, BAD = SITES["good.example"][0], SITES["bad.example"][0]
+AGENTS = "-n", "kube-system", "-l", "app.kubernetes.io/component=agent"
+SETTINGS = {"policy": {"private": ["203.0.113.0/24", "2001:db8::/32"]}}  # the test's internet is not public
+SERVE = "httpd -p 81 -h /www; exec httpd -f -h /www"
+DNS = """{toEndpoints: [{matchLabels: {"k8s:io.kubernetes.pod.namespace": kube-system, k8s-app: kube-dns}}],
+          toPorts: [{ports: [{port: "53", protocol: ANY}], rules: {dns: [{matchPattern: "*"}]}}]}"""
+DB = "{matchLabels: {io.kubernetes.pod.namespace: shop, app: db}}"
+SHOP = """
+{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {team: sales}}}
+---
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: db, namespace: shop}}
+---
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: web, namespace: shop}}
+"""
+
+
+def pod(name, node, app, command=SERVE, namespace="default", container=(), **spec):
+    ports = [{"name": "http", "containerPort": 80}]
+    main = {
+        "name": "main",
+        "image": BUSYBOX,
+        "command": ["sh", "-c", command],
+        "ports": ports,
+        **dict(container),
+    }
+    usual = {"nodeName": node, "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": False}
+    metadata = {"name": name, "namespace": namespace, "labels": {"app": app}}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": metadata,
+        "spec": {"containers": [main], **usual, **spec},
+    }
+
+
+def service(name):
+    ports = [{"name": f"p{port}", "port": 8000 + port, "targetPort": port} for port in (80, 81)]
+    spec = {"selector": {"app": name}, "ports": ports, "ipFamilyPolicy": "RequireDualStack"}
+    return {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name, "namespace": "shop"},
+        "spec": spec,
+    }
+
+
+def policy(app, rules, kind="CiliumNetworkPolicy"):
+    version = "policy.dnsproxy/v1" if kind == "EgressPolicy" else "cilium.io/v2"
+    spec = {"endpointSelector": {"matchLabels": {"app": app}}, **yaml.safe_load(f"{{{rules}}}")}
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": app}, "spec": spec}
+
+
+def install(cluster, **settings):
+    values = {
+        "image": {"repository": "dnsproxy", "tag": "latest"},
+        "agent": {"settings": SETTINGS | settings},
+    }
+    chart = TREE / "config/helm/dnsproxy"
+    cluster.helm(
+        "upgrade", "--install", "dnsproxy", chart, "-n", "kube-system", "-f", "-", input=json.dumps(values)
+    )
+    cluster.kubectl("-n", "kube-system", "rollout", "status", "ds/dnsproxy-agent", "--timeout=100s")
+    wait_for(lambda: len(cluster.get("pods", *AGENTS)["items"]) == len(NODES), "the old agents to end")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    image = project_image()
+    with Cluster(tmp_path_factory.mktemp("cluster"), ("iptables", "bridge"), ("nftables", "ptp")) as cluster:
+        servers = [
+            pod(f"{app}-{node}", node, app, namespace="shop", serviceAccountName=app)
+            for app in ("db", "web")
+            for node in NODES
+        ]
+        clients = [pod(f"{app}-{node}", node, app) for app in ("client", "free") for node in NODES]
+        cluster.apply(SHOP, service("db"), service("web"), *servers, *clients)
+        cluster.load(image)
+        for node in cluster.nodes.values():
+            node.start("web", "busybox", "httpd", "-f", "-h", "/var/tmp")
+        cluster.wait_until_ready("pods", "--all", "-A")
+        install(cluster)
+        pods = cluster.get("pods", "-A")["items"]
+        cluster.addresses = {
+            pod["metadata"]["name"]: [ip["ip"] for ip in pod["status"]["podIPs"]] for pod in pods
+        }
+        yield cluster
+
+
+@pytest.fixture(autouse=True)
+def no_policy_stays(cluster):
+    yield
+    cluster.kubectl("delete", "cnp,ccnp,egp", "--all", "--wait=false")
+    print(cluster.kubectl("logs", *AGENTS, "--tail=15", "--prefix", check=False))
+
+
+def attempts(cluster, node, targets):
+    """Yield a command for each target: HOST:PORT, or ping:HOST, or dns:NAME@SERVER.
+
+    The hosts `db` and `web` are those pods on both nodes, `here` and `there` the nodes, dual-stack.
+    """
+    hosts = {
+        app: [ip for name in NODES for ip in cluster.addresses[f"{app}-{name}"]] for app in ("db", "web")
+    }
+    for name in NODES:
+        hosts["here" if name == node else "there"] = [f"192.168.50.1{name[1]}", f"fd00:50::1{name[1]}"]
+    hosts |= {name.partition(".")[0]: addresses for name, addresses in SITES.items()}
+    for target in targets.split():
+        match target.split(":"):
+            case "ping", host:
+                yield f"ping -c 1 -W 2 {hosts[host][0]}"
+            case "dns", question:
+                name, server = question.split("@")
+                yield f"nslookup -type=a {name}. {cluster.addresses.get(server, [server])[0]}"
+            case host, port:
+                yield from (f"nc -w 3 {address} {port} -e true" for address in hosts.get(host, [host]))
+
+
+def wrong(cluster, app, node, passing, refused):
+    """Return the attempts of a pod that end otherwise than expected."""
+    script = [
+        f"{{ {command} >/dev/null 2>&1 || echo fails: {command}; }}"
+        for command in attempts(cluster, node, passing)
+    ]
+    script += [
+        f"{{ {command} >/dev/null 2>&1 && echo passes: {command}; }} &"
+        for command in attempts(cluster, node, refused)
+    ]
+    lines = cluster.kubectl("exec", f"{app}-{node}", "--", "sh", "-c", "\n".join([*script, "wait"]))
+    return [f"{app}-{node} {line}" for line in lines.splitlines()]
+
+
+def expect(cluster, passing, refused="", app="client"):
+    def holds():
+        with ThreadPoolExecutor() as threads:
+            found = [*threads.map(lambda node: wrong(cluster, app, node, passing, refused), NODES)]
+        print(found)
+        return not any(found)
+
+    wait_for(holds, "the verdicts", 60)
+
+
+def ask_agent(cluster, *arguments):
+    done = cluster.box.run(TREE / "config/kubernetes/kubectl-dnsproxy", *arguments, check=False)
+    print(done.stdout, done.stderr)
+    return done
+
+
+def to(peers, port=None):
+    ports = f', toPorts: [{{ports: [{{port: "{port}"}}]}}]' if port else ""
+    return f"egress: [{DNS}, {{{peers}{ports}}}]"
+
+
+PEERS = {
+    "names": (
+        to(
+            "toFQDNs: [{matchName: good.example}, {matchName: intranet.example},"
+            " {matchPattern: '**.cluster.local'}]",
+            80,
+        ),
+        "good.example:80 good:80 intranet.example:80 intranet:80",
+        "good:81 bad.example:80 bad:80 db:80",
+    ),
+    "pods": (to(f"toEndpoints: [{DB}]", 80), "db:80 db.shop:8080", "db:81 db.shop:8081 web:80 web.shop:8080"),
+    "labels that Cilium adds": (
+        to("""toEndpoints: [{}, {matchLabels: {io.cilium.k8s.namespace.labels.team: sales,
+              io.cilium.k8s.policy.serviceaccount: web, io.cilium.k8s.policy.cluster: default}}]"""),
+        "web:80 web:81",
+        "db:80",
+    ),
+    "named ports": (to(f"toEndpoints: [{DB}]", "http"), "db:80 db.shop:8080", "db:81 web:80"),
+    "kube-apiserver": (
+        to("toEntities: [kube-apiserver]", 6443),
+        f"10.96.0.1:443 {SERVER}:6443",
+        f"{SERVER}:80 there:80",
+    ),
+    "remote-node": (to("toEntities: [remote-node]"), "there:80", "here:80 good:80"),
+    "host": (to("toEntities: [host]"), "here:80", "there:80"),
+    "Services": (
+        to("toServices: [{k8sService: {serviceName: db, namespace: shop}}]", 8080),
+        "db.shop:8080",
+        "db.shop:8081 web.shop:8080",
+    ),
+    "backends": (
+        to("toServices: [{k8sService: {serviceName: web, namespace: shop}}]"),
+        "web:80 web.shop:8081",
+        "db:80",
+    ),
+    "cluster": (
+        "egress: [{toEntities: [cluster]}]",
+        "db:80 web.shop:8080 here:80 there:80 10.96.0.1:443",
+        "good:80",
+    ),
+    "world": (
+        to("toEntities: [world]"),
+        "bad:80 intranet:80",
+        "db:80 db.shop:8080 here:80 there:80 10.96.0.1:443",
+    ),
+    "CIDR groups": (to("toCIDRSet: [{cidrGroupRef: partners}]"), "good:80", "bad:80 db:80"),
+    "toCIDR": (to("toCIDR: [0.0.0.0/0, '::/0']"), "bad:80", "db:80 db.shop:8080 here:80 there:80"),
+    "icmps": (to(f"toEndpoints: [{DB}], icmps: [{{fields: [{{type: 8}}]}}]"), "ping:db", "ping:web db:80"),
+    "denials": (
+        f"egress: [{{toEntities: [all]}}], egressDeny: [{{toEndpoints: [{DB}]}}]",
+        "web:80",
+        "db:80 db.shop:8080",
+    ),
+    "other DNS servers": (
+        to(f"toCIDR: [{INTERNET_DNS}/32]", 53).replace('"*"', "good.example"),
+        f"dns:bad.example@{INTERNET_DNS} dns:good.example@10.96.0.10",
+        "dns:bad.example@10.96.0.10 dns:bad.example@coredns",
+    ),
+}
+EVERYTHING = " ".join(
+    sorted({target for _, *targets in PEERS.values() for target in " ".join(targets).split()})
+)
+
+
+def test_without_a_policy_there_is_no_rule(cluster):
+    for node in cluster.nodes.values():
+        assert "chain" not in node.sh("nft list table inet dnsproxy; nft list table bridge dnsproxy")
+    expect(cluster, EVERYTHING)
+    assert "dnsproxy_sets_state" in cluster.box.sh("curl -sf http://192.168.50.11:9353/metrics")
+
+
+def test_why_knows_the_pods_behind_a_service_without_a_connection(cluster):
+    cluster.apply(
+        service("db") | {"metadata": {"name": "unused", "namespace": "shop"}},
+        policy("client", PEERS["pods"][0]),
+    )
+    expect(cluster, "db:80", "db:81")
+    codes = [
+        ask_agent(cluster, "client-n1", "why", f"unused.shop.svc:{port}").returncode for port in (8080, 8081)
+    ]
+    assert codes == [0, 1]
+
+
+@pytest.mark.parametrize("kind", PEERS)
+def test_a_kind_of_peer(cluster, kind):
+    rules, passing, refused = PEERS[kind]
+    networks = {"externalCIDRs": [f"{GOOD}/32", "2001:db8::1/128", "10.244.0.0/16"]}
+    group = {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumCIDRGroup",
+        "metadata": {"name": "partners"},
+        "spec": networks,
+    }
+    cluster.apply(group, policy("client", rules))
+    expect(cluster, passing, refused)
+
+
+def test_the_guide_restricts_a_pod_explains_it_and_leaves_others_alone(cluster):
+    example = re.search(r"<<EOF\n(.*?)EOF", (TREE / "docs/kubernetes.md").read_text(), re.DOTALL)[1]
+    cluster.apply(example.replace("github.com:443", "good.example:80").replace(":5432", ":8080"))
+    expect(cluster, "good.example:80 db.shop:8080", "bad.example:80 db.shop:8081 web.shop:8080 db:80")
+    expect(cluster, EVERYTHING, app="free")
+    assert ask_agent(cluster, "client-n1", "why", "db.shop.svc.cluster.local:8080").returncode == 0
+    denied = ask_agent(cluster, "default/client-n2", "why", "bad.example:80")
+    assert (denied.returncode, "bad.example is denied to default/client-n2" in denied.stdout) == (1, True)
+    assert ask_agent(cluster, "client-n1", "status").returncode == 0
+    described = wait_for(
+        lambda: re.findall("NameDenied.*", cluster.kubectl("describe", "pod", "client-n1")), "an Event"
+    )
+    assert "bad.example" in described[0]
+    assert "example.svc" not in str(described)
+
+
+def test_errors_and_unenforced_parts_show_below_the_policy(cluster):
+    kind = "CiliumClusterwideNetworkPolicy"
+    cluster.apply(
+        policy("client", to("toFQDNs: [{matchName: good.example}]") + ", ingress: [{odd: 1}]", kind)
+    )
+    wait_for(lambda: "spec.ingress: not enforced" in cluster.kubectl("describe", "ccnp"), "the note")
+    cluster.apply(policy("client", to("toFQDN: [{matchName: bad.example}]", 80), kind))
+    wait_for(lambda: "did you mean 'toFQDNs'" in cluster.kubectl("describe", "ccnp"), "the error")
+    expect(cluster, "good.example:80", "bad.example:80")
+    assert len(cluster.get("events", "--field-selector", f"involvedObject.kind={kind}")["items"]) == 2
+
+
+def test_a_learned_policy_goes_through_kubectl_and_selects_the_workload(cluster):
+    cluster.apply(policy("free", "mode: audit, allow: []", "EgressPolicy"))
+    cluster.kubectl("label", "pod", "free-n1", "pod-template-hash=1")
+
+    def learned():
+        expect(cluster, "intranet.example:80 db.shop:8080", app="free")
+        text = ask_agent(cluster, "free-n1", "learn").stdout
+        return "8080" in text and "intranet" in text and text
+
+    text = wait_for(learned, "both connections", 60)
+    assert "example.svc" not in text
+    assert "cidrs" not in text
+    cluster.apply(text)
+    expect(cluster, "intranet.example:80 db.shop:8080", "good.example:80 web.shop:8080", app="free")
+
+
+def test_init_containers_hooks_and_probes_work_from_start_to_end(cluster):
+    cluster.apply(policy("life", "allow: [good.example:80]", "EgressPolicy"))
+    allowed, both = "wget -qO- good.example", f"wget -qO- good.example && ! wget -qO- {BAD}"
+    pods = []
+    for node, app, first in (("n1", "life", both), ("n2", "life", both), ("n1", "plain", allowed)):
+        more = {
+            "lifecycle": {"postStart": {"exec": {"command": ["sh", "-c", first]}}},
+            "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 1},
+        }
+        init = [{"name": "init", "image": BUSYBOX, "command": ["sh", "-c", first]}] if node == "n2" else []
+        spec = {"initContainers": init, "restartPolicy": "Never", "terminationGracePeriodSeconds": 600}
+        pods.append(pod(f"{app}-{node}", node, app, container=more, **spec))
+    cluster.apply(*pods)
+    cluster.wait_until_ready("pod/life-n1", "pod/life-n2", "pod/plain-n1")
+    cluster.kubectl(
+        "delete", "pods", "-l", "app in (life,plain)", "--wait=false"
+    )  # process 1 ignores SIGTERM
+    expect(cluster, "good.example:80", "bad:80", app="life")
+
+
+def start_jobs(cluster, count, **spec):
+    both = f"wget -qO- {BAD} & wget -qO- good.example; echo -n $? >/tmp/r; wait $!; echo -n $? >>/tmp/r"
+    result = {"terminationMessagePath": "/tmp/r"}
+    pods = (
+        pod(f"job-{number}", NODES[number % 2], "job", both, container=result, restartPolicy="Never", **spec)
+        for number in range(count)
+    )
+    jobs = (
+        {
+            "metadata": job["metadata"],
+            "spec": {"template": {"metadata": job["metadata"], "spec": job["spec"]}},
+        }
+        for job in pods
+    )
+    cluster.apply(*({"apiVersion": "batch/v1", "kind": "Job", **job} for job in jobs))
+
+
+def statuses(cluster, app):
+    return [pod["status"] for pod in cluster.get("pods", "-l", f"app={app}")["items"]]
+
+
+def job_results(cluster):
+    """Return for each Job the exit codes of its allowed and of its forbidden request."""
+    cluster.kubectl("wait", "--for=condition=Complete", "jobs", "--all", "--timeout=300s", timeout=330)
+    results = [
+        status["containerStatuses"][0]["state"]["terminated"]["message"]
+        for status in statuses(cluster, "job")
+    ]
+    cluster.kubectl("delete", "jobs", "--all", "--wait=false")
+    cluster.kubectl("delete", "pods", "-l", "app=job")
+    return results
+
+
+def test_thirty_jobs_are_governed_from_their_first_packet(cluster):
+    cluster.apply(policy("job", "allow: [good.example:80]", "EgressPolicy"))
+    start_jobs(cluster, 30)
+    assert job_results(cluster) == ["01"] * 30
+
+
+class Traffic:
+    """Pods that keep trying. Their processes and files are reached without the API server."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        cluster.box.start("echo", "busybox", "nc", "-ll", "-p", "7", "-e", "cat")
+        steps = {
+            "busy": [
+                f"! nc -w 1 {BAD} 80 -e true || echo forbidden",
+                "wget -qO/dev/null good.example || echo lookup",
+            ],
+            "idle": ["wget -qO/dev/null bad.example || echo free"],
+        }
+        volume = {"name": "log", "hostPath": {"path": "/var/tmp"}}
+        mount = {"volumeMounts": [{"name": "log", "mountPath": "/log"}]}
+        for app, commands in steps.items():
+            loops = [
+                f"for i in $(seq 3000); do {command}; sleep 0.2; done >>/log/errors &" for command in commands
+            ]
+            talk = f"for i in $(seq 3000); do echo; sleep 0.1; done | nc good.example 7 >/log/{app}"
+            script = "\n".join([*loops, talk])
+            cluster.apply(
+                *(
+                    pod(
+                        f"{app}-{node}",
+                        node,
+                        app,
+                        script,
+                        container=mount,
+                        volumes=[volume],
+                        restartPolicy="Never",
+                    )
+                    for node in NODES
+                )
+            )
+        self.folders = [node.directory / "var/tmp" for node in cluster.nodes.values()]
+
+    def errors(self):
+        """Wait for twenty more echoes on each open connection; return the kinds of new errors."""
+        echoes = [folder / app for folder in self.folders for app in ("busy", "idle")]
+        wait_for(lambda: all(path.exists() for path in echoes), "the connections")
+        goals = {path: path.stat().st_size + 20 for path in echoes}
+        wait_for(lambda: all(path.stat().st_size >= goal for path, goal in goals.items()), "echoes")
+        found = set()
+        for folder in self.folders:
+            found.update((folder / "errors").read_text().split())
+            (folder / "errors").write_text("")
+        return found
+
+
+@pytest.fixture(scope="module")
+def proxy(cluster):
+    """A proxy in front of the API server, and on each node a kubeconfig that names it."""
+    with ApiProxy(cluster) as proxy:
+        account = "/var/run/secrets/kubernetes.io/serviceaccount"
+        path = cluster.write_kubeconfig(
+            cluster.directory / "proxied", {"tokenFile": f"{account}/token"}, proxy.url
+        )
+        for node in cluster.nodes.values():
+            node.write(
+                "/var/lib/dnsproxy/proxied",
+                path.read_text().replace(str(cluster.authority), f"{account}/ca.crt"),
+            )
+        yield proxy
+
+
+def agent_of(node):
+    """Return the process ID of a node's agent if it is ready."""
+    script = "curl -sf --unix-socket /proc/$0/root/run/dnsproxy/admin.sock http://agent/readyz"
+    found = re.search(r"pid=(\d+)", node.sh("ss -Hlunp sport = 334"))
+    return found and node.succeeds("sh", "-c", script, found[1]) and found[1]
+
+
+@pytest.mark.usefixtures("proxy")
+def test_traffic_outlives_an_upgrade_a_stopped_api_server_and_a_killed_agent(cluster):
+    cluster.apply(
+        policy("busy", to("toFQDNs: [{matchName: good.example}]")),
+        policy("client", to(f"toEndpoints: [{DB}]")),
+    )
+    traffic = Traffic(cluster)
+    assert not traffic.errors()
+    install(cluster, kubernetes={"kubeconfig": "/var/lib/dnsproxy/proxied"})
+    assert not traffic.errors()
+    cluster.box.stop("api-server", "KILL")
+    try:
+        assert not traffic.errors()
+        agents = {
+            node: wait_for(lambda node=node: agent_of(node), "the agent") for node in cluster.nodes.values()
+        }
+        for node, pid in agents.items():
+            node.sh(f"kill -KILL {pid}")
+        wait_for(
+            lambda: all(agent_of(node) not in (None, False, pid) for node, pid in agents.items()),
+            "new agents",
+        )
+        assert traffic.errors() <= {"lookup"}
+        wait_for(
+            lambda: not (errors := traffic.errors()) or (errors != {"lookup"} and pytest.fail(str(errors))),
+            "lookups",
+        )
+        for node in agents:
+            assert cluster.addresses["db-n1"][0] in node.sh(
+                "nft list table inet dnsproxy | grep -A3 'set dnsproxy/addresses'"
+            )
+    finally:
+        cluster.start_api_server()
+    expect(cluster, "db:80", "web:80")
+    assert not traffic.errors()
+    cluster.kubectl("delete", "pods", "-l", "app in (busy,idle)")
+
+
+@pytest.mark.parametrize("count", [10, 10, 10] if os.environ.get("DNSPROXY_DEEP") else [4])
+def test_a_reused_address_inherits_nothing_while_the_watch_is_late(cluster, proxy, count):
+    def rewind_addresses():
+        for name, node in cluster.nodes.items():
+            node.write("/var/lib/cni/networks/pods/last_reserved_ip.0", f"10.244.{name[1]}.100")
+
+    install(cluster, kubernetes={"kubeconfig": "/var/lib/dnsproxy/proxied"})
+    cluster.apply(
+        policy("wide", "egress: [{toEntities: [world]}]"),
+        policy("job", "allow: [good.example:80]", "EgressPolicy"),
+    )
+    rewind_addresses()
+    cluster.apply(*(pod(f"wide-n{number + 1}", NODES[number % 2], "wide") for number in range(count)))
+    cluster.wait_until_ready("pods", "-l", "app=wide")
+    expect(cluster, "bad:80", "db:80", app="wide")
+    wait_for(lambda: proxy.watches >= 10 * len(NODES), "all watches to be open again")
+    former = {status["podIP"] for status in statuses(cluster, "wide")}
+    proxy.flowing.clear()
+    try:
+        cluster.kubectl("delete", "pods", "-l", "app=wide")
+        rewind_addresses()
+        start_jobs(cluster, count, dnsConfig={"options": [{"name": "attempts", "value": "5"}]})
+        wait_for(
+            lambda: {status.get("podIP") for status in statuses(cluster, "job")} == former,
+            "the same addresses",
+        )
+    finally:
+        proxy.flowing.set()
+    assert job_results(cluster) == ["01"] * count
+
+
+def test_uninstall_removes_the_rules_and_keeps_the_policies(cluster):
+    cluster.apply(policy("client", "allow: [good.example:80]", "EgressPolicy"))
+    expect(cluster, "good.example:80", "bad.example:80")
+    cluster.helm("uninstall", "dnsproxy", "-n", "kube-system")
+    for name, node in cluster.nodes.items():
+        assert "dnsproxy" not in node.sh("nft list tables")
+        assert not wrong(cluster, "client", name, "bad.example:80 db.shop:8080", "")
+    assert cluster.get("egp", "client")["spec"]["allow"] == ["good.example:80"]
+    assert not cluster.get("daemonsets,jobs", "-n", "kube-system")["items"]
