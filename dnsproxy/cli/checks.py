@@ -216,9 +216,10 @@ def _versions(given: Config) -> Iterator[Finding]:
         yield Finding(WARN, message, "have nftables.conf flush only its own tables")
 
 
-def kernel(case: Case) -> Iterator[Finding]:
+def kernel(case: Case | None = None, *, _: Case | None = None) -> Iterator[Finding]:
     """Check that the kernel is new enough for the settings, and can make sets of our types."""
-    yield from _versions(case.settings) if case.settings else ()
+    case = case or _  # Release 0.1.0 named the argument `_`.
+    yield from _versions(case.settings) if case and case.settings else ()
     text = """
         table inet dnsproxy-doctor {
             set plain { type ipv6_addr; elements = { 2001:db8::1 comment "x.test." } }
