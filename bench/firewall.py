@@ -28,7 +28,7 @@ from dnsproxy.firewall.ruleset import Settings, wanted
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.endpoints import EndpointTable
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""The module paths of release 0.1.0, which keep importing.
+"""The module paths of earlier releases, which keep importing.
 
 A moved module is one object under both paths, so patching and `isinstance` work. The old path of a module
 that was cut has the names of all its new homes; a patch of it does not reach them. Nothing warns, since that
@@ -6,6 +6,7 @@ would break callers that run with `-W error`.
 """
 
 import sys
+from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -102,3 +103,14 @@ class MovedModules:
         for home in homes:
             for name, value in vars(home).items():
                 vars(module).setdefault(name, value)
+
+
+def moved_names(module: str, home: str, *names: str) -> Callable[[str], object]:
+    """Return the `__getattr__` for a module that has given names to `home` and cannot import it."""
+
+    def find(name: str) -> object:
+        if name not in names:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        return getattr(import_module(f"dnsproxy.{home}"), name)
+
+    return find

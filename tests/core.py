@@ -9,7 +9,7 @@ from dnsproxy.namemanager.plan import Plan, _elements
 from dnsproxy.proxy.exchange import Exchange
 from dnsproxy.proxy.flights import Flights
 from dnsproxy.proxy.servers import Routes
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.names import from_text
 

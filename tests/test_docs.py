@@ -31,7 +31,7 @@ from dnsproxy.cli.root import cli
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.observe import querylog
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 
 TREE = Path(__file__).parent.parent
 PAGES = sorted([TREE / "README.md", TREE / "CHANGELOG.md", *(TREE / "docs").rglob("*.md")])

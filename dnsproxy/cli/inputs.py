@@ -41,7 +41,7 @@ def texts(paths: Iterable[Path], *, recursive: bool = False) -> Texts:
 
 def load(found: Texts, given: Config | None) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy that texts hold; DocumentError names every fault of all."""
-    from dnsproxy.rules.policy import load as read
+    from dnsproxy.rules.loading import load as read
 
     if given is None:
         return read(found)

@@ -24,7 +24,7 @@ from dnsproxy.linux.interfaces import numbers, problems
 from dnsproxy.nftables import nflog
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.sources.files import load_documents
 from dnsproxy.wire.addresses import DNS_PORT

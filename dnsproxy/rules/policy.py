@@ -22,35 +22,30 @@ from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
-from dnsproxy.errors import DocumentError, Problem, distinct
-from dnsproxy.rules import containers
+from dnsproxy._moved import moved_names
+from dnsproxy.rules import lint
 from dnsproxy.rules.compiled import combine
-from dnsproxy.rules.documents import EndpointDocument, Object, read_all
-from dnsproxy.rules.endpoints import (
-    HOST_KEY,
-    HOST_LABEL,
-    Conflict,
-    Endpoint,
-    EndpointTable,
-    built_in_host,
-    conflicts,
-)
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import Connections, Rule, SetKind
 from dnsproxy.rules.resolvers import Resolvers, denial_at, resolvers_of, rules_at
-from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, holds, labels_of, statements
+from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, holds, labels_of
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from dnsproxy.errors import Problem
+    from dnsproxy.rules.endpoints import (
+        Endpoint,
+        EndpointTable,
+    )
     from dnsproxy.rules.statements import Labels
 
 
-__all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]
+__all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]  # noqa: F822 - see the last line
 
 MAX_REMEMBERED = 100_000  # verdicts, views and grants: 30 MB, enough for all names of a busy host
 
@@ -506,203 +501,19 @@ class Policy:
             for version, kinds in group.kinds.items()
         }
 
+    def may_ask(self, endpoint: Endpoint, name: bytes) -> bool:
+        """Tell whether a DNS rule of an endpoint covers a wire name, or the endpoint needs none."""
+        scope = self._scope(self._group(endpoint), "UDP", DNS_PORT, None)
+        return scope.allows_all() or scope.may_ask(self.index.match(name))
+
     def sets_only(self, *, inside: bool, host: bool) -> list[Problem]:
         """Return notes on rules that sets cannot enforce, for endpoints that our firewall does not see."""
-        unseen = [
-            group for each, group in self._groups.items() if not (host if each is self._host else inside)
-        ]
-        rules = dict.fromkeys(
-            access.rule
-            for group in unseen
-            for statement in group.statements
-            for access in statement.opened + statement.denials
-            if not (access.unconditional and access.every_port and access in statement.denials)
-        )
-        message = (
-            "not enforced here: the sets hold addresses of names only. Set `firewall.inside` for clients, or "
-            "`firewall.host` for this host, and dnsproxy keeps the rules as well"
-        )
-        return [Problem(each.file, each.line, each.column, each.path, message) for each in rules]
+        unseen = [endpoint for endpoint in self._groups if not (host if endpoint is self._host else inside)]
+        return lint.beyond_sets(self, unseen)
 
     def lint(self, stated: Sequence[Statement]) -> list[Problem]:
         """Return notes on statements that have no effect, or a surprising one."""
-        chosen = {statement for group in self._groups.values() for statement in group.statements}
-        of_files = (statement for statement in stated if statement.namespace != containers.SOURCE)
-        notes = _selecting_nobody([each for each in of_files if each not in chosen], self._groups)
-        notes += _stray_stars(stated)
-        doubtful = {statement: self._doubtful(statement) for statement in chosen}
-        noted: set[Rule] = set()
-        for endpoint, group in self._groups.items():
-            scope = self._scope(group, "UDP", DNS_PORT, None)
-            for statement in () if scope.allows_all() else group.statements:
-                for rule, name, ids in doubtful[statement]:
-                    if rule not in noted and not scope.may_ask(ids):
-                        noted.add(rule)
-                        notes.append(_may_not_ask(endpoint, rule, name))
-        return notes
-
-    def _doubtful(self, statement: Statement) -> list[tuple[Rule, bytes, Ids]]:
-        """Return the grants without a DNS rule for the same pattern in the same statement.
-
-        Each comes with an example name, and with all patterns that match this name.
-        """
-        counting = rules_at([statement], PROTOCOLS["UDP"], DNS_PORT, None)
-        own = dict.fromkeys(dns for dns in counting if dns.names is not None)
-        dns, ids = self.index.dns_rules, self.index.ids
-        others = [
-            (pattern, grant) for pattern, grant in statement.grants if not _common(dns[ids[pattern]], own)
-        ]
-        names_ = ((grant.rule, _witness(pattern)) for pattern, grant in others)
-        return [(rule, name, self.index.match(name)) for rule, name in names_]
+        return lint.review(self, stated, list(self._groups))
 
 
-def _witness(pattern: Pattern) -> bytes:
-    """Return an example of a name that a pattern matches."""
-    front = [b"x", b"x"] if pattern.deep or pattern.everything else []
-    return names.from_labels(front + [b"x".join(pieces) for pieces in pattern.labels])
-
-
-def _may_not_ask(endpoint: Endpoint, rule: Rule, name: bytes) -> Problem:
-    asked = names.to_text(name).removesuffix(".")
-    message = (
-        f"{endpoint.key} may connect but may not ask: no DNS rule allows {asked}. Add one (`rules: {{dns: "
-        "[...]}` for port 53), or write an EgressPolicy, where one line does both"
-    )
-    return Problem(rule.file, rule.line, rule.column, rule.path, message)
-
-
-def _stray_stars(stated: Iterable[Statement]) -> list[Problem]:
-    """Return a note for each entry with a `**` that means one star only."""
-    entries = (
-        (pattern, rule)
-        for statement in stated
-        for pattern, rule in chain(
-            ((pattern, grant.rule) for pattern, grant in statement.grants),
-            (entry for dns in statement.dns_rules for entry in dns.names or ()),
-        )
-    )
-    message = "`**` means one `*` here, which matches no dot: only `**.` in front stands for whole labels"
-    rules = dict.fromkeys(rule for pattern, rule in entries if pattern.stray_stars)
-    return [Problem(each.file, each.line, each.column, each.path, message) for each in rules]
-
-
-def _selecting_nobody(stated: Sequence[Statement], endpoints: Iterable[Endpoint]) -> list[Problem]:
-    """Return a note for each of these statements, with the labels that endpoints have instead."""
-    known: dict[str, dict[str, str]] = {}  # the values of each label, with the namespace of one endpoint
-    for endpoint in endpoints if stated else ():
-        for key, values in labels_of(endpoint).items():
-            known.setdefault(key, {}).update(dict.fromkeys(values, endpoint.namespace))
-    notes = []
-    for statement in stated:
-        key, value = statement.one_label() or ("", "")
-        found, namespace = known.get(key, {}), statement.namespace
-        hint = "the host counts only by reserved:host, or once an Endpoint document named host declares it"
-        if value in found and namespace not in (None, found[value]):
-            hint = f"the one with {key}: {value} is in the namespace {found[value]}"
-        elif found and value not in found:
-            hint = f"none has {key}: {value}, there is {', '.join(sorted(found)[:5])}"
-        where = "" if namespace is None else f" in the namespace {namespace}"
-        notes.append(replace(statement.place, message=f"selects no endpoint{where}; {hint}"))
-    return notes
-
-
-# --- documents to a policy
-
-
-def build(
-    documents: Iterable[Object], endpoints: EndpointTable, *, enforcement: Enforcement = "default"
-) -> Policy:
-    """Return the policy of checked documents. Its notes tell which parts of them are not enforced."""
-    return _compiled(*statements(documents), endpoints, enforcement)
-
-
-def _compiled(
-    stated: list[Statement], notes: list[Problem], endpoints: EndpointTable, enforcement: Enforcement
-) -> Policy:
-    policy = Policy(stated, endpoints, enforcement)
-    policy.notes += notes + policy.lint(stated)
-    return policy
-
-
-def load(
-    texts: Iterable[tuple[str, str]],
-    *,
-    enforcement: Enforcement = "default",
-    inside: bool = True,
-    host: bool = True,
-) -> tuple[EndpointTable, Policy]:
-    """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
-
-    `inside` and `host` tell whether our own firewall sees the packets of clients and of this host. Where it
-    does not, the policy has notes on the rules that sets cannot enforce.
-    """
-    problems: list[Problem] = []
-    skipped: list[Problem] = []
-    objects = read_all(texts, problems, skipped)
-    declared = {
-        endpoint_of(each.model, each.document.file): each
-        for each in objects
-        if isinstance(each.model, EndpointDocument)
-    }
-    problems += _claimed_twice(declared) + _named_twice(objects)
-    if problems:
-        raise DocumentError(problems)
-    this = next((endpoint for endpoint in declared if endpoint.key == HOST_KEY), built_in_host())
-    endpoints = EndpointTable([endpoint for endpoint in declared if endpoint is not this], this)
-    stated, notes = statements(objects)
-    del objects  # the index reuses the memory of the models
-    policy = _compiled(stated, skipped + notes, endpoints, enforcement)
-    policy.notes = distinct(policy.notes + policy.sets_only(inside=inside, host=host))
-    return endpoints, policy
-
-
-def endpoint_of(model: EndpointDocument, file: str, source: str = "files") -> Endpoint:
-    """Return the endpoint of a checked document."""
-    labels = dict(model.metadata.labels or {}) | ({HOST_LABEL: ""} if model.is_host else {})
-    return Endpoint(
-        model.namespace,
-        model.metadata.name,
-        labels,
-        prefixes=tuple(model.spec.addresses or ()),
-        deny=model.spec.deny_reply,
-        macs=tuple(model.spec.macs or ()),
-        file=file,
-        source=source,
-    )
-
-
-def _claimed_twice(declared: Mapping[Endpoint, Object]) -> list[Problem]:
-    return [
-        declared[conflict.second].document.problem(
-            _claimed_at(conflict),
-            str(conflict).replace(" and ", f" ({_place(declared[conflict.first])}) and ", 1),
-        )
-        for conflict in conflicts(declared)
-    ]
-
-
-def _claimed_at(conflict: Conflict) -> tuple[str | int, ...]:
-    """Return the place of a name, a prefix or a MAC address in the document of the second endpoint."""
-    for key, claims in (("addresses", conflict.second.prefixes), ("macs", conflict.second.macs)):
-        if conflict.claim in claims:
-            return ("spec", key, list[object](claims).index(conflict.claim))
-    return ("metadata", "name")
-
-
-def _named_twice(objects: Iterable[Object]) -> list[Problem]:
-    """Return a fault for each policy with the name of an earlier one: together they would allow more."""
-    problems = []
-    first: dict[str, Object] = {}
-    for each in objects:
-        known = first.setdefault(each.title, each)
-        if known is not each and not isinstance(each.model, EndpointDocument):
-            message = (
-                f"{each.title} stands already at {_place(known)}: name this one differently, or remove one"
-            )
-            problems.append(each.document.problem(("metadata", "name"), message))
-    return problems
-
-
-def _place(source: Object) -> str:
-    line, _ = source.document.where(())
-    return f"{source.document.file}:{line}"
+__getattr__ = moved_names(__name__, "rules.loading", "build", "endpoint_of", "load")

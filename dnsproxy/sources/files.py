@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import Problem
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.sources import folder
 from dnsproxy.sources.source import Contribution
 

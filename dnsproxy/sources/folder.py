@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules import documents
-from dnsproxy.rules.policy import endpoint_of
+from dnsproxy.rules.loading import endpoint_of
 from dnsproxy.util import files
 from dnsproxy.util.yamldoc import flat, parse
 from dnsproxy.util.yamlparse import Budget, LimitError

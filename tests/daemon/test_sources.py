@@ -23,7 +23,7 @@ from dnsproxy.daemon import app, build
 from dnsproxy.demo import zone
 from dnsproxy.errors import NetworkError
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.sources.source import Contribution, FixedSource, memo_key
 
 pytestmark = pytest.mark.network

@@ -8,7 +8,7 @@ from dnsproxy import config
 from dnsproxy.demo import walk, zone
 from dnsproxy.demo.lab import Lab
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 
 
 def test_its_documents_check_and_its_addresses_may_be_learned():

@@ -14,8 +14,8 @@ from dnsproxy.firewall.maps import DNS_MAPS
 from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, differences, wanted
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.fields import EVERY_PORT
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.peers import Access, Peers
-from dnsproxy.rules.policy import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.sources.grants import TimedGrant
 

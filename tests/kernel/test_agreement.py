@@ -32,7 +32,7 @@ from dnsproxy.linux import conntrack, netlink
 from dnsproxy.observe.causes import by_policy, read_target
 from dnsproxy.rules.compiled import Learned, Side, clauses
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.sources.source import Contribution, FixedSource
 
 pytestmark = pytest.mark.kernel

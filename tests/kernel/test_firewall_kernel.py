@@ -45,8 +45,8 @@ from dnsproxy.nftables.nflog import Refused
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.fields import EVERY_PORT, PortRange
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.peers import ENTITIES, Access, Peers
-from dnsproxy.rules.policy import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire import addresses
 

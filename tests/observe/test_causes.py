@@ -18,7 +18,7 @@ from dnsproxy.observe.causes import (
     read_target,
 )
 from dnsproxy.observe.surroundings import Obstacle
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text as name
 

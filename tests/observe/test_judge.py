@@ -3,7 +3,7 @@
 import pytest
 
 from dnsproxy.observe.causes import by_policy, read_target
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 
 DOCUMENTS = """
 apiVersion: dnsproxy/v1

@@ -15,7 +15,7 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.learn import ASKED, MANY, Need, allows, document, fold, lines_for, needs, place, write
 from dnsproxy.observe.refused import RefusedConnections
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from dnsproxy.firewall.elements import key_suffix
 from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.actions import EACH
 from dnsproxy.wire.addresses import from_text as address

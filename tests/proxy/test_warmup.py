@@ -8,7 +8,7 @@ import dns.rdatatype
 
 from dnsproxy.proxy.warmup import WarmUp, address_of, query, targets
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire import names
 

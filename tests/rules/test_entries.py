@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from dnsproxy.admin.parameters import OfGrant
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.entries import split_entry
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.sandbox.options import Options
 from dnsproxy.sandbox.policy import contribution
 

@@ -14,9 +14,10 @@ from rule_strategies import pattern_texts, plain_names
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule, SetKind
-from dnsproxy.rules.policy import BoundedMemo, Grant, load
+from dnsproxy.rules.policy import BoundedMemo, Grant
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_labels, from_text
 

@@ -10,9 +10,9 @@ from cilium_vectors import wire
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import KINDS
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import match_name, match_pattern
-from dnsproxy.rules.policy import load
 from dnsproxy.wire.names import from_text
 
 TEXT = "\n".join(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dnsproxy.rules.endpoints import HOST_KEY
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.addresses import from_text
 

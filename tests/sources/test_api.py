@@ -9,7 +9,7 @@ from math import inf
 import pytest
 
 from dnsproxy.errors import DnsproxyError, DocumentError
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.sources.api import MEMO, AddedEndpoints
 from dnsproxy.wire.addresses import from_text as address
 

@@ -18,7 +18,8 @@ from dnsproxy import config
 from dnsproxy.daemon import app
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux import veths
-from dnsproxy.rules.policy import Policy, load
+from dnsproxy.rules.loading import load
+from dnsproxy.rules.policy import Policy
 from dnsproxy.sources.docker import engine as client
 from dnsproxy.sources.docker import networks, source, watcher
 from dnsproxy.sources.docker.endpoints import Translator
