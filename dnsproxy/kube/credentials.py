@@ -12,6 +12,7 @@ from typing import Any, Final
 import yaml
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.linux import libc
 from dnsproxy.wire.addresses import with_port
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -86,7 +87,7 @@ def _of_kubeconfig(path: Path) -> Credentials:
     tls = _trusting(pem(cluster, "certificate-authority"))
     if certificate := pem(user, "client-certificate"):
         # `ssl` reads keys from files only, and this one must not touch a disk.
-        with os.fdopen(os.memfd_create("key"), "w") as file:
+        with os.fdopen(libc.memfd_create("key"), "w") as file:
             print(certificate, pem(user, "client-key"), sep="\n", file=file, flush=True)
             tls.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     token = path.parent / user["tokenFile"] if "tokenFile" in user else user.get("token", "")

@@ -1,4 +1,7 @@
-"""System calls for which Python 3.11 has no function."""
+"""System calls for which Python 3.11 has no function, or has one only in some builds.
+
+A Python that was built for an old C library, as conda-forge's is, lacks the pidfd and memfd functions.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,10 @@ from typing import TypeAlias
 
 Argument: TypeAlias = int | str | bytes | os.PathLike[str] | list[bytes] | None
 
+P_PIDFD = 3  # for os.waitid, linux/wait.h
+
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # by number, because glibc has functions only from 2.36 on
+_MFD_CLOEXEC = 1
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -17,6 +24,21 @@ def call(function: str, *arguments: Argument) -> int:
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     return result
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor of a process. Unlike the number, it never comes to mean another process."""
+    return call("syscall", _PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, number: int) -> None:
+    """Send a signal to the process of a descriptor."""
+    call("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file that exists only in memory."""
+    return call("memfd_create", name, _MFD_CLOEXEC)
 
 
 def _to_c(value: Argument) -> object:

@@ -48,13 +48,13 @@ def main(options: Options, resolv_conf: str, channel: socket.socket, alarm: int)
             mounts.hide(sockets, options.sockets, resolv_conf)
         except OSError as error:
             raise DnsproxyError(f"cannot hide the sockets of the host: {error}") from None
-        socket.send_fds(channel, [b"ready"], [os.pidfd_open(1), netns.current()])
+        socket.send_fds(channel, [b"ready"], [libc.pidfd_open(1), netns.current()])
         if channel.recv(1):
             # The supervisor is our parent by now. If it has died before this call, the next send fails.
             libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
             if not (command := os.fork()):
                 _confine(options)
-                socket.send_fds(channel, [b"started"], [os.pidfd_open(os.getpid())])
+                socket.send_fds(channel, [b"started"], [libc.pidfd_open(os.getpid())])
                 _execute(options.command, mask)
             _watch(command, channel, alarm)
     except Exception as error:

@@ -63,7 +63,8 @@ class Command:
         while True:
             word, value, _ = self._receive()
             if word == "exited":
-                os.waitid(os.P_PIDFD, self._init, os.WEXITED | os.WNOWAIT)  # and all that it has left behind
+                # Wait also for all that the command has left behind.
+                os.waitid(libc.P_PIDFD, self._init, os.WEXITED | os.WNOWAIT)
                 _reclaim_terminal()
                 self._pidfd, self._patient_until = None, time.monotonic() + _REPORT
                 return int(value)
@@ -75,8 +76,8 @@ class Command:
     def close(self) -> None:
         """Kill all that still runs in the sandbox, and wait until it is gone."""
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self._init, signal.SIGKILL)
-        os.waitid(os.P_PIDFD, self._init, os.WEXITED)
+            libc.pidfd_send_signal(self._init, signal.SIGKILL)
+        os.waitid(libc.P_PIDFD, self._init, os.WEXITED)
 
     def _receive(self) -> tuple[str, str, list[int]]:
         message, descriptors, _, _ = socket.recv_fds(self._channel, 8192, 2)
@@ -95,7 +96,7 @@ class Command:
                     time.sleep(max(0.0, self._patient_until - time.monotonic()))
                     _raise(info.si_signo)
                 elif ours_alone:
-                    signal.pidfd_send_signal(command, info.si_signo)
+                    libc.pidfd_send_signal(command, info.si_signo)
 
 
 def _raise(number: int) -> None:
