@@ -1,14 +1,13 @@
 """The process that holds one network namespace of a lab, and empties it when the lab is gone.
 
-    unshare --net --mount -- python -I -S holder.py DIRECTORY
-
 The lab keeps the writing end of this process's standard input and never writes. When the lab ends in any way
 (`close`, an exception, SIGTERM, kill -9, a test's timeout), the kernel closes that end, and the read here
 returns. Then this process kills every process in its namespace, also grandchildren and daemons, and removes
 the lab's directory. With this last process, the kernel removes the namespace and its links. So there is only
 one way of cleaning up, and it works even after kill -9.
 
-This file runs by its path and outside the package, so it uses only the standard library.
+The holder creates the namespace itself. That proves that no process of the machine is in it, unless the
+process has joined the lab. It starts without site-packages, so it can import no dependency.
 """
 
 from __future__ import annotations
@@ -19,12 +18,15 @@ import signal
 import sys
 import time
 
-OURS = os.stat("/proc/self/ns/net").st_ino  # noqa: PTH116 - pathlib would double this process's start-up time
+from dnsproxy.linux import libc
+
+OURS = 0  # the inode of the network namespace that `main` has created; no namespace has 0
+_CLONE_NEWNET = 0x40000000  # importing linux/netns.py would double this process's start-up time
 
 
 def neighbours() -> list[int]:
     """Return the other processes in our network namespace."""
-    running = map(int, filter(str.isdigit, os.listdir("/proc")))  # noqa: PTH208 - as above
+    running = map(int, filter(str.isdigit, os.listdir("/proc")))  # noqa: PTH208 - pathlib is slow to import
     return [pid for pid in running if pid != os.getpid() and inside(pid)]
 
 
@@ -39,12 +41,12 @@ def inside(pid: int) -> bool:
 def end(pid: int) -> None:
     """Kill one process by a handle: its number may belong to another process by now."""
     try:
-        handle = os.pidfd_open(pid)
+        handle = libc.pidfd_open(pid)
     except OSError:
         return
     try:
         if inside(pid):
-            signal.pidfd_send_signal(handle, signal.SIGKILL)
+            libc.pidfd_send_signal(handle, signal.SIGKILL)
     except ProcessLookupError:
         pass
     finally:
@@ -60,12 +62,16 @@ def sweep() -> None:
 
 
 def main(directory: str) -> None:
-    """Print `ready`, wait for the end of the lab, clean up.
-
-    Without a namespace of its own it would kill every process of the machine, so it refuses to start.
-    """
-    if inside(os.getppid()):
-        sys.exit("holder.py: only the lab starts this, in a network namespace of its own")
+    """Create a network namespace, print `ready`, wait for the end of the lab, and clean up."""
+    global OURS  # noqa: PLW0603 - the namespace is a property of the process
+    # The holder and the lab both look processes up by number, and would find those of somebody else.
+    if os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":
+        sys.exit("/proc belongs to another PID namespace; mount a new one")
+    try:
+        libc.call("unshare", _CLONE_NEWNET)
+    except OSError as error:
+        sys.exit(f"unshare failed: {error.strerror}")
+    OURS = os.stat("/proc/thread-self/ns/net").st_ino  # noqa: PTH116 - as above
     print("ready", flush=True)
     while os.read(0, 1):
         pass

@@ -197,9 +197,11 @@ class Namespace:
 
 def _hold(name: str, directory: Path) -> subprocess.Popen[str]:
     """Start a holder and return it when its namespace exists."""
-    script = [sys.executable, "-I", "-S", holder.__file__, str(directory)]
+    package_parent = str(Path(holder.__file__).parents[2])
+    code = f"import sys; sys.path.append(sys.argv[1]); from {holder.__name__} import main; main(sys.argv[2])"
+    script = [sys.executable, "-I", "-S", "-c", code, package_parent, str(directory)]
     process = subprocess.Popen(
-        ["unshare", "--net", "--mount", "--", *script], env=_environment(), text=True, start_new_session=True,
+        ["unshare", "--mount", "--", *script], env=_environment(), text=True, start_new_session=True,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
     )  # fmt: skip
     assert process.stdout is not None
