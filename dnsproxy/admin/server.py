@@ -150,7 +150,15 @@ def _clear(path: Path, *, replace: bool) -> None:
 
 def _answers(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
-        return probe.connect_ex(str(path)) in (0, errno.EAGAIN)
+        result = probe.connect_ex(str(path))
+    if result in (0, errno.EAGAIN):
+        return True
+    if result in (errno.ECONNREFUSED, errno.ENOENT):
+        return False
+    raise NetworkError(
+        f"cannot tell whether {path} is in use: {os.strerror(result)}; "
+        "remove it, or name another socket as admin.socket"
+    )
 
 
 def _bound(path: Path) -> socket.socket:
