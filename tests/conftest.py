@@ -14,6 +14,8 @@ import signal
 import subprocess
 from asyncio import AbstractEventLoop, SelectorEventLoop
 from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -35,6 +37,14 @@ settings.register_profile(
     "deep", max_examples=100_000, deadline=None, suppress_health_check=list(HealthCheck)
 )
 settings.load_profile("deep" if os.environ.get("DNSPROXY_DEEP") else "fast")
+
+
+@pytest.fixture
+def public_path():
+    """A temporary folder that other users can reach, unlike `tmp_path`."""
+    with TemporaryDirectory(dir="/tmp") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[], AbstractEventLoop]]:

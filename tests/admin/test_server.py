@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
+import errno
 import socket
 import stat
-import tempfile
-from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 from admin_world import World
+from users import ORDINARY_USER, as_another_user, as_ordinary_user, give
 
 from dnsproxy.admin import server
 from dnsproxy.errors import DocumentError, NetworkError
@@ -72,36 +70,30 @@ def test_a_path_that_no_socket_can_have_is_said(tmp_path, name):
         server.open_socket(tmp_path / name)
 
 
-@contextmanager
-def somebody(user: int, group: int):
-    """Be another user for a while, with no other groups."""
-    groups = os.getgroups()
-    os.setgroups([])
-    os.setegid(group)
-    os.seteuid(user)
-    try:
-        yield
-    finally:
-        os.seteuid(0)
-        os.setegid(0)
-        os.setgroups(groups)
+def test_only_owner_and_group_may_connect(public_path):
+    path = public_path / "admin.sock"
+
+    def connect():
+        with socket.socket(socket.AF_UNIX) as client:
+            return client.connect_ex(str(path))
+
+    with server.open_socket(path):
+        give(path, group=4711)
+        assert as_another_user(connect) == errno.EACCES
+        assert as_another_user(connect, group=4711) == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="becoming somebody else needs root")
-def test_only_owner_and_group_may_connect():
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder).chmod(0o755)
-        path = Path(folder) / "admin.sock"
-        with server.open_socket(path):
-            os.chown(path, 0, 4711)
-            with (
-                socket.socket(socket.AF_UNIX) as client,
-                somebody(65534, 65534),
-                pytest.raises(PermissionError),
-            ):
-                client.connect(str(path))
-            with socket.socket(socket.AF_UNIX) as client, somebody(65534, 4711):
-                client.connect(str(path))
+def test_a_socket_that_cannot_be_tried_is_not_replaced(public_path):
+    path = public_path / "admin.sock"
+    give(public_path, ORDINARY_USER)
+
+    def open_again():
+        with pytest.raises(NetworkError, match=r"cannot tell whether .* is in use: Permission denied"):
+            server.open_socket(path)
+
+    with server.open_socket(path):
+        path.chmod(0)
+        as_ordinary_user(open_again)
 
 
 # -- loopback ports -------------------------------------------------------------------------------------

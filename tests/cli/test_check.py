@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 from pathlib import Path
@@ -10,6 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 from command_line import DEMO, SAMPLE, TREE
+from users import as_another_user
 
 
 @pytest.mark.parametrize(
@@ -262,10 +262,9 @@ def test_the_items_of_a_list_are_counted_and_judged_like_documents(dnsproxy, fol
     assert (code, err, out.splitlines()[-1]) == (0, "", "3 documents, 2 endpoints, 3 policies: ok")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to become somebody else")
 def test_an_ordinary_user_can_check_the_settings_of_the_daemon(dnsproxy, write):
     """The folders of the daemon are closed to others, as systemd makes them."""
-    with TemporaryDirectory() as name:
+    with TemporaryDirectory(dir="/tmp") as name:
         folder, own = Path(name), Path(name) / "own"
         folder.chmod(0o755)
         own.mkdir(0o700)
@@ -283,11 +282,7 @@ def test_an_ordinary_user_can_check_the_settings_of_the_daemon(dnsproxy, write):
             """,
         )
         assert dnsproxy("check", "--config", folder / "dnsproxy.yaml")[0] == 0
-        os.seteuid(65534)
-        try:
-            code, out, err = dnsproxy("check", "--config", folder / "dnsproxy.yaml")
-        finally:
-            os.seteuid(0)
+        code, out, err = as_another_user(lambda: dnsproxy("check", "--config", folder / "dnsproxy.yaml"))
     assert (code, err) == (0, "")
     assert [line.split(": ")[2] for line in out.splitlines() if "another user" in line] == [
         "state.directory",

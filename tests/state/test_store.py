@@ -17,6 +17,7 @@ from random import Random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from users import as_another_user
 
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
 from dnsproxy.state.journal import Batch
@@ -322,15 +323,12 @@ def test_a_folder_that_is_none_is_the_settings_fault(tmp_path):
         Store(tmp_path / "file" / "state").acquire()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="becomes another user")
-def test_a_folder_of_somebody_else_is_a_matter_of_rights(tmp_path):
-    tmp_path.chmod(0o755)
-    os.seteuid(65534)
-    try:
-        with pytest.raises((RightsError,), match="make it writable for user 65534"):
-            Store(tmp_path).acquire()
-    finally:
-        os.seteuid(0)
+def test_a_folder_of_somebody_else_is_a_matter_of_rights(public_path):
+    def acquire():
+        with pytest.raises(RightsError, match="make it writable for user 65534"):
+            Store(public_path).acquire()
+
+    as_another_user(acquire)
 
 
 def test_what_is_no_file_is_told_and_not_waited_for(store):

@@ -1,11 +1,11 @@
 from __future__ import annotations
 
-import os
 import socket
 from pathlib import Path
 
 import pytest
 from netns import network_namespace
+from users import as_ordinary_user
 
 from dnsproxy.errors import NetworkError, RightsError
 from dnsproxy.transport.sockets import BUFFER, UNDELIVERED, bound, enlarge, resolve
@@ -66,17 +66,15 @@ def test_what_is_no_address_is_said_to_be_none():
         bound("localhost", 53, DATAGRAM)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="takes the rights of root away for a moment")
+@pytest.mark.kernel
 @both
 def test_a_missing_right_names_the_capability(kind):
-    if int(Path("/proc/sys/net/ipv4/ip_unprivileged_port_start").read_text()) <= 53:
-        pytest.skip("every port is open to everybody here")
-    os.seteuid(65_534)
-    try:
-        with pytest.raises(RightsError, match=r"127\.0\.0\.77:53 .*EACCES.*CAP_NET_BIND_SERVICE.*5300"):
-            bound("127.0.0.77", 53, kind)
-    finally:
-        os.seteuid(0)
+    def bind():
+        with pytest.raises(RightsError, match=r"0\.0\.0\.0:53 .*EACCES.*CAP_NET_BIND_SERVICE.*5300"):
+            bound("0.0.0.0", 53, kind)
+
+    with network_namespace():  # the machine's own may open the low ports to everybody
+        as_ordinary_user(bind)
 
 
 @both

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import ssl
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -12,6 +11,7 @@ import pytest
 import trustme
 from patience import soon, until
 from transport_fakes import Echo, Forwarder, Inbox, TcpClient, ask, message, one_port, reply_to, udp_client
+from users import as_ordinary_user
 
 from dnsproxy.proxy.servers import Server
 from dnsproxy.transport import upstream
@@ -147,9 +147,13 @@ async def test_a_socket_hears_nobody_but_its_server():
         assert exchange.strays == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="marks need CAP_NET_ADMIN")
 @pytest.mark.parametrize("mark", [53, 0])
 async def test_packets_carry_the_mark(mark):
+    with socket.socket() as probe:
+        try:
+            probe.setsockopt(socket.SOL_SOCKET, upstream.SO_MARK, mark)
+        except PermissionError:
+            pytest.skip("marks need CAP_NET_ADMIN")
     async with answering(tcp=True) as far, asking(far.server, mark=mark) as (exchange, _):
         socks = [channel.sink._sock for channel in far.server.udp]
         assert [sock.getsockopt(socket.SOL_SOCKET, upstream.SO_MARK) for sock in socks] == [mark] * 4
@@ -159,17 +163,15 @@ async def test_packets_carry_the_mark(mark):
         assert stream.getsockopt(socket.SOL_SOCKET, upstream.SO_MARK) == mark
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="takes the rights of root away for a moment")
 async def test_without_the_right_there_is_no_mark_and_no_trouble():
-    async with answering() as far:
-        os.seteuid(65_534)
-        try:
-            async with asking(far.server) as (exchange, _):
-                forward(exchange, 1, Inbox())
-                await until(lambda: far.asked)
-                assert far.server.udp[0].sink._sock.getsockopt(socket.SOL_SOCKET, upstream.SO_MARK) == 0
-        finally:
-            os.seteuid(0)
+    async def mark_of_a_query():
+        async with answering() as far, asking(far.server) as (exchange, _):
+            forward(exchange, 1, Inbox())
+            await until(lambda: far.asked)
+            return far.server.udp[0].sink._sock.getsockopt(socket.SOL_SOCKET, upstream.SO_MARK)
+
+    await mark_of_a_query()  # loads the modules that the other user may be unable to read
+    assert await asyncio.to_thread(as_ordinary_user, lambda: asyncio.run(mark_of_a_query())) == 0
 
 
 async def test_a_refused_query_is_lost_at_once():

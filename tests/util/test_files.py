@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
+from users import ORDINARY_USER, as_ordinary_user, give
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.util.files import (
@@ -47,51 +46,41 @@ def test_every_unreadable_file_is_named_with_the_next_step(tmp_path):
     )
 
 
-def test_a_file_without_rights_says_for_whom_it_must_be_readable(tmp_path):
-    path = tmp_path / "a.yaml"
+def test_a_file_without_rights_says_for_whom_it_must_be_readable(public_path):
+    path = public_path / "a.yaml"
     path.touch(mode=0)
-    before = os.geteuid()
-    if before == 0:
-        os.seteuid(65534)  # root reads everything
-    try:
+
+    def read():
         with pytest.raises(
-            DocumentError, match=f"Permission denied; make it readable for user {os.geteuid()}"
+            DocumentError, match=f"Permission denied; make it readable for user {ORDINARY_USER}"
         ):
             read_text(path)
-    finally:
-        os.seteuid(before)
 
-
-@pytest.fixture
-def nobodys():
-    """A folder of somebody without rights, who is who we are meanwhile: root may write everything."""
-    before = os.geteuid()
-    with TemporaryDirectory() as name:
-        if before == 0:
-            os.chown(name, 65534, -1)
-            os.seteuid(65534)
-        yield Path(name)
-        Path(name).chmod(0o755)
-        os.seteuid(before)
+    as_ordinary_user(read)
 
 
 @pytest.mark.parametrize("rights", [0o755, 0o555, 0o666])
 @pytest.mark.parametrize(
     "name", ["there", "barred", "new", "folder", "none/new", "there/new", "link", "gone"]
 )
-def test_what_cannot_be_written_is_what_cannot_be_opened(nobodys, name, rights):
-    (nobodys / "there").touch(mode=0o600)
-    (nobodys / "barred").touch(mode=0o400)
-    (nobodys / "folder").mkdir()
-    (nobodys / "link").symlink_to("there")
-    (nobodys / "gone").symlink_to("none/new")
-    nobodys.chmod(rights)
-    file, said, met = nobodys / name, None, None
+def test_what_cannot_be_written_is_what_cannot_be_opened(public_path, name, rights):
+    give(public_path, ORDINARY_USER)
+    as_ordinary_user(lambda: compare_checking_with_opening(public_path, name, rights))
+
+
+def compare_checking_with_opening(folder, name, rights):
+    (folder / "there").touch(mode=0o600)
+    (folder / "barred").touch(mode=0o400)
+    (folder / "folder").mkdir()
+    (folder / "link").symlink_to("there")
+    (folder / "gone").symlink_to("none/new")
+    folder.chmod(rights)
+    file, said, met = folder / name, None, None
     try:
         check_writable(file)
     except DocumentError as error:
         said = str(error)
-    assert not os.access(nobodys / "new", os.F_OK)
+    assert not os.access(folder / "new", os.F_OK)
     try:
         os.close(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND))
     except OSError as error:
