@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 Addresses: TypeAlias = frozenset[bytes]
 
 LOOPBACK: Final[Addresses] = frozenset(map(addresses.from_text, ("127.0.0.1", "::1")))
+IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 BURST: Final = 0.1  # seconds after an event, in which further ones join the same reading
 RECHECK: Final = 60.0  # seconds until a reading without an event
 RETRY: Final = 10.0  # seconds until the next try after an error
@@ -158,9 +159,11 @@ def dump(
             yield message.body[:octets], netlink.attributes(message.body, octets)
 
 
-def entries(reader: socket.socket) -> Iterator[tuple[bytes, dict[int, bytes]]]:
-    """Yield the addresses of all interfaces, each as head (struct ifaddrmsg) and attributes."""
-    return dump(reader, _GET_ADDRESSES, 8)
+def entries(reader: socket.socket, filters: bytes = b"") -> Iterator[tuple[bytes, dict[int, bytes]]]:
+    """Yield the IP addresses of all interfaces, each as head (struct ifaddrmsg) and attributes."""
+    for head, attributes in dump(reader, _GET_ADDRESSES, 8, filters):
+        if head[0] in IP_FAMILIES:  # the kernel also lists those of MCTP and Phonet
+            yield head, attributes
 
 
 def own(attributes: dict[int, bytes]) -> bytes:
@@ -213,7 +216,7 @@ def link_of(address: bytes) -> str:
 
 def asks_for_machines(link: int) -> bool:
     """Tell whether machines on a link have MAC addresses; in a tunnel they have none (netdevice(7))."""
-    request = socket.if_indextoname(link).encode().ljust(40, b"\0")
+    request = os.fsencode(socket.if_indextoname(link)).ljust(40, b"\0")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         flags = int.from_bytes(ioctl(sock, _GET_FLAGS, request)[16:18], sys.byteorder)
     return not flags & _NO_ARP

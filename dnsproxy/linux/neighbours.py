@@ -15,6 +15,7 @@ import socket
 import sys
 from typing import TYPE_CHECKING, Final
 
+import structlog
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
@@ -43,6 +44,8 @@ _DESTINATION, _LINK_ADDRESS = 1, 2  # linux/neighbour.h
 _USE: Final = 0x01  # a flag: resolve the address now
 _OUT_INTERFACE, _GATEWAY = 4, 5  # of a route
 _UNICAST: Final = 1  # the type of a route that leads away from this host
+
+log = structlog.get_logger("dnsproxy")
 
 
 class Neighbours:
@@ -123,15 +126,23 @@ class Neighbours:
                 self._send(_GET, DUMP, ndmsg())  # events were lost
                 continue
             for message in messages(datagram):
-                if message.kind in (_NEW, _DELETE):
-                    self._take(message)
-                elif address := self._routes.pop(message.sequence, None):
-                    self._resolve(address, message)
+                try:
+                    self._handle(message)
+                except Exception:  # the other messages are about other machines
+                    log.exception("skipped a message about the neighbour table", kind=message.kind)
+
+    def _handle(self, message: Message) -> None:
+        if message.kind in (_NEW, _DELETE):
+            # Bridges and VXLAN devices report their forwarding entries here too, in the family AF_BRIDGE.
+            if message.body[0] in host.IP_FAMILIES:
+                self._take(message)
+        elif address := self._routes.pop(message.sequence, None):
+            self._resolve(address, message)
 
     def _take(self, message: Message) -> None:
         """Learn one entry of the table. An entry without a MAC address is being resolved, or failed."""
         found = attributes(message.body, 12)
-        address = found.get(_DESTINATION, b"")
+        address = found[_DESTINATION]
         state = int.from_bytes(message.body[8:10], sys.byteorder)
         mac = found.get(_LINK_ADDRESS) if message.kind == _NEW else None
         if mac and (mac[0] & 1 or not any(mac)):  # a group, or the loopback interface

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 # linux/rtnetlink.h, linux/if_link.h, linux/if_addr.h, linux/netlink.h
-_GET_LINKS, _GET_ADDRESSES, _LINK_EVENTS = 18, 22, 1
+_GET_LINKS, _LINK_EVENTS = 18, 1
 _NAME, _PEER, _MASTER, _INFO, _PEER_NAMESPACE = 3, 5, 10, 18, 37
 _KIND, _MASTER_KIND = 1, 4
 _TARGET_NAMESPACE: Final = 10
@@ -55,7 +55,7 @@ def scan() -> list[Veth]:
 
 def _peer_addresses(reader: socket.socket, link: dict[int, bytes]) -> frozenset[bytes]:
     try:
-        entries = host.dump(reader, _GET_ADDRESSES, 8, attribute(_TARGET_NAMESPACE, link[_PEER_NAMESPACE]))
+        entries = host.entries(reader, attribute(_TARGET_NAMESPACE, link[_PEER_NAMESPACE]))
         return frozenset(
             host.own(entry) for head, entry in entries if head[4:8] == link[_PEER] and not head[3]
         )  # scope 0: global

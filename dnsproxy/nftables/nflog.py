@@ -20,7 +20,6 @@ from dnsproxy.firewall.maps import ORIGINAL_ADDRESSES, ORIGINAL_PORTS, TRANSLATI
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import (
     ACK,
-    DONE,
     ERROR,
     Request,
     attribute,
@@ -39,10 +38,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 _NETLINK_NETFILTER = 12  # linux/netlink.h
-_CONFIGURE = 0x0401  # NFULNL_MSG_CONFIG; linux/netfilter/nfnetlink_log.h
+_REPORT, _CONFIGURE = 0x0400, 0x0401  # NFULNL_MSG_PACKET, NFULNL_MSG_CONFIG; linux/netfilter/nfnetlink_log.h
 _BIND, _COPY, _AT_ONCE = 1, 2, 5  # NFULA_CFG_CMD, NFULA_CFG_MODE, NFULA_CFG_QTHRESH
 _MAC, _PACKET, _PREFIX = 8, 9, 10  # NFULA_HWADDR, NFULA_PAYLOAD, NFULA_PREFIX
 _FIND_IT = "the second column of /proc/net/netfilter/nfnetlink_log is its process; have it use another group"
+_IP_HEADERS = {4: 20, 6: 40}  # octets, by version
 _PORTS = (6, 17, 132)  # protocols that begin with two port numbers: TCP, UDP, SCTP
 
 
@@ -83,9 +83,19 @@ async def follow(
                     raise
                 continue
             for message in messages(datagram):
-                if message.kind != DONE:  # it ends a datagram with several packets
+                if message.kind == _REPORT and _is_ip_report(message.body):
                     tell(_before_dnat(message.body, connection, table), loop.time())
             await asyncio.sleep(0)  # queries have their turn between two reports
+
+
+def _is_ip_report(body: bytes) -> bool:
+    """Tell whether `read` understands a message. Rules of other programs can log anything to our group."""
+    found = attributes(body)
+    packet = found.get(_PACKET)
+    if not packet or _PREFIX not in found:
+        return False
+    version = packet[0] >> 4
+    return version in _IP_HEADERS and len(packet) >= _IP_HEADERS[version]
 
 
 def _listening() -> socket.socket:

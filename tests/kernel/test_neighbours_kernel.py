@@ -121,3 +121,50 @@ def test_an_address_that_moves_to_another_machine_is_reported():
 
     with cable():
         asyncio.run(main())
+
+
+def test_a_forwarding_entry_that_names_an_address_is_not_its_neighbour_entry():
+    forward = ["bridge", "fdb", "add", "02:00:00:00:00:09", "dev", "vx0", "dst", "192.0.2.5"]
+
+    async def main():
+        ip("neigh", "replace", "192.0.2.5", "lladdr", MAC, "dev", "near")
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        ip("link", "add", "vx0", "type", "vxlan", "id", "1", "dstport", "4789")
+        await asyncio.to_thread(subprocess.run, forward, check=True)
+        await asked(table, address("192.0.2.1"))  # the answer comes after the events
+        table.close()
+        assert table.macs[NEAR[0]].hex(":") == MAC
+
+    with cable():
+        asyncio.run(main())
+
+
+def test_a_link_whose_name_is_not_utf8_has_neighbours():
+    async def main():
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        assert (await asked(table, NEAR[0])).hex(":") == MAC
+        table.close()
+
+    with cable():
+        ip("link", "set", "near", "down")
+        ip("link", "set", "near", "name", b"caf\xe9", "up")
+        asyncio.run(main())
+
+
+def test_a_failure_with_one_entry_does_not_lose_the_others():
+    def changed(where):
+        if where == NEAR[0]:
+            raise ValueError("a fault in the user of the table")
+
+    async def main():
+        table = Neighbours({}, changed)
+        table.start()
+        table.close()
+        assert table.macs[NEAR[1]].hex(":") == MAC
+
+    with cable():
+        for where in ("192.0.2.5", "2001:db8::5"):
+            ip("neigh", "replace", where, "lladdr", MAC, "dev", "near")
+        asyncio.run(main())

@@ -14,7 +14,7 @@ import pytest
 from netns import network_namespace
 from patience import PATIENCE
 
-from dnsproxy.linux import host
+from dnsproxy.linux import host, netlink
 from dnsproxy.wire import addresses
 
 A, B = frozenset({b"\x0a\x00\x00\x01"}), frozenset({b"\x0a\x00\x00\x02"})
@@ -195,3 +195,15 @@ async def test_closing_ends_the_thread():
     assert threading.active_count() == before + 1
     await found.aclose()
     assert threading.active_count() == before
+
+
+def test_addresses_of_other_protocols_are_not_addresses_of_this_host():
+    mctp = 45  # its addresses have one octet
+    reader, kernel = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    with reader, kernel:
+        for family, packed in ((mctp, b"\x08"), (socket.AF_INET, b"\x0a\0\0\1")):
+            kernel.send(
+                netlink.message(netlink.Request(20, 0, family, bytes(4) + netlink.attribute(2, packed)), 1)
+            )
+        kernel.send(netlink.message(netlink.Request(netlink.DONE, 0, 0, b""), 1))
+        assert [host.own(entry) for _, entry in host.entries(reader)] == [b"\x0a\0\0\1"]

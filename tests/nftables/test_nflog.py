@@ -57,3 +57,26 @@ async def test_several_packets_that_come_together_are_all_told():
             kernel.send(datagram)
         assert {(await told.get()).sender for _ in range(4)} == {"default.tv"}
         following.cancel()
+
+
+@pytest.mark.parametrize(
+    "foreign",
+    [
+        pytest.param(bytes(4), id="no packet"),
+        pytest.param(message(b"\x45\0"), id="short IPv4"),
+        pytest.param(message(b"\x60" + bytes(27)), id="short IPv6"),
+        pytest.param(message(b"\0\1\x08\0" + bytes(42)), id="ARP"),
+        pytest.param(bytes(4) + attribute(9, b"\x45" + bytes(19)), id="no prefix"),
+    ],
+)
+async def test_what_another_table_logs_to_our_group_does_not_end_the_reports(foreign):
+    ours, kernel = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    ours.setblocking(False)
+    told = asyncio.Queue()
+    with kernel:
+        for body in (foreign, message(b"\x45" + bytes(8) + b"\x01" + bytes(10))):
+            kernel.send(netlink.message(Request(0x0400, 0, 0, body[4:]), 1))
+        async with asyncio.TaskGroup() as tasks:
+            following = tasks.create_task(nflog.follow(lambda found, _: told.put_nowait(found), ours))
+            assert (await told.get()).protocol == 1
+            following.cancel()
