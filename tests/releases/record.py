@@ -17,9 +17,10 @@ def record(commit, checkout, folder):
     subprocess.run(["tar", "-xC", checkout], input=archive, check=True)
     release, daemon = HERE / commit, Daemon(folder, checkout)
     release.mkdir(exist_ok=True)
-    names = daemon.python("-c", (HERE / "python_api.py").read_text())
-    names.check_returncode()
-    (release / "python.txt").write_text(names.stdout)
+    for script, recording in (("python_api.py", "python.txt"), ("formats.py", "formats.json")):
+        done = daemon.python("-c", (HERE / script).read_text())
+        assert done.returncode == 0, done.stderr
+        (release / recording).write_text(done.stdout)
     with daemon.running():
         daemon.live()
         (release / "surface.txt").write_text("\n".join(sorted(surface(daemon))) + "\n")

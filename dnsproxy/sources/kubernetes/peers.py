@@ -7,7 +7,6 @@ anew when one of the watches that they read has changed.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from hashlib import blake2b
 from ipaddress import collapse_addresses, ip_address
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
@@ -15,6 +14,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.rules.groups import Group, Kind, Members
 from dnsproxy.rules.statements import NAMESPACE_LABEL, Labels
+from dnsproxy.sources.kubernetes.group_names import group_name
 from dnsproxy.sources.kubernetes.objects import NAMESPACE_LABELS, Pod, Service
 from dnsproxy.sources.kubernetes.selectors import (
     CidrGroups,
@@ -48,8 +48,7 @@ class Groups:
     def of(self, selection: Selection) -> Group:
         """Return the group of a selection."""
         if (group := self._groups.get(selection)) is None:
-            name = blake2b(ascii(selection).encode(), digest_size=12).hexdigest()
-            group = self._groups[selection] = Group(name, str(selection))
+            group = self._groups[selection] = Group(group_name(selection), str(selection))
             self.selections[group] = selection
             group.external = isinstance(selection, CidrGroups)
             if group.external or selection is Part.NETWORKS:

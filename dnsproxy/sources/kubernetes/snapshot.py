@@ -6,6 +6,8 @@ import json
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any, Final
 
+import structlog
+
 from dnsproxy.kube.events import Reference
 from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
 from dnsproxy.rules.groups import Group, Kind, Members
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 
+log = structlog.get_logger("dnsproxy")
+
 
 def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods) -> bytes:
     """Return the snapshot. Policies are stored as their authors wrote them."""
@@ -33,11 +37,14 @@ def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods
             for pod in contribution.endpoints
         ],
         "bound": pods.bound,
-        "policies": [policy.in_force for policy in policies],
+        "policies": [_policy_row(policy.in_force) for policy in policies],
         "peers": {group.name: _dumped(group, members) for group, members in contribution.peers.items()},
         "dns_groups": [group.name for group in named if group.has_dns],
         "dns_servers": [server.hex() for server in contribution.dns_servers],
-        "interfaces": contribution.interfaces,
+        "interfaces": [
+            (interface.name, interface.hold, interface.between_ports, interface.via)
+            for interface in contribution.interfaces
+        ],
         "restricts": contribution.restricts,
         "gaps": contribution.gaps,
     }
@@ -48,6 +55,9 @@ def load(text: bytes, policies: Policies, pods: LocalPods) -> Contribution | Non
     """Return the contribution in a snapshot, and fill `policies` and `pods`. None for an unknown version."""
     stored = json.loads(text)
     if stored["version"] != VERSION:
+        log.warning(
+            "the stored pods and policies are dropped: their format is unknown", version=stored["version"]
+        )
         return None
     if stored["boot"] != times.boot():  # no pod outlives a reboot, and links are numbered anew
         stored |= {"pods": [], "bound": {}, "gaps": []}
@@ -82,6 +92,16 @@ def endpoint(
     """Return the endpoint of a pod."""
     prefixes = tuple(map(ip_network, addresses))
     return Endpoint(namespace, name, labels, prefixes, source=SOURCE, managed=True, links=tuple(links))
+
+
+def _policy_row(policy: PolicyText) -> tuple[object, ...]:
+    """Name each stored field, so that a new one in these classes does not change the format."""
+    about = policy.reference
+    return (
+        (about.api_version, about.kind, about.namespace, about.name, about.uid),
+        policy.generation,
+        policy.text,
+    )
 
 
 def _dumped(group: Group, members: Members) -> list[Any]:
