@@ -123,7 +123,7 @@ spec:
       containers:
       - name: agent
         args: [run, --take-over, --linger]
-        image: "localhost/dnsproxy:0.2.0"
+        image: "localhost/dnsproxy:0.3.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         env:

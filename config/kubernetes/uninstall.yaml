@@ -96,7 +96,7 @@ spec:
       containers:
       - name: cleanup
         args: [uninstall, node, /run/dnsproxy/removed]
-        image: "localhost/dnsproxy:0.2.0"
+        image: "localhost/dnsproxy:0.3.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         env:
@@ -147,7 +147,7 @@ spec:
       containers:
       - name: uninstall
         args: [uninstall, cluster, dnsproxy-agent, dnsproxy-cleanup]
-        image: "localhost/dnsproxy:0.2.0"
+        image: "localhost/dnsproxy:0.3.0"
         imagePullPolicy: IfNotPresent
         securityContext:
           runAsNonRoot: true
