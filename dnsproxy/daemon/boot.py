@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from dnsproxy.config import Config
 
 FILE: Final = "boot.json"  # in `state.directory`; it has the form of the settings
+VERSION: Final = 1  # Only later ones are written, as `version`: release 0.2.0 refuses a file with that key.
 
 log = structlog.get_logger("dnsproxy")
 
@@ -36,8 +38,21 @@ def record(config: Config) -> None:
 
 def recorded(directory: Path) -> Config | None:
     """Return the settings of the last start, if they are known and close something."""
+    path = directory / FILE
+    if not os.path.exists(path):  # noqa: PTH110 - raises nothing
+        return None
     try:
-        config = read(read_text(directory / FILE), FILE)
-    except DocumentError:
+        config = _read(path)
+    except (DocumentError, ValueError) as error:
+        log.warning(
+            "the stored interfaces for closed_at_boot cannot be used", file=str(path), error=str(error)
+        )
         return None
     return config if config.firewall.governs else None
+
+
+def _read(path: Path) -> Config:
+    stored = json.loads(read_text(path))
+    if isinstance(stored, dict) and (version := stored.pop("version", 1)) != VERSION:
+        raise ValueError(f"unknown version {version}; this release reads version {VERSION}")
+    return read(json.dumps(stored), FILE)

@@ -71,6 +71,10 @@ class States:
         self._loaded = True
         clock = self._clocks.read()
         for key, row in list(self._rows.items()):
+            try:
+                plan.parse_row(row, clock)
+            except (ValueError, TypeError, KeyError, AttributeError):
+                log.warning("the stored state of a record is dropped: it is invalid", key=key)
             gone = key.removeprefix(KEY_PREFIX) not in wanted
             if gone and plan.is_outdated(plan.from_row(row, clock), clock.now):
                 del self._rows[key]

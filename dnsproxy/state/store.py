@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
-from dnsproxy.state import version1
+from dnsproxy.state import formats, version1
 from dnsproxy.state.journal import KEY_COLUMNS, Stored
 
 if TYPE_CHECKING:
@@ -136,6 +136,10 @@ class Store:
                 raise _UnfitError("foreign", "is a symbolic link, which this program does not make")
             if not _is_readable(self.path):
                 return Stored()
+            if self.path.stat().st_size == 0:
+                return Stored(
+                    notes=[f"{self.path}: is empty, so any earlier state is lost; it is written anew"]
+                )
             return self._load()
         except OSError as error:
             return Stored(notes=[self._unread(error.strerror or str(error))])
@@ -321,7 +325,7 @@ def _is_readable(path: Path) -> bool:
         raise OSError(errno.EINVAL, "not a regular file")
     if not os.access(path, os.R_OK, effective_ids=True):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
-    return path.stat().st_size > 0
+    return True
 
 
 # The content of the file
@@ -374,6 +378,8 @@ def _version(connection: sqlite3.Connection) -> int:
         _number(connection, f"PRAGMA {name}") for name in ("application_id", "user_version")
     )
     if application == APPLICATION and 1 <= schema <= SCHEMA:
+        if newer := formats.too_new(connection):
+            raise _UnfitError("newer", f"was written by a newer version ({'; '.join(newer)})")
         return schema
     if application != APPLICATION:
         if not application and not schema and not _number(connection, "SELECT count(*) FROM sqlite_master"):
@@ -428,6 +434,7 @@ def _prepare(connection: sqlite3.Connection) -> None:
                     connection.execute(f"DROP TABLE {table}")
             connection.execute(f"PRAGMA application_id = {APPLICATION}")
             connection.execute(f"PRAGMA user_version = {SCHEMA}")
+        formats.record(connection)
         connection.execute("COMMIT")
     finally:
         if connection.in_transaction:

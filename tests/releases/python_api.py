@@ -55,9 +55,15 @@ def _signature(value):
     ):
         return None
     try:
-        return inspect.signature(value)
+        return _built_signature(value)
     except ValueError:  # The class has the constructor of a built-in type.
         return None
+
+
+def _built_signature(value):
+    if hasattr(value, "model_rebuild"):  # A model shows its fields only once it has been built.
+        value.model_rebuild()
+    return inspect.signature(value)
 
 
 def _outline(signature):
@@ -92,7 +98,7 @@ def breaks(recording):
 def accepts_calls_of(outline, function):
     """Tell whether every call that fits an outline fits the function, with the same meaning."""
     old = ast.parse(f"def old{outline}: ...").body[0].args
-    new = inspect.signature(function)
+    new = _built_signature(function)
     unnamed, named, keywords = (
         [node.arg for node in nodes] for nodes in (old.posonlyargs, old.args, old.kwonlyargs)
     )

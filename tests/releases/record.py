@@ -8,20 +8,20 @@ import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from releases.scenario import HERE, Daemon
-from releases.surface import surface
+from releases.scenario import HERE, Daemon, with_preload
+from releases.surface import NO_CONNECTIONS, surface
 
 
 def record(commit, checkout, folder):
-    archive = subprocess.check_output(["git", "archive", commit, "dnsproxy"], cwd=HERE.parents[1])
+    archive = subprocess.check_output(["git", "archive", commit, "dnsproxy", "config"], cwd=HERE.parents[1])
     subprocess.run(["tar", "-xC", checkout], input=archive, check=True)
-    release, daemon = HERE / commit, Daemon(folder, checkout)
+    release, daemon = HERE / commit, Daemon(folder, checkout, state=with_preload(folder))
     release.mkdir(exist_ok=True)
     for script, recording in (("python_api.py", "python.txt"), ("formats.py", "formats.json")):
         done = daemon.python("-c", (HERE / script).read_text())
         assert done.returncode == 0, done.stderr
         (release / recording).write_text(done.stdout)
-    with daemon.running():
+    with daemon.running(prelude=NO_CONNECTIONS):
         daemon.live()
         (release / "surface.txt").write_text("\n".join(sorted(surface(daemon))) + "\n")
         state = {

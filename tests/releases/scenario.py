@@ -73,6 +73,12 @@ def unpack(release, folder):
     return json.loads((HERE / release / "state.json").read_text())
 
 
+def with_preload(folder):
+    """Write a preload without entries, and return the settings for `state` that name it."""
+    (folder / "preload.json").write_text("[]")
+    return {"directory": "state", "preload": "preload.json"}
+
+
 @contextmanager
 def provider(port, updates):
     """Run a DynDNS provider that refuses every password. Programs that start meanwhile trust it."""

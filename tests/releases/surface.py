@@ -1,10 +1,12 @@
-"""Everything that a program can rely on, one fact a line, read off a running daemon of any version."""
+"""Everything that a program can rely on, one fact a line, read off a running daemon."""
 
 import json
 import re
 
+import yaml
 from patience import wait_for
 from prometheus_client.parser import text_string_to_metric_families
+from releases.scenario import HERE
 
 # Runs with the version in question.
 DECLARED = """
@@ -17,6 +19,9 @@ def commands(path, command):
         for flag in (*option.opts, *option.secondary_opts) if option.param_type_name == "option" else ():
             for detail in ("", option.envvar or "", *getattr(option.type, "choices", ())):
                 print(f"flag {path} {flag} {detail}".strip())
+        if option.param_type_name == "argument":
+            for choice in getattr(option.type, "choices", ()):
+                print(f"argument {path} {choice}")
     for name, child in getattr(command, "commands", {}).items():
         commands(f"{path} {name}", child)
 
@@ -27,6 +32,37 @@ for name, section in config.Config():
 for path in getattr(config, "REMOVED", ()):
     print("setting", ".".join(path))
 """
+# The same for the labels of containers and the report of `exec`, which came with 0.2.0.
+LABELS_AND_REPORT = """
+from dnsproxy.rules import containers, fields
+from dnsproxy.rules.policy import load
+from dnsproxy.sandbox.record import Lookup, Record, Refusal
+from dnsproxy.sandbox.report import Report
+
+for label in (containers.ALLOW, containers.MODE, containers.NAME, containers.POLICY):
+    print("label", label)
+for annotation, values in fields.ANNOTATIONS.items():
+    for value in values:
+        print("annotation", annotation, value)
+record = Record()
+for name, enforcement in ((b"\\1a\\0", "default"), (b"\\1b\\0", "always")):
+    table, policy = load([], enforcement=enforcement)
+    record.lookups[name] = Lookup(policy.view(table.host).verdict(name))
+for refusal in (None, *Refusal):
+    record.add(bytes([192, 0, 2, 1]), 6, 443, refusal)
+for part, rows in Report(record, policy.connections(table.host)).document().items():
+    print("report", part)
+    for row in rows if isinstance(rows, list) else ():
+        for key, value in row.items():
+            print("report", part, row["type"], f"reason={value}" if key == "reason" else key)
+"""
+# A prelude for the daemon. Some metrics exist only after a pass over the connections, which takes rights.
+NO_CONNECTIONS = """
+from dnsproxy.linux import conntrack
+async def read(*arguments, **options):
+    return conntrack.Reading({}, 0, True, frozenset())
+conntrack.read = read
+"""
 COMMANDS = (
     "status", "cache list", "names", "zombies", "zombies list", "endpoints list", "endpoints show host",
     "sets list", "why 192.0.2.10", "why 192.0.2.30", "why denied.demo.test -e host", "grants list",
@@ -35,9 +71,32 @@ COMMANDS = (
 
 
 def surface(daemon):
-    declared = daemon.python("-c", DECLARED)
+    wait_for(lambda: daemon.get("/v1/status")["conntrack"]["completed"], "a pass over the connections")
+    wait_for(lambda: daemon.get("/v1/status")["store"]["age"] is not None, "the first write of the state")
+    chart = (daemon.checkout or HERE.parents[1]) / "config/helm/dnsproxy"
+    declared = daemon.python("-c", DECLARED + LABELS_AND_REPORT)
     assert declared.returncode == 0, declared.stderr
-    return {*declared.stdout.splitlines(), *_routes(daemon), *_outputs(daemon), *_metrics(daemon)}
+    return {
+        *declared.stdout.splitlines(),
+        *_routes(daemon),
+        *_outputs(daemon),
+        *_metrics(daemon),
+        *_chart(chart),
+    }
+
+
+def _chart(folder):
+    yield from (f"value {key}" for key in _keys(yaml.safe_load((folder / "values.yaml").read_text())))
+    for path in (folder / "crds").iterdir():
+        definition = yaml.safe_load(path.read_text())["spec"]
+        names = definition["names"]
+        for version in definition["versions"]:
+            resource = f"crd {definition['group']}/{version['name']} {names['kind']}"
+            yield f"{resource} {definition['scope']} served={version['served']}"
+            yield from (
+                f"{resource} named {name}" for name in (names["plural"], *names.get("shortNames", ()))
+            )
+            yield from (f"{resource} {key}" for key in _described(version["schema"]["openAPIV3Schema"], {}))
 
 
 def _routes(daemon):

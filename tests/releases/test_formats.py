@@ -1,10 +1,21 @@
 """Snapshots, `boot.json` and annotations that a release wrote mean the same today."""
 
 import json
+import sqlite3
+from contextlib import closing
 
 import pytest
-from releases.formats import FORMATS
-from releases.scenario import HERE
+from releases.formats import CLOCK, FORMATS, write_annotation
+from releases.scenario import HERE, RELEASES, unpack, with_preload
+from structlog.testing import capture_logs
+
+from dnsproxy.config import DockerSection
+from dnsproxy.daemon import boot
+from dnsproxy.dyndns.kubernetes.notes import state_in
+from dnsproxy.sources.docker.source import DockerSource
+from dnsproxy.sources.kubernetes import snapshot
+from dnsproxy.state import formats, preload
+from dnsproxy.state.store import FILE, Store
 
 RECORDED = [
     pytest.param(name, sample, id=f"{path.parent.name}-{name}")
@@ -18,3 +29,52 @@ def test_all_that_the_release_read_is_read_today(name, sample):
     write, read = FORMATS[name]
     assert set(read(sample["stored"])) >= set(sample["read"])
     assert set(read(write())) >= set(sample["read"])
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_each_stored_value_has_a_version(release, tmp_path):
+    unpack(release, tmp_path)
+    assert {key.partition("/")[0] for key in Store(tmp_path).load().memo} <= formats.VERSIONS.keys()
+
+
+def test_a_file_with_a_later_format_is_set_aside(tmp_path):
+    with closing(Store(tmp_path)) as store:
+        store.remember("grants", b"another layout")
+    with closing(sqlite3.connect(tmp_path / FILE, isolation_level=None)) as connection:
+        connection.execute("UPDATE formats SET version = 99 WHERE name = 'grants'")
+    with closing(Store(tmp_path)) as store:
+        store.acquire()
+        stored = store.load()
+    assert stored.memo == {}
+    assert "format 99 of grants" in stored.notes[0]
+    assert list(tmp_path.glob("state.db.newer-*"))
+
+
+def test_an_annotation_of_a_later_format_is_not_misread():
+    assert state_in(write_annotation().replace(" v1:", " v99:"), CLOCK) is None
+
+
+def test_dropped_state_is_logged(tmp_path):
+    (tmp_path / "boot.json").write_text('{"version": 99, "firewall": {"host": true}}')
+    with capture_logs() as logged:
+        assert DockerSource(DockerSection()).restore({}) is None
+        assert DockerSource(DockerSection()).restore({"source/docker": b'{"containers": "secret"}'}) is None
+        assert snapshot.load(b'{"version": 99}', None, None) is None
+        assert boot.recorded(tmp_path) is None
+    containers, pods, interfaces = logged
+    assert "containers are dropped" in containers["event"]
+    assert "secret" not in str(containers)
+    assert pods["version"] == 99
+    assert "unknown version 99" in interfaces["error"]
+
+
+def test_a_preload_that_a_release_has_learned_is_recognized(tmp_path):
+    unpack("c437d6b", tmp_path)
+    _, digest = preload.read(tmp_path / with_preload(tmp_path)["preload"])
+    assert Store(tmp_path).load().memo[preload.MEMO] == digest
+
+
+def test_a_state_file_of_zero_length_is_named(tmp_path):
+    (tmp_path / FILE).touch()
+    (note,) = Store(tmp_path).load().notes
+    assert "state.db: is empty" in note

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from releases.scenario import HERE, RELEASES, Daemon
-from releases.surface import surface
+from releases.surface import NO_CONNECTIONS, surface
 
 pytestmark = pytest.mark.network
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.network
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
     daemon = Daemon(tmp_path_factory.mktemp("surface"))
-    with daemon.running():
+    with daemon.running(prelude=NO_CONNECTIONS):
         daemon.live()
         yield daemon
 

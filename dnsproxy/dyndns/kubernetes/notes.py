@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.dyndns.documents import Domain
 
+VERSION: Final = "v1"  # It stands in front of WRITER, where release 0.2.0 accepts any word.
 TRIES: Final = 5  # of a write that collides with other changes of the object
 MAX_ROW: Final = 8192  # characters
 
@@ -42,7 +43,7 @@ class Notes:
         self._client = client
         self._is_leader = is_leader
         self._slots = asyncio.Semaphore(4)  # each write at a time needs a connection
-        self._writer = secrets.token_hex(8)
+        self._writer = f"{VERSION}:{secrets.token_hex(8)}"
         self._adopted: dict[str, str] = {}
         self._rows: dict[str, str] = {}
 
@@ -106,8 +107,10 @@ class Notes:
 
 def state_in(note: str, clock: Clock) -> RecordState | None:
     """Return the state in a note; None if it is damaged. The object's author can write anything there."""
-    row = note.split(" ", 2)[-1]
     try:
+        _, writer, row = note.split(" ", 2)
+        if writer.rpartition(":")[0] not in ("", VERSION):  # A later release has written it.
+            return None
         state = plan.parse_row(row[:MAX_ROW].encode(), clock)
         _UNCHECKED_FIELDS.validate_python(
             (state.failures, state.strikes, state.text, state.told), strict=True

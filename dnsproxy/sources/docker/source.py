@@ -58,7 +58,11 @@ class DockerSource:
         """Return the containers that the last process knew; after a reboot, only the bridges."""
         try:
             stored = _SNAPSHOT.validate_json(memo[memo_key(SOURCE)])
-        except (KeyError, ValidationError):
+        except KeyError:
+            return None
+        except ValidationError as error:
+            reason = error.errors()[0]["msg"]  # The whole error would quote labels, which may be secret.
+            log.warning("the stored containers are dropped: their snapshot is invalid", error=reason)
             return None
         boot = self._inventory.boot
         self._inventory = stored if stored.boot == boot else replace(stored, boot=boot, containers={})
