@@ -38,11 +38,13 @@ SETTINGS = {
 }
 
 
-def documents(name: str, address: str, *servers: str) -> list[dict[str, object]]:
+def documents(
+    name: str, address: str, *servers: str, allow: Sequence[str] = ("*.test:443",)
+) -> list[dict[str, object]]:
     """Return an endpoint and a policy that names these servers."""
     head = {"apiVersion": "dnsproxy/v1", "metadata": {"name": name, "labels": {"app": name}}}
-    allow = ["*.test:443", *(f"{server}:53" for server in servers)]
-    policy = {"endpointSelector": {"matchLabels": {"app": name}}, "allow": allow}
+    entries = [*allow, *(f"{server}:53" for server in servers)]
+    policy = {"endpointSelector": {"matchLabels": {"app": name}}, "allow": entries}
     return [
         head | {"kind": "Endpoint", "spec": {"addresses": [address]}},
         head | {"kind": "EgressPolicy", "spec": policy},
