@@ -201,7 +201,11 @@ class Proxy:
                 source.observe(self.exchange.seen)
         self._companions = Companions()
         self._firewall_tasks = (
-            cast("Plane", firewall).companions(rules, self.plan, manager, self.refused) if firewall else {}
+            cast("Plane", firewall).companions(
+                rules, self.plan, manager, self.refused, self._listeners.take_reported
+            )
+            if firewall
+            else {}
         )
         self._administration = AsyncExitStack()
         self._shown = Shown(self)

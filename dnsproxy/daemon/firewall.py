@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
-from dnsproxy.daemon import boot, build, logins, resolvconf, revocation
+from dnsproxy.daemon import boot, build, logins, midstream, resolvconf, revocation
 from dnsproxy.daemon.interception import OwnPorts, dns_settings
 from dnsproxy.daemon.tasks import REFUSALS
 from dnsproxy.errors import DnsproxyError, DocumentError, FirewallError, KernelError, NetworkError
@@ -57,6 +57,7 @@ class Plane:
         self._last: ruleset.Firewall | None = None
         self._force: InForce | None = None  # the last one that was enforced
         self._macs: dict[bytes, bytes] = {}
+        self._was_absent = True  # connections may have been picked up without our rules
         self._writing = asyncio.Lock()
 
     def _wanted(self, force: InForce) -> ruleset.Firewall:
@@ -71,6 +72,9 @@ class Plane:
                 await asyncio.to_thread(logins.keep, force.endpoints, self._settings)
             self._force = force
             await self._kept.enforce(self._wanted(force))
+            if self._was_absent:
+                await asyncio.to_thread(midstream.mark, force, self._settings)
+                self._was_absent = False
 
     async def check(self, force: InForce) -> list[str]:
         """Read the firewall back; return a sentence for each part that is not in force.
@@ -79,16 +83,27 @@ class Plane:
         """
         async with self._writing:
             missing = await self._kept.check(self._wanted(force))
+            self._was_absent |= bool(missing)
         if not missing and (found := await asyncio.to_thread(problems, self._settings.inside)):
             raise FirewallError("; ".join(found))
         return missing
 
     def companions(
-        self, rules: Rulebook, plan: Plan, manager: NameManager, refused: RefusedConnections
+        self,
+        rules: Rulebook,
+        plan: Plan,
+        manager: NameManager,
+        refused: RefusedConnections,
+        answer: Callable[[nflog.Refused, float], bool] = lambda *_: False,
     ) -> dict[str, Callable[[], Awaitable[None]]]:
-        """Return the tasks that belong to the firewall, by name. Only one instance may run them."""
+        """Return the tasks that belong to the firewall, by name. Only one instance may run them.
+
+        `answer` gives the proxy a query that the firewall has dropped, and tells whether it was taken.
+        """
 
         def report(packet: nflog.Refused, now: float) -> None:
+            if packet.query and rules.machine_of(packet.source) == packet.mac and answer(packet, now):
+                return  # the address has a new owner, whose query was faster than our sets
             if packet.sender == "forged":  # or the address has a new owner that has not said so by ARP
                 rules.verify_machine(packet.source)
             refused.add(packet, now)

@@ -13,13 +13,15 @@ from dnsproxy.firewall.chains import (
     Chain,
     Counter,
     Hook,
+    Limit,
+    Log,
     Lookup,
     Mark,
     Match,
     Update,
     Verdict,
 )
-from dnsproxy.firewall.endpoint import BEHIND_DNAT, IP, REFUSE, report
+from dnsproxy.firewall.endpoint import BEHIND_DNAT, IP, LOG_GROUP, REFUSE, report
 from dnsproxy.firewall.maps import (
     BINDINGS,
     BOUND,
@@ -48,6 +50,9 @@ UNROUTABLE = 0x20000000
 MIDSTREAM = 0x10000000  # TCP that was first seen after its handshake: nobody knows who opened it
 REVOKED = 0x20000000  # it was allowed once, and is not any more
 LOGIN = 0x40000000  # a stranger had it open to this host when the daemon started
+
+# The report of a query whose address may just have changed hands: its prefix, size, and number in a second.
+DOUBTED, DOUBTED_OCTETS, _DOUBTED_RATE = "doubted", 1280, 50
 
 COUNTED = {"refused": "dnsproxy/refuse", "forged": "dnsproxy/forged"}  # chains that begin with a counter
 
@@ -82,6 +87,9 @@ def chains(settings: Settings, host_chain: str) -> dict[str, Chain]:
     """Return the shared chains; `host_chain` is that of the endpoint of this host."""
     arriving = (
         (Mark(REVOKED, of="ct"), Match("ct direction", "reply"), Match("meta l4proto", "udp"), DROP),
+        # Other tables, such as that of wg-quick, copy a connection's mark to its packets, where the same bits
+        # have another meaning. Both bits are set only after this rule.
+        *_on("iifname", settings, (Mark(BRIDGED | UNROUTABLE, sets=True, on=False),)),
         *_on("iifname", settings, (Match("fib saddr . iif oif", "missing"), Mark(UNROUTABLE, sets=True))),
     )
     # A packet of the client has passed, so the flow is allowed again.
@@ -178,6 +186,17 @@ def _inside(settings: Settings) -> dict[str, Chain]:
             (NEIGHBOURS, Lookup(("ether saddr",), MACHINES)),
         )
     )
+    # A new owner's first query comes right behind its ARP request, before the daemon can change these sets.
+    # So the daemon gets the whole query, and answers it if the neighbour table agrees with its sender.
+    doubted = (
+        Mark(UNROUTABLE, on=False),
+        Match("udp dport", str(settings.port)),
+        Match("ct original zone", "0"),  # not redirected: NAT keeps no way back for a dropped packet
+        Match("meta pkttype", "host"),
+        Limit(_DOUBTED_RATE),
+        Log(DOUBTED, LOG_GROUP, DOUBTED_OCTETS),
+        DROP,
+    )
     # Any router on the way, with or without an endpoint, may tell the server that its packets are too big.
     about_allowed = Match("ct state", "related"), Mark(REVOKED, of="ct", on=False)
     clients = (
@@ -200,7 +219,7 @@ def _inside(settings: Settings) -> dict[str, Chain]:
         "dnsproxy/query": Chain((*borrowed, (ACCEPT,))),
         "dnsproxy/clients": Chain(clients),
         "dnsproxy/stranger": Chain(((Mark(LOGIN, of="ct"), _NO_SYN, ACCEPT), report("stranger"), (REFUSE,))),
-        "dnsproxy/forged": Chain(((Counter(),), report("forged"), (DROP,))),
+        "dnsproxy/forged": Chain(((Counter(),), doubted, report("forged"), (DROP,))),
     }
 
 

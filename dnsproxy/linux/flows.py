@@ -28,6 +28,9 @@ _NEW, _NESTED, _EXCLUSIVE = 0x100, 0x8000, 0x200
 _ORIGINAL, _REPLY, _PROTOINFO, _TIMEOUT, _MARK, _ZONE, _MARK_MASK = 1, 2, 4, 7, 8, 18, 21
 _ESTABLISHED, _LIBERAL = b"\x03", b"\x08\x08"  # a state of TCP; a flag and its mask: the window is unknown
 _STATUS, _ANSWERED = 3, 0x0E  # reply seen, assured, confirmed
+_TCP, _TCP_FLAGS = 1, 4  # CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_FLAGS_ORIGINAL
+# Without a handshake the kernel knows no window scale, and sets SACK_PERM and BE_LIBERAL on a guess.
+_WINDOW_SCALE, _GUESSED = 0x01, 0x02 | 0x08
 _IDLE = 5 * 86_400  # seconds; the kernel's default for established TCP
 
 
@@ -65,15 +68,25 @@ def tracked(protocol: int, address: bytes = b"") -> Iterator[Tracked]:
     wanted = attribute(1, bytes((protocol,)))
     for entry in conntrack.dump(conntrack.open_socket, threading.Event()):
         if entry.kind == _NEW and wanted in entry.body and address in entry.body:  # most need no parsing
+            flow = _tracked(attributes(entry.body))
+            if flow.original.protocol == protocol and address in (b"", flow.original.target):
+                yield flow
+
+
+def picked_up() -> Iterator[Tracked]:
+    """Yield the TCP connections whose handshake conntrack has not seen. Call this in a thread."""
+    for entry in conntrack.dump(conntrack.open_socket, threading.Event()):
+        if entry.kind == _NEW:
             parts = attributes(entry.body)
-            original = _read(parts[_ORIGINAL])
-            if original.protocol == protocol and address in (b"", original.target):
-                yield Tracked(
-                    original,
-                    _read(parts[_REPLY]),
-                    int.from_bytes(parts.get(_MARK, b"")),
-                    parts.get(_ZONE, b""),
-                )
+            tcp = attributes(parts.get(_PROTOINFO, b""), 0).get(_TCP, b"")
+            flags = attributes(tcp, 0).get(_TCP_FLAGS, b"\0")[0]
+            if flags & (_GUESSED | _WINDOW_SCALE) == _GUESSED:
+                yield _tracked(parts)
+
+
+def _tracked(parts: dict[int, bytes]) -> Tracked:
+    mark = int.from_bytes(parts.get(_MARK, b""))
+    return Tracked(_read(parts[_ORIGINAL]), _read(parts[_REPLY]), mark, parts.get(_ZONE, b""))
 
 
 def set_mark(

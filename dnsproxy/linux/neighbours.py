@@ -71,8 +71,8 @@ class Neighbours:
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER)
         self._socket.bind((0, _EVENTS))
         self._send(_GET, DUMP, ndmsg())
-        self._read()
-        asyncio.get_running_loop().add_reader(self._socket, self._read)
+        self.catch_up()
+        asyncio.get_running_loop().add_reader(self._socket, self.catch_up)
 
     def close(self) -> None:
         """Stop following; who asked is told."""
@@ -114,7 +114,8 @@ class Neighbours:
         self._socket.send(netlink.message(request, self._sequence))
         return self._sequence
 
-    def _read(self) -> None:
+    def catch_up(self) -> None:
+        """Take in all changes that the kernel has reported."""
         while True:
             try:
                 datagram = self._socket.recv(_DATAGRAM)

@@ -14,6 +14,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import FirewallError
+from dnsproxy.firewall.common import DOUBTED, DOUBTED_OCTETS
 from dnsproxy.firewall.elements import SetSpec, TableId
 from dnsproxy.firewall.endpoint import LOG_GROUP
 from dnsproxy.firewall.maps import ORIGINAL_ADDRESSES, ORIGINAL_PORTS, TRANSLATIONS
@@ -41,9 +42,18 @@ _NETLINK_NETFILTER = 12  # linux/netlink.h
 _REPORT, _CONFIGURE = 0x0400, 0x0401  # NFULNL_MSG_PACKET, NFULNL_MSG_CONFIG; linux/netfilter/nfnetlink_log.h
 _BIND, _COPY, _AT_ONCE = 1, 2, 5  # NFULA_CFG_CMD, NFULA_CFG_MODE, NFULA_CFG_QTHRESH
 _MAC, _PACKET, _PREFIX = 8, 9, 10  # NFULA_HWADDR, NFULA_PAYLOAD, NFULA_PREFIX
+_LINK = 4  # NFULA_IFINDEX_INDEV
 _FIND_IT = "the second column of /proc/net/netfilter/nfnetlink_log is its process; have it use another group"
 _IP_HEADERS = {4: 20, 6: 40}  # octets, by version
 _PORTS = (6, 17, 132)  # protocols that begin with two port numbers: TCP, UDP, SCTP
+
+
+class DroppedQuery(NamedTuple):
+    """A DNS query from another machine than our sets have for its address; `link` is its interface."""
+
+    wire: bytes
+    source_port: int
+    link: int
 
 
 class Refused(NamedTuple):
@@ -62,6 +72,7 @@ class Refused(NamedTuple):
     port: int
     translated: tuple[bytes, int] | None = None
     icmp_type: int = 0
+    query: DroppedQuery | None = None
 
 
 async def follow(
@@ -99,7 +110,7 @@ def _is_ip_report(body: bytes) -> bool:
 
 
 def _listening() -> socket.socket:
-    return listen(LOG_GROUP, 64)
+    return listen(LOG_GROUP, DOUBTED_OCTETS)
 
 
 def listen(group: int, octets: int) -> socket.socket:
@@ -146,7 +157,13 @@ def read(body: bytes) -> Refused:
     header = _transport_header(packet)
     port = int.from_bytes(header[2:4]) if protocol in _PORTS else 0
     icmp_type = int.from_bytes(header[:1]) if protocol in icmp.TYPES else 0
-    return Refused(text_of(found[_PREFIX]), mac, source, target, protocol, port, icmp_type=icmp_type)
+    sender, query = text_of(found[_PREFIX]), None
+    if sender == DOUBTED:
+        sender = "forged"
+        is_whole = protocol == socket.IPPROTO_UDP and int.from_bytes(header[4:6]) == len(header)
+        if is_whole and _LINK in found:
+            query = DroppedQuery(header[8:], int.from_bytes(header[:2]), int.from_bytes(found[_LINK]))
+    return Refused(sender, mac, source, target, protocol, port, icmp_type=icmp_type, query=query)
 
 
 def _transport_header(packet: bytes) -> bytes:

@@ -320,6 +320,12 @@ class Rulebook:
         if self._neighbours is not None:
             self._neighbours.verify(address)
 
+    def machine_of(self, address: bytes) -> bytes | None:
+        """Return the MAC address that the kernel has for an address at this very moment."""
+        if self._neighbours is not None:
+            self._neighbours.catch_up()
+        return self._macs.get(address)
+
     def machines(self) -> dict[bytes, bytes]:
         """Return the Ethernet address of each neighbour; none unless an endpoint has one."""
         return {address: mac for address, mac in self._macs.items() if len(mac) == 6}

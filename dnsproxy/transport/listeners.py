@@ -6,6 +6,7 @@ from socket import SOCK_DGRAM
 from typing import TYPE_CHECKING
 
 from dnsproxy.transport.intercepted import InterceptedTcp, InterceptedUdp
+from dnsproxy.transport.reported import ReportedQueries
 from dnsproxy.transport.tcp import TcpListener
 from dnsproxy.transport.udp import UdpListener
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Iterable
 
+    from dnsproxy.nftables.nflog import Refused
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.transport.tcp import Streams
 
@@ -36,6 +38,7 @@ class Listeners:
         self._loop = loop
         self._streams = streams
         self._listeners: list[UdpListener | TcpListener] = []
+        self._reported: list[ReportedQueries] = []
 
     async def serve(self, sockets: Iterable[socket.socket]) -> None:
         """Answer queries on bound sockets from here on, and own them."""
@@ -43,7 +46,21 @@ class Listeners:
             listener = self._listener(sock)
             if isinstance(listener, TcpListener):
                 await listener.start()
+            else:
+                self._reported.append(ReportedQueries(sock))
             self._listeners.append(listener)
+
+    def take_reported(self, packet: Refused, now: float) -> bool:
+        """Answer the query in a report of the firewall. False if it was not meant for a listener."""
+        listener = next((listener for listener in self._reported if listener.is_target(packet)), None)
+        if listener is None or packet.query is None:
+            return False
+        if action := self._exchange.query(
+            packet.query.wire, packet.source, listener, packet, now, stream=False
+        ):
+            sink, wire, peer = action
+            sink.send(wire, peer)
+        return True
 
     def _listener(self, sock: socket.socket) -> UdpListener | TcpListener:
         common = sock, self._exchange, self._loop
@@ -60,6 +77,7 @@ class Listeners:
 
     def pause(self) -> None:
         """Take no more queries and connections; answer the queries that were taken."""
+        self._reported.clear()
         for listener in self._listeners:
             listener.pause()
 

@@ -157,6 +157,31 @@ def test_a_download_from_before_the_start_goes_on_only_if_it_is_allowed(gateway,
 
 
 @families
+def test_a_download_that_conntrack_picks_up_just_before_the_rules_is_judged_too(version, tmp_path):
+    """The kernel begins to track while it prepares our rules. Here another table holds that moment."""
+    with control_group(tmp_path) as group, site() as made, ExitStack() as stack:
+        client, router, world = made.client, made.router, made.world
+        pairs = {
+            "forbidden": tcp_pair(stack, client, world, FORBIDDEN[version], 81),
+            "allowed": tcp_pair(stack, client, world, OPEN[version], 82),
+            "host's download": tcp_pair(stack, router, world, FORBIDDEN[version], 83),
+            "login": tcp_pair(stack, world, router, ROUTER[version], 22)[::-1],
+        }
+        stack.enter_context(table(made, "inet tracking", "chain any { ct state new; }"))
+        inside = {4: "10.1.0.5", 6: "fd00:1::5"}[version]
+        pairs["tracked from outside"] = tcp_pair(stack, world, client, inside, 84)[::-1]
+        assert all(talks(outer, inner) for inner, outer in pairs.values())
+
+        governs_host = linux_from(5, 13)
+        made.write(BASE, firewall={"inside": ["client"], "host": governs_host})
+        (made.policies / "host.yaml").write_text(HOST)
+        made.start(group)
+
+        ended = {name for name, (inner, outer) in pairs.items() if not talks(outer, inner)}
+        assert ended == ({"forbidden", "host's download"} if governs_host else {"forbidden"})
+
+
+@families
 @pytest.mark.parametrize("way", ["from inside", pytest.param("from outside", marks=with_host)])
 def test_the_operator_stays_logged_in_whoever_speaks_first(gateway, version, way):
     assert talks(*gateway.older[way, version][:: 1 if version == 4 else -1])
@@ -189,7 +214,15 @@ def udp_pair(gateway, address):
         yield client, server
 
 
+@pytest.fixture(params=["", "meta l4proto udp meta mark set ct mark;"], ids=["alone", "beside wg-quick"])
+def restored_marks(gateway, request):
+    chain = f"chain premangle {{ type filter hook prerouting priority mangle; {request.param} }}"
+    with table(gateway, "inet tunnel", chain):
+        yield
+
+
 @families
+@pytest.mark.usefixtures("restored_marks")
 def test_a_revoked_name_ends_a_udp_download_to_a_silent_client(gateway, version):
     resolve(gateway, "www.open.test", version)
     with udp_pair(gateway, WWW[version]) as (client, server), udp_pair(gateway, OPEN[version]) as other:
