@@ -49,9 +49,11 @@ def hide(sockets: Iterable[Path], shared: Iterable[Path], resolv_conf: str) -> N
     kept += [place for path in shared for place in (path.resolve(), path.absolute())]
     handles = {path: os.open(path, os.O_PATH) for path in kept}
     for path in sockets:
-        with suppress(FileNotFoundError):  # its server has just removed it
-            if _is_socket(path) and path.resolve() not in handles:
-                libc.call("mount", "/dev/null", path, None, _RECURSIVE_BIND, None)
+        # If a folder above the working directory is closed, a relative path may still reach the socket.
+        for route in path, Path(os.path.relpath(path)):
+            with suppress(FileNotFoundError):  # its server has just removed it
+                if _is_socket(route) and route.resolve() not in handles:
+                    libc.call("mount", "/dev/null", route, None, _RECURSIVE_BIND, None)
     _empty_run()
     for path, handle in handles.items():
         _bind(Path(f"/proc/self/fd/{handle}"), path.resolve())
@@ -68,7 +70,7 @@ def hide(sockets: Iterable[Path], shared: Iterable[Path], resolv_conf: str) -> N
 def _is_socket(path: Path) -> bool:
     try:
         return stat.S_ISSOCK(path.stat().st_mode)
-    except OSError:  # the command cannot reach it either
+    except OSError:  # the command cannot use this path either
         return False
 
 

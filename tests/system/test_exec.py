@@ -184,6 +184,18 @@ def test_the_sockets_of_the_host_are_closed_until_they_are_shared(host):
         assert "mock.sock" not in host.run("env", "-C", "/run/resolve", *host.dnsproxy("ls", "..")).stdout
 
 
+def test_a_socket_that_only_a_relative_path_reaches_is_closed(host):
+    """As after `sudo -u` in a folder below /root."""
+    closed = host.home / "closed"
+    closed.mkdir(0o700)
+    (closed / "project").mkdir()
+    start = host.near.enter("env", "-i", "-C", str(closed / "project"), "PATH=/usr/bin:/bin", *USER)
+    probe = host.python, host.home / "exec_peers.py", "unix agent"
+    with host.listen(f"{closed}/project/agent"):
+        assert run(*start, *probe).stdout == "connected\n"
+        assert run(*start, *host.dnsproxy(*probe)).stdout == f"{REFUSED}\n"
+
+
 def test_strict_sockets_closes_later_ones_too(host):
     if tuple(map(int, os.uname().release.split(".")[:2])) < (7, 1):
         assert "needs Landlock" in host.exec("--strict-sockets", "true").stderr
