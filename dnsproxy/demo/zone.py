@@ -31,7 +31,7 @@ UDP_SIZE = 1232  # octets we send in a datagram at most, whatever the client cou
 _PLAIN_SIZE = 512  # without EDNS, RFC 1035 section 4.2.1
 _CHAIN = 16  # CNAMEs followed at most
 _DO = 0x8000
-_FORMERR, _NOTIMP = 1, 4
+_FORMERR, _NOTIMP, _BADVERS = 1, 4, 16
 
 _log = logging.getLogger(__name__)
 
@@ -135,7 +135,9 @@ def _reply(zone: Zone, query: Any) -> Any:  # noqa: ANN401 - DNSRecords
     reply = DNSRecord(
         DNSHeader(id=query.header.id, bitmap=0, qr=1, aa=1, ra=1, rd=query.header.rd), q=question
     )
-    if question.qclass != CLASS.IN or not _inside(_labels(question.qname), zone.origin):
+    if any(record.rtype == QTYPE.OPT and record.edns_ver for record in query.ar):
+        reply.header.aa = 0  # no answer; `_sized` puts BADVERS into the OPT record
+    elif question.qclass != CLASS.IN or not _inside(_labels(question.qname), zone.origin):
         reply.header.aa, reply.header.rcode = 0, RCODE.REFUSED
     else:
         reply.header.rcode, records, negative = resolve(zone, question.qname, question.qtype)
@@ -156,7 +158,9 @@ def _sized(reply: Any, query: Any, *, stream: bool) -> bytes:  # noqa: ANN401 - 
     size = _PLAIN_SIZE
     for opt in [record for record in query.ar if record.rtype == QTYPE.OPT]:
         size = min(max(opt.rclass, _PLAIN_SIZE), UDP_SIZE)
-        reply.add_ar(OPT(udp_len=UDP_SIZE, flags="do" if opt.ttl & _DO else ""))
+        # Only version 0 is known (RFC 6891 section 6.1.3). OPT has the upper bits of the code.
+        extended_rcode = _BADVERS >> 4 if opt.edns_ver else 0
+        reply.add_ar(OPT(udp_len=UDP_SIZE, ext_rcode=extended_rcode, flags="do" if opt.ttl & _DO else ""))
     wire = bytes(reply.pack())
     if stream or len(wire) <= size:
         return wire

@@ -262,3 +262,10 @@ def test_the_zone_of_the_demo_reads():
     demo = zone.read(Path("config/demo.zone").read_text(), "config/demo.zone")
     wire = dns.message.make_query("big.demo.test", "A", use_edns=0, payload=65535).to_wire()
     assert dns.message.from_wire(zone.answer(demo, wire, stream=False)).flags & dns.flags.TC
+
+
+@pytest.mark.parametrize("name", ["www.demo.test", "nothing.demo.test", "outside.test"])
+@pytest.mark.parametrize("version", [1, 255])
+def test_an_unknown_edns_version_gets_badvers(name, version):
+    reply = ask(name, use_edns=version)
+    assert (reply.rcode(), reply.edns, reply.answer, reply.authority) == (dns.rcode.BADVERS, 0, [], [])
