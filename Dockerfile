@@ -1,4 +1,5 @@
 # How to build and run it: docs/image.md
+# For amd64 and arm64. The dependencies come as wheels, and uvloop has none for 32-bit ARM.
 
 FROM python:3.13-slim-trixie AS launcher
 RUN apt-get update \
