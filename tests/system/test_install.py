@@ -1,4 +1,4 @@
-"""Installed from a git URL, the program needs nothing of the checkout."""
+"""Installed from a git URL or a wheel, the program needs nothing of the checkout."""
 
 import shutil
 import sys
@@ -7,7 +7,7 @@ from system.box import require, run
 from system.systemd import TREE
 
 
-def test_demo_exec_and_init_work(tmp_path):
+def test_from_a_git_url(tmp_path):
     require("git")
     origin, venv = tmp_path / "origin", tmp_path / "venv"
     shutil.copytree(TREE / "dnsproxy", origin / "dnsproxy")
@@ -28,7 +28,30 @@ def test_demo_exec_and_init_work(tmp_path):
         timeout=600,
     )
     shutil.rmtree(origin)
+    check_demo_exec_and_init(venv, tmp_path)
 
+
+def test_from_a_wheel_on_the_newest_python_of_conda_forge(tmp_path):
+    """That Python is built for an old C library, and lacks some functions of `os` and `signal`."""
+    require("micromamba")
+    prefix, wheels = tmp_path / "conda", tmp_path / "wheels"
+    run(
+        "micromamba",
+        "create",
+        "--yes",
+        "--prefix",
+        prefix,
+        "--channel=conda-forge",
+        "python",
+        "pip",
+        timeout=600,
+    )
+    run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", wheels, TREE, timeout=600)
+    run(prefix / "bin/python", "-m", "pip", "install", "--no-compile", *wheels.iterdir(), timeout=600)
+    check_demo_exec_and_init(prefix, tmp_path)
+
+
+def check_demo_exec_and_init(venv, tmp_path):
     def dnsproxy(*arguments, **options):
         # No box: it covers parts of /proc, which `exec` has to mount.
         offline = "unshare", "--net", "env", "--unset=PYTHONPATH", "--unset=PYTHONDONTWRITEBYTECODE"
