@@ -13,7 +13,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 # The tests start the program a hundred times; it should be compiled once.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run quick test test-system test-oldest test-old-kernel manifests lock lint suite deep bench parts clean
+.PHONY: help run quick test test-user test-system test-oldest test-old-kernel manifests lock lint suite deep bench parts clean
 .DEFAULT_GOAL := help
 
 help:
@@ -27,6 +27,9 @@ quick: lint ## lint, and the tests that need no kernel, no network and no random
 	$(PYTEST) -m "not (kernel or network or hypothesis or fuzz)"
 
 test: parts lint suite ## lint, and all tests that need no container engine
+
+test-user: $(VENV)/.dev ## as root: the tests as an ordinary user, in a private copy of the checkout
+	tools/as-nobody $(PYTEST)
 
 test-system: $(VENV)/.dev ## the product among real programs such as Docker, in private namespaces, as root
 	@tools/parts system

@@ -19,6 +19,10 @@ jobs:
     strategy:
       matrix:
         python: ["3.11", "3.13"]
+    env:
+      # The image's own Python. Without this, make would take Debian's, which is the same in both images.
+      PYTHON: /usr/local/bin/python${{ matrix.python }}
     steps:
       - uses: actions/checkout@v4
       - run: make test
+      - run: make test-user
