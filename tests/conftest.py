@@ -3,31 +3,34 @@
 Environment:
 
     DNSPROXY_DEEP=1                   many more examples for property tests, and the tests marked `deep`
-    DNSPROXY_KERNEL_TESTS=required    a kernel test that is skipped fails (CI)
+    DNSPROXY_KERNEL_TESTS=required    a test that is skipped for a missing right or program fails (CI)
 """
 
 from __future__ import annotations
 
 import os
-import shutil
 import signal
-import subprocess
 from asyncio import AbstractEventLoop, SelectorEventLoop
-from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
+import needs
 import pytest
 import uvloop
 from fakes import VirtualLoop
 from hypothesis import HealthCheck, settings
+
+from dnsproxy.demo.lab import Namespace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
 
 # A shell has its background jobs ignore SIGINT, and so would every program that the tests start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# An ordinary user's PATH lacks the folders of nft, nsd and unbound.
+os.environ["PATH"] += ":/usr/sbin:/sbin"
 
 # The gate draws the same examples in every run; `make deep` looks for new ones.
 settings.register_profile(
@@ -37,6 +40,20 @@ settings.register_profile(
     "deep", max_examples=100_000, deadline=None, suppress_health_check=list(HealthCheck)
 )
 settings.load_profile("deep" if os.environ.get("DNSPROXY_DEEP") else "fast")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _skip_when_a_lab_lacks_a_program():
+    enter = Namespace.enter
+
+    def enter_or_skip(namespace, *command):
+        if command and os.sep not in str(command[0]):
+            needs.programs(command[0])
+        return enter(namespace, *command)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Namespace, "enter", enter_or_skip)
+        yield
 
 
 @pytest.fixture
@@ -61,40 +78,23 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[]
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip, with the reason, what this machine or this run cannot do."""
-    if item.get_closest_marker("kernel") and (reason := why_no_kernel()):
-        pytest.skip(reason)
+    if item.get_closest_marker("kernel"):
+        needs.kernel()
     if item.get_closest_marker("deep") and not os.environ.get("DNSPROXY_DEEP"):
         pytest.skip("deep profile only: make deep")
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Fail a kernel test that was skipped although kernel tests are required; deep ones are not."""
+    """Fail a skipped test where all are required, unless it is deep or needs another kernel or processor."""
     report = yield
     required = os.environ.get("DNSPROXY_KERNEL_TESTS") == "required" and not item.get_closest_marker("deep")
-    if (
-        required
-        and report.skipped
-        and item.get_closest_marker("kernel")
-        and "needs Linux" not in _reason(report.longrepr)
-    ):
+    skipped = report.skipped and not hasattr(report, "wasxfail")
+    if required and skipped and "needs Linux" not in _reason(report.longrepr):
         report.outcome = "failed"
-        report.longrepr = f"a kernel test was skipped where all are required: {_reason(report.longrepr)}"
+        report.longrepr = f"a test was skipped where all are required: {_reason(report.longrepr)}"
     return report
 
 
 def _reason(longrepr: Any) -> str:
     return str(longrepr[2]) if isinstance(longrepr, tuple) else str(longrepr)
-
-
-@cache
-def why_no_kernel() -> str | None:
-    """Tell why tests with real nftables cannot run here; None if they can."""
-    if os.geteuid() != 0:
-        return "kernel tests need root"
-    missing = [tool for tool in ("ip", "nft", "unshare") if shutil.which(tool) is None]
-    if missing:
-        return f"kernel tests need {' and '.join(missing)} (Debian: nftables iproute2 util-linux)"
-    command = ["unshare", "--net", "nft", "add", "table", "inet", "probe"]
-    probe = subprocess.run(command, capture_output=True, text=True, check=False)
-    return f"no nftables in a network namespace: {probe.stderr.strip()}" if probe.returncode else None

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import exec_peers
+import needs
 import trustme
 from exec_peers import ADDRESSES, OTHER, SIX, WWW
 
@@ -19,6 +20,8 @@ class Host:
     """`user` is put before each command, and `python` has dnsproxy installed."""
 
     def __init__(self, lab, python=sys.executable, user=()):
+        needs.sandbox()
+        needs.programs("dnsmasq")
         self.python, self.user = str(python), user
         self.home = lab.directory / "home"
         self.home.mkdir()

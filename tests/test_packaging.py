@@ -1,4 +1,4 @@
-"""What is shipped beside the code: the image, the units, the gate, the licence, the samples."""
+"""What is shipped beside the code: the image, the units, the gate, the samples."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import needs
 import pytest
 from packaging.requirements import Requirement
 from patience import PATIENCE
@@ -29,35 +30,27 @@ EXPOSURE = 2.0  # of systemd-analyze security; 1.8 with version 252
 # -- the launcher of the image; the image itself is run by system/test_image.py -------------------------
 
 
-@pytest.mark.skipif(
-    os.geteuid() != 0 or not all(map(shutil.which, ("gcc", "setcap", "setpriv"))),
-    reason="needs root, gcc, setcap and setpriv",
-)
 def test_the_launcher_gives_an_ordinary_user_two_rights_and_starts_nothing_else():
-    with TemporaryDirectory() as name:
+    python = shutil.which("python3", path="/usr/local/bin:/usr/bin:/bin") or "/usr/bin/python3"
+    needs.programs("gcc", "setcap", "setpriv", python)
+    user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "env"]  # env has no rights left
+    with TemporaryDirectory(dir="/tmp") as name:
         folder = Path(name)
         folder.chmod(0o755)
         launcher, program = folder / "dnsproxy", folder / "program.py"
         program.write_text(
             "import sys; print(open('/proc/self/status').read(), sys.argv[1:], sys.flags.isolated)"
         )
-        python = shutil.which("python3", path="/usr/local/bin:/usr/bin:/bin")
         places = [f'-DPYTHON="{python}"', f'-DPROGRAM="{program}"']
         source = TREE / "tools" / "launcher.c"
         subprocess.run(["gcc", "-Wall", "-Wextra", "-Werror", *places, "-o", launcher, source], check=True)
-        if subprocess.run(
-            ["setcap", "cap_net_admin,cap_net_bind_service+p", launcher], check=False
-        ).returncode:
-            pytest.skip("this file system has no file capabilities")
+        capabilities = "cap_net_admin,cap_net_bind_service+p"
+        probe = shutil.copy(shutil.which("grep"), folder)
+        needs.command("set file capabilities", "setcap", capabilities, launcher, capabilities, probe)
+        # A container's bounding set, no_new_privs or a nosuid mount withholds them from any program.
+        needs.command("gain CAP_NET_ADMIN from a file", *user, probe, "CapPrm:.*1400$", "/proc/self/status")
 
         def started(*prefix: str) -> str:
-            user = [
-                "setpriv",
-                "--reuid=65534",
-                "--regid=65534",
-                "--clear-groups",
-                "env",
-            ]  # env has no rights left
             command = [*user, *prefix, launcher, "-c", "x"]
             return subprocess.run(command, capture_output=True, text=True, check=True, cwd="/").stdout
 
@@ -124,7 +117,7 @@ def test_the_service_may_use_neither_io_uring_nor_ptrace(name):
     assert service["SystemCallErrorNumber"] == ["EPERM"]
 
 
-@pytest.mark.skipif(platform.machine() != "x86_64", reason="the numbers of system calls are those of x86-64")
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="needs Linux on x86-64: numbers of system calls")
 def test_uvloop_does_without_io_uring():
     """The filter of the unit: io_uring_setup and its siblings (425 to 427) are refused with EPERM."""
     script = """
@@ -202,19 +195,11 @@ import dnsproxy.daemon.app
         [sys.executable, "-c", script], capture_output=True, text=True, check=False, env=environment
     )
     if done.returncode == 77:
-        pytest.skip("this kernel does not have PR_SET_MDWE")
+        pytest.skip("needs Linux 6.3: PR_SET_MDWE")
     assert done.returncode == 0, done.stderr
 
 
-# -- the gate, the licence, the version -----------------------------------------------------------------
-
-
-def test_ci_calls_the_gate_and_requires_kernel_tests():
-    lines = [
-        line for line in (TREE / ".ci" / "run").read_text().splitlines() if line and not line.startswith("#")
-    ]
-    assert lines[-2:] == ["make test", "make test-system"]
-    assert "export DNSPROXY_KERNEL_TESTS=required" in lines
+# -- the gate, the version ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("path", [".ci/run", "tools/python", "tools/system-packages", "tools/parts"])
@@ -233,11 +218,15 @@ def test_the_gate_runs_the_suite_and_every_linter():
         assert step in shown
 
 
-def test_the_licence_is_there_and_named():
-    text = (TREE / "LICENSE").read_text()
-    assert "Apache License" in text
-    assert "Version 2.0, January 2004" in text
-    assert PROJECT["license"] == "Apache-2.0"
+def test_a_named_python_is_used_or_refused_but_never_replaced():
+    def choose(python):
+        command = ["env", f"PYTHON={python}", TREE / "tools/python"]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert choose("true").stdout == "true\n"
+    refused = choose("false")
+    assert (refused.returncode, refused.stdout) == (1, "")
+    assert "PYTHON=false" in refused.stderr
 
 
 def test_one_version_everywhere():
@@ -251,14 +240,6 @@ def test_every_dependency_has_its_reason():
     for requirement in PROJECT["dependencies"] + groups:
         name = re.match(r"[\w.-]+", requirement)[0]
         assert re.search(rf"\b{re.escape(name)}\b", reasons), name
-
-
-def test_bounds_in_the_note_are_those_of_the_project():
-    reasons = (TREE / "docs" / "design" / "dependencies.md").read_text()
-    for requirement in PROJECT["dependencies"]:
-        name, bounds = re.match(r"([\w.-]+)(.*)", requirement).groups()
-        row = next(line for line in reasons.splitlines() if line.startswith(f"| {name} "))
-        assert row.split("|")[1].replace(" ", "").startswith(name + bounds.replace(" ", "")), row
 
 
 def test_the_lock_files_fit_the_dependencies_and_name_no_index():

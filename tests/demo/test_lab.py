@@ -11,7 +11,7 @@ import pytest
 from patience import PATIENCE, wait_for
 
 from dnsproxy.demo import lab
-from dnsproxy.demo.lab import Lab, as_root, require
+from dnsproxy.demo.lab import Lab, require
 from dnsproxy.errors import DnsproxyError
 
 kernel = pytest.mark.kernel
@@ -132,12 +132,6 @@ def test_a_user_without_rights_becomes_root_of_a_namespace_or_learns_why_not():
     else:
         assert done.stderr == ""
         assert done.stdout.split()[:3] == ["lo", "UNKNOWN", "127.0.0.1/8"]
-
-
-def test_root_stays_what_it_is():
-    if os.geteuid() == 0:
-        as_root(["false"])
-    assert os.geteuid() in (0, os.getuid())
 
 
 def test_missing_programs_are_named_with_their_packages():

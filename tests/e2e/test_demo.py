@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import needs
 import pytest
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(180)]
@@ -17,6 +18,7 @@ DEMO = [sys.executable, "-m", "dnsproxy", "demo"]
 
 @pytest.fixture
 def environment(tmp_path):
+    needs.programs("dig", "curl")
     return os.environ | {"TMPDIR": str(tmp_path), "PYTHONPATH": str(Path.cwd())}
 
 

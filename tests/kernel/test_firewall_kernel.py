@@ -33,8 +33,8 @@ from firewall_world import (
     world,
 )
 from netns import linux_from, needs_linux, network_namespace
+from patience import wait_for
 
-from dnsproxy.demo.lab import wait_for
 from dnsproxy.errors import FirewallError
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.elements import Element, endpoint_set, key_of

@@ -1,5 +1,6 @@
 """What `why` says about the tables of other programs is what a real packet meets."""
 
+import needs
 import pytest
 from firewall_world import SERVER, TV, ask, world
 
@@ -40,6 +41,8 @@ def test_the_outcome_of_another_table(net, rules, outcome):
 
 
 def test_rules_of_iptables_are_understood_and_fixed_by_iptables(net):
+    needs.programs("iptables")
+
     def obstacles():
         return net.router.call(lambda: list(of_interfaces(("inet", "dnsproxy"), ["br*"])))
 

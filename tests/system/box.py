@@ -1,19 +1,16 @@
 """A machine of its own for real programs: box.sh, driven from Python."""
 
-import shutil
 import subprocess
 import time
 from pathlib import Path
 
+import needs
 import pytest
 
 SCRIPT = Path(__file__).with_name("box.sh")
 
 
-def require(*programs):
-    """Skip the test unless these programs are installed."""
-    if missing := [program for program in programs if shutil.which(program) is None]:
-        pytest.skip(f"not installed: {' '.join(missing)} (make test-system installs them)")
+require = needs.programs
 
 
 def run(*command, check=True, timeout=120, **options):
