@@ -94,11 +94,10 @@ def checked_settings(settings: Config) -> tuple[list[Problem], list[Problem]]:
     ]  # fmt: skip
     for (section, key), (right, step) in PRIVATE.items():
         path = getattr(getattr(settings, section), key)
-        if path is not None and _of_another_user(path, right):
-            message = f"{path} belongs to another user; only root, or the user of the daemon, can check it"
-            notes.append(settings.problem((section, key), message))
-        else:
+        if path is None or not _of_another_user(path, right):
             steps.append(step)
+        elif message := _why_unchecked(path):
+            notes.append(settings.problem((section, key), message))
     for check_one in steps:
         try:
             notes += check_one(settings) or ()
@@ -111,6 +110,23 @@ def _of_another_user(path: Path, right: int) -> bool:
     """Tell whether this user lacks a right that the owner of a path, or of the folder above it, has."""
     place = next(each for each in (path, *path.parents) if os.path.exists(each))  # noqa: PTH110 - raises nothing
     return os.geteuid() not in (0, place.stat().st_uid) and not os.access(place, right, effective_ids=True)
+
+
+def _why_unchecked(path: Path) -> str | None:
+    """Return the note about a path to which this user lacks the right, or None if it needs none."""
+    from dnsproxy.config import StateSection
+
+    try:
+        path.stat()
+    except FileNotFoundError:
+        if path == StateSection.model_fields["directory"].default:
+            return None  # root or systemd creates it when the daemon first starts
+        return f"{path} does not exist, and user {os.geteuid()} cannot create it; the daemon's user has to"
+    except PermissionError:
+        return f"{path} is in a folder of another user; only root, or the user of the daemon, can check it"
+    except OSError as error:
+        return f"{path} cannot be checked: {error.strerror}"
+    return f"{path} belongs to another user; only root, or the user of the daemon, can check it"
 
 
 def _check_loops(settings: Config) -> None:

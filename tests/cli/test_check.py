@@ -11,6 +11,10 @@ import pytest
 from command_line import DEMO, SAMPLE, TREE
 from users import as_another_user
 
+from dnsproxy.cli.check import checked_settings
+from dnsproxy.config import StateSection
+from dnsproxy.config import read as read_settings
+
 
 @pytest.mark.parametrize(
     ("config", "summary"),
@@ -289,3 +293,22 @@ def test_an_ordinary_user_can_check_the_settings_of_the_daemon(dnsproxy, write):
         "events.file",
         "admin.token_file",
     ]
+
+
+def test_a_missing_state_folder_is_not_said_to_belong_to_anybody(public_path, monkeypatch):
+    state = public_path / "state"
+    settings = read_settings(
+        f"upstream: {{servers: [192.0.2.53]}}\nstate: {{directory: {state}}}", "settings"
+    )
+
+    def messages():
+        faults, notes = checked_settings(settings)
+        assert not faults
+        return " ".join(map(str, notes))
+
+    assert messages() == ""
+    assert f"{state} does not exist, and user 65534 cannot create it" in as_another_user(messages)
+    monkeypatch.setattr(StateSection.model_fields["directory"], "default", state)
+    assert as_another_user(messages) == ""
+    state.mkdir(0o700)
+    assert f"{state} belongs to another user" in as_another_user(messages)
