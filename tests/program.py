@@ -8,6 +8,7 @@ Loading the program takes a second of CPU, and the tests start it a hundred time
 from __future__ import annotations
 
 import ctypes
+import itertools
 import multiprocessing
 import os
 import secrets
@@ -23,6 +24,17 @@ from pathlib import Path
 from patience import PATIENCE
 
 
+def _ports_of_this_worker():
+    """Return ports that no other worker of xdist gets. Their order differs from that of a concurrent run."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    ports = range(20_000 + worker, 32_000, int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
+    first = secrets.randbelow(len(ports))
+    return itertools.cycle([*ports[first:], *ports[:first]])
+
+
+_PORTS = _ports_of_this_worker()
+
+
 def free_port():
     """Return a port that nobody uses, for UDP and TCP.
 
@@ -30,7 +42,7 @@ def free_port():
     used here.
     """
     while True:
-        port = 20_000 + secrets.randbelow(12_000)
+        port = next(_PORTS)
         with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as udp, socket.socket() as tcp:
             udp.bind(("127.0.0.1", port))
             tcp.bind(("127.0.0.1", port))

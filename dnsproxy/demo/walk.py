@@ -76,6 +76,7 @@ spec:
   allow: [video.demo.test, pictures.demo.test, login.demo.test, update.demo.test]
 """
 
+_WAIT = 60.0  # seconds until a step has failed; a small or busy machine is slow
 CURL_REFUSED = 7  # curl: could not connect
 
 
@@ -192,7 +193,7 @@ def _start_servers(walk: Walk) -> None:
     walk.internet.popen(sys.executable, "-m", "http.server", "--bind", "::", "--directory", pages, "80")
     for line in (f"curl -s {VIDEO}", f"curl -s [{ADS6}]", "dig @192.0.2.53 video.demo.test"):
         command = line.split()
-        wait_for(lambda: walk.router.run(*command, check=False).returncode == 0, 20, line)  # noqa: B023 - called here
+        wait_for(lambda: walk.router.run(*command, check=False).returncode == 0, _WAIT, line)  # noqa: B023 - called here
 
 
 def _start(walk: Walk) -> None:
@@ -200,7 +201,7 @@ def _start(walk: Walk) -> None:
     walk.run(walk.router, "head -3 dnsproxy.yaml; cat policies.d/television.yaml")
     proxy = walk.start(walk.router, "dnsproxy run", "dnsproxy.log")
     log = walk.directory / "dnsproxy.log"
-    wait_for(lambda: re.search(r"\bready\b", log.read_text()) or proxy.poll() is not None, 20, "the proxy")
+    wait_for(lambda: re.search(r"\bready\b", log.read_text()) or proxy.poll() is not None, _WAIT, "the proxy")
     if proxy.poll() is not None:
         raise DnsproxyError(f"the proxy ended with exit code {proxy.returncode}:\n{log.read_text()}")
     done = walk.run(walk.router, "dnsproxy status | head -1")
@@ -243,7 +244,7 @@ def _flushed(walk: Walk) -> None:
     walk.step("Somebody removes all firewall rules")
     walk.run(walk.router, "nft flush ruleset")
     listed = ("nft", "list", "chain", "inet", "dnsproxy", "dnsproxy/forward")
-    wait_for(lambda: walk.router.run(*listed, check=False).returncode == 0, 5, "the rules")
+    wait_for(lambda: walk.router.run(*listed, check=False).returncode == 0, _WAIT, "the rules")
     done = walk.run(walk.tv, f"curl -sS http://{ADS}/")
     walk.expect(done.returncode == CURL_REFUSED, "those of dnsproxy are in force")
 
@@ -252,9 +253,9 @@ def _revoked(walk: Walk) -> None:
     walk.step("A name leaves the policy while the television uses it")
     # After the reset, curl first reads all that has arrived. At a lower rate this takes many seconds.
     film = walk.start(walk.tv, "curl -sS --limit-rate 20M -o film http://video.demo.test/film", "film.log")
-    wait_for((walk.directory / "film").exists, 10, "the film")
+    wait_for((walk.directory / "film").exists, _WAIT, "the film")
     walk.run(walk.router, "sed -i s/video.demo.test,// policies.d/television.yaml && dnsproxy reload")
-    wait_for(lambda: film.poll() is not None, 10, "the end of the film")
+    wait_for(lambda: film.poll() is not None, _WAIT, "the end of the film")
     done = walk.run(walk.tv, "cat film.log")
     walk.expect("reset by peer" in done.stdout, "the film has ended, too")
 

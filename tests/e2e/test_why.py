@@ -28,7 +28,6 @@ def gateway():
         made.write(
             firewall={"inside": ["client", "other"]},
             cache={"minimum_ttl": 1},
-            upstream={"attempt": 0.2, "timeout": 0.5},
         )
         made.names = made.nsd(ZONES)
         made.listener = made.serve()
@@ -41,7 +40,7 @@ def gateway():
 
 def ask(gateway, name, *, client=None):
     gateway.client.run(
-        "dig", "@10.1.0.1", "+tries=1", "+time=5", *(["-b", client] if client else []), name, check=False
+        "dig", "@10.1.0.1", "+tries=1", "+time=30", *(["-b", client] if client else []), name, check=False
     )
 
 
@@ -90,8 +89,9 @@ def a_policy_in_another_namespace(gateway):
 
 @contextmanager
 def a_dead_upstream_server(gateway):
-    gateway.names.kill()
+    gateway.names.terminate()
     gateway.names.wait()
+    wait_for(lambda: not gateway.world.run("ss", "-Hlun", "sport = 53").stdout, "the end of nsd's children")
     ask(gateway, "second.open.test")
     try:
         yield "second.open.test gets no answer: no upstream server can be reached (192.0.2.53:53)"

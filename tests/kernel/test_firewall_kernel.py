@@ -33,7 +33,7 @@ from firewall_world import (
     world,
 )
 from netns import linux_from, needs_linux, network_namespace
-from patience import wait_for
+from patience import PATIENCE, wait_for
 
 from dnsproxy.errors import FirewallError
 from dnsproxy.firewall import ruleset
@@ -403,7 +403,7 @@ async def test_a_forged_query_does_not_reach_the_proxy(net, daemon, version):
     throw(
         net.tv, udp(SERVER[version], OTHER[version], 5, 53), udp(TV[version], OTHER[version], 5, 53, b"last")
     )
-    assert net.asked.get(timeout=5) == b"last"
+    assert net.asked.get(timeout=PATIENCE) == b"last"
 
 
 @families
@@ -415,7 +415,7 @@ async def test_a_packet_with_the_address_of_another_machine_stays_governed_by_it
           udp(TV[version], OTHER[version], 5, 80, b"last"))  # fmt: skip
     heard = []
     while b"last" not in heard:
-        heard.append(net.heard.get(timeout=5))
+        heard.append(net.heard.get(timeout=PATIENCE))
     assert b"forged" not in heard
 
 
@@ -443,7 +443,7 @@ def pings(ns, address):
         (socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, 129) if ":" in address else (socket.AF_INET, 1, 8, 0)
     )
     with ns.call(lambda: socket.socket(family, socket.SOCK_RAW, protocol)) as made:
-        made.settimeout(5)
+        made.settimeout(PATIENCE)
         packet = _summed(struct.pack(">BBHHH", request, 0, 0, 7, 7), 2)  # over IPv6 the kernel sums
         made.sendto(packet, (address, 0))
         while True:
@@ -477,7 +477,7 @@ async def test_addresses_come_by_dhcp_and_by_router_advertisements(net, daemon):
     net.odd.sysctl("net.ipv6.conf.router.accept_ra", 1)
     wait_for(lambda: "started" in log.read_text(), what="dnsmasq")
     with net.odd.call(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, 0x0008)) as asking:
-        asking.settimeout(5)
+        asking.settimeout(PATIENCE)
         asking.bind(("router", 0x0800))
         mac = bytes.fromhex(MACS["odd"].replace(":", ""))
         discover = (
