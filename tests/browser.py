@@ -22,8 +22,11 @@ def chromium(site):
     starter = site.directory / "chromium"
     starter.write_text(f'#!/bin/sh\nexec {shlex.join(site.router.enter(CHROMIUM))} "$@"\n')
     starter.chmod(0o755)
+    # Even with a temporary profile, Chromium keeps crash reports and certificates in the home folder.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("XDG_")}
+    environment["HOME"] = str(site.directory)
     with sync_api.sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=str(starter), env=dict(os.environ))
+        browser = playwright.chromium.launch(executable_path=str(starter), env=environment)
         try:
             yield browser
         finally:

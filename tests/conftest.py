@@ -20,6 +20,7 @@ import pytest
 import uvloop
 from fakes import VirtualLoop
 from hypothesis import HealthCheck, settings
+from isolation import isolate
 
 from dnsproxy.demo.lab import Namespace
 
@@ -40,6 +41,14 @@ settings.register_profile(
     "deep", max_examples=100_000, deadline=None, suppress_health_check=list(HealthCheck)
 )
 settings.load_profile("deep" if os.environ.get("DNSPROXY_DEEP") else "fast")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _isolated(request):
+    """System tests stay outside, because they install packages. They start their programs in boxes."""
+    system_tests = Path(__file__).with_name("system")
+    if not any(item.path.is_relative_to(system_tests) for item in request.session.items):
+        isolate()
 
 
 @pytest.fixture(scope="session", autouse=True)

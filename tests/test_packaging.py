@@ -18,6 +18,7 @@ import needs
 import pytest
 from packaging.requirements import Requirement
 from patience import PATIENCE
+from users import as_ordinary_user
 
 from dnsproxy import __version__, config
 
@@ -73,38 +74,32 @@ def unit(name: str) -> dict[str, list[str]]:
 
 
 @pytest.fixture
-def runnable_units(tmp_path):
+def runnable_units(public_path):
     """The units with a program that exists: systemd-analyze looks for it."""
-    for name in ("dnsproxy.service", "dnsproxy-dyndns.service"):
+    for name in ("dnsproxy.service", "dnsproxy-dyndns.service", "dnsproxy.socket"):
         text = (UNITS / name).read_text()
-        (tmp_path / name).write_text(text.replace("/opt/dnsproxy/bin/dnsproxy", shutil.which("true")))
-    shutil.copy(UNITS / "dnsproxy.socket", tmp_path)
-    return tmp_path
+        (public_path / name).write_text(text.replace("/opt/dnsproxy/bin/dnsproxy", shutil.which("true")))
+        (public_path / name).chmod(0o644)
+    return public_path
 
 
-needs_systemd = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze here")
+def systemd_analyze(*arguments):
+    """Run it without root, as which it would leave a file in /run/systemd."""
+    needs.programs("systemd-analyze")
+    needs.command("run systemd-analyze without /run/systemd", "ls", "/run/systemd")
+    command = ["env", "--chdir=/", "TMPDIR=/tmp", "systemd-analyze", *arguments]
+    return as_ordinary_user(lambda: subprocess.run(command, capture_output=True, text=True, check=False))
 
 
-@needs_systemd
 def test_systemd_takes_the_units_without_a_word(runnable_units):
-    files = sorted(runnable_units.iterdir())
-    done = subprocess.run(
-        ["systemd-analyze", "verify", "--man=no", *files],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=PATIENCE,
-    )
+    done = systemd_analyze("verify", "--man=no", *sorted(runnable_units.iterdir()))
     assert (done.returncode, done.stderr) == (0, "")
 
 
-@needs_systemd
 @pytest.mark.parametrize("name", ["dnsproxy.service", "dnsproxy-dyndns.service"])
 def test_the_service_is_exposed_little(runnable_units, name):
-    command = ["systemd-analyze", "security", "--offline=yes", f"--threshold={int(EXPOSURE * 10)}"]
-    done = subprocess.run(
-        [*command, runnable_units / name], capture_output=True, text=True, check=False, timeout=PATIENCE
-    )
+    threshold = f"--threshold={int(EXPOSURE * 10)}"
+    done = systemd_analyze("security", "--offline=yes", threshold, runnable_units / name)
     assert done.returncode == 0, done.stdout[-300:]
 
 

@@ -9,7 +9,7 @@ import sys
 from textwrap import dedent
 
 import pytest
-from command_line import DEMO, SAMPLE, TREE, process
+from command_line import DEMO, TREE, process
 
 from dnsproxy import __version__
 from dnsproxy.cli import root
@@ -75,8 +75,11 @@ def test_help_of_a_command_loads_nothing_heavy():
     assert not loaded_by("why", "--help") & HEAVY
 
 
-def test_a_command_that_reads_files_loads_neither_loops_nor_netlink():
-    assert not loaded_by("check", "-c", SAMPLE) & {"pyroute2", "rich", "structlog", "uvloop"}
+def test_a_command_that_reads_files_loads_neither_loops_nor_netlink(folder, write):
+    write(folder, "resolv.conf", "nameserver 192.0.2.53")
+    write(folder, "dnsproxy.yaml", "upstream: {resolv_conf: resolv.conf}\nstate: {directory: state}")
+    loaded = loaded_by("check", "-c", folder / "dnsproxy.yaml")
+    assert not loaded & {"pyroute2", "rich", "structlog", "uvloop"}
 
 
 def test_no_colour_ever_reaches_a_pipe():

@@ -23,6 +23,7 @@ from sites import open_connection, site, unprivileged
 from dnsproxy.errors import KernelError
 from dnsproxy.linux import conntrack
 from dnsproxy.linux.netlink import error_number, messages
+from dnsproxy.linux.netns import sysctl
 from dnsproxy.wire.addresses import from_text as address
 
 pytestmark = pytest.mark.kernel
@@ -196,7 +197,7 @@ def test_a_family_that_no_rule_tracks_is_told(namespace):
 
 def test_a_family_that_the_host_does_not_have_is_not_missed(tracking):
     nft("flush ruleset; " + TRACKING.format(family="ip"))
-    subprocess.run(["sysctl", "-qw", "net.ipv6.conf.lo.disable_ipv6=1"], check=True)
+    sysctl("ipv6/conf/lo/disable_ipv6", 1)
     assert read_here().untracked == set()
 
 

@@ -10,6 +10,7 @@ import sys
 import threading
 from textwrap import dedent
 
+import needs
 import pytest
 from netns import network_namespace
 from patience import PATIENCE
@@ -154,6 +155,7 @@ def test_one_reading_finds_both_families():
 
 @pytest.mark.kernel
 def test_the_link_of_an_address_is_known_if_no_router_and_no_tunnel_is_between():
+    needs.command("create a tunnel", "unshare", "--net", "ip", "tuntap", "add", "mode", "tun")
     with network_namespace():
         for command in (
             "link add br0 type bridge", "address add 192.0.2.1/24 dev br0", "link set br0 up",

@@ -178,6 +178,7 @@ class Engine:
 def running(tmp_path, monkeypatch):
     engine, port = Engine(), free_port()
     monkeypatch.setattr(veths, "scan", lambda: engine.links)
+    monkeypatch.setattr(networks, "survey", lambda: networks.Host({1: "lo"}))
     monkeypatch.setattr(watcher, "RETRY", 0.02)
     (tmp_path / "zone").write_text("$ORIGIN test.\n$TTL 600\n@ SOA ns ns 1 60 60 60 60\na A 192.0.2.1\n")
     settings = {

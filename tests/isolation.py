@@ -1,0 +1,42 @@
+"""Keeps the tests away from the machine's firewall, connections and resolver, and from an installed dnsproxy.
+
+That matters for root: even a daemon with `sets.backend: show` uses the connection table. A user who cannot
+create namespaces cannot reach the firewall either, and cli/conftest.py replaces the default paths for them.
+"""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from dnsproxy.linux import libc, netns
+from dnsproxy.observe.surroundings import SAVED
+from dnsproxy.sandbox import mounts
+
+RESOLV_CONF = "nameserver 192.0.2.53\n"
+EMPTIED_FOLDERS = "/etc/dnsproxy", "/var/lib/dnsproxy", "/var/lib/cni", "/var/cache/fontconfig"
+MS_BIND, MS_REC, MS_PRIVATE = 0x1000, 0x4000, 0x40000
+
+
+def isolate():
+    """Give this thread, and all that it starts, its own loopback, /run and resolv.conf, if possible."""
+    if not _is_possible():
+        return
+    libc.call("unshare", netns.NEWNET | netns.NEWNS)
+    libc.call("mount", None, "/", None, MS_REC | MS_PRIVATE, None)  # or the machine would get our mounts
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    mounts.hide(sockets=[], shared=[], resolv_conf=RESOLV_CONF)
+    Path("/run/systemd").mkdir()  # for systemd-analyze
+    for folder in EMPTIED_FOLDERS:
+        if Path(folder).is_dir():
+            libc.call("mount", "tmpfs", folder, "tmpfs", 0, "mode=755")
+    for pattern in SAVED:
+        for ruleset in filter(Path.is_file, Path("/etc").glob(pattern)):
+            libc.call("mount", "/dev/null", ruleset, None, MS_BIND, None)
+
+
+def _is_possible():
+    if shutil.which("unshare") is None:
+        return False
+    script = "ip link set lo up && mount -n --bind /dev/null /etc/resolv.conf"
+    command = ["unshare", "--net", "--mount", "sh", "-c", script]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
