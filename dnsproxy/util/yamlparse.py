@@ -1,4 +1,4 @@
-"""YAML text -> plain values and their places in the text.
+"""YAML or JSON text -> plain values and their places in the text.
 
 The values are made from libyaml's events, because PyYAML's own loaders lack four things:
 
@@ -12,15 +12,18 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import partial
+from json import JSONDecodeError
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 import yaml
 
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.util import jsonevents
 from dnsproxy.util.text import placeholder
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 MAX_DEPTH = 64  # levels; Kubernetes documents need about 15, and Python's recursion ends at 1,000
 MAX_ENTRIES = 250_000  # of lists, apart from ports: each may become a rule, which takes 1.5 KB
@@ -89,12 +92,39 @@ class Budget:
 
 def read(text: str, file: str, budget: Budget) -> list[tuple[Any, Node]]:
     """Return the value and the node of each document that is not empty. DocumentError has the errors."""
+    if not jsonevents.may_be_json(text):
+        return _read_yaml(text, file, budget)
+    spent = budget.values, budget.entries
+    try:
+        return _read_json(text, file, budget)
+    except JSONDecodeError as error:
+        reason = error.msg.lower().removesuffix(" at").removesuffix(" starting")
+        message = placeholder(_line_at(text, error.pos)) or f"not JSON: {reason}"
+        problem = Problem(file, error.lineno, error.colno, "", message)
+    # YAML may begin with a brace too, and it forgives a final comma.
+    budget.values, budget.entries = spent
+    return _read_yaml(text, file, budget, problem if file.lower().endswith(".json") else None)
+
+
+def _read_json(text: str, file: str, budget: Budget) -> list[tuple[Any, Node]]:
+    problems: list[Problem] = []
+    documents = list(
+        _Parser(partial(next, jsonevents.events(text), None), file, budget, problems).documents()
+    )
+    if problems:
+        raise DocumentError(problems)
+    return documents
+
+
+def _read_yaml(
+    text: str, file: str, budget: Budget, json_error: Problem | None = None
+) -> list[tuple[Any, Node]]:
     problems: list[Problem] = []
     documents = []
     try:
-        documents = list(_Parser(text, file, budget, problems).documents())
+        documents = list(_Parser(yaml.CBaseLoader(text).get_event, file, budget, problems).documents())
     except yaml.MarkedYAMLError as error:
-        problems.append(_syntax_error(file, text, error))
+        problems.append(json_error or _syntax_error(file, text, error))
     except (yaml.reader.ReaderError, UnicodeEncodeError) as error:
         problems.append(_unreadable(file, text, error))
     if problems:
@@ -113,8 +143,10 @@ class _Anchor(NamedTuple):
 class _Parser:
     """Reads one text. An alias shares the value of its anchor, and is counted like a copy."""
 
-    def __init__(self, text: str, file: str, budget: Budget, problems: list[Problem]) -> None:
-        self._next: Any = yaml.CBaseLoader(text).get_event
+    def __init__(
+        self, next_event: Callable[[], object], file: str, budget: Budget, problems: list[Problem]
+    ) -> None:
+        self._next: Any = next_event
         self._file = file
         self._budget = budget
         self._problems = problems

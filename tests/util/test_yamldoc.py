@@ -77,7 +77,7 @@ def test_anchors_and_aliases():
         ("? [a]\n: 1\n", "f:1:3: a key is one word here"),
         ("a: 1\nb: x\x01y\n", "f:2:5: not YAML: a control character"),
         ("a: \ud800", "f:1:4: not YAML: a control character"),
-        ("[" * 2000 + "]" * 2000, "f:1:1001: not YAML: exceeded maximum nesting depth"),
+        ("[" * 2000 + "]" * 2000, "f:1:65: nested deeper than 64 levels"),
         ("[" * (MAX_DEPTH + 1) + "]" * (MAX_DEPTH + 1),
          f"f:1:{MAX_DEPTH + 1}: nested deeper than {MAX_DEPTH} levels"),
     ],
