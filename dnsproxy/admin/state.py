@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.servers import Server
     from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.sources.files import Loaded
     from dnsproxy.sources.rulebook import Rulebook
     from dnsproxy.state.keeper import Keeper
 
@@ -74,6 +75,7 @@ class Files(Protocol):
     """The settings and policy files, as daemon/reload.py keeps them."""
 
     config: Config
+    loaded: Loaded
     faults: dict[str, str]
     succeeded: bool
     ended_at: float
@@ -128,6 +130,7 @@ class State:
         self.reach, self.link = reach, host.link_of
         self.clock, self.wall = time.monotonic, time.time
         self.source_problems: Callable[[], Iterable[str]] = tuple
+        self.left_out: Callable[[], list[str]] = list
         self.refused_packets: Mapping[str, int] = {}
         self.surroundings = Surroundings()
         self.history: list[Row] = []  # history.py fills it
@@ -148,6 +151,7 @@ class State:
         self.add, self.remove, self.grants = rules.add, rules.added.remove, rules.grants
         self.source_problems = rules.problems
         self.backend = rules.backend
+        self.left_out = lambda: [problem.file for problem in files.loaded.missing]
         self.reload = files.now
         self.neighbours = lambda: interfaces.neighbours(files.config.firewall.inside)
         self.refused_packets = daemon.refused.packets

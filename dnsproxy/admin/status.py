@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dnsproxy import __version__
@@ -74,7 +74,8 @@ class StatusRow(Row):
     """The whole state. `problem` says why nothing is enforced, `broken` which parts beside DNS failed.
 
     `meaning` explains the state, and `problems` are all that need attention, as sentences for people. `rules`
-    is the number of firewall rules that name the sets, where the daemon keeps none of its own.
+    is the number of firewall rules that name the sets, where the daemon keeps none of its own. `left-out`
+    names the files that are meant as policies and are not in force.
     """
 
     version: str
@@ -102,6 +103,7 @@ class StatusRow(Row):
     reload: ReloadRow
     domains: dict[str, Any]
     events: EventsRow
+    left_out: list[str] = field(default_factory=list)
 
 
 @dataclass
@@ -196,6 +198,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         reload=ReloadRow(succeeded, state.time(ended_at)),
         domains=found,
         events=EventsRow(state.events.recording, len(state.events)),
+        left_out=state.left_out(),
     )
 
 

@@ -55,6 +55,7 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
             else folder.named(paths, "check")
         )
         texts = selection.texts
+        faults += selection.missing
         notes += selection.unread + selection.notes
         notes += _checked_domains(texts, faults)
         faults += service.problems(config, settings, texts) if settings else ()

@@ -16,6 +16,7 @@ from dnsproxy.cli.output import counted
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.install import service
 from dnsproxy.linux import version
+from dnsproxy.sources import folder
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -61,7 +62,9 @@ def settings(case: Case) -> Iterator[Finding]:
     try:
         case.settings = inputs.settings(case.config)
         faults, _ = check.checked_settings(case.settings)
-        texts = inputs.policies(case.settings)
+        selection = folder.configured(case.settings.policy, optional=case.settings.has_sources)
+        texts = selection.texts
+        faults += selection.missing
         faults += service.problems(case.config, case.settings, texts)
         case.endpoints, case.policy = inputs.load(texts, case.settings)
     except DocumentError as error:

@@ -39,14 +39,14 @@ def texts(paths: Iterable[Path], *, recursive: bool = False) -> Texts:
     return folder.named(paths, "read" if recursive else "name").texts
 
 
-def load(found: Texts, given: Config | None) -> tuple[EndpointTable, Policy]:
+def load(found: Texts, given: Config | None, *, lenient: bool = False) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy that texts hold; DocumentError names every fault of all."""
     from dnsproxy.rules.loading import load as read
 
     if given is None:
-        return read(found)
+        return read(found, lenient=lenient)
     inside, host = given.firewall.has_clients, given.firewall.host
-    return read(found, enforcement=given.policy.enforcement, inside=inside, host=host)
+    return read(found, enforcement=given.policy.enforcement, inside=inside, host=host, lenient=lenient)
 
 
 def local_addresses(given: Config) -> frozenset[bytes]:

@@ -63,7 +63,7 @@ def learn(
     settings = inputs.settings(config)
     folder, firewall = settings.policy.directory, settings.firewall
     texts = dict(inputs.policies(settings))
-    table, _ = inputs.load(list(texts.items()), settings)
+    table, _ = inputs.load(list(texts.items()), settings, lenient=True)
     who = _endpoint(admin, table, rows[0]["endpoint-id"])
     if is_pod := who.source == "kubernetes":
         if apply:
@@ -74,7 +74,7 @@ def learn(
         texts["cluster"] = workloads.head(who, None) + "    []"
     if by_label := containers.POLICY in who.labels:  # nor is that of a label
         texts["label"] = json.dumps(containers.document(who.labels[containers.POLICY], []))
-    _, policy = inputs.load(list(texts.items()), settings)
+    _, policy = inputs.load(list(texts.items()), settings, lenient=True)
     needs = partial(
         learn.needs,
         ports_known=firewall.host if who.key == HOST_KEY else firewall.has_clients,
@@ -94,7 +94,7 @@ def learn(
         )
         label = f"{learn.label(who, lines)}\n# Set this label, and remove {containers.MODE}."
         print(label if by_label and not apply else texts[str(path)])
-        _, policy = inputs.load(list(texts.items()), settings)
+        _, policy = inputs.load(list(texts.items()), settings, lenient=True)
     for pattern, count in possible.items():
         print(f"# If no stranger can have a name there, --wildcard '{pattern}' makes one line of {count}.")
     refused = [need for need in needs(rows) if not learn.allows(policy, who, need)]

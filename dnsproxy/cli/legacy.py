@@ -78,7 +78,7 @@ def trace(name: str, endpoint: str, qtype: str, config: Path) -> int:
         raise click.BadParameter(str(error), param_hint="NAME") from None
     settings = inputs.settings(config)
     table, rules = inputs.load(
-        inputs.texts([settings.policy.directory], recursive=settings.policy.recursive), settings
+        inputs.texts([settings.policy.directory], recursive=settings.policy.recursive), settings, lenient=True
     )
     client = causes.read_client(table.with_host_addresses(host.read()), endpoint)
     if client is None:
@@ -104,7 +104,7 @@ def _print_template(config: Path) -> None:
 
     settings = inputs.settings(config)
     endpoints, rules = inputs.load(
-        inputs.texts([settings.policy.directory], recursive=settings.policy.recursive), settings
+        inputs.texts([settings.policy.directory], recursive=settings.policy.recursive), settings, lenient=True
     )
     restricted = {endpoint.key for endpoint in endpoints.endpoints if rules.restricts(endpoint)}
     table, mark, port = settings.sets.table, settings.upstream.mark, settings.listen[0].port

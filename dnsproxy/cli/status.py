@@ -27,7 +27,7 @@ def status(admin: Admin, output: str) -> int:
     The first line says whether it enforces. JSON and YAML hold everything that is counted.
 
     Exit 0: it enforces, or shows the sets as it was told to; 1: it does not, no upstream server answers, a
-    file has faults and is not in force, or a part beside DNS is broken.
+    file has faults or is left out, or a part beside DNS is broken.
     """
     found = admin.get("/v1/status")
     fine = found["state"] in FINE
@@ -40,7 +40,8 @@ def status(admin: Admin, output: str) -> int:
     else:
         show_value(found, output)
     answered = any(server["usable"] for server in found["upstreams"])
-    return 0 if fine and answered and not found["faults"] and not found["broken"] else 1
+    all_in_force = not found["faults"] and not found.get("left-out")  # An older daemon lacks that key.
+    return 0 if fine and answered and all_in_force and not found["broken"] else 1
 
 
 def _line(word: str, told: str, colour: str = "") -> None:

@@ -88,7 +88,7 @@ def _judged(target: str, endpoint: str | None, config: Path) -> Row:
     from dnsproxy.observe import causes
 
     settings = inputs.settings(config)
-    table, policy = inputs.load(inputs.policies(settings), settings)
+    table, policy = inputs.load(inputs.policies(settings), settings, lenient=True)
     try:
         name, _, port = causes.read_target(target)
     except ValueError as error:

@@ -69,6 +69,7 @@ class Reloader:
         self._due: set[str] = set()  # settings (with all they name), policies, upstreams
         self._told = asyncio.Event()
         self._one = asyncio.Lock()
+        _warn(loaded)
 
     def tell(self, kind: str) -> None:
         """Have something read again soon: `settings`, `policies` or `upstreams`."""
@@ -122,15 +123,18 @@ class Reloader:
         if loaded is not None:
             self.loaded = loaded
             self._enforce(config.policy, loaded)
+            _warn(loaded)
         if routes is not None:
             self._ask(routes)
 
     async def _load(self, config: Config, asked: bool) -> Loaded:
         """Read and check all documents; only a reload that was asked for may open an endpoint."""
-        loaded = await asyncio.to_thread(load_documents, config)
+        loaded = await asyncio.to_thread(load_documents, config, self.loaded)
         if errors := dropped(self.loaded, loaded):
             raise DocumentError(errors)
-        if not asked and (cut := opened(self._beside_others(self.loaded), self._beside_others(loaded))):
+        if asked or loaded.policy is self.loaded.policy:
+            return loaded
+        if cut := opened(self._beside_others(self.loaded), self._beside_others(loaded)):
             raise DocumentError(cut)
         return loaded
 
@@ -151,6 +155,13 @@ class Reloader:
         if later := _differing(merged, wanted):
             log.warning("these settings take effect at the next start", settings=later)
         return merged
+
+
+def _warn(loaded: Loaded) -> None:
+    for problem in loaded.missing:
+        log.error("a policy is not in force", error=str(problem))
+    for problem in loaded.warnings:
+        log.warning("a document has an error", error=str(problem))
 
 
 def _merged(running: Config, wanted: Config) -> Config:

@@ -127,13 +127,18 @@ _WORDS: Final = (GROUP, *_MODELS)  # a text without these words has nothing for 
 _POLICY_WORDS: Final = ("Policy", "Endpoint", "dnsproxy/v1", "cilium.io")  # a text with one may have a policy
 
 
+def may_have_records(text: str) -> bool:
+    """Tell whether `load` would parse a text."""
+    return any(word in text for word in _WORDS)
+
+
 def load(texts: Iterable[tuple[str, str]]) -> Documents:
     """Return the records in some (file, text). A document with a fault is left out, the others count."""
     faults: list[Problem] = []
     objects: list[_Object] = []
     broken, budget = set(), Budget()
     for file, text in texts:
-        if not any(word in text for word in _WORDS):
+        if not may_have_records(text):
             continue
         try:
             documents = [part for document in parse(text, file, budget) for part in flat(document)]

@@ -54,6 +54,7 @@ def notes(config: Config, force: InForce, upstreams: Iterable[ServerAddress]) ->
     for address, rule in opened:
         message = f"{to_text(address)} may be asked for every name: this rule opens its port 53 without names"
         yield Problem(rule.file, rule.line, rule.column, rule.path, message)
+    yield from _bypassed_routes(config, force)
     for address in sorted(known):
         if link := _inside_link(config, address):
             message = (
@@ -61,6 +62,18 @@ def notes(config: Config, force: InForce, upstreams: Iterable[ServerAddress]) ->
                 "link. Let it answer this host only, or give it a network of its own"
             )
             yield config.problem(("firewall", "inside"), message)
+
+
+def _bypassed_routes(config: Config, force: InForce) -> Iterator[Problem]:
+    if not config.upstream.routes:
+        return
+    resolvers = map(force.policy.resolvers, force.endpoints.endpoints)
+    for address in sorted({address for servers in resolvers for address, _ in servers.named}):
+        message = (
+            f"these do not apply to queries for {to_text(address)}, which keep that server because a policy "
+            "names it. Let clients that need the routes ask the proxy's address"
+        )
+        yield config.problem(("upstream", "routes"), message)
 
 
 def _inside_link(config: Config, address: bytes) -> str:

@@ -11,10 +11,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
 
 from dnsproxy.rules import icmp
 from dnsproxy.rules.fields import (
+    LENIENT,
     PROTOCOLS,
     LoosePrefix,
     Name,
@@ -145,6 +146,18 @@ class IcmpRule(CamelModel):
     """One entry of icmps."""
 
     fields: Annotated[list[IcmpField], Field(max_length=MAX_PORTS)] | None = None
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def _tolerated(
+        cls, value: object, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
+    ) -> Self:
+        try:
+            return handler(value)
+        except ValueError:
+            if info.context != LENIENT:
+                raise
+            return handler({})  # Release 0.1.0 accepted any entry, and enforced none.
 
 
 class L7Rules(CamelModel):

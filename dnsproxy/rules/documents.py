@@ -9,12 +9,13 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Self
 
-from pydantic import Field, model_validator
+from pydantic import Field, ValidationInfo, model_validator
 
-from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
-from dnsproxy.rules.entries import no_name, split_entry
+from dnsproxy.rules.entries import is_mistyped_address, no_name, split_entry
 from dnsproxy.rules.fields import (
+    LENIENT,
     MAX_RANGE,
     Mac,
     Name,
@@ -83,8 +84,14 @@ class Resolve(CamelModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _short_form(cls, value: Any) -> Any:  # noqa: ANN401 - any plain value
-        return cls._from_text(value) if isinstance(value, str) else value
+    def _short_form(cls, value: Any, info: ValidationInfo) -> Any:  # noqa: ANN401 - any plain value
+        if not isinstance(value, str):
+            return value
+        if info.context == LENIENT:
+            subject, colon, ports = value.partition(":")
+            if is_mistyped_address(subject):
+                return {"pattern": subject, "ports": [ports]} if colon else {"pattern": subject}
+        return cls._from_text(value)
 
     @classmethod
     def _from_text(cls, text: str) -> dict[str, Any]:
@@ -96,9 +103,11 @@ class Resolve(CamelModel):
         return {"pattern" if "*" in text else "name": text}
 
     @model_validator(mode="after")
-    def _one_subject(self) -> Self:
+    def _one_subject(self, info: ValidationInfo) -> Self:
         if sum(getattr(self, key) is not None for key in self.subjects) != 1:
             raise ValueError(f"expected either {' or '.join(self.subjects)}")
+        if info.context == LENIENT and is_mistyped_address(self.text):
+            return self
         if self.names is not None and (wrong := no_name(self.names.written)) is not None:
             raise ValueError(wrong)
         return self
@@ -217,10 +226,13 @@ def read_all(texts: Iterable[tuple[str, str]], problems: list[Problem], notes: l
     return objects
 
 
-def read(document: Document, notes: list[Problem] | None = None) -> list[Object]:
+def read(
+    document: Document, notes: list[Problem] | None = None, warnings: list[Problem] | None = None
+) -> list[Object]:
     """Return the objects in a document, also those in Kubernetes lists. DocumentError has every fault.
 
-    Objects of unrelated kinds are named in `notes`.
+    Objects of unrelated kinds are named in `notes`. If `warnings` is given, an object that release 0.1.0
+    accepted is read as it was then, and its errors go there.
     """
     notes = [] if notes is None else notes
     objects: list[Object] = []
@@ -231,7 +243,7 @@ def read(document: Document, notes: list[Problem] | None = None) -> list[Object]
             continue
         try:
             if kind is None or str(kind) in KINDS:
-                objects.append(Object(part, _checked(part, kind, version)))
+                objects.append(Object(part, _checked_or_tolerated(part, warnings)))
             else:
                 notes.append(unrelated(part, ALL_KINDS))
         except DocumentError as error:
@@ -246,13 +258,28 @@ def _head(document: Document) -> tuple[object, object]:
     return value.get("kind"), value.get("apiVersion")
 
 
-def _checked(document: Document, kind: object, version: object) -> PolicyObject:
+def _checked_or_tolerated(document: Document, warnings: list[Problem] | None) -> PolicyObject:
+    try:
+        return _checked(document)
+    except DocumentError as error:
+        if warnings is None:
+            raise
+        try:
+            model = _checked(document, lenient=True)
+        except DocumentError as fatal:
+            raise DocumentError(distinct(error.problems + fatal.problems)) from None
+        warnings += error.problems
+        return model
+
+
+def _checked(document: Document, *, lenient: bool = False) -> PolicyObject:
+    kind, version = _head(document)
     known = f"known here: {', '.join(KINDS)}"
     if kind is None:
         raise DocumentError([document.problem((), f"expected an object with apiVersion and kind; {known}")])
-    if unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS)):
+    if not lenient and (unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS))):
         raise DocumentError([document.problem(path, message) for path, message in unreplaced])
     expected, model = KINDS[str(kind)]
     if version != expected and (model, version) != (EgressPolicy, CLUSTER_VERSION):
         raise DocumentError([document.problem(("apiVersion",), f"expected {expected} for the kind {kind}")])
-    return check(document, model)
+    return check(document, model, LENIENT if lenient else None)

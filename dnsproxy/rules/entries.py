@@ -114,6 +114,11 @@ def almost_address(text: str, ports: str = "") -> str | None:
     return f"{text!r} is no valid address: write {exact or 'an address, or a network such as 192.0.2.0/24'}"
 
 
+def is_mistyped_address(text: str) -> bool:
+    """Tell whether a text only looks like an address. Release 0.1.0 took it for a name."""
+    return _LIKE_IPV4(text) is not None and split_address(text) is None
+
+
 def _networks(text: str) -> list[str]:
     """Return the networks that are exactly `10.1.*`, `10.0.0.4-10.0.0.9` or `10.0.0.4-9`."""
     with suppress(ValueError):

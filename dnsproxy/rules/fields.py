@@ -18,6 +18,7 @@ from dnsproxy.wire.addresses import Network
 
 CNAME_ANNOTATION, MODE_ANNOTATION = "dnsproxy/cname-targets", "dnsproxy/mode"
 ANNOTATIONS = {CNAME_ANNOTATION: ("true", "false"), MODE_ANNOTATION: ("audit", "enforce")}
+LENIENT = "lenient"  # As the context of a validation: accept what release 0.1.0 accepted.
 PROTOCOLS = {"TCP": 6, "UDP": 17, "SCTP": 132}  # IANA protocol numbers
 MAX_RANGE = 256  # ports of one range for names, since each takes an element of a set
 

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
-from dnsproxy.rules.documents import EndpointDocument, Object, read_all
+from dnsproxy.rules.documents import EndpointDocument, Object, read
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
-    HOST_LABEL,
     Conflict,
     Endpoint,
     EndpointTable,
     built_in_host,
     conflicts,
 )
+from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.rules.statements import Statement, statements
+from dnsproxy.util.yamldoc import parse
+from dnsproxy.util.yamlparse import Budget
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
 
 def build(
@@ -43,45 +47,57 @@ def load(
     enforcement: Enforcement = "default",
     inside: bool = True,
     host: bool = True,
+    lenient: bool = False,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
     `inside` and `host` tell whether our own firewall sees the packets of clients and of this host. Where it
-    does not, the policy has notes on the rules that sets cannot enforce.
+    does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
+    release 0.1.0 did not see, as the daemon does.
     """
-    problems: list[Problem] = []
-    skipped: list[Problem] = []
-    objects = read_all(texts, problems, skipped)
-    declared = {
-        endpoint_of(each.model, each.document.file): each
-        for each in objects
-        if isinstance(each.model, EndpointDocument)
-    }
-    problems += _claimed_twice(declared) + _named_twice(objects)
-    if problems:
-        raise DocumentError(problems)
-    this = next((endpoint for endpoint in declared if endpoint.key == HOST_KEY), built_in_host())
-    endpoints = EndpointTable([endpoint for endpoint in declared if endpoint is not this], this)
-    stated, notes = statements(objects)
-    del objects  # the index reuses the memory of the models
-    policy = _compiled(stated, skipped + notes, endpoints, enforcement)
+    content = joined(FileParser().parse(texts, Budget()), lenient=lenient)
+    return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
+
+
+def joined(files: Sequence[ParsedFile], *, lenient: bool) -> Content:
+    """Return the content of files together; DocumentError has the errors in them and between them."""
+    content = Content.joined(file.content for file in files)
+    errors = content.errors if lenient else content.errors + content.warnings
+    if content.repeats_a_claim():
+        errors += _repetitions(files)
+    if errors:
+        raise DocumentError(errors)
+    return content
+
+
+def assemble(
+    content: Content, undeclared_host: Endpoint, enforcement: Enforcement, *, inside: bool, host: bool
+) -> tuple[EndpointTable, Policy]:
+    """Return the endpoints and the policy of content without errors. The options are those of `load`."""
+    this_host = next(
+        (endpoint for endpoint in content.endpoints if endpoint.key == HOST_KEY), undeclared_host
+    )
+    endpoints = EndpointTable(content.endpoints, this_host)
+    policy = _compiled(content.statements, content.notes, endpoints, enforcement)
     policy.notes = distinct(policy.notes + policy.sets_only(inside=inside, host=host))
     return endpoints, policy
 
 
-def endpoint_of(model: EndpointDocument, file: str, source: str = "files") -> Endpoint:
-    """Return the endpoint of a checked document."""
-    labels = dict(model.metadata.labels or {}) | ({HOST_LABEL: ""} if model.is_host else {})
-    return Endpoint(
-        model.namespace,
-        model.metadata.name,
-        labels,
-        prefixes=tuple(model.spec.addresses or ()),
-        deny=model.spec.deny_reply,
-        macs=tuple(model.spec.macs or ()),
-        file=file,
-        source=source,
-    )
+def _repetitions(files: Sequence[ParsedFile]) -> list[Problem]:
+    """Return an error for each repeated name or address. Its files are parsed again to find the places."""
+    counts = Counter(claim for file in files for claim in file.content.claims())
+    objects: list[Object] = []
+    for file in files:
+        if file.content.repeats_a_claim() or any(counts[claim] > 1 for claim in file.content.claims()):
+            for document in parse(file.text, file.name):
+                with suppress(DocumentError):  # The content has this error already.
+                    objects += read(document, warnings=[])
+    declared = {
+        endpoint_of(source.model, source.document.file): source
+        for source in objects
+        if isinstance(source.model, EndpointDocument)
+    }
+    return _claimed_twice(declared) + _named_twice(objects)
 
 
 def _claimed_twice(declared: Mapping[Endpoint, Object]) -> list[Problem]:

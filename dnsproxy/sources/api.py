@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
-from dnsproxy.rules.loading import endpoint_of
+from dnsproxy.rules.parsing import endpoint_of
 from dnsproxy.sources.source import Contribution, Publish
 from dnsproxy.util.yamldoc import Document, check
 

@@ -8,16 +8,22 @@ ask for the reload, or remove the file.
 from __future__ import annotations
 
 import os
+from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import Problem
-from dnsproxy.rules.loading import load
+from dnsproxy.rules.endpoints import built_in_host
+from dnsproxy.rules.loading import assemble, joined, load
+from dnsproxy.rules.parsing import FileParser, ParsedFile
 from dnsproxy.sources import folder
 from dnsproxy.sources.source import Contribution
+from dnsproxy.util.files import Mark, TextReader
+from dnsproxy.util.yamlparse import Budget
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
     from pathlib import Path
 
     from dnsproxy.config import Config
@@ -25,6 +31,17 @@ if TYPE_CHECKING:
     from dnsproxy.rules.policy import Policy
 
 NAME: Final = "files"
+
+
+@dataclass(eq=False, repr=False)
+class _Inputs:
+    """What a load was made of, so that the next one can keep all that has not changed."""
+
+    texts: dict[str, tuple[Mark, str]] = field(default_factory=dict)
+    files: dict[str, ParsedFile] = field(default_factory=dict)
+    of_records: object = None
+    of_policy: object = None
+    undeclared_host: Endpoint = field(default_factory=built_in_host)
 
 
 class Loaded(NamedTuple):
@@ -36,25 +53,48 @@ class Loaded(NamedTuple):
     notes: tuple[Problem, ...]
     unread: tuple[Problem, ...] = ()
     skipped: tuple[Problem, ...] = ()  # files without a policy
+    missing: tuple[Problem, ...] = ()  # those of `unread` that are meant to be in force
+    warnings: tuple[Problem, ...] = ()  # errors in documents that are in force all the same
+    inputs: _Inputs | None = None
 
 
-def load_documents(config: Config) -> Loaded:
+def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
     """Read and check all documents; DocumentError names every fault in the policies.
 
     A fault in a document of DynDNS is no reason against a policy: it stands in `records.faults`.
+
+    Files that have not changed since the `former` load are not read again, and yield the same objects. If no
+    endpoint or statement has changed, `endpoints` and `policy` are the former objects too.
     """
-    selection = folder.configured(config.policy, optional=config.has_sources)
-    texts = selection.texts
-    records = documents.load(texts)
-    policies = [(file, text) for file, text in texts if file not in records.broken]
-    endpoints, policy = load(
-        policies,
-        enforcement=config.policy.enforcement,
-        inside=config.firewall.has_clients,
-        host=config.firewall.host,
+    known = former.inputs if former and former.inputs else _Inputs()
+    texts, parser = TextReader(known.texts), FileParser(known.files)
+    selection = folder.configured(config.policy, optional=config.has_sources, texts=texts, parser=parser)
+
+    of_records = [(file, text) for file, text in selection.texts if documents.may_have_records(text)]
+    records = former.records if former and of_records == known.of_records else documents.load(of_records)
+
+    policy_texts = ((file, text) for file, text in selection.texts if file not in records.broken)
+    content = joined(parser.parse(policy_texts, Budget()), lenient=True)
+    enforcement, inside, host = config.policy.enforcement, config.firewall.has_clients, config.firewall.host
+    of_policy = content.endpoints, content.statements, content.notes, enforcement, inside, host
+    if former and of_policy == known.of_policy:
+        endpoints, policy = former.endpoints, former.policy
+    else:
+        endpoints, policy = assemble(content, known.undeclared_host, enforcement, inside=inside, host=host)
+
+    return Loaded(
+        endpoints,
+        policy,
+        records,
+        notes=(*selection.unread, *selection.notes, *policy.notes, *records.notes),
+        unread=tuple(selection.unread),
+        skipped=tuple(selection.notes),
+        missing=tuple(selection.missing),
+        warnings=tuple(
+            replace(error, message=f"{error.message}; it is loaded as written") for error in content.warnings
+        ),
+        inputs=_Inputs(texts.known, parser.files, of_records, of_policy, known.undeclared_host),
     )
-    notes = (*selection.unread, *selection.notes, *policy.notes, *records.notes)
-    return Loaded(endpoints, policy, records, notes, tuple(selection.unread), tuple(selection.notes))
 
 
 def load_domains(config: Config) -> documents.Documents:
@@ -69,7 +109,9 @@ def no_documents(config: Config) -> Loaded:
 
 def contribution(loaded: Loaded) -> Contribution:
     """Return the files' share in the rules. Its first endpoint is the host."""
-    return Contribution(loaded.endpoints.endpoints, loaded.policy.statements, errors=loaded.unread)
+    return Contribution(
+        loaded.endpoints.endpoints, loaded.policy.statements, errors=loaded.unread + loaded.warnings
+    )
 
 
 def watched(config: Config) -> list[Path]:
@@ -90,12 +132,17 @@ def opened(before: Loaded, after: Loaded) -> list[Problem]:
     Either no policy selects its endpoint any more, or a free endpoint has one of its addresses.
     """
     faults = []
+    free = {
+        endpoint.key: endpoint
+        for endpoint in after.endpoints.endpoints
+        if not after.policy.restricts(endpoint)
+    }
+    machines = {mac for endpoint in after.endpoints.endpoints for mac in endpoint.macs}
     for endpoint in filter(before.policy.restricts, before.endpoints.endpoints):
-        policies = [each.place.file for each in before.policy.selecting(endpoint) if each.default_deny]
-        for owner in _owners(endpoint, after.endpoints):
+        for owner in _free_owners(endpoint, after.endpoints, free, machines):
+            policies = [each.place.file for each in before.policy.selecting(endpoint) if each.default_deny]
             sources = policies if owner.key == endpoint.key else [endpoint.file]
-            file = next(filter(os.path.exists, sources), None)
-            if file and not after.policy.restricts(owner):
+            if file := next(filter(os.path.exists, sources), None):
                 message = (
                     f"restricts {endpoint.key} no more, which opens everything for it; the former policy "
                     "stays in force, in case the file is half written. If it is meant so: dnsproxy reload"
@@ -105,13 +152,18 @@ def opened(before: Loaded, after: Loaded) -> list[Problem]:
     return faults
 
 
-def _owners(endpoint: Endpoint, table: EndpointTable) -> Iterator[Endpoint]:
-    """Yield the endpoints that have the addresses of a former one; a machine may have any address."""
-    machines = {mac for each in table.endpoints for mac in each.macs}
-    for each in table.endpoints:
-        if each.key == endpoint.key or (each.prefixes and not machines.issuperset(endpoint.macs)):
-            yield each
+def _free_owners(
+    endpoint: Endpoint, table: EndpointTable, free: Mapping[str, Endpoint], machines: set[bytes]
+) -> Iterator[Endpoint]:
+    """Yield the `free` endpoints that have the name or an address of a former one."""
+    if endpoint.key in free:
+        yield free[endpoint.key]
+    if not machines.issuperset(endpoint.macs):
+        # A machine that has lost its endpoint may have any address. One example is enough.
+        yield from islice(
+            (other for other in free.values() if other.prefixes and other.key != endpoint.key), 1
+        )
     for prefix in endpoint.prefixes:
         owner = table.find(prefix.network_address.packed)
-        if owner is not None:
+        if owner is not None and owner.key in free:
             yield owner

@@ -2,57 +2,77 @@
 
 An error in a `*.yaml` or `*.yml` file refuses the whole folder. Files such as `*.json` and `*.YAML` are
 optional, because release 0.1.0 ignored them and its folders still have to load: one that has an error, or
-repeats an object, is left out.
+repeats an object, is left out. That fails `check` and `status`, but stops no daemon.
 """
 
 from __future__ import annotations
 
 import re
-from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules import documents
-from dnsproxy.rules.loading import endpoint_of
+from dnsproxy.rules.parsing import FileParser
 from dnsproxy.util import files
-from dnsproxy.util.yamldoc import flat, parse
+from dnsproxy.util.yamldoc import parse
 from dnsproxy.util.yamlparse import Budget, LimitError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from pathlib import Path
+    from collections.abc import Iterable
 
     from dnsproxy.config import PolicySection
-    from dnsproxy.util.yamldoc import Document
 
 # "check" reads them too, but an object may stand twice, as it does in the overlays of a repository.
 Subfolders: TypeAlias = Literal["name", "read", "check"]
 
 _KUSTOMIZE: Final = ("kustomization.yaml", "kustomization.yml")
+_ARCHIVES: Final = ("archive", "backup", "backups", "disabled", "examples", "old")  # names of subfolders
 _KIND = r"""kind["']?\s*:\s*["']?"""
 _HOLDS_POLICY = re.compile(
     rf"dnsproxy/v1|endpointSelector|{_KIND}(?:Endpoint|EgressPolicy|\w*NetworkPolicy)\b"
 ).search
 _HOLDS_DYNDNS = re.compile(rf"{_KIND}(?:Domain|Secret)\b").search
+# What is left of a policy in a file that is cut short, or whose kind is misspelt.
+_HAS_TRACES = re.compile(r'"(?:cilium\.io|dnsproxy)\\?/v|toFQDNs|egressDeny').search
+# Names that say that a file is not meant to be in force: backups, samples, templates and manuals.
+_IS_SET_ASIDE = re.compile(
+    r"[~#]$|\.(?:bak|backup|old|orig|rej|save|swp|tmp|new|off|disabled|dist|example|sample|in|j2|tpl|tmpl"
+    r"|gotmpl|template|md|patch|diff|dpkg-\w+|ucf-\w+|rpm\w+|pac(?:new|save)|\d)[-._\d]*$",
+    re.IGNORECASE,
+).search
 
 
 @dataclass(slots=True)
 class Selection:
-    """The (file, text) to load. `unread` names policies that are left out, `notes` other skipped files."""
+    """The (file, text) to load. `unread` names policies that are left out, `notes` other skipped files.
+
+    `missing` are those of `unread` that are meant to be in force, unlike a backup or an overlay.
+    """
 
     texts: list[tuple[str, str]] = field(default_factory=list)
     unread: list[Problem] = field(default_factory=list)
     notes: list[Problem] = field(default_factory=list)
+    missing: list[Problem] = field(default_factory=list)
 
 
-def configured(section: PolicySection, *, optional: bool = False) -> Selection:
+def configured(
+    section: PolicySection,
+    *,
+    optional: bool = False,
+    texts: files.TextReader | None = None,
+    parser: FileParser | None = None,
+) -> Selection:
     """Read the policy folder. An empty one is an error: a volume that is not mounted must free nobody.
 
-    Beside another source the folder is `optional`, and may be empty or missing.
+    Beside another source the folder is `optional`, and may be empty or missing. A reload brings
+    `texts` and a `parser` that know the files of the last load.
     """
-    reader = _Reader("read" if section.recursive else "name")
+    reader = _Reader(
+        "read" if section.recursive else "name", texts or files.TextReader(), parser or FileParser()
+    )
     if section.directory.exists() or not optional:
         reader.add_folder(section.directory)
     selection = reader.read()
@@ -63,7 +83,7 @@ def configured(section: PolicySection, *, optional: bool = False) -> Selection:
 
 def named(paths: Iterable[Path], subfolders: Subfolders = "name") -> Selection:
     """Read the files, pipes and folders of a command line; `-` is standard input."""
-    reader = _Reader(subfolders)
+    reader = _Reader(subfolders, files.TextReader(), FileParser())
     for path in paths:
         if path.is_dir():
             reader.add_folder(path)
@@ -73,147 +93,184 @@ def named(paths: Iterable[Path], subfolders: Subfolders = "name") -> Selection:
 
 
 class _Reader:
-    def __init__(self, subfolders: Subfolders) -> None:
+    """Sorts files by their names and reads them. Names are strings, since a Path costs more than a `stat`."""
+
+    def __init__(self, subfolders: Subfolders, texts: files.TextReader, parser: FileParser) -> None:
         self._subfolders = subfolders
+        self._texts = texts
+        self._parser = parser
         self._selection = Selection()
-        self._required: list[Path] = []
-        self._repeatable: list[Path] = []
-        self._optional: list[Path] = []
+        self._required: list[str] = []
+        self._repeatable: list[str] = []
+        self._optional: list[tuple[str, bool]] = []  # each with whether it may repeat an object
 
     def add_file(self, path: Path) -> None:
         if str(path) == "-" or path.is_fifo():
             self._selection.texts.append((str(path), files.read_input(path)))
         else:
-            self._add_yaml(path, self._required)
+            self._add_yaml(str(path), self._required)
 
     def add_folder(self, folder: Path) -> None:
         names, errors = files.walk(folder)
         if errors and self._subfolders != "name":
             raise DocumentError(errors)
         self._selection.notes += errors
-        left_out: Counter[str] = Counter()
+        prefix = str(folder / "_").removesuffix("_")
+        unread_folders: dict[str, list[str]] = {}
         for name in names:
-            path, (top, nested, _) = folder / name, name.partition("/")
+            file, (top, nested, _) = prefix + name, name.partition("/")
+            may_repeat = bool(nested) and self._subfolders == "check"
             if nested and self._subfolders == "name":
-                left_out[top] += _holds_ours(_peek(path))
+                unread_folders.setdefault(prefix + top, []).append(file)
             elif not name.endswith(files.SUFFIXES):
-                self._add_other(path)
-            elif not nested:
-                self._add_yaml(path, self._required)
-            elif (text := _peek(path)).strip() and not _holds_ours(text):  # such as the values of a chart
-                self._skip(path, "it holds no policy")
+                self._add_other(file, may_repeat=may_repeat)
+            elif nested and (text := self._peek(file)).strip() and not _holds_ours(text):
+                self._skip_unrelated(file, text)  # such as the values of a chart
             else:
-                self._add_yaml(path, self._repeatable if self._subfolders == "check" else self._required)
-        for name, count in (+left_out).items():
-            held = "1 file" if count == 1 else f"{count} files"
-            reason = (
-                f"this subfolder has {held} with documents; move them up, or set `policy.recursive: true`"
-            )
-            self._leave_out(folder / name, reason)
+                self._add_yaml(file, self._repeatable if may_repeat else self._required)
+        for subfolder, inside in unread_folders.items():
+            self._name_subfolder(subfolder, inside)
 
-    def _add_yaml(self, path: Path, chosen: list[Path]) -> None:
-        if path.name in _KUSTOMIZE and not _is_object_of_ours(_peek(path)):
-            self._skip(path, "it is for kustomize, and its namespace and patches are not applied")
+    def _name_subfolder(self, subfolder: str, inside: Iterable[str]) -> None:
+        ours = [file for file in inside if _holds_ours(self._peek(file))]
+        if not ours:
+            return
+        held = "1 file" if len(ours) == 1 else f"{len(ours)} files"
+        reason = (
+            f"this subfolder has {held} with documents; move them up, or set `policy.recursive: true`. "
+            "To ignore it, put a dot before its name"
+        )
+        meant = Path(subfolder).name not in _ARCHIVES and any(map(self._is_meant_as_policy, ours))
+        self._leave_out(_about(subfolder, f"not read: {reason}"), meant=meant)
+
+    def _add_yaml(self, file: str, chosen: list[str]) -> None:
+        if file.rpartition("/")[2] in _KUSTOMIZE and not _is_object_of_ours(self._peek(file)):
+            self._skip(file, "it is for kustomize, and its namespace and patches are not applied")
         else:
-            chosen.append(path)
+            chosen.append(file)
 
-    def _add_other(self, path: Path) -> None:
-        if path.name.lower().endswith(files.ALL_SUFFIXES):
-            self._optional.append(path)
-        elif _holds_ours(_peek(path)):
-            self._leave_out(path, "it holds documents, but its name does not end in .yaml, .yml or .json")
+    def _add_other(self, file: str, *, may_repeat: bool) -> None:
+        if file.lower().endswith(files.ALL_SUFFIXES):
+            self._optional.append((file, may_repeat))
+        elif _holds_ours(self._peek(file)):
+            message = "not read: it holds documents, but its name does not end in .yaml, .yml or .json"
+            if meant := self._is_meant_as_policy(file):
+                message += "; rename it, or append .disabled if it should not count"
+            self._leave_out(_about(file, message), meant=meant)
+
+    def _is_meant_as_policy(self, file: str) -> bool:
+        """Tell a policy from a backup of one, and from a script or manual that quotes one."""
+        text, name = self._peek(file), Path(file).name.lower()
+        if _IS_SET_ASIDE(name) or name in _KUSTOMIZE or not _HOLDS_POLICY(text):
+            return False
+        if any(suffix in name for suffix in files.ALL_SUFFIXES):
+            return True
+        try:
+            return any(
+                isinstance(document.value, dict) and "kind" in document.value
+                for document in parse(text, file)
+            )
+        except DocumentError:
+            return False
 
     def read(self) -> Selection:
         texts = self._selection.texts
-        texts += files.read_paths(self._required)
+        texts += self._texts.read_all(self._required)
         if self._repeatable or self._optional:
-            claims = _Claims(texts)
-            for file, text in files.read_paths(self._repeatable):
+            claims = _Claims(self._parser, texts)
+            for file, text in self._texts.read_all(self._repeatable):
                 try:
-                    self._admit(file, text, claims)
+                    self._admit(file, text, claims, may_repeat=True)
                 except LimitError:
                     raise
                 except DocumentError:
                     texts.append((file, text))  # loading reports its errors, with those of the others
-            for path in self._optional:
-                self._read_optional(path, claims)
+            for file, may_repeat in self._optional:
+                self._read_optional(file, claims, may_repeat=may_repeat)
         return self._selection
 
-    def _read_optional(self, path: Path, claims: _Claims) -> None:
+    def _read_optional(self, file: str, claims: _Claims, *, may_repeat: bool) -> None:
         try:
-            text = files.read_text(path, errors="surrogateescape")
+            text = self._texts.read(file)
             if _HOLDS_POLICY(text):
-                self._admit(str(path), text, claims)
+                self._admit(file, text, claims, may_repeat=may_repeat)
             else:
-                self._skip(path, "it holds no policy")
+                self._texts.known.pop(file, None)
+                self._skip_unrelated(file, text)
         except DocumentError as error:
-            first = error.problems[0]
-            self._selection.unread.append(replace(first, message=f"{first.message}; the file is not read"))
+            self._leave_out_for(error.problems[0])
 
-    def _admit(self, file: str, text: str, claims: _Claims) -> None:
+    def _admit(self, file: str, text: str, claims: _Claims, *, may_repeat: bool) -> None:
         if other := claims.add(file, text):
-            self._leave_out(file, f"it repeats a name or an address of {other}")
+            message = f"not read: it repeats a name or an address of {other}"
+            self._leave_out(_about(file, message), meant=other == file or not may_repeat)
         else:
             self._selection.texts.append((file, text))
 
-    def _skip(self, path: Path, reason: str) -> None:
-        self._selection.notes.append(_about(path, f"skipped: {reason}"))
+    def _skip_unrelated(self, file: str, text: str) -> None:
+        """Skip a file that names none of our kinds, and report it if it is a damaged policy."""
+        if "apiVersion" in text and _HAS_TRACES(text) and not file.endswith(_KUSTOMIZE):
+            with suppress(LimitError):
+                (parsed,) = self._parser.parse([(file, text)], Budget())
+                if parsed.content.errors:
+                    self._leave_out_for(parsed.content.errors[0])
+                    return
+        self._skip(file, "it holds no policy")
 
-    def _leave_out(self, path: Path | str, reason: str) -> None:
-        self._selection.unread.append(_about(path, f"not read: {reason}"))
+    def _skip(self, file: str, reason: str) -> None:
+        self._selection.notes.append(_about(file, f"skipped: {reason}"))
+
+    def _leave_out_for(self, error: Problem) -> None:
+        self._leave_out(replace(error, message=f"{error.message}; the file is not read"), meant=True)
+
+    def _leave_out(self, problem: Problem, *, meant: bool) -> None:
+        self._selection.unread.append(problem)
+        if meant:
+            self._selection.missing.append(problem)
+
+    def _peek(self, file: str) -> str:
+        """Return the text of a file that may be anything; empty if it cannot be read."""
+        with suppress(DocumentError):
+            text = self._texts.read(file)
+            if not _holds_ours(text):  # Logs and passwords do not stay in memory.
+                self._texts.known.pop(file, None)
+            return text
+        with suppress(DocumentError):
+            return files.read_text(Path(file), errors="replace")
+        return ""
 
 
 class _Claims:
     """The names and addresses of the objects in some texts, each with its file."""
 
-    def __init__(self, texts: Iterable[tuple[str, str]]) -> None:
+    def __init__(self, parser: FileParser, texts: Iterable[tuple[str, str]]) -> None:
+        self._parser = parser
         self._budget = Budget()
         self._owners: dict[object, str] = {}
         self._size = 0
-        for file, text in texts:
-            self._size += len(text)
-            with suppress(DocumentError):  # loading reports it
-                self._owners |= dict.fromkeys(_claims(parse(text, file, self._budget)), file)
+        for parsed in parser.parse(texts, self._budget):  # loading reports their errors
+            self._size += len(parsed.text)
+            self._owners |= dict.fromkeys(
+                parsed.content.claims().union(parsed.content.dyndns_titles), parsed.name
+            )
 
     def add(self, file: str, text: str) -> str | None:
         """Check a text and add it, or return the file that has one of its objects. DocumentError if bad."""
         if self._size + len(text) > files.TOGETHER:
             raise LimitError.of(file, f"goes beyond {files.TOGETHER >> 20} MiB of policies in all")
-        budget = replace(self._budget)  # a file that is left out does not count
-        parsed = parse(text, file, budget)
-        for document in parsed:
-            documents.read(document)
-        claims = Counter(_claims(parsed))
-        for claim, count in claims.items():
-            if count > 1 or claim in self._owners:
-                return self._owners.get(claim, file)
+        budget = Budget(self._budget.values, self._budget.entries)  # a file that is left out does not count
+        content = self._parser.parse([(file, text)], budget)[0].content
+        if errors := content.errors + content.warnings:
+            raise DocumentError(errors)
+        claims = content.claims().union(content.dyndns_titles)
+        if repeated := self._owners.keys() & claims:
+            return min(self._owners[claim] for claim in repeated)
+        if content.repeats_a_claim():
+            return file
         self._owners |= dict.fromkeys(claims, file)
         self._budget = budget
         self._size += len(text)
         return None
-
-
-def _claims(parsed: Iterable[Document]) -> Iterator[object]:
-    for part in (part for document in parsed for part in flat(document)):
-        match part.value:
-            case {"kind": "Endpoint"}:
-                for _, model in documents.read(part):
-                    if isinstance(model, documents.EndpointDocument):
-                        yield from endpoint_of(model, part.file).claims
-            case {"kind": "CiliumClusterwideNetworkPolicy" as kind, "metadata": {"name": str(name)}}:
-                yield kind, name
-            case {"kind": str(kind), "metadata": {"name": str(name)} as metadata} if (
-                kind in documents.ALL_KINDS
-            ):
-                yield kind, str(metadata.get("namespace") or "default"), name
-
-
-def _peek(path: Path) -> str:
-    """Return the text of a file that may be anything; empty if it cannot be read."""
-    try:
-        return files.read_text(path, errors="replace")
-    except DocumentError:
-        return ""
 
 
 def _holds_ours(text: str) -> bool:

@@ -17,16 +17,17 @@ import errno
 import os
 import re
 import sys
+from functools import lru_cache
+from pathlib import Path
 from stat import S_ISDIR, S_ISREG
-from time import thread_time
+from time import thread_time, time_ns
 from typing import TYPE_CHECKING, BinaryIO, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.util.text import decode
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-    from pathlib import Path
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 
 SUFFIXES = (".yaml", ".yml")
 ALL_SUFFIXES = (*SUFFIXES, ".json")  # in upper or lower case
@@ -93,37 +94,71 @@ def read_policies(directory: Path) -> list[tuple[str, str]]:
     paths = policy_files(directory)
     if not paths:
         raise DocumentError.of(directory, NO_FILES)
-    return _read_each(paths)
+    return TextReader().read_all(map(str, paths))
 
 
 def read_paths(paths: Iterable[Path], together: int = TOGETHER) -> list[tuple[str, str]]:
     """Return (file, text) of files as named, and of the policy files in folders; DocumentError as above."""
     files = (file for path in paths for file in (policy_files(path) if path.is_dir() else [path]))
-    return _read_each(files, together)
+    return TextReader().read_all(map(str, files), together)
 
 
-def _read_each(paths: Iterable[Path], together: int = TOGETHER) -> list[tuple[str, str]]:
-    texts: list[tuple[str, str]] = []
-    problems: list[Problem] = []
-    size = 0
-    for path in paths:
-        try:
-            text = read_text(path, errors="surrogateescape")  # the reader of YAML says where they stand
-        except DocumentError as error:
-            problems += error.problems
-            continue
-        if not text.strip():
-            problems.append(
-                Problem(str(path), 0, 0, "", "is empty: cut short? Remove it if it is to say nothing")
-            )
-        size += len(text)
-        if size > together:
-            message = f"goes beyond {together >> 20} MiB of policies in all: is something there by mistake?"
-            raise DocumentError([*problems, Problem(str(path), 0, 0, "", message)])
-        texts.append((str(path), text))
-    if problems:
-        raise DocumentError(problems)
-    return texts
+class TextReader:
+    """Reads the files of one load. `known` has their marks and texts, and `former` those of the last load."""
+
+    def __init__(self, former: Mapping[str, tuple[Mark, str]] | None = None) -> None:
+        self.known: dict[str, tuple[Mark, str]] = {}
+        self._former = former or {}
+        self._started = time_ns()
+
+    def read(self, file: str) -> str:
+        """Return the text of a file, which is opened only if it may have changed."""
+        mark = _mark(file)
+        known = self.known.get(file) or self._former.get(file)
+        if known is not None and known[0] == mark:
+            self.known[file] = known
+            return known[1]
+        text = read_text(Path(file), errors="surrogateescape")  # The parser says where bad bytes stand.
+        if _has_aged(mark, self._started):
+            self.known[file] = mark, text
+        return text
+
+    def read_all(self, files: Iterable[str], together: int = TOGETHER) -> list[tuple[str, str]]:
+        """Return (file, text) of some files; DocumentError names all that are unreadable or empty."""
+        texts: list[tuple[str, str]] = []
+        problems: list[Problem] = []
+        size = 0
+        for file in files:
+            try:
+                text = self.read(file)
+            except DocumentError as error:
+                problems += error.problems
+                continue
+            if not text or text.isspace():
+                problems.append(
+                    Problem(file, 0, 0, "", "is empty: cut short? Remove it if it is to say nothing")
+                )
+            size += len(text)
+            if size > together:
+                message = (
+                    f"goes beyond {together >> 20} MiB of policies in all: is something there by mistake?"
+                )
+                raise DocumentError([*problems, Problem(file, 0, 0, "", message)])
+            texts.append((file, text))
+        if problems:
+            raise DocumentError(problems)
+        return texts
+
+
+def _has_aged(mark: Mark, now: int) -> bool:
+    """Tell whether any later write will change a mark. Two writes in one tick of the clock have one time."""
+    match mark:
+        case (*_, int(changed), _):
+            # The kernel's clock ticks each 10 ms at most, but some file systems count whole seconds.
+            tick = 0.05 if changed % 1_000_000_000 else 2.0
+            return now - changed > tick * 1e9
+        case _:
+            return False
 
 
 def policy_files(directory: Path) -> list[Path]:
@@ -244,15 +279,20 @@ def _marks(path: Path) -> Iterable[Mark]:
     try:
         names, errors = walk(path)
         yield from ((error.file, error.message) for error in errors)
-        for name in filter(_WATCHED, names):
-            file = f"{mark[0]}/{name}"
-            yield _mark(file) if name.endswith(SUFFIXES) or _is_manifest(file) else (file,)
+        for name in names:
+            file_mark = _mark(f"{mark[0]}/{name}")
+            if name.endswith(SUFFIXES) or _is_manifest(file_mark):
+                yield file_mark
+            elif _WATCHED(name):
+                yield file_mark[:1]
     except DocumentError as error:
         yield (mark[0], str(error))
 
 
-def _is_manifest(file: str) -> bool:
+@lru_cache(4096)
+def _is_manifest(mark: Mark) -> bool:
     """Tell a policy from a log in JSON, which never rests and would put off every reload."""
+    file = str(mark[0])
     try:
         if not os.path.isfile(file):  # noqa: PTH113 - see _mark
             return False
@@ -260,7 +300,10 @@ def _is_manifest(file: str) -> bool:
             start = decode(stream.read(65_536), "replace")
     except OSError:
         return False
-    return "apiVersion" in start or '"spec"' in start
+    if _WATCHED(file):
+        return "apiVersion" in start or '"spec"' in start
+    # A policy under a wrong name is reported, and the report has to end when the file goes.
+    return re.search(r'^[\t {]*"?apiVersion"?:', start, re.MULTILINE) is not None and "\0" not in start
 
 
 def _mark(path: str | Path) -> Mark:

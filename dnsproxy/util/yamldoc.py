@@ -225,10 +225,10 @@ def flat(document: Document) -> list[Document]:
     return [part for place in range(len(items)) for part in flat(document.part("items", place))]
 
 
-def check(document: Document, model: type[M]) -> M:
+def check(document: Document, model: type[M], context: object = None) -> M:
     """Return the document as `model`. DocumentError has every fault, at its place."""
     try:
-        return model.model_validate(document.value)
+        return model.model_validate(document.value, context=context)
     except ValidationError as error:
         count = error.error_count()
         listed = error.errors(include_url=False)[:MAX_PROBLEMS] if count <= _MAX_LISTED else []

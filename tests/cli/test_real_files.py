@@ -172,11 +172,11 @@ def test_other_suffixes_are_read_and_watched(site, name, text):
     [
         ("package.json", "{}", "holds no policy"),
         ("empty.YAML", "", "holds no policy"),
-        ("a.json", JSON.replace("api.example.com", "*"), "repeats a name"),
-        ("a.YAML", CLIENT.replace("name: app", "name: old"), "repeats a name or an address"),
-        ("a.json", JSON[:-9], "the file is not read"),
-        ("a.yaml.txt", POLICY, "does not end in .yaml"),
-        ("policy", POLICY, "does not end in .yaml"),
+        ("app.yaml~", POLICY, "does not end in .yaml"),
+        ("app.yaml.dpkg-old", POLICY, "does not end in .yaml"),
+        ("app.yaml.disabled", POLICY, "does not end in .yaml"),
+        ("README.md", POLICY, "does not end in .yaml"),
+        ("apply.sh", f"kubectl apply -f - <<END\n{POLICY}END\n", "does not end in .yaml"),
         ("kustomization.yaml", "resources: [app.yaml]", "for kustomize"),
         ("kustomization.yml", "patches:\n- target:\n    kind: CiliumNetworkPolicy", "for kustomize"),
     ],
@@ -189,6 +189,81 @@ def test_a_file_that_is_left_out_is_named(site, name, text, note):
     site.assert_enforced()
 
 
+@pytest.mark.parametrize(
+    ("name", "text", "error"),
+    [
+        ("a.json", JSON.replace("api.example.com", "*"), "repeats a name"),
+        ("a.YAML", CLIENT.replace("name: app", "name: old"), "repeats a name or an address"),
+        ("a.json", JSON[:-9], "the file is not read"),
+        ("a.yaml.txt", POLICY, "does not end in .yaml"),
+        ("policy", POLICY, "does not end in .yaml"),
+        ("a.json", '{"apiVersion": "cilium.io/v2", "kind": "Cil', "1:40: not JSON: unterminated string"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_a_policy_that_is_left_out_fails_check_but_stops_no_daemon(site, name, text, error):
+    site.write("app.yaml", POLICY)
+    before = signature([site.folder])
+    site.write(name, text)
+    assert signature([site.folder]) != before
+    assert error in site.run("check", code=3).partition(f"/{name}:")[2]
+    assert error in site.run("check", site.folder, code=3)
+    assert [problem.file for problem in load_documents(site.settings).missing] == [str(site.folder / name)]
+    site.assert_enforced()
+
+
+def annotated(annotation):
+    return JSON.replace('"name"', f'"annotations": {{{annotation}}}, "name"')
+
+
+@pytest.mark.parametrize("name", ["app.json", "app.yaml"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        annotated(r'"a": "\ud83d\ude00"'),
+        annotated(r'"a": "\ud83d"'),
+        annotated('"a": "\x7f\x92\uffff"'),
+        annotated(f'"{"a" * 2000}": "b"'),
+        annotated('"a"\n: "b"'),
+        annotated('"a": "b",'),
+        "\t" + JSON.replace("/", r"\/") + "\n\t\n",
+        '{"apiVersion": "v1", "kind": "Service"}\n' + JSON,
+    ],
+    ids=["pair", "half a pair", "controls", "long key", "late colon", "final comma", "tabs", "two values"],
+)
+def test_json_as_programs_write_it(site, name, text):
+    site.write(name, text)
+    assert site.run("check").endswith("1 policy: ok")
+    site.assert_enforced()
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        (POLICY + "  - 192.168.1.*\n", "write 192.168.1.0/24"),
+        (POLICY + "  - 10.0.0.4-9:443\n", "is no valid address"),
+        (POLICY + "  - {name: 192.168.1.300}\n", "is no valid address"),
+        (POLICY + "  resolve: [10.*]\n", "is no valid address"),
+        (POLICY.replace("name: app", "name: app, labels: {build: '${BUILD}'}"), "was not replaced"),
+        (cilium(API, "icmps: [{fields: [{type: Ping}]}]"), "is no ICMP type"),
+    ],
+    ids=lambda text: text[-25:],
+)
+def test_an_error_that_the_first_release_accepted_only_warns_the_daemon(site, text, error):
+    site.write("app.yaml", text)
+    assert error in site.run("check", code=3)
+    (warning,) = load_documents(site.settings).warnings
+    assert error in warning.message
+    site.assert_enforced()
+
+
+def test_routes_beside_a_server_that_a_policy_names_get_a_note(site):
+    site.write("app.yaml", cilium("{toCIDR: [198.51.100.53/32], toPorts: [{ports: [{port: '53'}]}]}"))
+    assert "upstream.routes" not in site.run("check")
+    site.file.write_text(SETTINGS.replace("53]}", "53], routes: {corp.test: [10.99.0.54]}}"))
+    assert "upstream.routes: these do not apply to queries for 198.51.100.53" in site.run("check")
+
+
 @pytest.mark.parametrize(("name", "text"), [("apps/app.yaml", POLICY), ("apps/a/b/app.json", JSON)])
 def test_a_subfolder_is_named_or_read(site, name, text):
     before = signature([site.folder])
@@ -196,7 +271,7 @@ def test_a_subfolder_is_named_or_read(site, name, text):
     assert signature([site.folder]) != before
     site.write("apps/values.yaml", "replicas: 1")
     (site.folder / "apps/loop").symlink_to("..")
-    assert "apps: note: not read: this subfolder has 1 file" in site.run("check")
+    assert "apps: not read: this subfolder has 1 file" in site.run("check", code=3)
     loaded = load_documents(site.settings)
     (problem,) = Rulebook(site.settings.policy, loaded, ()).problems()
     assert "policy.recursive" in problem

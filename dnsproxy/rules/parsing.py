@@ -1,0 +1,175 @@
+"""The endpoints and statements of each file on its own, kept from one reload to the next.
+
+Everything downstream compares endpoints and statements by identity. So an unchanged file yields the same
+objects as before. In a changed file, so does a document that has kept its content and its lines, and any
+endpoint that is equal to the former one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, fields
+from hashlib import blake2b
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.rules import documents
+from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
+from dnsproxy.rules.statements import Statement, statements
+from dnsproxy.util.yamldoc import Document, flat, parse
+from dnsproxy.util.yamlparse import MAX_PROBLEMS, Budget, LimitError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+_MAX_ERRORS: Final = 10 * MAX_PROBLEMS
+_endpoint_values = attrgetter(*(declared.name for declared in fields(Endpoint) if declared.init))
+
+
+@dataclass(eq=False, slots=True)
+class Content:
+    """What one or more documents say.
+
+    `titles` name the policies. `warnings` are the errors that release 0.1.0 did not see: they fail `check`,
+    but their documents are read as that release read them.
+    """
+
+    endpoints: list[Endpoint] = field(default_factory=list)
+    statements: list[Statement] = field(default_factory=list)
+    titles: list[str] = field(default_factory=list)
+    dyndns_titles: list[str] = field(default_factory=list)
+    notes: list[Problem] = field(default_factory=list)
+    warnings: list[Problem] = field(default_factory=list)
+    errors: list[Problem] = field(default_factory=list)
+
+    @classmethod
+    def joined(cls, parts: Iterable[Content]) -> Content:
+        """Return the content of all parts, in their order."""
+        whole = cls()
+        for part in parts:
+            whole.endpoints += part.endpoints
+            whole.statements += part.statements
+            whole.titles += part.titles
+            whole.dyndns_titles += part.dyndns_titles
+            whole.notes += part.notes
+            whole.warnings += part.warnings
+            whole.errors += part.errors
+        return whole
+
+    def claims(self) -> set[object]:
+        """Return the names and addresses that may stand only once in a folder."""
+        return set[object](self.titles).union(*(endpoint.claims for endpoint in self.endpoints))
+
+    def repeats_a_claim(self) -> bool:
+        """Tell whether two of the objects have the same name or address."""
+        return len(self.claims()) < len(self.titles) + sum(
+            len(endpoint.claims) for endpoint in self.endpoints
+        )
+
+
+@dataclass(eq=False, slots=True)
+class ParsedFile:
+    """A text with its share of the limits. `parts` has each document's content by its fingerprint."""
+
+    name: str
+    text: str = field(repr=False)  # It may hold a Secret.
+    size: Budget = field(default_factory=Budget)
+    content: Content = field(default_factory=Content)
+    parts: dict[bytes, Content] = field(default_factory=dict)
+
+
+class FileParser:
+    """Parses the files of one load. `files` are its results by name, and `former` those of the last load."""
+
+    def __init__(self, former: Mapping[str, ParsedFile] | None = None) -> None:
+        self.files: dict[str, ParsedFile] = {}
+        self._former = former or {}
+
+    def parse(self, texts: Iterable[tuple[str, str]], budget: Budget) -> list[ParsedFile]:
+        """Return the result for each (file, text), with its errors inside; LimitError past the limits."""
+        results, unchecked = [], []
+        for name, text in texts:
+            parsed = self.files.get(name) or self._former.get(name)
+            if parsed is not None and parsed.text == text:
+                budget.spend(parsed.size.values, parsed.size.entries, name)
+            else:
+                parsed = ParsedFile(name, text)
+                unchecked.append((parsed, _split(parsed, budget)))
+            results.append(parsed)
+        # Models are made only now, so that input past the limit takes little memory.
+        room = _MAX_ERRORS
+        for parsed, new_documents in unchecked:
+            self._check(parsed, new_documents, room)
+            room -= len(parsed.content.errors)
+            new_documents.clear()
+        self.files.update((parsed.name, parsed) for parsed in results)
+        return results
+
+    def _check(self, parsed: ParsedFile, new_documents: Iterable[Document], room: int) -> None:
+        """Fill in the content of a file. Checking stops when there is no `room` for more errors."""
+        former = self._former.get(parsed.name) or ParsedFile(parsed.name, "")
+        former_endpoints = {endpoint.key: endpoint for endpoint in former.content.endpoints}
+        for document in new_documents:
+            if room < 0:
+                parsed.content.errors.append(
+                    document.problem((), "too many errors: later documents were not checked")
+                )
+                break
+            fingerprint = blake2b(ascii((document.value, document.node)).encode(), digest_size=16).digest()
+            content = former.parts.get(fingerprint) or _content_of(document, former_endpoints)
+            parsed.parts[fingerprint] = content
+            room -= len(content.errors)
+        parsed.content = Content.joined([*parsed.parts.values(), parsed.content])
+
+
+def _split(parsed: ParsedFile, budget: Budget) -> list[Document]:
+    """Return the documents of a file, and note its size and its syntax errors."""
+    values, entries = budget.values, budget.entries
+    try:
+        return parse(parsed.text, parsed.name, budget)
+    except LimitError:
+        raise
+    except DocumentError as error:
+        parsed.content.errors += error.problems
+        return []
+    finally:
+        parsed.size = Budget(budget.values - values, budget.entries - entries)
+
+
+def _content_of(document: Document, former_endpoints: Mapping[str, Endpoint]) -> Content:
+    content = Content()
+    try:
+        objects = documents.read(document, content.notes, content.warnings)
+    except DocumentError as error:
+        content.errors = error.problems
+        return content
+    for source in objects:
+        if isinstance(source.model, documents.EndpointDocument):
+            endpoint = endpoint_of(source.model, document.file)
+            former = former_endpoints.get(endpoint.key, endpoint)
+            unchanged = _endpoint_values(former) == _endpoint_values(endpoint)
+            content.endpoints.append(former if unchanged else endpoint)
+        else:
+            content.titles.append(source.title)
+    for part in flat(document):
+        match part.value:
+            case {"kind": kind, "metadata": {"name": name} as metadata} if kind in documents.DYNDNS_KINDS:
+                content.dyndns_titles.append(f"{kind} {metadata.get('namespace') or 'default'}/{name}")
+    content.statements, notes = statements(objects)
+    content.notes += notes
+    return content
+
+
+def endpoint_of(model: documents.EndpointDocument, file: str, source: str = "files") -> Endpoint:
+    """Return the endpoint of a checked document."""
+    labels = dict(model.metadata.labels or {}) | ({HOST_LABEL: ""} if model.is_host else {})
+    return Endpoint(
+        model.namespace,
+        model.metadata.name,
+        labels,
+        prefixes=tuple(model.spec.addresses or ()),
+        deny=model.spec.deny_reply,
+        macs=tuple(model.spec.macs or ()),
+        file=file,
+        source=source,
+    )
