@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypeAlias
@@ -23,6 +24,8 @@ Json: TypeAlias = dict[str, Any]
 
 TIMEOUT: Final = 30.0  # seconds for a request
 CONNECT_TIMEOUT: Final = 5.0
+KEEPALIVE: Final = 5  # quiet seconds until TCP asks whether the server is still there
+DEAD_AFTER: Final = 10  # seconds without any acknowledgement that end a connection
 MAX_BODY: Final = 16 << 20  # bytes of a response or an event; etcd stores 1.5 MB, which JSON may make 9
 MAX_DEPTH: Final = 64
 
@@ -59,7 +62,7 @@ class Client:
         self.credentials = credentials
 
     async def __aenter__(self) -> Self:
-        connector = aiohttp.TCPConnector(ssl=self.credentials.tls, limit=0)
+        connector = aiohttp.TCPConnector(ssl=self.credentials.tls, limit=0, socket_factory=_probing_socket)
         headers = {"User-Agent": f"dnsproxy/{__version__}"}
         self._session = aiohttp.ClientSession(connector=connector, headers=headers)
         return self
@@ -120,6 +123,17 @@ class Client:
         except (aiohttp.ClientError, OSError) as error:
             reason = getattr(error, "strerror", None) or str(error) or "timeout"
             raise ApiError(f"no answer from the API server {server}: {reason}") from None
+
+
+def _probing_socket(address: aiohttp.AddrInfoType) -> socket.socket:
+    """Return a socket that notices a lost server. A watch only reads, so nothing else would."""
+    family, kind, protocol, _, _ = address
+    sock = socket.socket(family, kind, protocol)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_AFTER * 1000)
+    return sock
 
 
 async def _body(response: aiohttp.ClientResponse) -> bytes:

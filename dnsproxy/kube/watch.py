@@ -3,7 +3,8 @@
     list      in pages. Only a whole list replaces what is known, and so shows what was deleted meanwhile
     watch     from the list's version on, with bookmarks; opened again when it ends or falls silent
     410       the server has forgotten that version: list again
-    404       an optional resource, such as a CRD that is not installed, is an empty list, and is asked again
+    404       an optional resource, such as a CRD that is not installed, is an empty list, and is asked again.
+              The server's discovery has to confirm it, since a proxy in front of it can answer 404 too
     else      what is known stays. The next try comes after a growing pause, or after Retry-After
 
 Each object is reduced to the fields that its user needs as it arrives. A change of other fields is no change.
@@ -46,7 +47,9 @@ class Watch(Generic[T]):
 
     `changed` is told the old and the new form of each object, with None for a missing one. It gets two Nones
     when `synced` (a whole list has arrived) or `error` changes. `fields` is a field selector. `silence` is in
-    seconds: the server sends a bookmark each minute.
+    seconds: the server sends a bookmark each minute. With `in_thread`, `reduce` may take long.
+
+    An object that `reduce` fails on keeps its last form, and its key is in `unreadable`.
     """
 
     resource: Resource
@@ -56,9 +59,12 @@ class Watch(Generic[T]):
     fields: str = ""
     page: int = 250
     silence: float = 90.0
+    in_thread: bool = False
+    unreadable: set[str] = field(default_factory=set, init=False)
     objects: dict[str, T] = field(default_factory=dict, init=False)
     synced: bool = field(default=False, init=False)
     error: str = field(default="", init=False)
+    _missing: bool = field(default=False, init=False)  # the server has confirmed that it lacks the resource
     _version: str = field(default="", init=False)
 
     async def run(self, client: Client) -> None:
@@ -67,12 +73,12 @@ class Watch(Generic[T]):
         while True:
             started, retry_after = clock(), 0.0
             try:
-                if not self._version:
-                    await self._list(client)
-                await self._watch(client)
+                await self._follow(client)
             except ApiError as error:
                 retry_after = min(error.retry_after, 60)
                 self._failed(error)
+            except (LookupError, TypeError, AttributeError) as error:
+                self._set_error(f"unexpected answer from the API server: {error!r}")
             pause = FIRST_PAUSE if clock() - started > LONGEST_PAUSE else min(1.5 * pause, LONGEST_PAUSE)
             await asyncio.sleep(max(retry_after, random.uniform(pause / 2, pause)))
 
@@ -80,12 +86,42 @@ class Watch(Generic[T]):
         """Forget everything, after `run` was cancelled."""
         self._replace({})
         self._version, self.synced, self.error = "", False, ""
+        self.unreadable.clear()
+
+    async def _follow(self, client: Client) -> None:
+        try:
+            if not self._version:
+                await self._list(client)
+                self._missing = False
+            await self._watch(client)
+        except ApiError as error:
+            if error.status != HTTPStatus.NOT_FOUND or not self.resource.optional:
+                raise
+            if not self._missing and await _is_served(client, self.resource):
+                raise
+            self._version, self._missing = "", True
+            self.unreadable.clear()
+            self._replace({})
+
+    async def _reduced(self, item: Json) -> T | None:
+        key = key_of(item)
+        try:
+            reduced = await asyncio.to_thread(self.reduce, item) if self.in_thread else self.reduce(item)
+        except Exception:  # one object must not hide the changes of all others
+            if key not in self.unreadable:
+                log.exception("an object cannot be read", resource=self.resource.plural, name=key)
+            self._set_unreadable(self.unreadable | {key})
+            return self.objects.get(key)
+        self._set_unreadable(self.unreadable - {key})
+        return reduced
+
+    def _set_unreadable(self, keys: set[str]) -> None:
+        if keys != self.unreadable:
+            self.unreadable = keys
+            self.changed(None, None)
 
     def _failed(self, error: ApiError) -> None:
-        if error.status == HTTPStatus.NOT_FOUND and self.resource.optional:
-            self._version = ""
-            self._replace({})
-        elif error.status == HTTPStatus.GONE or "Too large resource version" in str(error):
+        if error.status == HTTPStatus.GONE or "Too large resource version" in str(error):
             self._version = ""  # the second: etcd was restored from a backup
         elif error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and self.page > 1:
             self.page = max(1, self.page // 4)
@@ -95,16 +131,19 @@ class Watch(Generic[T]):
     async def _list(self, client: Client) -> None:
         query = {"fieldSelector": self.fields, "limit": str(self.page)}
         listed: dict[str, T] = {}
+        deleted = set(self.unreadable)
         while True:
             page = await client.request("GET", self.resource.path(self.namespace), query=query)
             for item in page["items"] or ():
-                if (reduced := self.reduce(item)) is not None:
+                deleted.discard(key_of(item))
+                if (reduced := await self._reduced(item)) is not None:
                     listed[key_of(item)] = reduced
                 await asyncio.sleep(0)  # DNS goes on
             query["continue"] = page["metadata"].get("continue", "")
             if not query["continue"]:
                 break
         self._version = page["metadata"]["resourceVersion"]
+        self._set_unreadable(self.unreadable - deleted)
         self._replace(listed)
 
     async def _watch(self, client: Client) -> None:
@@ -124,8 +163,11 @@ class Watch(Generic[T]):
                     raise ApiError(
                         f"the API server ended a watch: {item.get('message')}", item.get("code", 0)
                     )
-                if kind != "BOOKMARK":
-                    self._put(key_of(item), None if kind == "DELETED" else self.reduce(item))
+                if kind == "DELETED":
+                    self._set_unreadable(self.unreadable - {key_of(item)})
+                    self._put(key_of(item), None)
+                elif kind != "BOOKMARK":
+                    self._put(key_of(item), await self._reduced(item))
                 self._version = item["metadata"]["resourceVersion"]
 
     def _replace(self, listed: dict[str, T]) -> None:
@@ -155,3 +197,14 @@ class Watch(Generic[T]):
             log.info("a watch works again", resource=self.resource.plural)
         self.error = error
         self.changed(None, None)
+
+
+async def _is_served(client: Client, resource: Resource) -> bool:
+    """Ask the server's discovery for a resource. Only a list without it says no; an error is raised."""
+    if "/" in resource.api_version:
+        groups = (await client.request("GET", "/apis"))["groups"]
+        versions = {version["groupVersion"] for group in groups for version in group["versions"]}
+        if resource.api_version not in versions:
+            return False
+    served = await client.request("GET", resource.path().removesuffix(f"/{resource.plural}"))
+    return any(entry["name"] == resource.plural for entry in served["resources"])
