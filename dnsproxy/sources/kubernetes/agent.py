@@ -5,7 +5,7 @@
     node.py     links   ──┴─> pods as endpoints                                   ─┘
 
 Events only mark what has changed. One task works out a contribution from that, and publishes it. It publishes
-nothing until all lists that the result depends on have arrived.
+nothing until the lists that are always needed have arrived. interim.py covers the wait for the others.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from dnsproxy.rules.documents import MAX_ENDPOINT_NAME
 from dnsproxy.rules.endpoints import HOST_KEY, Endpoint, ManagedInterface
 from dnsproxy.sources.kubernetes import node, snapshot
 from dnsproxy.sources.kubernetes.cluster import Cluster
+from dnsproxy.sources.kubernetes.interim import Assignment, while_waiting
 from dnsproxy.sources.kubernetes.node import LocalPods, Placed, Survey
 from dnsproxy.sources.kubernetes.objects import Pod, packed
 from dnsproxy.sources.kubernetes.peers import Groups, Resolver
@@ -39,7 +40,7 @@ from dnsproxy.util.waiting import first
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from dnsproxy.config import KubernetesSection
     from dnsproxy.kube.credentials import Credentials
@@ -77,6 +78,7 @@ class NodeAgent:
         self._named: set[Group] = set()
         self._draft = Contribution()  # without the peers
         self._last: Contribution | None = None  # the one in force
+        self._in_force = Assignment()  # that of `_last`
         self._due = {"node", "policies", "selection"}  # what has to be read or worked out again
         self._wake, self._urgent = asyncio.Event(), asyncio.Event()
 
@@ -85,6 +87,7 @@ class NodeAgent:
         if stored := memo.get(memo_key(SOURCE)):
             self._last = snapshot.load(stored, self._policies, self._local)
             self._draft = self._last or self._draft
+            self._in_force = Assignment(self._draft.endpoints, list(self._policies))
         return self._last
 
     def observe(self, seen: Seen) -> None:
@@ -160,8 +163,11 @@ class NodeAgent:
             log.error("no pod can be found", error=errors[-1])
         elif cluster.synced:
             await self._update_draft()
-            if cluster.demand(self._resolver.watches()):
+            # At the very first start, all pods would count as new, and the running ones would be cut off.
+            if cluster.demand(self._resolver.watches()) or self._last is not None:
                 self._last = self._with_peers()
+                self._in_force = Assignment(self._last.endpoints, self._selecting)
+                await snapshot.prepare(self._last.peers)
         if self._last is None:
             return None
         return replace(
@@ -194,8 +200,7 @@ class NodeAgent:
             elif texts[uid] == policy.latest:
                 del texts[uid]
         for text in texts.values():
-            self._policies.put(text)
-            await asyncio.sleep(0)  # DNS goes on
+            await self._policies.put_aside(text)
 
     def _select(self, placed: list[Placed]) -> None:
         """Make the endpoints, and choose their policies. A pod's are in force before it has an address."""
@@ -214,19 +219,15 @@ class NodeAgent:
                     endpoint.links,
                 )
                 pods[former if same else endpoint], self._pods[endpoint.key] = entry, entry.pod
-        selecting = self._policies.selecting(pods)
+        assignment = self._enforceable(Assignment(list(pods), self._policies.selecting(pods)), placed)
+        selecting = list(assignment.policies)
         statements = self._draft.policies
         if selecting != self._selecting or not selecting:
             statements = tuple(statement for policy in selecting for statement in policy.statements)
         self._selecting = selecting
-        filled, self._named = groups_of(statements)
-        filled.update(self._resolver.undecided(self._named))
-        self._resolver.use(
-            filled, self._survey.addresses, (address for entry in placed for address in entry.links)
-        )
         known_gaps = self._draft.gaps
         self._draft = Contribution(
-            tuple(endpoint for endpoint in pods if endpoint.prefixes),
+            tuple(endpoint for endpoint in assignment.pods if endpoint.prefixes),
             statements,
             interfaces=tuple(self._interfaces()),
             restricts=self._policies.restrict(),
@@ -245,6 +246,27 @@ class NodeAgent:
             if gap not in known_gaps:
                 log.warning("not enforcing", reason=gap)
 
+    def _enforceable(self, wanted: Assignment, placed: list[Placed]) -> Assignment:
+        """Ask for the peers of the wanted policies, and return what can be enforced with those at hand."""
+        self._use_groups(wanted.policies, placed)
+        unlisted = self._resolver.unlisted()
+        if not unlisted:
+            return wanted
+        waiting = {policy for policy in wanted.policies if unlisted & self._groups_of([policy])[0]}
+        interim = while_waiting(wanted, self._in_force, waiting)
+        self._use_groups([*waiting, *interim.policies], placed)
+        return interim
+
+    def _groups_of(self, policies: Iterable[Policy]) -> tuple[set[Group], set[Group]]:
+        """Return the groups whose members some policies need, and all that they name."""
+        filled, named = groups_of(statement for policy in policies for statement in policy.statements)
+        return filled.union(self._resolver.undecided(named)), named
+
+    def _use_groups(self, policies: Iterable[Policy], placed: list[Placed]) -> None:
+        filled, self._named = self._groups_of(policies)
+        addresses = (address for entry in placed for address in entry.links)
+        self._resolver.use(filled, self._survey.addresses, addresses)
+
     def _endpoint(self, placed: Placed) -> Endpoint:
         pod, name = placed.pod, placed.pod.name
         # A name becomes part of the names of sets. And an ending pod may have the name of its successor.
@@ -262,11 +284,12 @@ class NodeAgent:
             yield ManagedInterface(name, hold=self._settings.unknown == "hold", between_ports=True, via=via)
 
     def _with_peers(self) -> Contribution:
-        if self._resolver.find_dns(self._named):  # verdicts depend on it, so they have to be made anew
+        unlisted = self._resolver.unlisted()
+        if self._resolver.find_dns(self._named - unlisted):  # verdicts depend on it, so they are made anew
             self._draft = replace(self._draft, policies=tuple(map(replace, self._draft.policies)))
         servers = {address for service in self.cluster.dns_services() for address in service.addresses}
         servers.update(self._survey.local_dns, packed(self._settings.dns))
-        whole = replace(self._draft, peers=self._resolver.resolve(), dns_servers=frozenset(servers))
+        whole = replace(self._draft, peers=self._resolver.resolve(unlisted), dns_servers=frozenset(servers))
         return replace(whole, snapshot=partial(snapshot.dump, whole, self._selecting, self._local))
 
 

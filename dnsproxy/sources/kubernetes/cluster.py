@@ -53,6 +53,7 @@ class Cluster:
         self.api_servers = self._watch(SLICES, objects.backends, "default", "metadata.name=kubernetes")
         self.cidr_groups = self._watch(CIDR_GROUPS, objects.cidr_group)
         self.policies = [self._watch(resource, objects.policy) for resource in POLICIES]
+        self.cidr_groups.in_thread = True  # one object can have 100,000 networks
         self._permanent = [watch for watch in self._watches if watch not in (self.pods, self.backends)]
         self._demanded: dict[
             Watch[Any], tuple[asyncio.Task[None], float]
@@ -93,7 +94,10 @@ class Cluster:
 
     def errors(self) -> list[str]:
         """Return why watches fail, each reason once."""
-        return list(dict.fromkeys(watch.error for watch in self._watches if watch.error))
+        errors = [watch.error for watch in self._watches if watch.error]
+        for watch in self._watches:
+            errors += [f"cannot read {watch.resource.plural} {key}" for key in sorted(watch.unreadable)[:5]]
+        return list(dict.fromkeys(errors))
 
     def labels(self, namespace: str, own: Mapping[str, str]) -> dict[str, str]:
         """Return the labels of a pod with those that Cilium adds for its namespace and its cluster."""

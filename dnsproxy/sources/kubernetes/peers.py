@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from ipaddress import collapse_addresses, ip_address
+from threading import Lock
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -44,9 +45,14 @@ class Groups:
     def __init__(self) -> None:
         self._groups: WeakValueDictionary[Selection, Group] = WeakValueDictionary()
         self.selections: WeakKeyDictionary[Group, Selection] = WeakKeyDictionary()
+        self._lock = Lock()  # large policies are read in a thread
 
     def of(self, selection: Selection) -> Group:
         """Return the group of a selection."""
+        with self._lock:
+            return self._find_or_make(selection)
+
+    def _find_or_make(self, selection: Selection) -> Group:
         if (group := self._groups.get(selection)) is None:
             group = self._groups[selection] = Group(group_name(selection), str(selection))
             self.selections[group] = selection
@@ -94,6 +100,14 @@ class Resolver:
     def watches(self) -> set[Watch[Any]]:
         """Return the watches that the groups in use read."""
         return {watch for selection in self._used.values() for watch in self._reads(selection)}
+
+    def unlisted(self) -> set[Group]:
+        """Return the groups in use for which a list has not arrived. They keep the members that they have."""
+        return {
+            group
+            for group, selection in self._used.items()
+            if not all(watch.synced for watch in self._reads(selection))
+        }
 
     def _reads(self, selection: Selection) -> tuple[Watch[Any], ...]:
         cluster = self._cluster
@@ -150,12 +164,12 @@ class Resolver:
         if self._stray_pods:
             self._stale.add(self._groups.of(Part.STRAYS))
 
-    def resolve(self) -> dict[Group, Members]:
-        """Bring the groups in use up to date, and return their members."""
-        for group in self._stale & self._used.keys():
+    def resolve(self, skip: Collection[Group] = ()) -> dict[Group, Members]:
+        """Bring the groups in use up to date, apart from those to `skip`, and return their members."""
+        for group in self._stale.intersection(self._used).difference(skip):
             if (members := frozenset(self._members(self._used[group]))) != group.members:
                 group.members = members
-        self._stale.clear()
+        self._stale.intersection_update(skip)
         for group in self._filled.difference(self._used):  # only now: they were in force until this result
             group.members = frozenset()
         self._filled = set(self._used)

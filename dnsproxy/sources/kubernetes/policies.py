@@ -5,11 +5,14 @@ A policy with an error keeps its last good version. Without one, it closes the p
 
 from __future__ import annotations
 
+import asyncio
 import json
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import TYPE_CHECKING, Final
+
+import structlog
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules import documents
@@ -30,11 +33,13 @@ if TYPE_CHECKING:
     from dnsproxy.sources.kubernetes.peers import Groups
 
 SOURCE: Final = "kubernetes"
-MAX_SIZE: Final = 256 << 10  # bytes of a policy as JSON: some 5,000 names
-MAX_PAIRS: Final = 1_000  # of a peer and a port; each takes rules in the chain of every selected pod
+MAX_SIZE: Final = 4 << 10  # bytes of JSON that are read on the event loop; larger policies get a thread
+MAX_PAIRS: Final = 1_000  # of a selector and a port; each takes rules in the chain of every selected pod
 MAX_PORTS: Final = 2_048  # that the rules of a policy open for names; each takes an element for each address
 
 _HOST: Final = built_in_host()
+
+log = structlog.get_logger("dnsproxy")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -46,6 +51,11 @@ class Policy:
     statements: tuple[Statement, ...]
     errors: tuple[Problem, ...] = ()
     notes: tuple[Problem, ...] = ()
+
+    def selects(self, pod: Endpoint) -> bool:
+        """Tell whether one of its statements applies to a pod."""
+        labels = labels_of(pod)
+        return any(statement.selects(pod, labels, _HOST) for statement in self.statements)
 
     @property
     def consequence(self) -> str:
@@ -72,11 +82,22 @@ class Policies:
 
     def put(self, text: PolicyText) -> Policy:
         """Read a new policy, or a new version."""
+        return self._enter(self._read(text))
+
+    async def put_aside(self, text: PolicyText) -> None:
+        """Do what `put` does, and let the event loop go on."""
+        if len(text.text) > MAX_SIZE:
+            self._enter(await asyncio.to_thread(self._read, text))
+        else:
+            self.put(text)
+            await asyncio.sleep(0)
+
+    def _enter(self, policy: Policy) -> Policy:
+        text = policy.latest
         policies = self._policies.setdefault(text.reference.namespace, {})
         former = policies.get(text.reference.uid)
         if former is not None and former.latest == text:
             return former
-        policy = self._read(text)
         if policy.errors and former is not None and not (former.errors and former.in_force is former.latest):
             policy = replace(former, latest=text, errors=policy.errors)
         policies[text.reference.uid] = policy
@@ -114,6 +135,10 @@ class Policies:
             found, notes = self._statements(document)
         except DocumentError as error:
             return Policy(text, text, tuple(_closing(document)), errors=tuple(error.problems[:10]))
+        except Exception as error:  # a fault of ours must not stop the policies of others either
+            log.exception("a policy cannot be read", policy=title)
+            problem = document.problem((), f"cannot be read: {error!r}")
+            return Policy(text, text, tuple(_closing(document)), errors=(problem,))
         return Policy(
             text,
             text,
@@ -124,7 +149,6 @@ class Policies:
     def _statements(self, document: Document) -> tuple[list[Statement], list[Problem]]:
         for rule in _rules(document.value):
             _prepare(rule)
-        _limit(document, len(json.dumps(document.value)), MAX_SIZE, "bytes")
         (source,) = documents.read(document)
         _limit(document, _ports_for_names(source.model), MAX_PORTS, "ports for names")
         try:
@@ -136,9 +160,9 @@ class Policies:
             for statement in found
             for access in statement.opened + statement.denials
             for ports in (access.ports[:1] if access.every_port else access.ports)
-            for peer in access.peers.groups or (access.ports,)  # networks with the same ports share a set
+            for peer in access.peers.groups
         }
-        _limit(document, len(accesses), MAX_PAIRS, "pairs of a peer and a port")
+        _limit(document, len(accesses), MAX_PAIRS, "pairs of a selector and a port")
         return found, notes
 
 
@@ -197,7 +221,7 @@ def _closing(document: Document) -> Iterator[Statement]:
         if "nodeSelector" in rule or not (default_deny or rule.get("egressDeny")):
             continue
         selector = Selector()
-        with suppress(DocumentError):
+        with suppress(Exception):  # the selector may be the very part that could not be read
             selector = check(Document("", rule.get("endpointSelector")), Selector)
         terms = tuple(
             term for term in selector.requirements() if not (namespace and term.key.endswith(NAMESPACE_LABEL))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakKeyDictionary
 
 import structlog
+from pydantic import BaseModel
 
 from dnsproxy.kube.events import Reference
 from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
@@ -23,7 +26,28 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 
+# Each new pod makes a snapshot, and must not pay for writing out a long list of networks again.
+_NETWORK_TEXTS: WeakKeyDictionary[Group, tuple[Members, list[list[str]]]] = WeakKeyDictionary()
+
 log = structlog.get_logger("dnsproxy")
+
+
+class _Layout(BaseModel):
+    """The types in a snapshot. A wrong one would otherwise fail only when the rules are written."""
+
+    pods: list[tuple[str, str, dict[str, str], list[str], list[int]]]
+    bound: dict[str, tuple[int, list[int]]]
+    policies: list[tuple[tuple[str, str, str, str, str], int, str]]
+    interfaces: list[tuple[str, bool, bool, list[str]]]
+    gaps: list[str]
+
+
+async def prepare(peers: Mapping[Group, Members]) -> None:
+    """Write out changed lists of networks in a thread, so that `dump` is quick."""
+    for group, members in peers.items():
+        known, _ = _NETWORK_TEXTS.get(group, (None, []))
+        if group.kind is Kind.NETWORKS and known is not members:
+            await asyncio.to_thread(_dumped, group, members)
 
 
 def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods) -> bytes:
@@ -59,6 +83,7 @@ def load(text: bytes, policies: Policies, pods: LocalPods) -> Contribution | Non
             "the stored pods and policies are dropped: their format is unknown", version=stored["version"]
         )
         return None
+    _Layout.model_validate_json(text, strict=True)
     if stored["boot"] != times.boot():  # no pod outlives a reboot, and links are numbered anew
         stored |= {"pods": [], "bound": {}, "gaps": []}
     pods.bound = stored["bound"]
@@ -106,7 +131,11 @@ def _policy_row(policy: PolicyText) -> tuple[object, ...]:
 
 def _dumped(group: Group, members: Members) -> list[Any]:
     if group.kind is Kind.NETWORKS:
-        return [list(map(str, (network, *without))) for network, without in members]
+        known, texts = _NETWORK_TEXTS.get(group, (None, []))
+        if known is not members:
+            texts = [list(map(str, (network, *without))) for network, without in members]
+            _NETWORK_TEXTS[group] = members, texts
+        return texts
     return [member.hex() for member in members]
 
 

@@ -57,3 +57,17 @@ def test_a_pod_lasts_until_it_has_finished_or_its_link_is_gone():
 )
 def test_ways_around_the_firewall_are_named(pod, survey, reason):
     assert reason in LocalPods().place([pod], survey)[0].bypass
+
+
+def test_the_annotation_of_a_mirror_pod_gives_no_pod_the_sandbox_of_another():
+    impostor = Pod("other", "impostor", "3-3", NEW.uid, {}, created="3")
+    assert links(LocalPods(), [NEW, impostor], [SECOND], [NOTED]) == {"new": SECOND}
+
+
+def test_a_static_pod_is_found_by_the_uid_that_the_kubelet_gave_it():
+    static = NEW._replace(sandbox_uid="0123abcd")
+    assert links(LocalPods(), [static], [SECOND], [NOTED._replace(uid="0123abcd")]) == {"new": SECOND}
+
+
+def test_of_two_pods_with_one_address_in_the_api_the_newer_has_it():
+    assert links(LocalPods(), [OLD, NEW._replace(addresses=(ADDRESS,))], [SECOND]) == {"new": SECOND}

@@ -205,12 +205,11 @@ BROKEN = {
     "egres": ("egres: [{toEntities: [world]}]",),
     "unknown key": ("egress: [{toEntities: [world], toPort: []}]",),
     "remove `set`": ("allow: [8.8.8.8, {name: a.example, set: '4#inet#filter#admins'}]", "EgressPolicy"),
-    "bytes": (f"allow: {[f'{number:060}.example' for number in range(5000)]}", "EgressPolicy"),
     "ports for names": (
         f"allow: {[f'a.example:{port}-{port + 255}' for port in range(1, 9)]}",
         "EgressPolicy",
     ),
-    "pairs": (f"allow: {[f'8.8.8.8:{port}' for port in range(1, 999)]}", "EgressPolicy"),
+    "pairs": (f"egress: [{{toEndpoints: {[{'matchLabels': {'app': f'a{n}'}} for n in range(1001)]}}}]",),
     "required": ("egress: [{toServices: [{k8sService: {}}]}]",),
 }
 

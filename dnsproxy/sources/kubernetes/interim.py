@@ -1,0 +1,50 @@
+"""What is in force while some policies wait for a list of their peers, such as that of all pods.
+
+Such a policy cannot be enforced yet: its denials would be empty, and so would its permissions. A running pod
+that it selects keeps the policies that it had, and a new one stays unknown. Other pods notice nothing.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.sources.kubernetes.policies import Policy
+
+
+class Assignment(NamedTuple):
+    """The pods of this node, and the policies that select them."""
+
+    pods: Sequence[Endpoint] = ()
+    policies: Sequence[Policy] = ()
+
+
+def while_waiting(wanted: Assignment, in_force: Assignment, waiting: Collection[Policy]) -> Assignment:
+    """Return as much of `wanted` as can be enforced without the policies that are `waiting`."""
+    ready = [policy for policy in wanted.policies if policy not in waiting]
+    running = {_identity(pod): pod for pod in in_force.pods}
+    pods, newcomers = [], []
+    kept: dict[Policy, None] = {}
+    for pod in wanted.pods:
+        former = running.get(_identity(pod))
+        if former is None:
+            newcomers.append(pod)
+        elif any(policy.selects(pod) for policy in waiting):
+            # Its old labels and deleted policies stay too. Without them it could be free for a while.
+            pods.append(former)
+            current = {policy.latest.reference for policy in ready if policy.selects(former)}
+            for policy in in_force.policies:
+                if policy.latest.reference not in current and policy.selects(former):
+                    kept[policy] = None
+        else:
+            pods.append(pod)
+    pods += [pod for pod in newcomers if not any(policy.selects(pod) for policy in (*waiting, *kept))]
+    return Assignment(pods, [*kept, *ready])
+
+
+def _identity(pod: Endpoint) -> tuple[object, ...]:
+    """Return what tells pods apart. A successor can have the same name and address, but not the link."""
+    return pod.key, pod.prefixes, pod.links

@@ -1,0 +1,136 @@
+"""The agent of a node, with an API server in memory: what one policy may do to the pods of others."""
+
+import asyncio
+from contextlib import asynccontextmanager, nullcontext
+
+import pytest
+from fake_cluster import FakeClient, background
+from patience import soon
+
+from dnsproxy.config import KubernetesSection
+from dnsproxy.kube.client import Resource
+from dnsproxy.linux.veths import Veth
+from dnsproxy.rules.compiled import Destination, Flow, decide
+from dnsproxy.rules.endpoints import EndpointTable, built_in_host
+from dnsproxy.rules.policy import Policy
+from dnsproxy.sources.kubernetes import agent, node, reader
+from dnsproxy.sources.kubernetes.cluster import PODS, POLICIES
+from dnsproxy.wire.addresses import from_text
+
+DB, OUTSIDE = "10.244.1.2", "192.0.2.1"
+TO_DB = [{"toEndpoints": [{"matchLabels": {"app": "db"}}]}]
+
+
+class World:
+    def __init__(self):
+        self.api, self.links, self.last = FakeClient(), [], None
+        self.all_pods = self.api.slow[PODS.path()] = asyncio.Event()
+        self.api.put(Resource("v1", "nodes"), "n1", spec={"podCIDRs": ["10.244.1.0/24"]})
+        for name in ("shop", "other"):
+            self.api.put(Resource("v1", "namespaces"), name)
+        self.pod("shop/db")
+
+    def pod(self, key):
+        number = len(self.links) + 2
+        address = f"10.244.1.{number}"
+        self.links.append(Veth(number, f"veth{number}", frozenset([from_text(address)])))
+        labels = {"app": key.partition("/")[2]}
+        self.api.put(PODS, key, labels, spec={"containers": []}, status={"podIPs": [{"ip": address}]})
+
+    def policy(self, key, **rules):
+        spec = {"endpointSelector": {}, **rules}
+        self.api.put(POLICIES[0], key, apiVersion="cilium.io/v2", kind="CiliumNetworkPolicy", spec=spec)
+
+    @asynccontextmanager
+    async def running(self):
+        source = agent.NodeAgent(KubernetesSection(node="n1", cni_cache=None), None)
+        source.restore({"source/kubernetes": self.last.snapshot()} if self.last else {})
+        self.published = asyncio.Queue()
+        async with background(source.run(self.published.put)):
+            yield
+
+    async def until(self, condition):
+        while self.last is None or not condition():
+            self.last = await soon(self.published.get())
+
+    def reached_by(self, key):
+        """Return which of two addresses a pod may connect to; None while it is unknown."""
+        table = EndpointTable(self.last.endpoints, built_in_host())
+        if (pod := table.named(key)) is None:
+            return None
+        rules = Policy(self.last.policies, table, "default").connections(pod)
+        return [
+            ip for ip in (DB, OUTSIDE) if decide(rules, Flow(Destination(from_text(ip), (6, 80)))).allowed
+        ]
+
+    async def bystander_starts(self):
+        self.pod("other/bystander")
+        await self.until(lambda: self.reached_by("other/bystander") == [DB, OUTSIDE])
+
+
+@pytest.fixture
+def world(monkeypatch):
+    made = World()
+    monkeypatch.setattr(agent, "Client", lambda _: nullcontext(made.api))
+    monkeypatch.setattr(node, "survey", lambda _: node.Survey(list(made.links)))
+    return made
+
+
+async def test_only_the_pods_that_need_a_list_wait_for_it(world):
+    async with world.running():
+        await world.until(lambda: world.reached_by("shop/db"))
+        world.policy("shop/p", egress=TO_DB)
+        await world.until(lambda: world.last.restricts)
+        world.pod("shop/new")
+        await world.bystander_starts()
+        assert (world.reached_by("shop/db"), world.reached_by("shop/new")) == ([DB, OUTSIDE], None)
+        world.all_pods.set()
+        await world.until(lambda: world.reached_by("shop/new") is not None)
+        assert world.reached_by("shop/db") == world.reached_by("shop/new") == [DB]
+
+
+@pytest.mark.parametrize("successor", ["shop/old", "shop/renamed"])
+async def test_a_pod_keeps_its_last_policy_while_the_next_one_waits(world, successor):
+    world.policy("shop/old", egress=[{"toCIDR": [OUTSIDE]}])
+    async with world.running():
+        await world.until(lambda: world.reached_by("shop/db"))
+        world.policy(successor, egress=TO_DB)
+        if successor != "shop/old":
+            world.api.delete(POLICIES[0], "shop/old")
+        world.policy("other/p", egress=[{}])
+        world.pod("other/closed")
+        await world.until(lambda: world.reached_by("other/closed") == [])
+        assert world.reached_by("shop/db") == [OUTSIDE]
+        world.all_pods.set()
+        await world.until(lambda: world.reached_by("shop/db") == [DB])
+
+
+async def test_restored_peers_hold_until_their_list_is_back(world):
+    world.policy("shop/p", egress=TO_DB)
+    world.all_pods.set()
+    async with world.running():
+        await world.until(lambda: world.reached_by("shop/db"))
+    world.all_pods.clear()
+    async with world.running():
+        await world.bystander_starts()
+        assert world.reached_by("shop/db") == [DB]
+
+
+async def test_a_long_block_list_denies_its_addresses_and_no_others(world):
+    blocked = [f"100.100.{number >> 7}.{number % 128 * 2}/32" for number in range(16_000)]
+    world.policy("shop/p", enableDefaultDeny={"egress": False}, egressDeny=[{"toCIDR": [*blocked, OUTSIDE]}])
+    async with world.running():
+        await world.until(lambda: world.last.policies)
+        assert (world.last.errors, world.reached_by("shop/db")) == ((), [DB])
+
+
+async def test_objects_that_raise_an_exception_fail_alone(world, monkeypatch):
+    monkeypatch.setattr(reader, "read", lambda *_: 1 / 0)
+    world.policy("shop/p", egress=TO_DB)
+    world.api.put(PODS, "shop/odd", spec={})
+    async with world.running():
+        await world.bystander_starts()
+        assert world.reached_by("shop/db") == []
+        pod_error, policy_error = map(str, world.last.errors)
+        assert "cannot read pods shop/odd" in pod_error
+        assert "ZeroDivisionError" in policy_error
