@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grants, Verdict
+from dnsproxy.util.stored import skipping_unreadable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -226,16 +227,21 @@ class Seen:
         """Take over the rows of the last process, before the first query."""
         for key in filter(self.has, memo):
             memory = self._memories[key.removeprefix(MEMO)] = Memory(self._entries)
-            names, connections = json.loads(memo[key])
-            for text, first, last, times, audited, reason, rule in names:
-                name, found = _octets(text), None if rule is None else Rule(**rule, cnames=False)
-                verdict = Verdict(False, found, reason, Grants(), cnames=False, audited=audited)
-                seen = _at(first, offset, now), _at(last, offset, now)
-                memory.names.older[name] = SeenName(name, *seen, times, verdict)
-            for address, protocol, port, first, last, times, audited, holders in connections:
-                target, known = (bytes.fromhex(address), protocol, port), tuple(map(_octets, holders))
-                seen = _at(first, offset, now), _at(last, offset, now)
-                memory.connections.older[target] = SeenConnection(*target, *seen, times, audited, known)
+            with skipping_unreadable(key):
+                _read_row(memo[key], memory, offset, now)
+
+
+def _read_row(row: bytes, memory: Memory, offset: float, now: float) -> None:
+    names, connections = json.loads(row)
+    for text, first, last, times, audited, reason, rule in names:
+        name, found = _octets(text), None if rule is None else Rule(**rule, cnames=False)
+        verdict = Verdict(False, found, reason, Grants(), cnames=False, audited=audited)
+        seen = _at(first, offset, now), _at(last, offset, now)
+        memory.names.older[name] = SeenName(name, *seen, times, verdict)
+    for address, protocol, port, first, last, times, audited, holders in connections:
+        target, known = (bytes.fromhex(address), protocol, port), tuple(map(_octets, holders))
+        seen = _at(first, offset, now), _at(last, offset, now)
+        memory.connections.older[target] = SeenConnection(*target, *seen, times, audited, known)
 
 
 def _row(names: Iterable[SeenName], connections: Iterable[SeenConnection], offset: float) -> bytes:

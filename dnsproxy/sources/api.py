@@ -18,6 +18,7 @@ from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
 from dnsproxy.rules.parsing import endpoint_of
 from dnsproxy.sources.source import Contribution, Publish
+from dnsproxy.util.stored import skipping_unreadable
 from dnsproxy.util.yamldoc import Document, check
 
 if TYPE_CHECKING:
@@ -57,9 +58,12 @@ class AddedEndpoints:
     def restore(self, memo: Mapping[str, bytes]) -> None:
         """Take over the endpoints of the last process. `run` removes those whose time is over."""
         self._added = {}  # another instance may have removed some since the last time
-        for text, until in (json.loads(row) for key, row in memo.items() if key.startswith(MEMO)):
-            endpoint = _read(json.loads(text))
-            self._added[endpoint.key] = Added(endpoint, text, until or inf)
+        for key, row in memo.items():
+            if key.startswith(MEMO):
+                with skipping_unreadable(key):
+                    text, until = json.loads(row)
+                    endpoint = _read(json.loads(text))
+                    self._added[endpoint.key] = Added(endpoint, text, float(until or inf))
 
     def current(self) -> tuple[Endpoint, ...]:
         """Return the endpoints whose time is not over."""

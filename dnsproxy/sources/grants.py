@@ -21,6 +21,7 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import structlog
+from pydantic import TypeAdapter
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.proxy.events import GrantEvent
@@ -28,6 +29,7 @@ from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grant
 from dnsproxy.util import times
+from dnsproxy.util.stored import skipping_unreadable
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
@@ -102,14 +104,24 @@ class TimedGrants:
 
     def restore(self, memo: Mapping[str, bytes]) -> None:
         """Take over the grants of the last process that are not over."""
-        boot, self._last, rows = json.loads(memo.get(MEMO, b'["", 0, []]'))
-        now, wall = self._clock(), self._wall()
         self._grants = {}  # another instance may have revoked some since the last time
-        for grant in map(TimedGrant._make, rows):
-            left = grant.over - wall if wall >= grant.made else 0.0
-            until = grant.until if boot and boot == self._boot else int(now + left)
-            if until > now:
-                self._grants[grant.number] = grant._replace(until=until)
+        if MEMO not in memo:
+            return
+        layout = TypeAdapter(TimedGrant)
+        with skipping_unreadable(MEMO):
+            boot, last, rows = json.loads(memo[MEMO])
+            self._last = int(last)
+            for row in rows:
+                with skipping_unreadable(MEMO):
+                    self._restore(layout.validate_python(row), boot)
+
+    def _restore(self, grant: TimedGrant, boot: str) -> None:
+        now, wall = self._clock(), self._wall()
+        left = grant.over - wall if wall >= grant.made else 0.0
+        until = grant.until if boot and boot == self._boot else int(now + left)
+        if until > now:
+            match_pattern(grant.name)  # an invalid name must fail here, where it fails alone
+            self._grants[grant.number] = grant._replace(until=until)
 
     def left(self, grant: TimedGrant) -> float:
         """Return the seconds until a grant is over."""

@@ -24,6 +24,7 @@ from dnsproxy.sources.grants import TimedGrants
 from dnsproxy.sources.source import Contribution, ServiceDirectory, memo_key
 from dnsproxy.sources.strangers import HeldQueries
 from dnsproxy.util import times
+from dnsproxy.util.stored import skipping_unreadable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -138,7 +139,10 @@ class Rulebook:
         for source in self.sources:
             if source.name in self._published:
                 continue
-            if (contribution := source.restore(memo)) is None:
+            contribution = None
+            with skipping_unreadable(memo_key(source.name)):
+                contribution = source.restore(memo)
+            if contribution is None:
                 self._awaited.add(source.name)
             else:
                 self._contributions[source.name] = contribution

@@ -120,6 +120,21 @@ async def test_the_last_contribution_is_in_force_after_a_restart(tmp_path):
         assert await allowed(proxy) == ["two"]
 
 
+@pytest.mark.parametrize(
+    "damage", [b"\xff{", b"[]", b'["{}", 0]', b'["", 1, [[1, null, "a..b", null, "", 0, 0, 1e10]]]']
+)
+async def test_stored_rows_that_cannot_be_read_do_not_prevent_the_start(tmp_path, damage):
+    async with app.running(settings(tmp_path), []) as proxy:
+        await proxy.rules.add(DOCUMENT, inf)
+        for key in ("endpoint/default/a", "grants", "seen/default/added", "source/test"):
+            await proxy.keeper.remember(key, damage)
+
+    source = Scripted(Contribution(policies=POLICIES))
+    source.restore = lambda memo: json.loads(memo["source/test"])["pods"]
+    async with app.running(settings(tmp_path), [source]) as proxy:
+        assert await allowed(proxy) == ["two"]
+
+
 async def test_the_earlier_source_wins_and_the_lost_claim_is_named(tmp_path):
     async with app.running(settings(tmp_path), [FixedSource("test", client_that_may("one"))]) as proxy:
         await proxy.rules.add(DOCUMENT, inf)

@@ -21,6 +21,7 @@ from dnsproxy.linux import veths
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sources.docker import engine as client
+from dnsproxy.sources.docker import labels as label_policies
 from dnsproxy.sources.docker import networks, source, watcher
 from dnsproxy.sources.docker.endpoints import Translator
 from dnsproxy.sources.docker.objects import Attachment, Container, Inventory, inherited_keys
@@ -66,6 +67,11 @@ def answered(own, image, file=""):
 )
 def test_labels(own, image, expected):
     assert answered(own, image) == expected
+
+
+def test_labels_that_raise_an_exception_close_their_container(monkeypatch):
+    monkeypatch.setattr(label_policies, "split", lambda _: 1 / 0)
+    assert answered({ALLOW: "a.test", MODE: "audit"}, {}) == ""
 
 
 WEB = "{matchLabels: {app: web}}"
@@ -231,7 +237,10 @@ async def test_podman_has_the_present_addresses_of_neighbours_only(running):
 
 
 @pytest.mark.network
-@pytest.mark.parametrize(("reply", "message"), [(None, "no answer"), (403, "allow it"), (500, "500")])
+@pytest.mark.parametrize(
+    ("reply", "message"),
+    [(None, "no answer"), (403, "allow it"), (500, "500"), ({"Id": "app"}, "cannot read app")],
+)
 async def test_a_failed_request_frees_nobody_and_delays_nobody(running, monkeypatch, reply, message):
     async with running() as (engine, proxy):
         engine.start("app", 2)

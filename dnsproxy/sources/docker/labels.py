@@ -42,6 +42,17 @@ def policy_labels(container: Container) -> PolicyLabels | None:
 
 def policy_of(labels: PolicyLabels) -> LabelPolicy:
     """Return the policy of some labels. With an error in the user's, it is enforced and allows nothing."""
+    name = f"label-{blake2b(repr(labels).encode(), digest_size=8).hexdigest()}"
+    try:
+        return _read(name, labels)
+    except Exception as error:  # whatever is in these labels, other containers go on
+        reason = error.problems[0].message if isinstance(error, DocumentError) else repr(error)
+        return LabelPolicy(
+            name, _statement(name, [], "enforce"), (f"{ALLOW}: {reason}; its labels allow nothing",)
+        )
+
+
+def _read(name: str, labels: PolicyLabels) -> LabelPolicy:
     own = dict(labels.own)
     allow, errors = _entries(own.pop(ALLOW, ""))
     if (mode := own.pop(MODE, "enforce")) not in ("audit", "enforce"):
@@ -53,10 +64,13 @@ def policy_of(labels: PolicyLabels) -> LabelPolicy:
         f"{key}: may come from the image, so it only restricts; set another value on the container"
         for key in labels.inherited
     ]
-    name = f"label-{blake2b(repr(labels).encode(), digest_size=8).hexdigest()}"
+    return LabelPolicy(name, _statement(name, allow, mode), tuple(errors[:5]))
+
+
+def _statement(name: str, allow: list[object], mode: str) -> Statement:
     policy = containers.document(name, allow, mode)
     (statement,), _ = statements(documents.read(Document(PLACE, policy)))
-    return LabelPolicy(name, replace(statement, source=SOURCE), tuple(errors[:5]))
+    return replace(statement, source=SOURCE)
 
 
 def _entries(text: str) -> tuple[list[object], list[str]]:

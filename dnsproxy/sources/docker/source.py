@@ -65,9 +65,10 @@ class DockerSource:
             log.warning("the stored containers are dropped: their snapshot is invalid", error=reason)
             return None
         boot = self._inventory.boot
-        self._inventory = stored if stored.boot == boot else replace(stored, boot=boot, containers={})
-        self._complete = True
-        return self._translator.contribution(self._inventory, networks.survey())
+        inventory = stored if stored.boot == boot else replace(stored, boot=boot, containers={})
+        contribution = self._translator.contribution(inventory, networks.survey())
+        self._inventory, self._complete = inventory, True  # only now, so that a failure leaves nothing behind
+        return contribution
 
     async def run(self, publish: Publish) -> None:
         """Follow the engine and the links of this host until cancelled."""

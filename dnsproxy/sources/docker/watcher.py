@@ -140,9 +140,11 @@ class Watcher:
                     await self._read_newest()
                 else:
                     await self._read_containers(key)
-            except EngineError as error:
+            except Exception as error:  # also an answer that we do not understand concerns this object alone
                 if key in self._failed:  # Podman fails once for a container that it is just removing
-                    self.errors[key] = str(error)
+                    self.errors[key] = (
+                        str(error) if isinstance(error, EngineError) else f"cannot read {key}: {error!r}"
+                    )
                     self._changed()
                 self._failed.add(key)
             else:
@@ -164,6 +166,8 @@ class Watcher:
 
     async def _read_containers(self, key: str) -> None:
         containers = await self._inspect(key)
+        for container in containers:
+            _check_addresses(container)
         links: dict[bytes, veths.Veth] = {}
         if any(container.attachments for container in containers):
             # Addresses are reused at once. A link is a container's only if it had the address all the while.
@@ -224,6 +228,13 @@ class Watcher:
             self._starting.pop(key, None)
         if former or containers:
             self._changed()
+
+
+def _check_addresses(container: Container) -> None:
+    """Raise ValueError for an invalid address. In the inventory, it would fail each contribution."""
+    for attachment in container.attachments:
+        for text in (*attachment.addresses, *attachment.gateways):
+            from_text(text)
 
 
 def _linked(
