@@ -13,7 +13,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 # The tests start the program a hundred times; it should be compiled once.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run quick test test-user test-system test-oldest test-old-kernel manifests lock lint suite deep bench parts clean
+.PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel manifests lock lint suite deep bench parts clean
 .DEFAULT_GOAL := help
 
 help:
@@ -34,6 +34,11 @@ test-user: $(VENV)/.dev ## as root: the tests as an ordinary user, in a private 
 test-system: $(VENV)/.dev ## the product among real programs such as Docker, in private namespaces, as root
 	@tools/parts system
 	$(BIN)/python -m pytest -q tests/system
+
+SOAK_SECONDS ?= 1200
+SOAK_SEED ?= 1
+soak: parts $(VENV)/.dev ## the daemon under steady change, as root: 20 minutes (SOAK_SECONDS=1200 SOAK_SEED=1)
+	SOAK_SECONDS=$(SOAK_SECONDS) SOAK_SEED=$(SOAK_SEED) $(BIN)/python -m pytest -qs --tb=short tests/system/test_soak.py
 
 test-oldest: parts $(BIN)/uv ## the tests with the oldest dependencies that pyproject.toml allows
 	$(BIN)/uv pip compile --quiet --resolution lowest-direct --no-deps pyproject.toml >$(VENV)/oldest.txt

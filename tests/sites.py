@@ -157,9 +157,9 @@ class Site:
         if wait:
             self.await_log("ready")
 
-    def successor(self):
+    def successor(self, log=None):
         """Start another instance that takes over; do not wait."""
-        self.log = self.directory / "successor.log"
+        self.log = log or self.directory / "successor.log"
         self._run("run", "--take-over", "--config", self.config)
 
     def stop(self):

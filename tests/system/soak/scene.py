@@ -1,0 +1,197 @@
+"""The router with its clients, and the steps that can happen to them."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from itertools import count
+from random import Random
+
+import pytest
+from huge_policies import add_routes, write_policy
+from patience import PATIENCE, wait_for
+from system.soak.clients import Client
+from system.soak.daemon import Daemon
+from system.soak.model import BYSTANDER, COLOURS, TARGETS, Access
+from system.soak.network import Machine, add_bridge, start_upstream
+
+from dnsproxy.cli.client import FaultsError
+
+
+class Scene:
+    """Nothing changes for bystanders. Tenants have files, and pods get their endpoints by the admin API."""
+
+    def __init__(self, site):
+        self.site, self.daemon = site, Daemon(site)
+        self.random = Random()
+        self.journal = deque(maxlen=30)
+        self._serials = count()
+        add_routes(site)
+        add_bridge(site)
+        self._upstream = start_upstream(site)
+        hosts = count(10)
+
+        def client(name, access=None, *, bridged):
+            machine = Machine(site, name, next(hosts), bridged=bridged)
+            return Client(machine, self.daemon, access or Access(), name if access else None)
+
+        television = client("tv", BYSTANDER, bridged=True)
+        self._laptops = [client(f"laptop{at}", Access((COLOURS[at],)), bridged=True) for at in range(2)]
+        self._known_by_mac = [television, *self._laptops]
+        self._visitor = client("visitor", bridged=True)
+        self.bystanders = [television, client("server", BYSTANDER, bridged=False)]
+        self.tenants = [*self._laptops, client("runner", Access(COLOURS), bridged=False)]
+        self.pods = [client("pod0", bridged=True), client("pod1", bridged=False)]
+        self.clients = [*self.bystanders, *self.tenants, *self.pods, self._visitor]
+        for owner in self.bystanders + self.tenants:
+            self._write(owner, owner.access.value.entries())
+        for colour in COLOURS:
+            write_policy(site, colour, Access((colour,)).entries())
+
+    def note(self, text):
+        self.journal.append(f"{datetime.now(UTC):%H:%M:%S.%f} {text}")
+
+    def check_everybody(self):
+        for client in self.clients:
+            client.check_all()
+
+    def edit_policy(self):
+        services = self.random.sample(COLOURS, self.random.randint(0, len(COLOURS)))
+        self._reload(self.random.choice(self.tenants), services=tuple(services))
+
+    def huge_policy(self, name):
+        """Give a tenant a huge policy, which stays until the next one."""
+        self.small_policies()
+        self._reload(self.random.choice(self.tenants), huge=name)
+
+    def small_policies(self):
+        for tenant in self.tenants:
+            if tenant.access.value.huge:
+                self._reload(tenant, huge=None)
+
+    def bad_policy(self):
+        """A file with an error changes nothing, also not by its valid entries."""
+        tenant = self.random.choice(self.tenants)
+        self._write(tenant, ["www.forbidden.test", "www.red.test:99999"])
+        with pytest.raises(FaultsError, match="99999"):
+            self.daemon.call("post", "/v1/reload")
+        tenant.check_all()
+        self._reload(tenant)
+
+    def grant_or_revoke(self):
+        tenant = self.random.choice(self.tenants)
+        access, key = tenant.access.value, f"default/{tenant.endpoint}"
+        with self._changing(tenant, access._replace(granted=not access.granted)):
+            if not access.granted:
+                self.daemon.call(
+                    "post", "/v1/grants", endpoint=key, name="*.granted.test", port=443, seconds=3600
+                )
+            else:
+                for grant in self.daemon.call("get", "/v1/grants"):  # a repeated call may have made two
+                    if grant["endpoint-id"] == key:
+                        self.daemon.call("delete", "/v1/grants", str(grant["number"]))
+
+    def replace_pod(self):
+        """Remove an endpoint, and give its addresses to a new one, sometimes without any pause."""
+        pod, colour = self.random.choice(self.pods), self.random.choice(COLOURS)
+        if pod.endpoint:
+            self.note(f"  {pod.endpoint} goes")
+            with pod.access.changing(Access()):
+                self.daemon.call("delete", "/v1/endpoints", "default", pod.endpoint)
+            if self.random.random() < 0.5:
+                pod.check_all()
+        pod.endpoint = f"{pod.machine.name}-{next(self._serials)}"
+        spec = {"addresses": ",".join(pod.machine.addresses), "labels": f"app={colour}"}
+        with self._changing(pod, Access((colour,))):
+            self.daemon.call("put", "/v1/endpoints", "default", pod.endpoint, **spec)
+
+    def swap_addresses(self):
+        """Two machines with `macs` take each other's addresses, and keep their policies."""
+        first, second = self._laptops
+        hosts = second.machine.host, first.machine.host
+        with first.turn, second.turn:
+            for laptop in self._laptops:
+                laptop.machine.release_addresses()
+            for laptop, host in zip(self._laptops, hosts, strict=True):
+                laptop.machine.take_addresses(host)
+                for target in TARGETS:  # its first packet of each family is a query
+                    laptop.check(target)
+
+    def join_bridge(self):
+        with self._visitor.turn:
+            self._visitor.machine.unplug()
+            self._visitor.machine.plug_in()
+        self._visitor.check_all()
+
+    def upstream_outage(self):
+        with self.daemon.dns_works.perhaps(False):
+            self._upstream.terminate()
+            self._upstream.wait(PATIENCE)
+            self._small_change()
+            self.bystanders[0].check_all()
+            self._upstream = start_upstream(self.site)
+            self._await_answers()
+
+    def flush_ruleset(self):
+        self.site.router.run("nft", "flush", "ruleset")
+        self.check_everybody()
+
+    def take_over(self):
+        with self.daemon.taking_over() as has_ended:
+            while not has_ended():
+                self._small_change()
+            self._small_change()
+        self.check_everybody()
+
+    def kill(self):
+        with self.daemon.dns_works.perhaps(False):
+            self.site.kill()
+            self.random.choice(self.clients).check_all()
+            self.daemon.start()
+        self.check_everybody()
+
+    def start_afresh(self):
+        """Stop the daemon, and start it on an empty ruleset. In between, everything is open."""
+        with self.daemon.dns_works.perhaps(False):
+            assert self.site.stop() == 0, "the daemon has failed at its stop"
+            with self.daemon.has_rules.perhaps(False):
+                self.site.router.run("nft", "flush", "ruleset")
+                self.daemon.start()
+        self.check_everybody()
+
+    def _small_change(self):
+        self.random.choice([self.replace_pod, self.replace_pod, self.edit_policy, self.grant_or_revoke])()
+
+    def _await_answers(self):
+        """Wait until all names resolve again: the daemon remembers a failure for a moment."""
+        witness = self.bystanders[0]
+        named = [target for target in TARGETS if BYSTANDER.allows(target)]
+
+        def all_resolve():
+            return all(witness.ask(target) == target.address for target in (witness.fresh_target(), *named))
+
+        wait_for(all_resolve, "answers after the outage")
+
+    @contextmanager
+    def _changing(self, client, access):
+        """Let the body change a client's access, which must hold as soon as the body ends."""
+        self.note(f"  {client.endpoint} gets {access}")
+        former = client.access.value
+        changed_first = sorted(TARGETS, key=lambda target: former.allows(target) == access.allows(target))
+        with client.access.changing(access):
+            yield
+        self.note("  the call has returned")
+        client.check_all(changed_first)
+
+    def _reload(self, tenant, **changes):
+        access = tenant.access.value._replace(**changes)
+        with self._changing(tenant, access):
+            self._write(tenant, access.entries())
+            self.daemon.call("post", "/v1/reload")
+
+    def _write(self, client, entries):
+        if client in self._known_by_mac:
+            write_policy(self.site, client.endpoint, entries, macs=[client.machine.mac])
+        else:
+            write_policy(self.site, client.endpoint, entries, addresses=client.machine.addresses)
