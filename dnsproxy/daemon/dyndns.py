@@ -21,6 +21,7 @@ from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux import host
+from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify, reassure_watchdog
 from dnsproxy.sources.files import load_domains
 from dnsproxy.state.storage import open_storage
@@ -72,7 +73,7 @@ async def _run(config: Config) -> None:
 
 
 async def _follow(config: Config, seen: files.Signature, reload: asyncio.Event) -> None:
-    async for _ in files.changes(lambda: [config.policy.directory], seen):
+    async for _ in FileWatcher(lambda: [config.policy.directory]).changes(seen):
         reload.set()
 
 

@@ -17,6 +17,7 @@ import structlog
 
 from dnsproxy import config as settings
 from dnsproxy.errors import DocumentError
+from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify
 from dnsproxy.sources.files import dropped, load_documents, opened, watched
 from dnsproxy.util import files
@@ -69,6 +70,7 @@ class Reloader:
         self._due: set[str] = set()  # settings (with all they name), policies, upstreams
         self._told = asyncio.Event()
         self._one = asyncio.Lock()
+        self._watchers: dict[str, FileWatcher] = {}
         _warn(loaded)
 
     def tell(self, kind: str) -> None:
@@ -93,7 +95,8 @@ class Reloader:
 
     async def follow(self, kind: str, seen: files.Signature) -> None:
         """Have `policies` or `upstreams` read again whenever their files change from what was `seen`."""
-        async for _ in files.changes(partial(self._watched, kind), seen):
+        self._watchers[kind] = FileWatcher(partial(self._watched, kind))
+        async for _ in self._watchers[kind].changes(seen):
             self.tell(kind)
 
     def _watched(self, kind: str) -> list[Path]:
@@ -106,6 +109,8 @@ class Reloader:
         if "settings" in self.faults and "settings" not in kinds:
             await self._reload("settings", asked=False)  # its fault may have been in a file that has changed
         self.ended_at = monotonic()
+        for watcher in self._watchers.values():
+            watcher.check_paths()
         notify("READY=1")
 
     async def _reload(self, kind: str, *, asked: bool) -> None:

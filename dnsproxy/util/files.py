@@ -1,11 +1,7 @@
 """The files that an operator names: read them, notice when they change, tell whether one could be written.
 
-Change is noticed by comparing signatures once a second, not by inotify: what counts is the state of the
-folder *after* a change, which has to be read anyway; kubelet and configuration management swap whole trees
-by symbolic link, which takes watches on every link of the chain to see; and on network and overlay file
-systems inotify stays silent about what others write. A signature costs a helper thread two to three
-microseconds a file (docs/design/files.md), and the looks become rarer as it grows, so that watching takes
-one percent of a CPU at most.
+A change is noticed by comparing signatures, and linux/inotify.py tells when that is worth doing
+(docs/design/files.md). Looks become rarer as they cost more, so that they take one percent of a CPU at most.
 
 Functions that read are to be called where waiting hurts nobody: a file system may take its time.
 """
@@ -330,17 +326,19 @@ async def changes(
     interval: float = 1.0,
     look: Callable[[Iterable[Path]], tuple[Signature, float]] = _look,
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+    idle: Callable[[float], Awaitable[None]] | None = None,
 ) -> AsyncIterator[Signature]:
     """Yield the new signature after each change, looking every `interval` seconds or less often.
 
     `paths` is asked at each look, since a reload may name other files. `since` is the signature taken
     *before* the files were read, so that a change in between is not lost. A change counts when two looks
-    agree, so that a file that is just being written is not read half.
+    agree, so that a file that is just being written is not read half. While nothing changes, `idle` takes the
+    place of `sleep`, and may return only when there is a reason to look.
     """
     known = since
     cost = 0.0
     while True:
-        await sleep(max(interval, QUIET * cost))
+        await (idle or sleep)(max(interval, QUIET * cost))
         seen, cost = await asyncio.to_thread(look, tuple(paths()))
         while seen != known:
             await sleep(max(min(SETTLE, interval), CHANGING * cost))
