@@ -196,6 +196,7 @@ class _Reader:
                 self._admit(file, text, claims, may_repeat=may_repeat)
             else:
                 self._texts.known.pop(file, None)
+                _refuse_stump(file, text)
                 self._skip_unrelated(file, text)
         except DocumentError as error:
             self._leave_out_for(error.problems[0])
@@ -271,6 +272,14 @@ class _Claims:
         self._budget = budget
         self._size += len(text)
         return None
+
+
+def _refuse_stump(file: str, text: str) -> None:
+    """Raise DocumentError for what a failed export leaves: a file that ends before it has named a kind."""
+    if not text.strip():
+        raise DocumentError.of(file, files.EMPTY)
+    if len(text) < files.STUMP:
+        parse(text, file)
 
 
 def _holds_ours(text: str) -> bool:

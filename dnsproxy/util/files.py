@@ -36,6 +36,8 @@ SETTLE = (
 QUIET, CHANGING = 100, 10  # a pause between looks lasts so many times what a look takes
 DIRECTORY = "directory"
 NO_FILES = "holds no *.yaml file: write an Endpoint for each client into it, or mount what should be there"
+EMPTY = "is empty: cut short? Remove it if it is to say nothing"
+STUMP = 100  # A text with fewer characters may be the start of a policy without showing it.
 _WATCHED = re.compile(r"\.(?:ya?ml|json)\b[^/]*$", re.IGNORECASE).search
 
 Mark: TypeAlias = tuple[str | int, ...]
@@ -131,9 +133,7 @@ class TextReader:
                 problems += error.problems
                 continue
             if not text or text.isspace():
-                problems.append(
-                    Problem(file, 0, 0, "", "is empty: cut short? Remove it if it is to say nothing")
-                )
+                problems.append(Problem(file, 0, 0, "", EMPTY))
             size += len(text)
             if size > together:
                 message = (
@@ -297,7 +297,7 @@ def _is_manifest(mark: Mark) -> bool:
     except OSError:
         return False
     if _WATCHED(file):
-        return "apiVersion" in start or '"spec"' in start
+        return len(start) < STUMP or "apiVersion" in start or '"spec"' in start
     # A policy under a wrong name is reported, and the report has to end when the file goes.
     return re.search(r'^[\t {]*"?apiVersion"?:', start, re.MULTILINE) is not None and "\0" not in start
 

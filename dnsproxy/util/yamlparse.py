@@ -287,6 +287,8 @@ def _syntax_error(file: str, text: str, error: yaml.MarkedYAMLError) -> Problem:
     begun = _line_at(text, error.context_mark.index) if error.context_mark else ""
     context = f" ({error.context})" if error.context else ""
     message = placeholder(written + begun) or f"not YAML: {error.problem}{context}{_hint(error, written)}"
+    if text.lstrip().startswith(("//", "/*")):
+        message += "; the file begins with a comment that neither JSON nor YAML has: remove it"
     if (index := text.find("\xa0")) >= 0:  # from a web page; the parser stumbles some lines later
         number = text.count("\n", 0, index) + 1
         message += f"; line {number} has a no-break space (U+00A0), which YAML does not take for a space"

@@ -171,7 +171,6 @@ def test_other_suffixes_are_read_and_watched(site, name, text):
     ("name", "text", "note"),
     [
         ("package.json", "{}", "holds no policy"),
-        ("empty.YAML", "", "holds no policy"),
         ("app.yaml~", POLICY, "does not end in .yaml"),
         ("app.yaml.dpkg-old", POLICY, "does not end in .yaml"),
         ("app.yaml.disabled", POLICY, "does not end in .yaml"),
@@ -195,6 +194,9 @@ def test_a_file_that_is_left_out_is_named(site, name, text, note):
         ("a.json", JSON.replace("api.example.com", "*"), "repeats a name"),
         ("a.YAML", CLIENT.replace("name: app", "name: old"), "repeats a name or an address"),
         ("a.json", JSON[:-9], "the file is not read"),
+        ("a.json", JSON[:9], "not JSON"),
+        ("a.json", "// exported\n" + JSON, "begins with a comment"),
+        ("empty.YAML", "", "is empty"),
         ("a.yaml.txt", POLICY, "does not end in .yaml"),
         ("policy", POLICY, "does not end in .yaml"),
         ("a.json", '{"apiVersion": "cilium.io/v2", "kind": "Cil', "1:40: not JSON: unterminated string"),
