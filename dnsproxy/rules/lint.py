@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Protocol
+from weakref import WeakKeyDictionary, ref
 
 from dnsproxy.errors import Problem
 from dnsproxy.rules import containers
@@ -15,7 +16,7 @@ from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Hashable, Iterable, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.pattern import Pattern
@@ -25,17 +26,35 @@ if TYPE_CHECKING:
 class _Policy(Protocol):
     def selecting(self, endpoint: Endpoint) -> Iterable[Statement]: ...
 
+    def restricts(self, endpoint: Endpoint) -> bool: ...
+
     def may_ask(self, endpoint: Endpoint, name: bytes) -> bool: ...
+
+
+class _Findings:
+    """What is known about one statement. It is worked out once, since most statements outlive a reload."""
+
+    def __init__(self, statement: Statement) -> None:
+        self.stray_stars = _stray_stars([statement])
+        self.without_dns_rule = _without_dns_rule(statement)
+        self.beyond_sets = [access.rule for access in statement.opened] + [
+            denial.rule for denial in statement.denials if not (denial.unconditional and denial.every_port)
+        ]
+        # Those of `without_dns_rule` that no other statement makes up for, by the company that it last had.
+        self.unaskable: dict[Hashable, list[tuple[Rule, bytes]]] = {}
+
+
+_known: WeakKeyDictionary[Statement, _Findings] = WeakKeyDictionary()
+
+
+def _findings(statement: Statement) -> _Findings:
+    return _known.get(statement) or _known.setdefault(statement, _Findings(statement))
 
 
 def beyond_sets(policy: _Policy, endpoints: Iterable[Endpoint]) -> list[Problem]:
     """Return notes on the rules of some endpoints that need more of a firewall than its sets."""
-    rules = dict.fromkeys(
-        access.rule
-        for statement in _selecting_any(policy, endpoints)
-        for access in statement.opened + statement.denials
-        if not (access.unconditional and access.every_port and access in statement.denials)
-    )
+    chosen = _selecting_any(policy, endpoints)
+    rules = dict.fromkeys(rule for statement in chosen for rule in _findings(statement).beyond_sets)
     message = (
         "not enforced here: the sets hold addresses of names only. Set `firewall.inside` for clients, or "
         "`firewall.host` for this host, and dnsproxy keeps the rules as well"
@@ -48,16 +67,38 @@ def review(policy: _Policy, stated: Sequence[Statement], endpoints: Sequence[End
     chosen = _selecting_any(policy, endpoints)
     of_files = (statement for statement in stated if statement.namespace != containers.SOURCE)
     notes = _selecting_nobody([statement for statement in of_files if statement not in chosen], endpoints)
-    notes += _stray_stars(stated)
-    doubtful = {statement: _without_dns_rule(statement) for statement in chosen}
-    noted: set[Rule] = set()
-    for endpoint in endpoints:
+    notes += (note for statement in stated for note in _findings(statement).stray_stars)
+    doubtful = {statement for statement in chosen if _findings(statement).without_dns_rule}
+    return notes + _unaskable(policy, doubtful, endpoints)
+
+
+def _unaskable(policy: _Policy, doubtful: set[Statement], endpoints: Iterable[Endpoint]) -> list[Problem]:
+    """Return a note for each rule of some statements that opens names which an endpoint may not query."""
+    notes: dict[Rule, Problem] = {}
+    results: dict[Statement, dict[Hashable, list[tuple[Rule, bytes]]]] = {
+        statement: {} for statement in doubtful
+    }
+    for endpoint in endpoints if doubtful else ():
+        # This decides what an endpoint may ask. Weak references let removed statements be freed.
+        company = policy.restricts(endpoint), frozenset(map(ref, policy.selecting(endpoint)))
         for statement in policy.selecting(endpoint):
-            for rule, name in doubtful[statement]:
-                if rule not in noted and not policy.may_ask(endpoint, name):
-                    noted.add(rule)
-                    notes.append(_may_not_ask(endpoint, rule, name))
-    return notes
+            if statement not in doubtful or company in results[statement]:
+                continue
+            findings = _findings(statement)
+            refused = findings.unaskable.get(company)
+            if refused is None:
+                refused = [
+                    (rule, name)
+                    for rule, name in findings.without_dns_rule
+                    if not policy.may_ask(endpoint, name)
+                ]
+            results[statement][company] = refused
+            for rule, name in refused:
+                if rule not in notes:
+                    notes[rule] = _may_not_ask(endpoint, rule, name)
+    for statement, result in results.items():
+        _findings(statement).unaskable = result
+    return list(notes.values())
 
 
 def _selecting_any(policy: _Policy, endpoints: Iterable[Endpoint]) -> dict[Statement, None]:
@@ -109,6 +150,7 @@ def _selecting_nobody(stated: Sequence[Statement], endpoints: Iterable[Endpoint]
     for endpoint in endpoints if stated else ():
         for key, values in labels_of(endpoint).items():
             known.setdefault(key, {}).update(dict.fromkeys(values, endpoint.namespace))
+    examples = {key: ", ".join(sorted(values)[:5]) for key, values in known.items()}
     notes = []
     for statement in stated:
         key, value = statement.one_label() or ("", "")
@@ -117,7 +159,7 @@ def _selecting_nobody(stated: Sequence[Statement], endpoints: Iterable[Endpoint]
         if value in found and namespace not in (None, found[value]):
             hint = f"the one with {key}: {value} is in the namespace {found[value]}"
         elif found and value not in found:
-            hint = f"none has {key}: {value}, there is {', '.join(sorted(found)[:5])}"
+            hint = f"none has {key}: {value}, there is {examples[key]}"
         where = "" if namespace is None else f" in the namespace {namespace}"
         notes.append(replace(statement.place, message=f"selects no endpoint{where}; {hint}"))
     return notes

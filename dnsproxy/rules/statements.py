@@ -107,7 +107,7 @@ def covered(ranges: Iterable[PortRange], protocol: int, port: int) -> bool:
     return any(each.has(protocol, port) for each in ranges)
 
 
-@dataclass(eq=False, slots=True)
+@dataclass(eq=False, slots=True, weakref_slot=True)
 class Statement:
     """One rule of one document. `namespace` None means all namespaces, `node` the host alone.
 

@@ -1,8 +1,10 @@
 """A reload keeps the objects of all that has not changed, and ends where a fresh start would."""
 
+import gc
 import json
 import random
 import time
+import weakref
 from unittest.mock import Mock
 
 import pytest
@@ -78,6 +80,26 @@ def test_unchanged_files_count_towards_the_limits(settings, tmp_path, monkeypatc
     (tmp_path / "d.yaml").write_text(client(4) + client(5))
     with pytest.raises(DocumentError, match="too large"):
         load_documents(settings, before)
+
+
+CONNECTS_ONLY = """
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: more}
+spec: {endpointSelector: {matchLabels: {id: "1"}}, egress: [{toFQDNs: [{matchName: more.test}]}]}
+"""
+
+
+def test_a_note_follows_changes_in_other_files_and_old_statements_are_freed(settings, tmp_path):
+    (tmp_path / "more.yaml").write_text(CONNECTS_ONLY)
+    loaded = load_documents(settings)
+    first = weakref.ref(loaded.policy.statements[0])
+    for allow, noted in (("*.test", False), ("other.test", True), ("more.test", False)):
+        (tmp_path / "a.yaml").write_text(client(1, allow))
+        loaded = load_documents(settings, loaded)
+        assert ("may connect but may not ask" in str(loaded.notes)) == noted
+    gc.collect()
+    assert first() is None
 
 
 def outcome(settings, former=None):
