@@ -9,7 +9,8 @@
 sets of the endpoint. So opened.py empties the packet cache of an endpoint before one of its addresses leaves
 a set, and new rules empty all of them. The TTL in a reply is the rest that the answer will have some seconds
 later. So a reply can be sent unchanged until then, and no TTL is ever too long. Then the reply gets a
-new TTL. This goes on until LAST seconds are left of the answer.
+new TTL. This goes on until LAST seconds are left of the answer. An answer with a short TTL is not due for a
+refresh by then. Until it is, its reply is made anew from the answer cache once a second.
 
 *The answer cache* serves all endpoints. Its TTLs count down. An answer stays after its TTL, and clients get
 this *stale* answer if no server answers (RFC 8767). An answer that is asked for in the last tenth of its
@@ -77,7 +78,9 @@ def _without_server(key: bytes) -> bytes:
 
 def packet_of(replies: Sequence[bytes], renew_at: float, expiry: float, events: tuple[Any, ...]) -> Packet:
     """Return the packet for up to four replies, which have their IDs."""
-    return (*([each[2:] for each in replies] * 4)[:4], _second(int(renew_at)), expiry, events)
+    if expiry - renew_at >= LAST:  # a reply near the end cannot spare a part of a second
+        renew_at = _second(int(renew_at))
+    return (*([each[2:] for each in replies] * 4)[:4], renew_at, expiry, events)
 
 
 @lru_cache(1_024)
@@ -182,6 +185,14 @@ class Known(NamedTuple):
     octets: bytes
     left: float  # seconds; below 1, the answer is stale
     due: bool  # it should be refreshed now
+    until_due: float = 0.0  # seconds
+
+    def ready_reply(self) -> tuple[float, int]:
+        """Return for how many seconds a reply may be repeated unchanged, which may be 0, and its TTL."""
+        if self.left >= LAST:
+            life = life_of(self.left)
+            return life, int(self.left - life)
+        return max(0.0, min(self.left % 1, self.until_due)), int(self.left)
 
 
 class _Share:
@@ -224,8 +235,8 @@ class Answers:
         left = came + ttl - now if came > self._outdated_at else min(came + ttl, self._outdated_at) - now
         if left < 1 and (left + self._stale <= 0 or not self._stale):
             return None
-        late = left < max(ttl / 10, min(LAST, ttl / 4))
-        return Known(entry[_ENTRY.size :], left, late and key not in self._refreshed)
+        until_due = left - max(ttl / 10, min(LAST, ttl / 4))
+        return Known(entry[_ENTRY.size :], left, until_due < 0 and key not in self._refreshed, until_due)
 
     def keep(self, query: Asked, answer: bytes, now: float) -> None:
         """Keep a server's answer to a query, if a cache may keep it and these servers still count.

@@ -37,7 +37,7 @@ from dataclasses import replace
 from math import ceil
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from dnsproxy.cache.answers import LAST, OPT, RETRY, STALE_TTL, Answers, at_server, life_of
+from dnsproxy.cache.answers import OPT, RETRY, STALE_TTL, Answers, at_server
 from dnsproxy.errors import FormError
 from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.backlog import Backlog, CallLater
@@ -459,20 +459,19 @@ class Exchange:
         wire, end, client, left = query.wire, query.end, query.client, known.left
         stale = left < 1
         repeats = (
-            left >= LAST
+            not stale
             and query.verdict.allowed
             and query.verdict is not ZONE
             and query.owner == query.name  # allowed by itself
             and len(wire) - end in (0, OPT)
         )
-        life = life_of(left) if repeats else 0.0
-        ttl = STALE_TTL if stale else int(left - life)
+        life, ttl = known.ready_reply() if repeats else (0.0, STALE_TTL if stale else int(left))
         replies = message.orders(message.recalled(known.octets, wire, end, stale=stale), end, ttl)
         try:
             answer = self._reader.read(replies[0], query, "stale cache" if stale else "cache", stream=True)
         except FormError:
             return None
-        repeats = repeats and not target_addresses(query, answer)  # their leases would end before the packet
+        repeats = life > 0 and not target_addresses(query, answer)  # their leases would end before the packet
         if repeats:  # the lease has to last as long as the answer
             read, addresses, _, cnames, _, doubtful, server = answer
             lease = ceil(left)

@@ -595,3 +595,20 @@ def test_every_reply_is_one_that_a_plain_specification_allows(steps):
             model.ask(source, NAMES[0], stream=False)
             model.ask(source, NAMES[0], stream=source == CI, spell=str.title, cookie=before.to_bytes(8))
         model.check(model.world.client[before:])
+
+
+@pytest.mark.parametrize("ttl", [5, 7, 10, 30])
+def test_an_answer_with_a_short_ttl_has_ready_replies_and_is_refreshed_in_time(ttl):
+    records = [(NAME + ".", ttl, "IN", "A", "93.184.216.34")]
+    world, expiry = Cached().known(records), 100.0 + ttl
+    for step in range(600):
+        now = 100.01 + step / 20
+        world.ask(NAME, now=now)
+        (reply,) = world.replies()
+        assert 1 <= reply.answer[0].ttl <= expiry - now
+        world.client.clear()
+        if world.log:
+            world.answer(records, now=now)
+            world.log.clear()
+            expiry = now + ttl
+    assert world.ready > 500  # of 600: one reply in each second is made anew, and a few for each refresh
