@@ -25,7 +25,7 @@ from dnsproxy.admin.server import read_token, serve
 from dnsproxy.admin.state import State as Shown
 from dnsproxy.admin.status import sets_status
 from dnsproxy.cache.gc import Collector
-from dnsproxy.daemon import build, eventloop, logs
+from dnsproxy.daemon import build, clock, eventloop, logs
 from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.reload import Reloader
@@ -444,13 +444,7 @@ class Proxy:
 
     async def _keep_time(self) -> None:
         """End attempts and queries whose time is over; let the time count that the host has slept."""
-        sleep = SleepMeter()
-        while True:
-            await asyncio.sleep(TICK)
-            if slept := sleep.take():
-                self.exchange.age(slept, asyncio.get_running_loop().time())
-            for sink, wire, peer in self.exchange.expire(asyncio.get_running_loop().time()):
-                sink.send(wire, peer)
+        await clock.keep_time(self.exchange, SleepMeter(), TICK)
 
     def _service_status(self) -> str:
         status = sets_status(self._shown)

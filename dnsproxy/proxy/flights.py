@@ -90,6 +90,7 @@ class Flights:
     ) -> None:
         """`per_channel` flights use half of the IDs of a channel, so that an unused one is soon found."""
         self.waiting = 0  # queries
+        self.on_start: Callable[[], None] = lambda: None  # is told of a flight while there is no other
         self.named = named or NamedServers()
         self._routes = routes
         self._timeout = timeout
@@ -105,6 +106,11 @@ class Flights:
     def __iter__(self) -> Iterator[Flight]:
         """Walk over the flights, which may end meanwhile."""
         return iter(list(self._flights.values()))
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no query waits, and no server has to be probed."""
+        return not self.waiting and not any(server.failures for server in self._routes)
 
     def set_routes(self, routes: Routes) -> None:
         """Ask other servers from now on. Flights keep their servers, and no further query joins them."""
@@ -154,6 +160,8 @@ class Flights:
             flight.wire = ident + wire[2:_NAME] + name + (with_our_size(wire, end) if extended else wire[-4:])
         action = self.send(flight, now)
         if action is not None:
+            if not self.waiting:
+                self.on_start()
             client.places.taken += 1
             self.waiting += 1
             if same is not None and not stream:
