@@ -293,7 +293,7 @@ async def _reload(call: Call) -> ReloadedRow:
 async def _pass(call: Call) -> ConntrackRow:
     tracker = call.state.tracker
     if not await tracker.pass_now():
-        raise ApiError(409, f"the look was not completed: {tracker.problem or 'endpoints have changed'}")
+        raise ApiError(409, f"the look was not completed: {tracker.problem}")
     return conntrack(call.state)
 
 

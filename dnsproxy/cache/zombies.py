@@ -13,7 +13,7 @@ at the moment when it is put up; `grace` seconds after it was last seen alive or
 clients come back.
 
 *Siblings.* A client that keeps one address of a name will open its next connection to another one that the
-same answer gave. So a zombie stays while any of its names has a zombie with a live connection. That is one
+same answer gave. So a zombie stays while any of its names has a zombie that the last pass saw. That is one
 step and no chain: a sibling of a sibling is a stranger.
 
 *Limits.* One name keeps at most `per_name` zombies, one endpoint at most `maximum`. An address that no whole
@@ -231,6 +231,11 @@ class Zombies(Journaled):
                     self._note(address)
             yield
 
+    def disregard(self, serial: int) -> None:
+        """Let only passes after this one prove that a connection is over."""
+        for zombie in self:
+            zombie.since = max(zombie.since, serial)
+
     # Reading
 
     def __len__(self) -> int:
@@ -327,7 +332,8 @@ class Zombies(Journaled):
                 for name in [name for name in piece if name in learned and name in zombie.names]:
                     self._take(zombie, name)
                 shared = [name for name in piece if by_name.is_shared(name)]
-                if live:
+                # A new zombie only may have a connection. A name that rotates always has a new one.
+                if live and self.passes.seen(zombie) == "live":
                     living.update(shared)
                 if self._per_name:
                     crowded.update(name for name in shared if len(by_name.of(name)) > self._per_name)

@@ -2,9 +2,9 @@
 
 *One pass.* It begins with a new serial number, reads the table in a thread, marks the zombies that have a
 connection, and completes. A missing mark means something only after the pass has completed, because marking
-takes many steps. A pass does not complete if it failed, if it saw only a part of the table, if the endpoints
-have changed meanwhile, or if the kernel does not track the connections of a zombie's family. Its marks count
-all the same.
+takes many steps. A pass does not complete if it failed, if it saw only a part of the table, or if the kernel
+does not track the connections of a zombie's family. Its marks count all the same. Endpoints may come and go
+meanwhile; the pass proves nothing for one that has gained an address.
 
 *The times.* Without zombies there is no pass. The first zombie causes one at once. After that the interval
 adapts, as Cilium's does, to the share of zombies without a connection: above a quarter it shrinks by that
@@ -113,8 +113,8 @@ class Tracker:
             zombies, seen, octets = await self._mark(serial, started, reading.live)
             if problem := _problem(reading, octets):
                 return self._failed(problem)
-            if self._endpoints() is not table:
-                return self._failed(None)
+            for key in _with_new_addresses(table, self._endpoints()) & self._caches.zombies.keys():
+                self._caches.zombies[key].disregard(serial)
             return self._completed(serial, started, (zombies - seen) / zombies if zombies else 0.0)
 
     def _left(self) -> float:
@@ -153,15 +153,14 @@ class Tracker:
             self.problem = None
         return True
 
-    def _failed(self, problem: str | None) -> bool:
-        """Note that a pass did not complete: because of a problem that may last, or (None) by chance."""
+    def _failed(self, problem: str) -> bool:
+        """Note that a pass did not complete, because of a problem that may last."""
         self.failures += 1
         self._passes.next_at = self._next_at()
-        if problem is not None:
-            self._passes.observing = False
-            if self.problem is None:
-                log.warning("connections are not observed: addresses stay for a fixed time", reason=problem)
-            self.problem = problem
+        self._passes.observing = False
+        if self.problem is None:
+            log.warning("connections are not observed: addresses stay for a fixed time", reason=problem)
+        self.problem = problem
         return False
 
     def _next_at(self) -> float:
@@ -176,6 +175,16 @@ def adapted(interval: float, idle: float, shortest: float, longest: float) -> fl
     elif 0 < idle < FEW_IDLE:
         interval *= SLOWER
     return min(max(interval, shortest), longest)
+
+
+def _with_new_addresses(before: EndpointTable, after: EndpointTable) -> set[str]:
+    """Return the keys of the endpoints that claim something which they did not claim before."""
+    claims = {endpoint.key: endpoint.claims for endpoint in before.endpoints}
+    return {
+        endpoint.key
+        for endpoint in after.endpoints
+        if endpoint.claims.difference(claims.get(endpoint.key, ()))
+    }
 
 
 def _key(table: EndpointTable, address: bytes) -> str | None:

@@ -218,7 +218,9 @@ class Specification:
 
     def bury(self, key, now):
         ours = {place: undead for place, undead in self.undead.items() if place[0] == key}
-        living = set().union(*(undead.names for undead in ours.values() if self.connected(undead, now)))
+        last = max((done.order for done in self.completed()), default=0)
+        seen = [undead for undead in ours.values() if any(by.order >= last for by in undead.seen_by)]
+        living = set().union(*(undead.names for undead in seen if self.connected(undead, now)))
         cause = "idle" if self.observing else "unobserved"
         dead = [
             p for p, undead in ours.items() if not self.connected(undead, now) and not undead.names & living

@@ -644,3 +644,12 @@ def test_where_nobody_can_look_zombies_live_for_a_fixed_time():
     assert collect(these, 59.9) == set()
     assert collect(these, 60.0) == gone("unobserved", (A, ONE))
     assert pairs(these) == {(B, TWO)}
+
+
+def test_old_addresses_of_a_rotating_name_go_although_new_ones_keep_coming():
+    these = zombies()
+    for turn in range(10):
+        these.add(A, bytes((192, 0, 2, turn)), turn)
+        scan(these, turn)
+        collect(these, turn)
+    assert pairs(these) == {(A, bytes((192, 0, 2, 9)))}

@@ -288,8 +288,9 @@ async def test_a_reading_that_is_not_whole_marks_and_completes_nothing():
     assert "faster than it can be read" in world.tracker.problem
 
 
-async def test_a_reading_by_an_old_table_of_endpoints_completes_nothing():
+async def test_a_pass_during_a_change_counts_for_all_but_the_endpoint_that_gained_an_address():
     world = World()
+    world.put_up(ONE, key=WEB)
     world.put_up(ONE)
     world.connections = [("192.0.2.30", "93.184.216.1")]
 
@@ -297,8 +298,8 @@ async def test_a_reading_by_an_old_table_of_endpoints_completes_nothing():
         world.table = table(ci="192.0.2.30", web="192.0.2.20")
 
     world.meanwhile = reload
-    assert not await world.tracker.pass_now()
-    assert world.passes.completed == 0
+    assert await world.tracker.pass_now()
+    assert [world.passes.seen(world.caches.zombies[key].of(ONE)) for key in (CI, WEB)] == ["new", "idle"]
     assert world.passes.observing
     world.meanwhile = lambda: None
     assert await world.tracker.pass_now()
