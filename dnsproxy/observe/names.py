@@ -34,13 +34,13 @@ def notes(policy: Policy, *, private: bool) -> Iterator[Problem]:
 
 def near_rule(policy: Policy, endpoint: Endpoint, name: bytes) -> str:
     """Return a remark on the endpoint's rule that would match a name with `**.` in place of `*.`, or ""."""
-    statements = policy.selecting(endpoint)
+    indexes = policy.selection(endpoint).indexes
     parent = name[name[0] + 1 :]
     while len(parent) > 1:
-        for number in policy.index.match(parent):
-            for statement, (grant, *_) in policy.index.grants[number].items():
+        for by_statement in (index.grants[number] for index in indexes for number in index.match(parent)):
+            for grant, *_ in by_statement.values():
                 rule = grant.rule
-                if statement in statements and rule.text.startswith("*."):
+                if rule.text.startswith("*."):
                     return (
                         f"the star of {rule.text} ({rule.file}:{rule.line}) stands for one label, "
                         f"*{rule.text} would match any depth"

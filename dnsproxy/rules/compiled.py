@@ -20,6 +20,7 @@ from dnsproxy.rules import icmp
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.groups import Group
 from dnsproxy.rules.peers import Connections, merged
+from dnsproxy.rules.ports import all_ports, ranges_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -144,13 +145,15 @@ def combine(statements: Sequence[Statement], enforcement: str) -> Connections:
     refuses = any(statement.default_deny or statement.denials for statement in strict)
     audited = enforcement == "audit" or (len(strict) < len(statements) and not refuses)
     counting = statements if audited else strict
-    granted = {grant.ports for statement in statements for _, grant in statement.grants if grant.ports}
+    granted = all_ports(
+        grant.ports for statement in statements for _, grant in statement.grants if grant.ports
+    )
     return Connections(
         restricted=enforcement == "always" or any(statement.default_deny for statement in counting),
         denied=merged(access for statement in counting for access in statement.denials),
         opened=merged(access for statement in statements for access in statement.opened),
         audited=audited,
-        protocols=frozenset(protocol for ports in granted for protocol, _ in ports),
+        protocols=frozenset(ports.protocol for ports in ranges_of(granted)),
     )
 
 
@@ -200,15 +203,28 @@ def decide(connections: Connections, flow: Flow, grants_of: GrantsOf = lambda _:
     """Return the decision about a connection, as the endpoint's chain makes it."""
     if flow.local and (flow.translated or flow.original).port in HOST_SERVICES:
         return Decision(allowed=True)
-    for clause in clauses(connections):
+    near = connections._replace(
+        denied=_near(connections.denied, flow), opened=_near(connections.opened, flow)
+    )
+    for clause in clauses(near):
         if (rule := _matching(clause, flow, grants_of)) is None:
             continue
         # Rules with the same ports share a clause: find the one that has this address.
-        parts = clause.access.parts if clause.access else ()
+        parts = _near(clause.access.parts, flow) if clause.access else ()
         singles = (single for part in parts for single in _clauses(part, allows=clause.allows))
         rule = next(filter(None, (_matching(single, flow, grants_of) for single in singles)), rule)
         return Decision(clause.allows, rule, isinstance(clause.peer, Learned))
     return Decision(not connections.restricted)
+
+
+def _near(accesses: Iterable[Access], flow: Flow) -> tuple[Access, ...]:
+    """Leave out the accesses to networks that have neither address of a flow."""
+    original, final = flow.original.address, (flow.translated or flow.original).address
+
+    def may_match(peers: Peers) -> bool:
+        return bool(peers.entities or peers.groups or peers.covers(original) or peers.covers(final))
+
+    return tuple(access for access in accesses if may_match(access.peers))
 
 
 def _matching(clause: Clause, flow: Flow, grants_of: GrantsOf) -> Rule | None:

@@ -9,14 +9,16 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.fields import EVERY_PORT, PortRange
-from dnsproxy.wire.addresses import Network, inside
+from dnsproxy.util import spans
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from dnsproxy.rules.groups import Group
+    from dnsproxy.wire.addresses import Network
 
 ENTITIES = ("host", "world", "world-ipv4", "world-ipv6")  # the world is every address but those of this host
+LONG_LIST: Final = 1_000  # networks; a longer list stays apart from others, so that endpoints can share it
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +39,7 @@ class Rule:
         return f"{self.file}:{self.line}" if self.line else self.file
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class Peers:
     """The peers of a rule: all addresses (`anyone`), or some networks and entities."""
 
@@ -47,10 +49,19 @@ class Peers:
     opaque: bool = False  # there are peers whose addresses only a cluster knows
     groups: tuple[Group, ...] = ()
     cluster: tuple[Group, ...] = ()  # what the networks, the world and external groups leave out
+    _spans: tuple[spans.Spans, spans.Spans] = field(init=False, repr=False, compare=False)
+    _hash: int = field(init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "_spans", (address_spans(self.networks, 4), address_spans(self.networks, 6)))
+        object.__setattr__(self, "_hash", hash((self.anyone, self._spans, self.entities, self.groups)))
 
     def __hash__(self) -> int:
-        """Spare a hash of thousands of networks; equal peers have as many."""
-        return hash((self.anyone, len(self.networks), self.entities, self.opaque, self.groups))
+        return self._hash
+
+    def addresses(self, version: int) -> spans.Spans:
+        """Return the addresses of one family that the networks have, as numbers."""
+        return self._spans[version == 6]
 
     def covers(self, server: bytes | None) -> bool | None:
         """Tell whether a DNS server is among the peers; None if its address does not decide that.
@@ -64,9 +75,7 @@ class Peers:
             return (
                 True if (whole and not self.cluster) or self.has_dns else (None if self != NOBODY else False)
             )
-        return any(
-            inside(server, (network,)) and not inside(server, without) for network, without in self.networks
-        )
+        return spans.contains(self._spans[len(server) == 16], int.from_bytes(server))
 
     @property
     def has_dns(self) -> bool:
@@ -96,6 +105,25 @@ class Peers:
         return ", ".join(told[:4]) + (f" and {len(told) - 4} more" if len(told) > 4 else "")
 
 
+def address_spans(networks: Iterable[tuple[Network, Sequence[Network]]], version: int) -> spans.Spans:
+    """Return the addresses of one family in some networks, each without its exceptions of that family."""
+    addresses: list[spans.Span] = []
+    for network, exceptions in networks:
+        if network.version != version:
+            continue
+        if exceptions:
+            holes = spans.union(_span(hole) for hole in exceptions if hole.version == version)
+            addresses += spans.subtract((_span(network),), holes)
+        else:
+            addresses.append(_span(network))
+    return spans.union(addresses)
+
+
+def _span(network: Network) -> spans.Span:
+    first = int(network.network_address)
+    return first, first + (1 << network.max_prefixlen - network.prefixlen) - 1
+
+
 ANYONE = Peers(anyone=True)
 NOBODY = Peers()
 UNKNOWN = Peers(opaque=True)
@@ -121,6 +149,8 @@ class Access:
     @property
     def unconditional(self) -> bool:
         """Tell whether this is about every peer, of both families."""
+        if len(self.peers.addresses(4)) != 1 or len(self.peers.addresses(6)) != 1:
+            return self.peers.anyone  # spares the walk over a long list
         networks = self.peers.networks
         whole = {network.version for network, without in networks if not (network.prefixlen or without)}
         return self.peers.anyone or (whole == {4, 6} and not self.peers.cluster)
@@ -136,14 +166,21 @@ class Access:
 
 
 def merged(found: Iterable[Access]) -> tuple[Access, ...]:
-    """Return one access for all that have the same ports."""
-    peers: dict[tuple[tuple[PortRange, ...], tuple[Group, ...]], list[Access]] = {}
-    for each in found:
-        peers.setdefault((each.ports, each.peers.cluster), []).append(each)
-    return tuple(
-        Access(those[0].rule, ports, _union(each.peers for each in those), tuple(those))
-        for (ports, _), those in peers.items()
-    )
+    """Return one access for all that have the same ports. A long list stays as it is."""
+    alike: dict[object, list[Access]] = {}
+    for access in found:
+        long_list = access.peers if len(access.peers.networks) > LONG_LIST else None
+        alike.setdefault((access.ports, access.peers.cluster, long_list), []).append(access)
+    return tuple(map(_merge, alike.values()))
+
+
+def _merge(accesses: Sequence[Access]) -> Access:
+    first = accesses[0]
+    if len(accesses) == 1 and first.parts:
+        return first
+    parts = tuple(part for access in accesses for part in access.parts or (access,))
+    peers = first.peers if len(accesses) == 1 else _union(access.peers for access in accesses)
+    return Access(first.rule, first.ports, peers, parts)
 
 
 def _union(peers: Iterable[Peers]) -> Peers:

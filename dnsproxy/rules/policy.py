@@ -1,7 +1,7 @@
 """The policy decides which names an endpoint may query, and which ports open to the addresses in the answer.
 
-All patterns of all documents are in one `Matcher`, so a name is matched once for all endpoints. The matching
-patterns are then reduced to those that count for the endpoint, in three steps:
+The patterns of an endpoint are in a few matchers (selection.py). Those that match a name are reduced to the
+ones that count, in three steps:
 
 *group*    Endpoints that the same statements select form a group. Grants are made for each group.
 *scope*    A group at one port of one DNS server has its own DNS rules, in Cilium's order of precedence:
@@ -12,7 +12,8 @@ patterns are then reduced to those that count for the endpoint, in three steps:
            3. If no statement selects the group, or default deny is off in all of them, every name is allowed.
 *view*     A scope for one endpoint, with a memo of its verdicts.
 
-Packets fill these memos, so they share one limit. When it is reached, all of them are emptied.
+Packets fill these memos, so they share one limit. When it is reached, all of them are emptied. A policy
+that replaces another one inherits the memos of the endpoints whose rules are the same.
 """
 
 from __future__ import annotations
@@ -24,25 +25,24 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, TypeVar
 
 from dnsproxy._moved import moved_names
 from dnsproxy.rules import lint
-from dnsproxy.rules.compiled import combine
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import Connections, Rule, SetKind
-from dnsproxy.rules.resolvers import Resolvers, denial_at, resolvers_of, rules_at
-from dnsproxy.rules.statements import DnsRules, Grant, Statement, covered, holds, labels_of
+from dnsproxy.rules.resolvers import Resolvers, denial_at, rules_at
+from dnsproxy.rules.selection import NameIndex, Selection, StatementFinder
+from dnsproxy.rules.statements import Grant, Statement, covered
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.errors import Problem
     from dnsproxy.rules.endpoints import (
         Endpoint,
         EndpointTable,
     )
-    from dnsproxy.rules.statements import Labels
 
 
 __all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]  # noqa: F822 - see the last line
@@ -51,6 +51,7 @@ MAX_REMEMBERED = 100_000  # verdicts, views and grants: 30 MB, enough for all na
 
 Enforcement: TypeAlias = Literal["default", "always", "audit"]
 Ids: TypeAlias = tuple[int, ...]  # patterns, by their place in the matcher
+_Matches: TypeAlias = tuple[Ids, ...]  # those of each index of a selection
 Timed: TypeAlias = tuple[Pattern, Grant]  # names, and the access to their addresses until the grant ends
 T = TypeVar("T")
 
@@ -107,6 +108,11 @@ class BoundedMemo:
         self.count += 1
         return value
 
+    def pop(self, memo: dict[Any, T], key: object) -> T:
+        """Take an entry out of one of the dicts, and return its value."""
+        self.count -= 1
+        return memo.pop(key)
+
     def drop(self, memo: dict[Any, Any]) -> None:
         """Empty one of the dicts, and let go of it."""
         self.count -= len(memo)
@@ -124,30 +130,6 @@ class BoundedMemo:
         self.count = 0
 
 
-class _Index:
-    """Every distinct pattern once, with an id. Under the id are all its DNS rules and grants."""
-
-    def __init__(self, stated: Sequence[Statement]) -> None:
-        self.ids: dict[Pattern, int] = {}
-        self.dns_rules: list[dict[DnsRules, Rule]] = []
-        self.grants: list[dict[Statement, list[Grant]]] = []
-        for statement in stated:
-            for dns in statement.dns_rules:
-                for pattern, rule in dns.names or ():
-                    if not pattern.everything:  # `*` is `dns.everything`, which also allows odd bytes
-                        self.dns_rules[self._id(pattern)].setdefault(dns, rule)
-            for pattern, grant in statement.grants:
-                self.grants[self._id(pattern)].setdefault(statement, []).append(grant)
-        self.match = Matcher(self.ids).match
-
-    def _id(self, pattern: Pattern) -> int:
-        found = self.ids.setdefault(pattern, len(self.dns_rules))
-        if found == len(self.dns_rules):
-            self.dns_rules.append({})
-            self.grants.append({})
-        return found
-
-
 def _common(owners: Mapping[Any, T], chosen: Mapping[Any, Any]) -> list[T]:
     """Return the values of the owners that are chosen, in as many steps as the smaller dict has."""
     if len(owners) <= len(chosen):
@@ -158,34 +140,23 @@ def _common(owners: Mapping[Any, T], chosen: Mapping[Any, Any]) -> list[T]:
 class _Group:
     """Endpoints that the same statements select."""
 
-    def __init__(
-        self, index: _Index, memo: BoundedMemo, chosen: Sequence[Statement], enforcement: Enforcement
-    ) -> None:
-        self.statements = dict.fromkeys(chosen)
-        self.connections = combine(chosen, enforcement)
-        self.restricted, self.audited = self.connections.restricted, self.connections.audited
-        self.denials = [part for denial in self.connections.denied for part in denial.parts]
-        self.resolvers = resolvers_of(chosen)
+    def __init__(self, selection: Selection, memo: BoundedMemo) -> None:
+        self.selection = selection
         self.empty = Grants()
-        self._index = index
+        self.made: dict[Ids, Grants] = {}
         self._memo = memo
-        self._made: dict[Ids, Grants] = {}
-        self._closed = [denial for denial in self.denials if denial.unconditional]
-        ports = sorted({grant.ports is not None for each in chosen for _, grant in each.grants})
-        self.kinds: dict[int, tuple[SetKind, ...]] = {
-            version: tuple(SetKind(each, version) for each in ports if self.restricted) for version in (4, 6)
-        }
+        self._closed = selection.closed
 
-    def grants(self, ids: Ids) -> Grants:
+    def grants(self, matches: _Matches) -> Grants:
         """Return the grants of some patterns; the same rules give the same object."""
-        by_pattern = self._index.grants
-        found = [
-            grant for each in ids for given in _common(by_pattern[each], self.statements) for grant in given
-        ]
+        found: list[Grant] = []
+        for index, ids in zip(self.selection.indexes, matches, strict=True):
+            for pattern in ids:
+                found += chain.from_iterable(index.grants[pattern].values())
         if not found:
             return self.empty
         key = tuple(map(id, found))
-        return self._made.get(key) or self._memo.put(self._made, key, self._make(found))
+        return self.made.get(key) or self._memo.put(self.made, key, self._make(found))
 
     def _make(self, found: list[Grant]) -> Grants:
         kept = tuple(grant for each in found if (grant := self._without_closed(each)) is not None)
@@ -207,20 +178,20 @@ class _Scope:
     def __init__(
         self, policy: Policy, group: _Group, protocol: str, port: int, server: bytes | None, local: bool
     ) -> None:
-        self._index = policy.index
+        self._selection = selection = group.selection
         self._memo = policy.memo
         self._group = group
-        self._made: dict[Ids, Verdict] = {}
+        self.made: dict[_Matches, Verdict] = {}
         number = PROTOCOLS[protocol]
-        self._denial = denial_at(group.denials, number, port, server, local=local)
-        self.dns_rules = dict.fromkeys(rules_at(group.statements, number, port, server, local=local))
+        self._denial = denial_at(selection.connections.denied, number, port, server, local=local)
+        self.dns_rules = dict.fromkeys(rules_at(selection.statements, number, port, server, local=local))
         self._everything = next((each for each in self.dns_rules if each.everything is not None), None)
-        self._allowed = not group.restricted  # a name without a rule
+        self._allowed = not selection.restricted  # a name without a rule
         self._reason = self._reason_without_rule(f"{port}/{protocol}")
 
     def _reason_without_rule(self, port: str) -> str:
-        if not self._group.statements:
-            always = ", and enforcement is always" if self._group.restricted else ""
+        if not self._selection.statements:
+            always = ", and enforcement is always" if self._selection.restricted else ""
             return f"no policy selects this endpoint{always}"
         if self._allowed:
             return "default deny is off in every policy that selects this endpoint"
@@ -230,15 +201,26 @@ class _Scope:
 
     def decide(self, name: bytes) -> Verdict:
         """Return the verdict for a name; the same patterns give the same object."""
-        ids = self._index.match(name)
-        return self._made.get(ids) or self._memo.put(self._made, ids, self._make(ids))
+        ids = self._match(name)
+        return self.made.get(ids) or self._memo.put(self.made, ids, self._make(ids))
 
-    def _make(self, ids: Ids) -> Verdict:
-        grants, audited = self._group.grants(ids), self._group.audited
+    def _match(self, name: bytes) -> _Matches:
+        return tuple([index.match(name) for index in self._selection.indexes])
+
+    def _allowing(self, matches: _Matches) -> list[Rule]:
+        """Return the DNS rules of some patterns that count in this scope."""
+        rules: list[Rule] = []
+        for index, ids in zip(self._selection.indexes, matches, strict=True):
+            for pattern in ids:
+                rules += _common(index.dns_rules[pattern], self.dns_rules)
+        return rules
+
+    def _make(self, ids: _Matches) -> Verdict:
+        grants, audited = self._group.grants(ids), self._selection.audited
         if self._denial is not None:
             reason = "egressDeny covers the DNS port"
             return Verdict(False, self._denial.rule, reason, grants, cnames=False, audited=audited)
-        rules = [rule for each in ids for rule in _common(self._index.dns_rules[each], self.dns_rules)]
+        rules = self._allowing(ids)
         reason = "a rule allows this name"
         if self._everything is not None and self._everything.everything is not None:
             reason = reason if rules else self._everything.reason
@@ -263,13 +245,9 @@ class _Scope:
         texts = {text for pattern in patterns for text in pattern.zones()}
         return texts, Matcher(Pattern(text, text) for text in texts if "*" in text)
 
-    def allows_all(self) -> bool:
-        """Tell whether every name is allowed."""
-        return self._everything is not None or self._allowed
-
-    def may_ask(self, ids: Ids) -> bool:
-        """Tell whether a rule allows queries for one of some patterns."""
-        return any(_common(self._index.dns_rules[each], self.dns_rules) for each in ids)
+    def may_ask(self, name: bytes) -> bool:
+        """Tell whether a rule allows queries for a name, or none is needed."""
+        return self._everything is not None or self._allowed or bool(self._allowing(self._match(name)))
 
 
 class _TimedScope:
@@ -281,15 +259,15 @@ class _TimedScope:
         self._grants = [grant for _, grant in timed]
         self._match = Matcher(pattern for pattern, _ in timed).match
         self._zones = Matcher(Pattern(text, text) for pattern, _ in timed for text in pattern.zones())
-        self._made: dict[tuple[Verdict, Ids], Verdict] = {}
+        self.made: dict[tuple[Verdict, Ids], Verdict] = {}
 
     def decide(self, name: bytes) -> Verdict:
         """Return the verdict for a name, with the grants that match it."""
         verdict, ids = self._scope.decide(name), self._match(name)
         if not ids or (verdict.rule is not None and not verdict.allowed):
             return verdict
-        return self._made.get((verdict, ids)) or self._memo.put(
-            self._made, (verdict, ids), self._extended(verdict, [self._grants[each] for each in ids])
+        return self.made.get((verdict, ids)) or self._memo.put(
+            self.made, (verdict, ids), self._extended(verdict, [self._grants[each] for each in ids])
         )
 
     def _extended(self, verdict: Verdict, timed: Sequence[Grant]) -> Verdict:
@@ -328,6 +306,12 @@ class View:
         found = self.verdicts.get(name)  # not memorised: a walk over all names would drive out those in use
         return (found or self._scope.decide(name)).grants
 
+    def release(self) -> None:
+        """Give up the memos that no other view shares."""
+        self._memo.drop(self.verdicts)
+        if isinstance(self._scope, _TimedScope):
+            self._memo.drop(self._scope.made)
+
 
 class Policy:
     """All statements for all endpoints. Only its memos change, and the endpoints and grants of run time.
@@ -339,7 +323,6 @@ class Policy:
         self, stated: Sequence[Statement], endpoints: EndpointTable, enforcement: Enforcement
     ) -> None:
         self.statements = tuple(stated)
-        self.index = _Index(stated)
         self.memo = BoundedMemo()
         self.enforcement = enforcement
         self.notes: list[Problem] = []
@@ -349,51 +332,40 @@ class Policy:
         self._views: dict[tuple[Any, ...], View] = {}
         self._scopes: dict[tuple[Any, ...], _Scope] = {}
         self._host = endpoints.host
-        self._stated: dict[tuple[str, str] | None, dict[int, Statement]] = {}  # by label, then by place
-        for at, statement in enumerate(stated):
-            self._stated.setdefault(statement.one_label(), {})[at] = statement
-        self._restrictions: dict[Statement, Statement] = {}
-        self._by_statements: dict[tuple[Statement, ...], _Group] = {}
-        self._groups: dict[Endpoint, _Group] = {}
+        self._finder = StatementFinder(stated, endpoints.host)
+        self._groups: dict[Selection, _Group] = {}
+        self._selections: dict[Endpoint, Selection] = {}
         for endpoint in endpoints.endpoints:
-            self._group(endpoint)
+            self.selection(endpoint)
 
-    def _group(self, endpoint: Endpoint) -> _Group:
-        """Return the group of an endpoint, also of one that came after the documents were read."""
-        if endpoint not in self._groups:
-            chosen = self._chosen(endpoint)
-            if chosen not in self._by_statements:
-                self._by_statements[chosen] = _Group(self.index, self.memo, chosen, self.enforcement)
-            self._groups[endpoint] = self._by_statements[chosen]
-        return self._groups[endpoint]
+    @cached_property
+    def index(self) -> NameIndex:
+        """The patterns of all statements, for explanations. No verdict needs it."""
+        return NameIndex(self.statements)
 
-    def _chosen(self, endpoint: Endpoint) -> tuple[Statement, ...]:
-        """Return the statements that select an endpoint, in document order."""
-        labels = own = labels_of(endpoint)
-        if endpoint.inherited:
-            labels = labels_of(replace(endpoint, labels={**endpoint.inherited, **endpoint.labels}))
-        possible = dict(self._stated.get(None, {}))
-        for key, values in labels.items():
-            for value in values:
-                possible.update(self._stated.get((key, value), {}))
-        found = (possible[at] for at in sorted(possible))
-        if endpoint.inherited:
-            return tuple(self._despite_image(found, endpoint, own, labels))
-        return tuple(each for each in found if each.selects(endpoint, labels, self._host))
+    def selection(self, endpoint: Endpoint) -> Selection:
+        """Return the compiled statements of an endpoint, also of one that came after the documents."""
+        if (selection := self._selections.get(endpoint)) is None:
+            selection = Selection.of(self._finder.selecting(endpoint), self.enforcement)
+            self._selections[endpoint] = selection
+        return selection
 
-    def _despite_image(
-        self, candidates: Iterable[Statement], endpoint: Endpoint, own: Labels, whole: Labels
-    ) -> Iterator[Statement]:
-        """Yield what selects an endpoint. A statement whose match depends on the image only restricts."""
-        for statement in candidates:
-            doubtful = [term for term in statement.requirements if holds(term, own) != holds(term, whole)]
-            certain = tuple(term for term in statement.requirements if term not in doubtful)
-            if not replace(statement, requirements=certain).selects(endpoint, own, self._host):
-                continue
-            if not doubtful:
-                yield statement
-            elif statement.refuses:
-                yield self._restrictions.setdefault(statement, statement.restriction())
+    def terms(self, endpoint: Endpoint) -> tuple[Selection, tuple[Timed, ...]]:
+        """Return all that decides about an endpoint. The result is equal for as long as its rules stay."""
+        return self.selection(endpoint), self._timed_for(endpoint)
+
+    def inherit(self, former: Policy) -> None:
+        """Take the place of another policy, with its grants and the memos of all unchanged endpoints."""
+        self.retire()
+        self.timed = dict(former.timed)
+        # The former policy gets our closed memos, so late readers leave nothing behind.
+        self.memo, former.memo = former.memo, self.memo
+        self._views, former._views = former._views, {}
+        self._scopes, former._scopes = former._scopes, {}
+        self._groups, former._groups = former._groups, {}
+        outdated = former._selections.items() - self._selections.items()
+        self._drop_views({endpoint for endpoint, _ in outdated})
+        self._drop_unused_groups()
 
     def caveats(self, endpoints: Iterable[Endpoint], *, gaps: bool) -> Iterator[str]:
         """Yield the gaps, or the other caveats, of the endpoints that have a policy."""
@@ -409,9 +381,26 @@ class Policy:
 
     def forget(self, endpoint: Endpoint) -> None:
         """Forget an endpoint that was removed."""
-        if self._groups.pop(endpoint, None) is not None:
-            for key in [key for key in self._views if key[0] is endpoint]:
-                self.memo.drop(self._views.pop(key).verdicts)
+        self.keep_only(self._selections.keys() - {endpoint})
+
+    def keep_only(self, endpoints: Iterable[Endpoint]) -> None:
+        """Forget all endpoints but these."""
+        if removed := self._selections.keys() - endpoints:
+            for endpoint in removed:
+                del self._selections[endpoint]
+            self._drop_views(removed)
+            self._drop_unused_groups()
+
+    def _drop_views(self, endpoints: Container[Endpoint]) -> None:
+        for key in [key for key in self._views if key[0] in endpoints]:
+            self.memo.pop(self._views, key).release()
+
+    def _drop_unused_groups(self) -> None:
+        unused = self._groups.keys() - self._selections.values()
+        for selection in unused:
+            self.memo.drop(self._groups.pop(selection).made)
+        for key in [key for key in self._scopes if key[0] in unused]:
+            self.memo.drop(self.memo.pop(self._scopes, key).made)
 
     def view(
         self,
@@ -425,7 +414,7 @@ class Policy:
         """Return the policy for `endpoint`. `server` None is this proxy; `local`: it is on this host."""
         key = (endpoint, protocol, port, server, local)
         if (view := self._views.get(key)) is None:
-            scope, timed = self._scope(self._group(endpoint), *key[1:]), self._timed_for(endpoint)
+            scope, timed = self._scope(self.selection(endpoint), *key[1:]), self._timed_for(endpoint)
             view = View(endpoint, _TimedScope(scope, timed, self.memo) if timed else scope, self.memo)
             self.memo.put(self._views, key, view)
         return view
@@ -434,25 +423,27 @@ class Policy:
         """Replace the grants that end by themselves: by the key of an endpoint, None for all endpoints."""
         if timed == self.timed:
             return
-        before = {key: self._timed_for(key[0]) for key in self._views}
-        self.timed = timed
-        for key in [key for key, known in before.items() if self._timed_for(key[0]) != known]:
-            del self._views[key]
+        former, self.timed = self.timed, timed
+        keys = {key for key in (*former, *timed) if former.get(key) != timed.get(key)}
+        self._drop_views(
+            {endpoint for endpoint in list(self._selections) if None in keys or endpoint.key in keys}
+        )
 
     def _timed_for(self, endpoint: Endpoint) -> tuple[Timed, ...]:
         return self.timed.get(None, ()) + self.timed.get(endpoint.key, ())
 
     def _scope(
-        self, group: _Group, protocol: str, port: int, server: bytes | None, local: bool = False
+        self, selection: Selection, protocol: str, port: int, server: bytes | None, local: bool = False
     ) -> _Scope:
-        key = (group, protocol, port, server, local)
+        key = (selection, protocol, port, server, local)
         if (scope := self._scopes.get(key)) is None:
-            scope = self.memo.put(self._scopes, key, _Scope(self, *key))
+            group = self._groups.setdefault(selection, _Group(selection, self.memo))
+            scope = self.memo.put(self._scopes, key, _Scope(self, group, *key[1:]))
         return scope
 
     def exact_names(self, endpoint: Endpoint) -> list[bytes]:
         """Return the names without a star that an endpoint may query and connect to, sorted."""
-        statements, view = self._group(endpoint).statements, self.view(endpoint)
+        statements, view = self.selection(endpoint).statements, self.view(endpoint)
         patterns = {pattern for each in statements for pattern, _ in each.grants if "*" not in pattern.text}
         found = (names.from_text(pattern.text) for pattern in patterns)
         return sorted(name for name in found if view.verdict(name).allowed)
@@ -467,24 +458,25 @@ class Policy:
 
     def selecting(self, endpoint: Endpoint) -> Iterable[Statement]:
         """Return the statements that select an endpoint, in document order."""
-        return self._group(endpoint).statements
+        return self.selection(endpoint).statements
 
     @property
     def audits(self) -> bool:
         """Whether an endpoint is in audit mode."""
-        return self.enforcement == "audit" or any(group.audited for group in self._groups.values())
+        selections = list(self._selections.values())
+        return self.enforcement == "audit" or any(selection.audited for selection in selections)
 
     def restricts(self, endpoint: Endpoint) -> bool:
         """Tell whether an endpoint may connect only where a rule allows it (default deny)."""
-        return self._group(endpoint).restricted
+        return self.selection(endpoint).restricted
 
     def connections(self, endpoint: Endpoint) -> Connections:
         """Return the connections that an endpoint may make or not, whatever names it knows."""
-        return self._group(endpoint).connections
+        return self.selection(endpoint).connections
 
     def resolvers(self, endpoint: Endpoint) -> Resolvers:
         """Return the DNS servers that the policies of an endpoint name."""
-        return self._group(endpoint).resolvers
+        return self.selection(endpoint).resolvers
 
     def kinds(self, endpoint: Endpoint) -> tuple[SetKind, ...]:
         """Return the kinds of sets that names can fill for an endpoint, and that its packets can need."""
@@ -492,7 +484,7 @@ class Policy:
         return tuple(chain.from_iterable(map(kinds.__getitem__, endpoint.versions)))
 
     def _kinds(self, endpoint: Endpoint) -> Mapping[int, tuple[SetKind, ...]]:
-        group, timed = self._group(endpoint), self._timed_for(endpoint)
+        group, timed = self.selection(endpoint), self._timed_for(endpoint)
         if not (timed and group.restricted):
             return group.kinds
         more = sorted({(grant.ports is not None, grant.until) for _, grant in timed})
@@ -503,17 +495,18 @@ class Policy:
 
     def may_ask(self, endpoint: Endpoint, name: bytes) -> bool:
         """Tell whether a DNS rule of an endpoint covers a wire name, or the endpoint needs none."""
-        scope = self._scope(self._group(endpoint), "UDP", DNS_PORT, None)
-        return scope.allows_all() or scope.may_ask(self.index.match(name))
+        return self._scope(self.selection(endpoint), "UDP", DNS_PORT, None).may_ask(name)
 
     def sets_only(self, *, inside: bool, host: bool) -> list[Problem]:
         """Return notes on rules that sets cannot enforce, for endpoints that our firewall does not see."""
-        unseen = [endpoint for endpoint in self._groups if not (host if endpoint is self._host else inside)]
+        unseen = [
+            endpoint for endpoint in self._selections if not (host if endpoint is self._host else inside)
+        ]
         return lint.beyond_sets(self, unseen)
 
     def lint(self, stated: Sequence[Statement]) -> list[Problem]:
         """Return notes on statements that have no effect, or a surprising one."""
-        return lint.review(self, stated, list(self._groups))
+        return lint.review(self, stated, list(self._selections))
 
 
 __getattr__ = moved_names(__name__, "rules.loading", "build", "endpoint_of", "load")

@@ -67,7 +67,10 @@ def denial_at(
     for denial in denials:
         applies = denial.denies_server(None) if server is None else denial.peers.has(server, local=local)
         if applies and covered(denial.ports, protocol, port):
-            return denial
+            # Of merged denials, the caller wants the rule that names this server.
+            single = denial_at(denial.parts, protocol, port, server, local=local) if denial.parts else denial
+            if single is not None:
+                return single
     return None
 
 

@@ -14,9 +14,9 @@ open without the condition that the document sets.
 
 from __future__ import annotations
 
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from functools import lru_cache
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -25,6 +25,7 @@ from dnsproxy.rules.documents import Allow, EgressPolicy
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, PortRange, Selector
 from dnsproxy.rules.peers import ANYONE, ENTITIES, NOBODY, UNKNOWN, Access, Peers, Rule
+from dnsproxy.rules.ports import port_set
 from dnsproxy.util.yamldoc import path_text
 from dnsproxy.wire.addresses import DNS_PORT, Network
 
@@ -51,7 +52,7 @@ if TYPE_CHECKING:
 NAMESPACE_LABEL = "io.kubernetes.pod.namespace"
 NAMESPACE_NAME_LABEL = "io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name"
 
-OpenPorts: TypeAlias = frozenset[tuple[int, int]]  # (IANA protocol, port)
+OpenPorts: TypeAlias = AbstractSet[tuple[int, int]]  # (IANA protocol, port)
 Labels: TypeAlias = "Mapping[str, tuple[str, ...]]"  # every way to spell a key -> the values under it
 
 
@@ -274,14 +275,13 @@ def _open(statement: Statement, allow: Allow, rule: Rule) -> None:
         peers = Peers(networks=((allow.address, ()),))
         statement.opened.append(Access(rule, EVERY_PORT if ranges is None else ranges, peers))
     elif allow.names is not None:
-        ports = None if ranges is None else single_ports(ranges)
+        ports = None if ranges is None else port_set(ranges)
         statement.grants.append((allow.names, Grant(rule, ports, allow.sets, tuple(allow.cidrs or ()))))
 
 
-@lru_cache(1024)
-def single_ports(ranges: tuple[PortRange, ...]) -> OpenPorts:
-    """Return every single (protocol, port) of some ranges; rules with the same ports share the object."""
-    return frozenset((each.protocol, port) for each in ranges for port in range(each.first, each.last + 1))
+def single_ports(ranges: tuple[PortRange, ...]) -> frozenset[tuple[int, int]]:
+    """Return every single (protocol, port) of some ranges."""
+    return frozenset(port_set(ranges))
 
 
 def _dns_rules(
@@ -478,7 +478,7 @@ class CiliumReader(_PolicyReader):
             return
         if not port.ranges() or (wide and not port.protocols):
             self.unenforced((*path, "protocol"), "this protocol has no ports to open")
-        elif wide and _open_port(port) == frozenset():
+        elif wide and _open_port(port) == ():
             self.unenforced(
                 path, f"more than {MAX_RANGE} ports, and not all of all protocols: they stay closed"
             )
@@ -492,22 +492,22 @@ def _needs_authentication(rule: EgressRule) -> bool:
 def _open_ports(rule: EgressRule) -> OpenPorts | None:
     """Return the ports that open to the addresses of names; None for every port."""
     if rule.to_ports is None or rule.icmps:
-        return None if rule.icmps is None else single_ports(rule.icmp_types())
-    found: set[tuple[int, int]] = set()
+        return None if rule.icmps is None else port_set(rule.icmp_types())
+    found: list[PortRange] = []
     for port in (port for entry in rule.to_ports if not entry.narrowing() for port in entry.ports or ()):
         ports = _open_port(port)
         if ports is None:
             return None
-        found |= ports
-    return frozenset(found)
+        found += ports
+    return port_set(tuple(found))
 
 
-def _open_port(port: PortProtocol) -> OpenPorts | None:
+def _open_port(port: PortProtocol) -> tuple[PortRange, ...] | None:
     """Return the ports of one entry: None for all, and none if a range would take too many elements."""
     ranges = port.ranges()
     if set(ranges) == set(EVERY_PORT):
         return None
-    return single_ports(tuple(each for each in ranges if each.last - each.first < MAX_RANGE))
+    return tuple(each for each in ranges if each.last - each.first < MAX_RANGE)
 
 
 def _peers(rule: EgressPeers) -> Peers:

@@ -70,7 +70,10 @@ class ProxyEnforcer:
         """Follow new rules at once."""
         former, self._force = self._force, force
         self._manager.enforce(force)
-        if former is None or replace(former, peers=force.peers) != force:  # peers change no reply
+        peers_alone = (
+            former and former.peers is not force.peers and replace(former, peers=force.peers) == force
+        )
+        if not peers_alone:  # peers change no reply
             self._exchange.enforce(force)
 
     async def applied(self, *, elements: bool) -> None:
@@ -252,17 +255,21 @@ class Rulebook:
 
     async def _apply_grants(self) -> None:
         """Put a change of the grants in force; return when the kernel has it, also for known addresses."""
-        self._hand_over()
+        self.force.policy.grant(self.grants.for_policy())
+        self._apply(replace(self.force))
         if self._enforcer is not None:
             await self._enforcer.applied(elements=True)
 
     # -- the value in force -----------------------------------------------------------------------------
 
-    def _made(self, compiled: Policy) -> InForce:
+    def _made(self, compiled: Policy, former: Policy | None = None) -> InForce:
         section, contributions = self._section, self._contributions.values()
         endpoints, policy = _combined(contributions, compiled)
         if self._neighbours is None and any(endpoint.macs for endpoint in endpoints.endpoints):
             self._follow_neighbours()
+        if former is not None and former is not policy:
+            policy.inherit(former)
+        policy.keep_only(endpoints.endpoints)
         policy.grant(self.grants.for_policy())
         return InForce(
             policy,
@@ -305,11 +312,7 @@ class Rulebook:
 
     def _hand_over(self, compiled: Policy | None = None) -> None:
         former, self._outdated = self.force, False
-        self._apply(self._made(compiled or former.policy))
-        if former.policy is not self.force.policy:
-            former.policy.retire()
-        for endpoint in set(former.endpoints.endpoints).difference(self.force.endpoints.endpoints):
-            self.force.policy.forget(endpoint)
+        self._apply(self._made(compiled or former.policy, former.policy))
         if not self._awaited:
             self.complete.set()
 

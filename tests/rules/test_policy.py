@@ -874,8 +874,8 @@ def test_all_that_packets_make_a_policy_remember_has_one_bound():
         assert memory.count <= 50
         assert sum(map(len, memory._filled.values())) == memory.count
         assert sum(len(view.verdicts) for view in views) <= 50
-    made = [scope._made for scope in world.policy._scopes.values() if scope._made]
-    made += [group._made for group in world.policy._groups.values() if group._made]
+    made = [scope.made for scope in world.policy._scopes.values() if scope.made]
+    made += [group.made for group in world.policy._groups.values() if group.made]
     assert made != []
     assert all(any(each is filled for filled in memory._filled.values()) for each in made)
     assert views[0].verdicts == {} or len(views[0].verdicts) < 50

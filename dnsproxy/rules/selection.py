@@ -1,0 +1,157 @@
+"""The compiled form of the statements that select an endpoint.
+
+Statements with the same selector always apply together, so they are compiled together, into a *bundle*. A
+*selection* is the few bundles of one endpoint. Both are immutable, and are shared for as long as any policy
+uses them. A changed document therefore compiles its own bundle and nothing else, a long list is compiled once
+for all endpoints, and an endpoint has the same rules as before exactly if it has the same `Selection` object.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+from dnsproxy.rules.compiled import combine
+from dnsproxy.rules.matcher import Matcher
+from dnsproxy.rules.peers import SetKind, merged
+from dnsproxy.rules.resolvers import Resolvers, resolvers_of
+from dnsproxy.rules.statements import holds, labels_of
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable, Iterable, Iterator, Sequence
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.pattern import Pattern
+    from dnsproxy.rules.peers import Rule
+    from dnsproxy.rules.statements import DnsRules, Grant, Labels, Statement
+
+_bundles: WeakValueDictionary[tuple[Statement, ...], _Bundle] = WeakValueDictionary()
+_selections: WeakValueDictionary[tuple[tuple[Statement, ...], str], Selection] = WeakValueDictionary()
+_restrictions: WeakValueDictionary[Statement, Statement] = WeakValueDictionary()
+
+
+class NameIndex:
+    """Every distinct pattern once, with an id. Under the id are all its DNS rules and grants."""
+
+    def __init__(self, stated: Sequence[Statement]) -> None:
+        self.ids: dict[Pattern, int] = {}
+        self.dns_rules: list[dict[DnsRules, Rule]] = []
+        self.grants: list[dict[Statement, list[Grant]]] = []
+        for statement in stated:
+            for dns in statement.dns_rules:
+                for pattern, rule in dns.names or ():
+                    if not pattern.everything:  # `*` is `dns.everything`, which also allows odd bytes
+                        self.dns_rules[self._id(pattern)].setdefault(dns, rule)
+            for pattern, grant in statement.grants:
+                self.grants[self._id(pattern)].setdefault(statement, []).append(grant)
+        self.match = Matcher(self.ids).match
+
+    def _id(self, pattern: Pattern) -> int:
+        found = self.ids.setdefault(pattern, len(self.dns_rules))
+        if found == len(self.dns_rules):
+            self.dns_rules.append({})
+            self.grants.append({})
+        return found
+
+
+class _Bundle:
+    """Statements with the same selector and mode. `summary` is one statement with all their connections."""
+
+    def __init__(self, statements: Sequence[Statement]) -> None:
+        self.index = NameIndex(statements)
+        self.resolvers = resolvers_of(statements)
+        grants = [entry for statement in statements for entry in statement.grants]
+        self.sets = frozenset(name for _, grant in grants for name in grant.sets)
+        one_for_each_port_set = {id(grant.ports): (pattern, grant) for pattern, grant in grants}
+        self.summary = replace(
+            statements[0],
+            dns_rules=[],
+            grants=list(one_for_each_port_set.values()),
+            opened=list(merged(access for statement in statements for access in statement.opened)),
+            denials=list(merged(access for statement in statements for access in statement.denials)),
+        )
+        self.closed = [
+            denial for statement in statements for denial in statement.denials if denial.unconditional
+        ]
+
+
+class Selection:
+    """All that some statements say about the endpoints that they select.
+
+    `closed` are the denials that hold for every peer, and `sets` the names of the sets that rules fill.
+    `kinds` are the endpoint's own sets, by address family.
+    """
+
+    def __init__(self, statements: Sequence[Statement], enforcement: str) -> None:
+        self._bundles = bundles = list(_bundles_of(statements))
+        self.statements = dict.fromkeys(statements)
+        self.indexes = [bundle.index for bundle in bundles]
+        self.connections = combine([bundle.summary for bundle in bundles], enforcement)
+        self.restricted, self.audited = self.connections.restricted, self.connections.audited
+        self.resolvers = Resolvers(
+            frozenset().union(*(bundle.resolvers.named for bundle in bundles)),
+            dict(entry for bundle in bundles for entry in bundle.resolvers.opened.items()),
+        )
+        self.sets = frozenset[str]().union(*(bundle.sets for bundle in bundles))
+        denying = [bundle for bundle in bundles if self.audited or not bundle.summary.audit]
+        self.closed = [denial for bundle in denying for denial in bundle.closed]
+        with_ports = {grant.ports is not None for bundle in bundles for _, grant in bundle.summary.grants}
+        self.kinds = {
+            version: tuple(SetKind(ports, version) for ports in sorted(with_ports) if self.restricted)
+            for version in (4, 6)
+        }
+
+    @classmethod
+    def of(cls, statements: tuple[Statement, ...], enforcement: str) -> Selection:
+        """Return the shared selection of some statements."""
+        key = statements, enforcement
+        return _selections.get(key) or _selections.setdefault(key, cls(statements, enforcement))
+
+
+def _bundles_of(statements: Iterable[Statement]) -> Iterator[_Bundle]:
+    alike: dict[Hashable, list[Statement]] = {}
+    for statement in statements:
+        terms = tuple((term.key, term.operator, *(term.values or ())) for term in statement.requirements)
+        selector = statement.source, statement.namespace, statement.node, terms
+        alike.setdefault((selector, statement.audit, statement.default_deny), []).append(statement)
+    for members in map(tuple, alike.values()):
+        yield _bundles.get(members) or _bundles.setdefault(members, _Bundle(members))
+
+
+class StatementFinder:
+    """Finds the statements that select an endpoint, without trying those that need another label."""
+
+    def __init__(self, statements: Iterable[Statement], host: Endpoint) -> None:
+        self._host = host
+        self._stated: dict[tuple[str, str] | None, dict[int, Statement]] = {}  # by label, then by place
+        for place, statement in enumerate(statements):
+            self._stated.setdefault(statement.one_label(), {})[place] = statement
+
+    def selecting(self, endpoint: Endpoint) -> tuple[Statement, ...]:
+        """Return the statements that select an endpoint, in document order."""
+        labels = own = labels_of(endpoint)
+        if endpoint.inherited:
+            labels = labels_of(replace(endpoint, labels={**endpoint.inherited, **endpoint.labels}))
+        possible = dict(self._stated.get(None, {}))
+        for key, values in labels.items():
+            for value in values:
+                possible.update(self._stated.get((key, value), {}))
+        found = (possible[at] for at in sorted(possible))
+        if endpoint.inherited:
+            return tuple(self._despite_image(found, endpoint, own, labels))
+        return tuple(each for each in found if each.selects(endpoint, labels, self._host))
+
+    def _despite_image(
+        self, candidates: Iterable[Statement], endpoint: Endpoint, own: Labels, whole: Labels
+    ) -> Iterator[Statement]:
+        """Yield what selects an endpoint. A statement whose match depends on the image only restricts."""
+        for statement in candidates:
+            doubtful = [term for term in statement.requirements if holds(term, own) != holds(term, whole)]
+            certain = tuple(term for term in statement.requirements if term not in doubtful)
+            if not replace(statement, requirements=certain).selects(endpoint, own, self._host):
+                continue
+            if not doubtful:
+                yield statement
+            elif statement.refuses:
+                yield _restrictions.setdefault(statement, statement.restriction())

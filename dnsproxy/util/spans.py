@@ -1,0 +1,47 @@
+"""Sets of whole numbers, such as ports or addresses, as sorted spans that neither overlap nor touch."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from operator import itemgetter
+from typing import TYPE_CHECKING, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+Span: TypeAlias = tuple[int, int]  # the first and the last number
+Spans: TypeAlias = tuple[Span, ...]
+
+_last = itemgetter(1)
+
+
+def union(spans: Iterable[Span]) -> Spans:
+    """Sort any spans, and join those that overlap or touch."""
+    joined: list[Span] = []
+    for first, last in sorted(spans):
+        if joined and first <= joined[-1][1] + 1:
+            joined[-1] = joined[-1][0], max(joined[-1][1], last)
+        else:
+            joined.append((first, last))
+    return tuple(joined)
+
+
+def subtract(spans: Spans, holes: Spans) -> Spans:
+    """Return the numbers of `spans` that are not in `holes`."""
+    remaining: list[Span] = []
+    for first, last in spans:
+        start, position = first, bisect_left(holes, first, key=_last)
+        while position < len(holes) and holes[position][0] <= last:
+            hole_first, hole_last = holes[position]
+            if start < hole_first:
+                remaining.append((start, hole_first - 1))
+            start, position = hole_last + 1, position + 1
+        if start <= last:
+            remaining.append((start, last))
+    return tuple(remaining)
+
+
+def contains(spans: Spans, number: int) -> bool:
+    """Tell whether a number is in one of the spans."""
+    position = bisect_left(spans, number, key=_last)
+    return position < len(spans) and spans[position][0] <= number
