@@ -113,3 +113,15 @@ class SetError(DnsproxyError):
 
 class FirewallError(DnsproxyError):
     """The firewall cannot be put in force: something is there that is not ours to change."""
+
+
+class TooLargeError(FirewallError, ValueError):
+    """Rules or a transaction are too large for the kernel."""
+
+
+class PartRefusedError(SetError):
+    """The kernel refused a chain or a set of the firewall, whose name is `part`."""
+
+    def __init__(self, part: str, message: str) -> None:
+        super().__init__(Cause.OTHER, message)
+        self.part = part

@@ -254,12 +254,12 @@ async def _verify(state: State, key: str | None) -> AsyncGenerator[list[Verified
 async def _compared(state: State, spec: SetSpec) -> tuple[Mapping[bytes, str], Difference]:
     """Read a set back and compare it with the elements that count; if they differ, read it once more."""
     plan = state.plan
-    content = await state.sets.read(spec)
+    content = await state.manager.writer.content(spec)
     difference = Difference(plan.kernel.applied.get(spec, ()), content if spec.ours else ())
     for _ in difference.narrow(plan.kernel.applied.get(spec, ()), content):
         await asyncio.sleep(0)
     if difference.missing or difference.extra:
-        content = await state.sets.read(spec)
+        content = await state.manager.writer.content(spec)
         for _ in difference.narrow(plan.kernel.applied.get(spec, ()), content):
             await asyncio.sleep(0)
     return content, difference
@@ -287,6 +287,13 @@ async def _reload(call: Call) -> ReloadedRow:
     faults = list(await call.state.reload())
     if faults:
         raise ApiError(422, "files have faults; settings and policies stay as they were", faults)
+    try:
+        if call.state.manager.problem:  # it may or may not concern the new rules
+            await call.state.manager.in_force()
+    except (DnsproxyError, OSError) as error:
+        raise ApiError(
+            409, f"the files were read, but the firewall does not follow them yet: {error}"
+        ) from None
     return ReloadedRow(reloaded=True, faults=[])
 
 
@@ -573,7 +580,8 @@ OPERATIONS: Final = (
               lambda call: policy(call.state), PolicyRow),
     Operation("GET", "/v1/policy/rules", "List the rules", lambda call: rules(call.state, call.endpoint),
               list[RuleRow], OfEndpoint, fails=(404,)),
-    Operation("POST", "/v1/reload", "Read settings and policies again", _reload, ReloadedRow, fails=(422,)),
+    Operation("POST", "/v1/reload", "Read settings and policies again", _reload, ReloadedRow,
+              fails=(409, 422)),
     Operation("GET", "/v1/policy/draft", "Show the policy file of an endpoint with a rule for a target",
               _draft, drafts.DraftRow, OfDraft, fails=(404, 409)),
     Operation("POST", "/v1/policy/draft", "Write this file, and put it in force", _draft, drafts.DraftRow,

@@ -28,7 +28,7 @@ from dnsproxy.admin.refusals import (
 )
 from dnsproxy.admin.status import SETS_ONLY, SOUND, sets_status
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.firewall.elements import VERSIONS, Element, key_suffix, key_text, name_in
+from dnsproxy.firewall.elements import VERSIONS, Element, key_text, name_in
 from dnsproxy.observe import detours, judge
 from dnsproxy.observe.causes import (
     Facts,
@@ -158,6 +158,7 @@ class Case:
             obstacle=next((obstacle for obstacle in obstacles if obstacle.certain), None),
             silent=_claims(endpoint) if silent else "",
             failing=self._failing(),
+            unloaded=state.manager.governor.closed.get(endpoint.key, ""),
             alias=self._denied_alias(),
             **facts,
             **self._of_address(),
@@ -357,21 +358,12 @@ class Case:
 
     def _elements(self, address: bytes) -> Iterator[Element]:
         """Yield the elements with an address in the sets of the endpoint, and in those that rules name."""
-        ports = {
-            port
-            for statement in self._state.plan.policy.selecting(self._endpoint)
-            for _, grant in statement.grants
-            for port in grant.ports or ()
-        }
-        ports.update(
-            (protocol, each.port) for each in self._state.grants if each.port for protocol in (6, 17)
-        )
         version = 4 if len(address) == 4 else 6
         own = (spec for spec in self._place.sets.values() if spec.version == version)
         for spec in dict.fromkeys((*own, *(spec for spec, _ in self._place.slots(self._grants, version)))):
             applied = self._state.plan.kernel.applied.get(spec, {})
-            keys = (address + key_suffix(*port) for port in sorted(ports)) if spec.ports else (address,)
-            yield from (Element(spec, key, applied[key]) for key in keys if key in applied)
+            keys = sorted(key for key in applied if key.startswith(address))
+            yield from (Element(spec, key, applied[key]) for key in keys)
 
     def _evidence(self) -> Iterator[str]:
         """Yield everything that is known of the target, a line each."""

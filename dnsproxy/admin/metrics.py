@@ -144,6 +144,9 @@ def _caches(state: State) -> Iterator[Metric]:
     caches, table = state.plan.caches, state.endpoints()
     endpoints = caches.endpoints.values()
     yield _gauge("endpoints", "endpoints", len(table.endpoints))
+    yield _gauge(
+        "endpoints_closed", "endpoints whose rules cannot be loaded", len(state.manager.governor.closed)
+    )
     yield _gauge("fqdn_selectors", "selectors in force", len(state.plan.policy.selectors))
     names, pairs = sum(map(len, endpoints)), sum(each.pairs for each in endpoints)
     yield _cache_size("cache_names", "names in the caches", names, caches.global_names)

@@ -173,6 +173,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
             *_faults_of_files(state.faults()),
             *state.source_problems(),
             *(f"{part} does not work and is tried again: {each}" for part, each in state.broken().items()),
+            *(f"{key} is closed because {reason}" for key, reason in manager["closed"].items()),
             *(f"set {name}: {each}" for name, each in manager["failing"].items()),
             *(f"DynDNS: {each}" for each in found["problems"]),
         ],

@@ -4,7 +4,7 @@ Nothing answers before everything stands: texts checked, addresses bound, the st
 read back and repaired. What fails on the way is one message and an exit code, and nothing is left half done.
 
 One TaskGroup holds all tasks. Where another instance hands over to this one (see handover.py), it goes on
-serving until all of the above is done here; nothing leaves a set before it has ended.
+serving until this one is about to write to the kernel.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import asyncio
 import gc
 import signal
 import time
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias, cast
 
@@ -33,6 +33,7 @@ from dnsproxy.daemon.sources import configured
 from dnsproxy.daemon.tasks import REFUSALS as REFUSALS  # noqa: PLC0414 - a released name
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import host, memory
 from dnsproxy.linux.suspend import SleepMeter
 from dnsproxy.linux.systemd import notify, reassure_watchdog
@@ -41,7 +42,7 @@ from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.warmup import WarmUp, targets
 from dnsproxy.sources.files import load_documents, no_documents, watched
 from dnsproxy.sources.rulebook import Rulebook
-from dnsproxy.sources.source import Observer
+from dnsproxy.sources.source import ClosureObserver, Observer
 from dnsproxy.state import journal
 from dnsproxy.state.storage import SharedStorage
 from dnsproxy.util import files
@@ -191,7 +192,7 @@ class Proxy:
         self.domains = Domains(lambda: make_sync(config, storage))
         self.domains.update(loaded.records)
         self.reloader = Reloader(
-            config, path, loaded, upstream, self._enforce, self._ask, rules.beside_others
+            config, path, loaded, upstream, self._enforce, self._ask, rules.beside_others, self._applied
         )
         self.refused = RefusedConnections(self.plan, self.exchange.seen, config.firewall.log_rate)
         self._writer, self.events = build.make_events(config, self.exchange, self.refused, rules.grants)
@@ -199,12 +200,13 @@ class Proxy:
         for source in sources:
             if isinstance(source, Observer):
                 source.observe(self.exchange.seen)
+            if isinstance(source, ClosureObserver):
+                source.observe_closed(lambda: manager.governor.closed)
         self._companions = Companions()
+        self._plane = cast("Plane | None", firewall)
         self._firewall_tasks = (
-            cast("Plane", firewall).companions(
-                rules, self.plan, manager, self.refused, self._listeners.take_reported
-            )
-            if firewall
+            self._plane.companions(rules, self.plan, manager, self.refused, self._listeners.take_reported)
+            if self._plane
             else {}
         )
         self._administration = AsyncExitStack()
@@ -238,7 +240,7 @@ class Proxy:
         self._addresses = build.addresses_of(sockets)
         self._intercept()
         if former is not None:
-            self.manager.pause_deletions()
+            self.manager.pause_deletions(revoke=True)
         async with asyncio.TaskGroup() as tasks, self._companions:
             self._start_early(seen)
             if await self._sources_known():
@@ -246,6 +248,8 @@ class Proxy:
                     from dnsproxy.state import preload  # noqa: PLC0415 - few have one
 
                     await preload.load(self._config.state.preload, self.plan, self.keeper)
+                if former is not None:
+                    await self._take_over(former)
                 core = [tasks.create_task(self.manager.run()), tasks.create_task(self._keep_time())]
                 await self._begin(sockets, former, former_tables)
                 await self._stop.wait()
@@ -279,25 +283,37 @@ class Proxy:
         if source.name not in self._companions:
             self._companions.start(source.name, partial(self.rules.follow, source))
 
+    async def _take_over(self, former: Handover) -> None:
+        """Stop the former instance, and learn all that has changed since it began to hand over."""
+        assert self._succession is not None
+        if self._plane is not None:
+            await self._plane.rehearse(self.rules.force)
+        await self._succession.take(former)
+        await self.reloader.catch_up()
+        await self._restore()
+
     async def _begin(
         self, sockets: list[socket.socket], former: Handover | None, former_tables: set[TableId]
     ) -> None:
-        """Put the rules in force, take over from the `former` instance, and answer queries."""
-        await self._until_enforcing()
+        """Put the rules in force, and answer queries."""
+        if former is None:
+            await self._until_enforcing()
+        else:
+            # Queries are waiting. Until the sets are read back, each answer writes its elements again.
+            with suppress(DnsproxyError, OSError):
+                await asyncio.wait_for(self.manager.in_force(), FIRST_REPAIR)
         for table in former_tables if former is None and self.manager.writer.sets.enforces else ():
             from dnsproxy.daemon import firewall  # noqa: PLC0415 - it loads pyroute2
 
             await firewall.leave(cast("NftSets", self.manager.writer.sets), table)
-        if former is not None and self._succession is not None:
-            await self._succession.take(former)
-            await self._restore()
-        else:
+        if former is None:
             await self._administer(replace=False)
         self.served = list(map(str, self._addresses))
         all_sockets = [*sockets, *self._ports.sockets]
         await self._listeners.serve(all_sockets)
         if former is not None:
             former.confirm(all_sockets)
+            await self._until_enforcing()
         self._start_late(all_sockets, former)
         if self._standalone:
             _start_collector()
@@ -417,6 +433,7 @@ class Proxy:
         await self._administration.aclose()
         for name in self._firewall_tasks:
             await self._companions.stop(name)
+        await self.rules.store()
 
     def _take_back(self) -> None:
         """Open it again, since the newer instance did not stay."""
@@ -485,6 +502,11 @@ class Proxy:
     def _enforce(self, section: PolicySection, loaded: Loaded) -> None:
         self.rules.change(section, loaded)
         self.domains.update(loaded.records)
+
+    async def _applied(self) -> None:
+        if self.served:  # before that, the start itself puts the rules in force
+            with suppress(DnsproxyError, OSError):  # the manager reports it
+                await self.manager.in_force()
 
     def _ask(self, routes: Routes) -> None:
         if not routes.same_as(self._servers.current):

@@ -15,7 +15,14 @@ import structlog
 from dnsproxy.daemon import boot, build, logins, midstream, resolvconf, revocation
 from dnsproxy.daemon.interception import OwnPorts, dns_settings
 from dnsproxy.daemon.tasks import REFUSALS
-from dnsproxy.errors import DnsproxyError, DocumentError, FirewallError, KernelError, NetworkError
+from dnsproxy.errors import (
+    DnsproxyError,
+    DocumentError,
+    FirewallError,
+    KernelError,
+    NetworkError,
+    PartRefusedError,
+)
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import PROHIBITED, Chain, Hook
 from dnsproxy.firewall.maps import neighbour_sets
@@ -30,7 +37,7 @@ from dnsproxy.sources.files import load_documents
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Collection, Mapping
 
     from dnsproxy.config import Config
     from dnsproxy.firewall.elements import TableId
@@ -54,14 +61,17 @@ class Plane:
     def __init__(self, kept: NftFirewall, settings: ruleset.Settings) -> None:
         self._kept = kept
         self._settings = settings
-        self._last: ruleset.Firewall | None = None
+        self._last = ruleset.Firewall(settings.table)  # without the neighbours
         self._force: InForce | None = None  # the last one that was enforced
         self._macs: dict[bytes, bytes] = {}
+        self._machines: Callable[[], dict[bytes, bytes]] = dict
         self._was_absent = True  # connections may have been picked up without our rules
         self._writing = asyncio.Lock()
 
-    def _wanted(self, force: InForce) -> ruleset.Firewall:
-        self._last = ruleset.wanted(force, self._settings, self._last)
+    async def _compile(self, force: InForce) -> None:
+        self._last = await asyncio.to_thread(ruleset.wanted, force, self._settings, self._last)
+
+    def _goal(self, force: InForce) -> ruleset.Firewall:
         bindings = neighbour_sets(force.endpoints.endpoints, self._macs)
         return replace(self._last, maps={**self._last.maps, **bindings})
 
@@ -70,11 +80,49 @@ class Plane:
         async with self._writing:
             if self._force is None:
                 await asyncio.to_thread(logins.keep, force.endpoints, self._settings)
-            self._force = force
-            await self._kept.enforce(self._wanted(force))
-            if self._was_absent:
+            self._force, self._macs = force, self._machines()
+            await self._load(force)
+            if self._was_absent or self._kept.was_damaged:
                 await asyncio.to_thread(midstream.mark, force, self._settings)
-                self._was_absent = False
+                self._was_absent = self._kept.was_damaged = False
+
+    async def _load(self, force: InForce) -> None:
+        """Write the firewall. Endpoints that need a part which the kernel refuses are closed instead."""
+        while True:
+            await self._compile(force)
+            try:
+                await self._kept.enforce(self._goal(force))
+            except PartRefusedError as error:
+                closed = {
+                    endpoint: share.closed(str(error))
+                    for endpoint, share in self._last.shares.items()
+                    if not share.problem and share.uses(error.part)
+                }
+                if not closed:  # all endpoints need this part
+                    raise
+                self._last = replace(self._last, shares={**self._last.shares, **closed})
+            else:
+                return
+
+    def closed(self) -> Mapping[str, str]:
+        """Return the keys of the endpoints whose rules cannot be loaded, each with the reason."""
+        return self._last.closed
+
+    def retry(self) -> None:
+        """Have the next `enforce` offer the kernel the rules again that it has refused."""
+        shares = self._last.shares.items()
+        kept = {endpoint: share for endpoint, share in shares if not share.problem or share.program is None}
+        self._last = replace(self._last, shares=kept)
+
+    async def prune(self, kept: Collection[str]) -> None:
+        """Delete the sets of endpoints that no chain names, apart from those with these names."""
+        await self._kept.prune(kept)
+
+    async def rehearse(self, force: InForce) -> None:
+        """Do the slow work of the first `enforce` while another instance still keeps the firewall."""
+        with suppress(DnsproxyError, OSError):  # `enforce` reports it
+            await self.check(force)
+        self._kept.doubt()
 
     async def check(self, force: InForce) -> list[str]:
         """Read the firewall back; return a sentence for each part that is not in force.
@@ -82,7 +130,9 @@ class Plane:
         FirewallError if all is there, but clients behind one of the interfaces are not governed.
         """
         async with self._writing:
-            missing = await self._kept.check(self._wanted(force))
+            if force is not self._force:
+                await self._compile(force)
+            missing = await self._kept.check(self._goal(force))
             self._was_absent |= bool(missing)
         if not missing and (found := await asyncio.to_thread(problems, self._settings.inside)):
             raise FirewallError("; ".join(found))
@@ -100,6 +150,7 @@ class Plane:
 
         `answer` gives the proxy a query that the firewall has dropped, and tells whether it was taken.
         """
+        self._machines = rules.machines
 
         def report(packet: nflog.Refused, now: float) -> None:
             if packet.query and rules.machine_of(packet.source) == packet.mac and answer(packet, now):
@@ -134,7 +185,7 @@ class Plane:
             async with self._writing:
                 former, self._macs = self._macs, rules.machines()
                 if self._force is not None and former != self._macs and not manager.governor.paused:
-                    await self._kept.enforce(self._wanted(self._force))
+                    await self._kept.enforce(self._goal(self._force))
 
     def interfaces(self) -> list[int]:
         """Return the numbers of the interfaces behind which clients are, 0 for a missing one."""

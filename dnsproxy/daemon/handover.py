@@ -3,13 +3,14 @@
 The old instance listens on a unix socket in the folder of its state. The new instance connects there and
 sends one octet for each step. The old one answers the first two:
 
-    PREPARE   The old one stops deleting set elements, writes its state to disk, answers with its listening
-              sockets and the netlink socket that owns the firewall (SCM_RIGHTS, unix(7)), and still serves.
-              The new one reads the state and the sets.
-    TAKE      The old one stops reading the sockets, writes the rest of its state, releases the folder, and
-              answers. The new one reads the rest of the state, and serves.
+    PREPARE   The old one lets no lease end, writes its state to disk, and answers with its listening sockets
+              and the netlink socket that owns the firewall (SCM_RIGHTS, unix(7)). It still serves, and still
+              follows all changes. The new one reads the state and compiles its rules, but writes nothing.
+    TAKE      The old one stops reading the sockets and writing the chains, writes the rest of its state,
+              releases the folder, and answers. The new one reads the rest of the state, writes the chains,
+              and then serves. Queries wait in the sockets meanwhile.
     CONFIRM   The old one finishes the queries in flight and ends, which closes the connection. Only then the
-              new one starts to delete elements.
+              new one lets leases end.
 
 Both instances have the same sockets, each with one queue in the kernel, so no datagram and no connection is
 lost. With SO_REUSEPORT each instance would have a queue of its own, and lose it when it ends.
@@ -18,7 +19,8 @@ If the new instance ends before CONFIRM, or takes too long, the old one continue
 again. If the old one ends, the new one has the sockets. The lock on the folder tells the new one which of the
 two happened.
 
-While two instances serve, neither removes an element from a set: the other may have just told a client of it.
+So exactly one instance keeps the chains at any moment. While both run, an element leaves its set only if the
+rules no longer open it: the other instance may have just told a client of it.
 """
 
 from __future__ import annotations
@@ -310,8 +312,7 @@ class Succession:
         folder = self._store.path.parent
 
         async def prepare() -> Sequence[socket.socket]:
-            self._manager.pause_deletions()
-            self._manager.governor.paused = True
+            self._manager.pause_deletions(revoke=True)
             await self._keeper.flush()
             more = (self._lock, await self._sets.share(folder))
             return [*sockets, *(each for each in more if each is not None)]
@@ -319,6 +320,7 @@ class Succession:
         async def resume() -> None:
             await self._sets.share(None)
             self._manager.governor.paused = False
+            self._manager.foreign_change(firewall=True)  # the other instance may have written anything
             if self._alone:
                 self._manager.resume_deletions()
             await self._keeper.resume()
@@ -340,5 +342,6 @@ class Succession:
         await self._let_go()
         self._paused = True
         self._listeners.pause()
+        await self._manager.governor.pause()
         await self._domains.pause()
         await self._keeper.release()

@@ -23,7 +23,7 @@ from dnsproxy.sources.files import dropped, load_documents, opened, watched
 from dnsproxy.util import files
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
     from pathlib import Path
 
     from dnsproxy.config import Config, PolicySection
@@ -45,6 +45,7 @@ class Reloader:
 
     `enforce` and `ask` put a policy and upstream servers into force; they must not fail. `beside_others`
     adds the endpoints and policies of the other sources to those of files. `path` None: there are no files.
+    `applied` returns when the kernel has the policy, and a reload ends only then.
     """
 
     def __init__(
@@ -56,6 +57,7 @@ class Reloader:
         enforce: Callable[[PolicySection, Loaded], None],
         ask: Callable[[Routes], None],
         beside_others: Callable[[Loaded], Loaded] = lambda loaded: loaded,
+        applied: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self.config = config
         self.faults: dict[str, str] = {}  # in files that are not in force, by what was read
@@ -67,6 +69,7 @@ class Reloader:
         self._enforce = enforce
         self._ask = ask
         self._beside_others = beside_others
+        self._applied = applied
         self._due: set[str] = set()  # settings (with all they name), policies, upstreams
         self._told = asyncio.Event()
         self._one = asyncio.Lock()
@@ -83,6 +86,11 @@ class Reloader:
         async with self._one:
             await self._announced(["settings"])
         return [text for kind, text in self.faults.items() if kind == "settings"]
+
+    async def catch_up(self) -> None:
+        """Read the policies as a start does: the instance that hands over may have reloaded newer ones."""
+        async with self._one:
+            await self._reload("policies", asked=True)
 
     async def run(self) -> None:
         """Do one reload after the other, so that the last that was told is the last that is done."""
@@ -108,6 +116,8 @@ class Reloader:
             await self._reload(kind, asked=kind == "settings")
         if "settings" in self.faults and "settings" not in kinds:
             await self._reload("settings", asked=False)  # its fault may have been in a file that has changed
+        if self._applied is not None:
+            await self._applied()
         self.ended_at = monotonic()
         for watcher in self._watchers.values():
             watcher.check_paths()

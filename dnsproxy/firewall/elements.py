@@ -4,7 +4,7 @@ There are four kinds of sets, each for IPv4 and for IPv6:
 
 - Ours, for an endpoint: `ep.NAMESPACE.NAME.addr4` holds addresses, `ep.NAMESPACE.NAME.port4` holds address,
   protocol and port.
-- Ours, for the grants of an endpoint that end in the same second: `ep.NAMESPACE.NAME.grant1234-port4`.
+- Ours, for the grants of an endpoint: `ep.NAMESPACE.NAME.grant-port4`, whose elements have timeouts.
 - Ours, named by a rule: `set: github` means `github4` and `github6`.
 - The user's: `4#inet#fw4#github`. We never create such a set, and delete only elements that we have added.
 """
@@ -17,6 +17,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from dnsproxy.rules import icmp
+from dnsproxy.rules.peers import TIMED
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import to_text
 
@@ -30,6 +31,7 @@ VERSIONS = (4, 6)
 MAX_COMMENT = 127  # octets; nft's own limit is 128 with the final NUL
 _CUT = "..."  # never part of a name: a name has no empty label
 _HEAD = 32  # octets kept of the beginning of a long name; the end tells the owner of the domain
+_END = 5  # octets of the end of a grant in a key, which makes the length of that key odd
 
 TableId: TypeAlias = tuple[str, str]  # nftables family and name, such as ("inet", "dnsproxy")
 
@@ -39,7 +41,8 @@ class SetSpec(NamedTuple):
 
     `family` is the nftables family of the table (inet, ip, ip6). `version` is 4 or 6, for the addresses. With
     `ports`, a key is address . inet_proto . inet_service, else an address alone. `ours`: we may create it.
-    The kernel deletes the elements at `until`, in seconds since the host was started; 0: they stay.
+    The kernel deletes the elements at `until`, in seconds since the host was started; 0: they stay;
+    TIMED: each at the end that its key has.
     """
 
     family: str
@@ -73,8 +76,9 @@ def endpoint_set(table: TableId, endpoint: str, version: int, *, ports: bool, un
 
 
 def kind_text(ports: bool, version: int, until: int = 0) -> str:
-    """Return the end of the name of an endpoint's set: `addr4`, `port6`, or `grant1234-port4`."""
-    return f"{f'grant{until}-' if until else ''}{'port' if ports else 'addr'}{version}"
+    """Return the end of the name of an endpoint's set: `addr4`, `port6`, or `grant-port4`."""
+    grant = {0: "", TIMED: "grant-"}.get(until, f"grant{until}-")
+    return f"{grant}{'port' if ports else 'addr'}{version}"
 
 
 def named_set(table: TableId, text: str, version: int) -> SetSpec | None:
@@ -108,13 +112,24 @@ def key_of(address: bytes, protocol: int, port: int) -> bytes:
     return address + key_suffix(protocol, port)
 
 
+def end_suffix(until: int) -> bytes:
+    """Return the last part of the key of a grant's element. The kernel gets it as a timeout."""
+    return until.to_bytes(_END)
+
+
+def split_end(key: bytes) -> tuple[bytes, int]:
+    """Return a key as the kernel has it, and the end of its grant, or 0."""
+    return (key[:-_END], int.from_bytes(key[-_END:])) if len(key) % 2 else (key, 0)
+
+
 def address_of(key: bytes) -> bytes:
     """Return the address in a key, with ports or without."""
-    return key[:4] if len(key) in (4, 12) else key[:16]
+    return key[:4] if len(key) in (4, 12, 4 + _END, 12 + _END) else key[:16]
 
 
 def key_text(key: bytes) -> str:
     """Return a key as `nft` prints it, such as `192.0.2.1 . tcp . 443`."""
+    key, _ = split_end(key)
     address = address_of(key)
     size = len(address)
     if len(key) == size:

@@ -1,13 +1,20 @@
-"""The chain of an endpoint: each clause of its compiled policy (rules/compiled.py) as nftables rules."""
+"""The chain of an endpoint: the clauses of its compiled policy (rules/compiled.py) as nftables rules.
+
+Networks and ports are in sets (compaction.py), so most chains are short. One that names hundreds of groups is
+cut into *parts*: chains that are loaded first, one by one, and come into force with the jumps to them.
+"""
 
 from __future__ import annotations
 
 from functools import lru_cache
+from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall.chains import ACCEPT, Limit, Log, Lookup, Match, Verdict
+from dnsproxy.errors import TooLargeError
+from dnsproxy.firewall.chains import ACCEPT, Chain, Limit, Log, Lookup, Match, Verdict
+from dnsproxy.firewall.compaction import Compact, compact
 from dnsproxy.firewall.elements import PROTOCOLS, kind_text
-from dnsproxy.firewall.maps import group_set, network_sets
+from dnsproxy.firewall.maps import digest, group_set, network_sets, port_range_set, span_text
 from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Anyone, Entity, Learned, Networks, Side, clauses
@@ -15,14 +22,19 @@ from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import EVERY_KIND
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from dnsproxy.firewall.chains import Rule
+    from dnsproxy.firewall.maps import Key, NamedSets
     from dnsproxy.rules.compiled import Clause
     from dnsproxy.rules.peers import Connections, SetKind
+    from dnsproxy.util.spans import Spans
 
 LOG_GROUP = 53  # the number that a listener of refused packets binds to
 AUDITED = 500  # the same in audit mode: `dnsproxy learn` needs the first packet of every connection
+MAX_RULES = 50_000  # of one endpoint; a packet that passes them all takes milliseconds
+PART_RULES = 200
+PART = "dnsproxy/part."
 
 IP = {4: "ip", 6: "ip6"}
 REFUSE = Verdict("goto", "dnsproxy/refuse")
@@ -38,69 +50,184 @@ def report(prefix: str, rate: int = EVENTS) -> Rule:
     return Match("meta pkttype", "host"), Limit(rate), Log(prefix, LOG_GROUP)
 
 
-@lru_cache(1024)
 def endpoint_rules(
     connections: Connections, kinds: tuple[SetKind, ...] = EVERY_KIND, log_rate: int = EVENTS
 ) -> tuple[Rule, ...]:
-    """Return the rules of an endpoint's chain; endpoints with equal connections share the object."""
-    allow: tuple[Rule, ...] = ((ACCEPT,),)
-    if connections.audited:  # of a connection that goes on, only the first packet is news
-        deny = default = (Match("ct state", "new"), *report("{}", max(AUDITED, log_rate))), *allow
-    else:
-        deny = report("{}", log_rate), (REFUSE,)
-        default = _ERROR, *deny
-    rules: list[Rule] = []
-    for clause in clauses(connections):
-        guard = BEHIND_DNAT if Side.ORIGINAL in (clause.address_side, clause.port_side) else ()
-        for peer in _peer(clause, kinds, connections.protocols):
-            rules += (guard + peer + _ports(clause) + end for end in (allow if clause.allows else deny))
-    return *rules, *(default if connections.restricted else allow)
+    """Return the rules of an endpoint's chain."""
+    return Program(connections, log_rate).rules(kinds)
+
+
+class Program:
+    """The rules for some connections, for all endpoints that have them. Raises TooLargeError.
+
+    `sets` are the networks and ports that the rules name. `groups` has the sets of groups: for each usual
+    name the one in use, which differs if it is among the `aliases`.
+    """
+
+    def __init__(
+        self,
+        connections: Connections,
+        log_rate: int = EVENTS,
+        aliases: Mapping[str, str] = MappingProxyType({}),
+    ) -> None:
+        self.sets: dict[str, Mapping[Key, str]] = {}
+        self.groups: dict[str, str] = {}
+        self._aliases = aliases
+        self._protocols = connections.protocols
+        self._learned: list[Clause] = []
+        allow: tuple[Rule, ...] = ((ACCEPT,),)
+        if connections.audited:  # of a connection that goes on, only the first packet is news
+            deny = default = (Match("ct state", "new"), *report("{}", max(AUDITED, log_rate))), *allow
+        else:
+            deny = report("{}", log_rate), (REFUSE,)
+            default = _ERROR, *deny
+        self._default = default if connections.restricted else allow
+        denying: list[Rule] = []
+        allowing: list[Rule] = []
+        for entry in compact(clauses(connections)):
+            if isinstance(entry.clause.peer, Learned):
+                self._learned.append(entry.clause)
+                continue
+            rules, ends = (allowing, allow) if entry.clause.allows else (denying, deny)
+            rules += (_guard(entry.clause) + match + end for match in self._matches(entry) for end in ends)
+            if len(denying) + len(allowing) > MAX_RULES:
+                raise TooLargeError(
+                    f"its policies need more than {MAX_RULES:,} firewall rules; "
+                    "use fewer peers, or the same ports for more of them"
+                )
+        self._denying, self._allowing = _Section(denying), _Section(allowing)
+
+    def rules(self, kinds: tuple[SetKind, ...], endpoint: str = "") -> tuple[Rule, ...]:
+        """Return the rules of the chain of an endpoint that has these kinds of sets."""
+        learned = _learned_rules(tuple(self._learned), kinds, self._protocols)
+        return *self._denying.rules(endpoint), *learned, *self._allowing.rules(""), *self._default
+
+    def parts(self, endpoint: str) -> dict[str, Chain]:
+        """Return the chains that those rules jump to. Denials report the endpoint, so they are not shared."""
+        return self._denying.parts(endpoint) | self._allowing.parts("")
+
+    def _matches(self, entry: Compact) -> Iterator[Rule]:
+        """Yield the ways in which a packet can match a clause."""
+        clause = entry.clause
+        if entry.services is None:
+            yield from (peer + self._ports(clause, entry.ports) for peer in self._peer(clause))
+        else:
+            protocol, port = _port_field(clause)
+            yield from (protocol + lookup for lookup in self._in_sets(clause, entry.services, port))
+
+    def _peer(self, clause: Clause) -> Iterator[Rule]:
+        """Yield the ways in which a packet can match the peer of a clause."""
+        versions = _versions(clause)
+        match clause.peer:
+            case Anyone():
+                yield ()
+            case Group() as group:
+                port = ("meta l4proto", "th dport") if group.kind is Kind.SOCKETS else ()
+                for version in versions:
+                    yield self._in_set(clause, version, self._group_set(group, version), *port)
+            case Entity(_, only) if clause.without:
+                away = Match("fib daddr type", "local", differs=True)
+                yield from (
+                    (*self._without(clause, version), away) for version in versions if only in (0, version)
+                )
+            case Entity(local, only) if only in (0, *versions):
+                family = (Match("meta nfproto", f"ipv{only}"),) if only and len(versions) > 1 else ()
+                yield *family, Match("fib daddr type", "local", differs=not local)
+            case Networks(peers):
+                yield from self._in_sets(clause, network_sets(peers))
+
+    def _in_sets(self, clause: Clause, sets: NamedSets, *port: str) -> Iterator[Rule]:
+        for name, elements in sets.items():
+            if (version := int(name[-1])) in _versions(clause):
+                self.sets[name] = elements
+                yield self._in_set(clause, version, name, *port)
+
+    def _in_set(self, clause: Clause, version: int, name: str, *port: str) -> Rule:
+        return Lookup((_address(version, clause.address_side), *port), name), *self._without(clause, version)
+
+    def _without(self, clause: Clause, version: int) -> Rule:
+        final = (_address(version, Side.FINAL),)
+        return tuple(Lookup(final, self._group_set(group, version), differs=True) for group in clause.without)
+
+    def _group_set(self, group: Group, version: int) -> str:
+        name = group_set(group, version)
+        return self.groups.setdefault(name, self._aliases.get(name, name))
+
+    def _ports(self, clause: Clause, ports: Spans) -> Rule:
+        """Return the statements that match the protocol of a clause, and these ports if there are any."""
+        if clause.ports is None:
+            return ()
+        number, first, last = clause.ports
+        if clause.ports.is_whole:
+            return (Match("meta l4proto", PROTOCOLS.get(number, str(number))),)
+        if number in icmp.TYPES:
+            return (Match("icmp type" if number == icmp.ICMP else "icmpv6 type", span_text(first, last)),)
+        protocol, port = _port_field(clause)
+        if len(ports) == 1:
+            return *protocol, Match(port, span_text(*ports[0]))
+        name, elements = port_range_set(ports)
+        self.sets[name] = elements
+        return *protocol, Lookup((port,), name)
+
+
+class _Section:
+    """Rules that stand in the endpoint's chain if they are few, and else in parts."""
+
+    def __init__(self, rules: list[Rule]) -> None:
+        is_long = len(rules) > PART_RULES
+        starts = range(0, len(rules), PART_RULES) if is_long else ()
+        parts = (tuple(rules[start : start + PART_RULES]) for start in starts)
+        self._parts = {digest(part): part for part in parts}
+        self._inline = [] if is_long else rules
+
+    def parts(self, endpoint: str) -> dict[str, Chain]:
+        return {
+            PART + digest((content, endpoint)): Chain(rules, endpoint)
+            for content, rules in self._parts.items()
+        }
+
+    def rules(self, endpoint: str) -> list[Rule]:
+        return self._inline or [(Verdict("jump", name),) for name in self.parts(endpoint)]
+
+
+def _guard(clause: Clause) -> Rule:
+    return BEHIND_DNAT if Side.ORIGINAL in (clause.address_side, clause.port_side) else ()
+
+
+def _versions(clause: Clause) -> list[int]:
+    # ICMP of the other family never matches, and nft would save such a rule without its family.
+    impossible = {icmp.ICMP: 6, icmp.ICMPV6: 4}.get(clause.ports.protocol) if clause.ports else None
+    return [version for version in IP if version != impossible]
 
 
 def _address(version: int, side: Side) -> str:
     return f"{'ct original ' if side is Side.ORIGINAL else ''}{IP[version]} daddr"
 
 
-def _peer(clause: Clause, kinds: tuple[SetKind, ...], protocols: frozenset[int]) -> Iterator[Rule]:
-    """Yield the ways in which a packet can match the peer of a clause."""
-    # ICMP of the other family never matches, and nft would save such a rule without its family.
-    impossible = {icmp.ICMP: 6, icmp.ICMPV6: 4}.get(clause.ports.protocol) if clause.ports else None
-    versions = [version for version in IP if version != impossible]
-    match clause.peer:
-        case Anyone():
-            yield ()
-        case Group() as group:
-            port = ("meta l4proto", "th dport") if group.kind is Kind.SOCKETS else ()
-            yield from (_in_set(clause, version, group_set(group, version), *port) for version in versions)
-        case Entity(_, only) if clause.without:
-            away = Match("fib daddr type", "local", differs=True)
-            yield from ((*_without(clause, version), away) for version in versions if only in (0, version))
-        case Entity(local, version):
-            family = (Match("meta nfproto", f"ipv{version}"),) if version and not impossible else ()
-            if version != impossible:
-                yield *family, Match("fib daddr type", "local", differs=not local)
-        case Networks(peers):
-            yield from (
-                _in_set(clause, int(name[-1]), name)
-                for name in network_sets(peers)
-                if int(name[-1]) in versions
-            )
-        case Learned():
-            for kind in kinds:
-                name, address = f"ep.{{}}.{kind_text(*kind)}", _address(kind.version, clause.address_side)
-                if kind.ports:
-                    yield from _port_lookups(name, kind.version, clause.port_side, protocols)
-                else:
-                    yield (Lookup((address,), name),)
+def _port_field(clause: Clause) -> tuple[Rule, str]:
+    """Return the field with the port of a clause, after the test of the protocol if the field has none."""
+    assert clause.ports is not None
+    protocol = PROTOCOLS[clause.ports.protocol]
+    if clause.port_side is Side.ORIGINAL:
+        return (Match("meta l4proto", protocol),), "ct original proto-dst"
+    return (), f"{protocol} dport"
 
 
-def _in_set(clause: Clause, version: int, name: str, *port: str) -> Rule:
-    return Lookup((_address(version, clause.address_side), *port), name), *_without(clause, version)
-
-
-def _without(clause: Clause, version: int) -> Rule:
-    final = (_address(version, Side.FINAL),)
-    return tuple(Lookup(final, group_set(group, version), differs=True) for group in clause.without)
+@lru_cache(256)
+def _learned_rules(
+    learned: tuple[Clause, ...], kinds: tuple[SetKind, ...], protocols: frozenset[int]
+) -> tuple[Rule, ...]:
+    """Return the rules that accept what is in the endpoint's own sets."""
+    rules: list[Rule] = []
+    for clause in learned:
+        for kind in kinds:
+            name = f"ep.{{}}.{kind_text(*kind)}"
+            if kind.ports:
+                lookups = list(_port_lookups(name, kind.version, clause.port_side, protocols))
+            else:
+                lookups = [(Lookup((_address(kind.version, clause.address_side),), name),)]
+            rules += ((*_guard(clause), *lookup, ACCEPT) for lookup in lookups)
+    return tuple(rules)
 
 
 def _port_lookups(name: str, version: int, side: Side, protocols: frozenset[int]) -> Iterator[Rule]:
@@ -121,18 +248,3 @@ def _port_lookups(name: str, version: int, side: Side, protocols: frozenset[int]
     # The protocol is compared last: before the lookup, nft would leave it out of a saved ruleset.
     yield lookup("th dport"), *(Match("meta l4proto", number, differs=True) for number in icmps)
     yield from ((lookup("th sport"), Match("meta l4proto", number)) for number in icmps)
-
-
-def _ports(clause: Clause) -> Rule:
-    """Return the statements that match the ports of a clause."""
-    if clause.ports is None:
-        return ()
-    number, first, last = clause.ports
-    protocol, ports = PROTOCOLS.get(number, str(number)), str(first) if first == last else f"{first}-{last}"
-    if clause.ports.is_whole:
-        return (Match("meta l4proto", protocol),)
-    if number in icmp.TYPES:
-        return (Match("icmp type" if number == icmp.ICMP else "icmpv6 type", ports),)
-    if clause.port_side is Side.ORIGINAL:
-        return Match("meta l4proto", protocol), Match("ct original proto-dst", ports)
-    return (Match(f"{protocol} dport", ports),)

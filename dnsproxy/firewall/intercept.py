@@ -16,10 +16,8 @@ through to the real server. docs/design/interception.md compares this with TPROX
 
 from __future__ import annotations
 
-from functools import lru_cache
-from hashlib import blake2b
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall import managed
 from dnsproxy.firewall.chains import (
@@ -35,20 +33,25 @@ from dnsproxy.firewall.chains import (
     Verdict,
     Zone,
 )
-from dnsproxy.firewall.maps import CLIENTS, DNS_MAPS, MACS
+from dnsproxy.firewall.endpoint import IP
+from dnsproxy.firewall.maps import CLIENTS, DNS_MAPS, MACS, address_set, digest
+from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.destinations import is_selected, named_servers, passes
+from dnsproxy.util import spans
 from dnsproxy.wire.addresses import RESOLVED_STUBS, to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from dnsproxy.firewall.chains import Rule, Statement
+    from dnsproxy.firewall.maps import NamedSets
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.snapshot import InForce
 
 _BEFORE_RAW, _AFTER_CONNTRACK, _BEFORE_DNAT = -310, -190, -110  # priorities
 _PROTOCOLS: Final = ("udp", "tcp")
+_FEW_SERVERS: Final = 8  # that have a rule each; more are in a set
 _LOCAL: Final = Match("fib daddr type", "local")
 # No reply leads from ::1 back to a link-local address. So this host's queries from such an address, as to a
 # router at fe80::1, go to our own ports at that same address.
@@ -89,33 +92,65 @@ def exempt(settings: Settings) -> tuple[Rule, ...]:
 
 def endpoint_chains(force: InForce, endpoints: Iterable[Endpoint]) -> dict[Endpoint, tuple[str, Chain]]:
     """Return for each endpoint the chain for its DNS, with its name. Those with the same servers share it."""
-    special = {force.endpoints.host, *map(force.endpoints.find, force.dns.upstreams)}
-    found, made = {}, {}
-    for endpoint in endpoints:
-        alike = is_selected(force, endpoint), endpoint.managed, force.policy.resolvers(endpoint).named
-        key = endpoint if endpoint in special else alike
-        if key not in made:
-            made[key] = _chain_of(force, endpoint)
-        found[endpoint] = made[key]
-    return found
+    dns = DnsChains(force)
+    return {endpoint: dns.of(endpoint)[:2] for endpoint in endpoints}
 
 
-def _chain_of(force: InForce, endpoint: Endpoint) -> tuple[str, Chain]:
+class DnsChain(NamedTuple):
+    """The chain for the DNS of some endpoints, and the sets of servers that it names."""
+
+    name: str
+    chain: Chain
+    sets: NamedSets
+
+
+class DnsChains:
+    """The chains for the DNS of endpoints. `made` has those that were asked for."""
+
+    def __init__(self, force: InForce, former: DnsChains | None = None) -> None:
+        self.made: dict[object, DnsChain] = {}
+        self._force = force
+        self._special = {force.endpoints.host, *map(force.endpoints.find, force.dns.upstreams)}
+        self._context: object = force.dns, force.dns_servers, force.endpoints.host_addresses
+        self._known = former.made if former and former._context == self._context else {}  # noqa: SLF001
+
+    def of(self, endpoint: Endpoint) -> DnsChain:
+        """Return the chain of an endpoint. Those with the same servers share it."""
+        force, special = self._force, endpoint if endpoint in self._special else None
+        key = is_selected(force, endpoint), endpoint.managed, force.policy.resolvers(endpoint).named, special
+        if key not in self.made:
+            known = None if special else self._known.get(key)
+            self.made[key] = known or _chain_of(force, endpoint)
+        return self.made[key]
+
+
+def _chain_of(force: InForce, endpoint: Endpoint) -> DnsChain:
     if passes(force, endpoint):
-        return _shared_chain(((ACCEPT,),))
-    rules: list[Rule] = [
-        (_address("daddr", server), _KEEP) for server in sorted(named_servers(force, endpoint))
-    ]
+        return _named_chain(((ACCEPT,),), {})
+    rules, sets = _keeping(named_servers(force, endpoint))
     if not is_selected(force, endpoint):
         upstreams = [(_address("saddr", server), ACCEPT) for server in sorted(force.dns.upstreams)]
         rules = [*upstreams, (_LOCAL, ACCEPT), *rules]
     others = _HOST_PROXY if endpoint is force.endpoints.host else _PROXY
-    return _shared_chain((*rules, (_KEEP if force.dns.any_server else others,)))
+    return _named_chain((*rules, (_KEEP if force.dns.any_server else others,)), sets)
 
 
-@lru_cache(1024)
-def _shared_chain(rules: tuple[Rule, ...]) -> tuple[str, Chain]:
-    return f"dnsproxy/dns.{blake2b(repr(rules).encode(), digest_size=8).hexdigest()}", Chain(rules)
+def _keeping(servers: frozenset[bytes]) -> tuple[list[Rule], NamedSets]:
+    """Return the rules by which queries keep these servers, and the sets of those rules."""
+    if len(servers) <= _FEW_SERVERS:
+        return [(_address("daddr", server), _KEEP) for server in sorted(servers)], {}
+    rules: list[Rule] = []
+    sets = {}
+    for version, ip in IP.items():
+        numbers = (int.from_bytes(server) for server in servers if version_of(server) == version)
+        name, elements = address_set(spans.union((number, number) for number in numbers), version)
+        sets[name] = elements
+        rules.append((Lookup((f"{ip} daddr",), name), _KEEP))
+    return rules, sets
+
+
+def _named_chain(rules: tuple[Rule, ...], sets: NamedSets) -> DnsChain:
+    return DnsChain(f"dnsproxy/dns.{digest(rules)}", Chain(rules), sets)
 
 
 def chains(force: InForce, settings: Settings) -> dict[str, Chain]:

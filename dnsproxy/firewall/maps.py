@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import sys
-from functools import lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from weakref import WeakKeyDictionary
 
 from dnsproxy.firewall import elements as learned
 from dnsproxy.firewall.chains import block
 from dnsproxy.firewall.elements import VERSIONS
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.groups import Group, Kind, Members
+from dnsproxy.rules.peers import LONG_LIST, address_spans
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Peers
+    from dnsproxy.util.spans import Span, Spans
     from dnsproxy.wire.addresses import Network
 
 MACS, CLIENTS = "dnsproxy/macs", {4: "dnsproxy/clients4", 6: "dnsproxy/clients6"}
@@ -40,6 +43,11 @@ LINKED = {version: f"dnsproxy/linked{version}" for version in VERSIONS}
 LINKS = {version: f"dnsproxy/links{version}" for version in VERSIONS}
 _ADDRESS_GROUP, _SOCKET_GROUP = (f"dnsproxy/{kind.value}." for kind in (Kind.ADDRESSES, Kind.SOCKETS))
 
+# Sets of networks, of ports, and of both (services) are named after their content, which never changes.
+_PORTS, _SERVICES = "dnsproxy/ports.", "dnsproxy/services."
+_FIXED = re.compile(r"dnsproxy/(ports\.|services\.)?[0-9a-f]{16}\.")
+_network_sets: WeakKeyDictionary[Peers, NamedSets] = WeakKeyDictionary()
+
 # The kernel notes connections behind DNAT here, for events. Two maps lead from both ports after DNAT to the
 # original destination. Ports are not unique, so TRANSLATIONS confirms the result: it has the sender, the
 # final and the original destination. One map would do, but nft 1.0.6 cannot load a rule that fills it.
@@ -50,8 +58,9 @@ ORIGINALS = (*TRANSLATIONS.values(), *ORIGINAL_ADDRESSES.values(), *ORIGINAL_POR
 DYNAMIC_SIZE, DYNAMIC_SECONDS = 65_535, 5
 
 # The first address of a range and the one after it, which is b"" at the end of all addresses; or a whole
-# key and b"".
+# key and b"". In a set of services: the first address and port, and the last ones.
 Key: TypeAlias = tuple[bytes, bytes]
+NamedSets: TypeAlias = "Mapping[str, Mapping[Key, str]]"
 # The first address of a prefix, its length, the address after it (as in a key), and the chain or word for it.
 Owned: TypeAlias = tuple[bytes, int, bytes, str]
 
@@ -64,11 +73,18 @@ class Shape(NamedTuple):
     interval: bool = False
     dynamic: bool = False
 
+    @property
+    def has_key_ends(self) -> bool:
+        """Whether an element is a range in each of several fields, and so has its own last key."""
+        return self.interval and len(self.key) > 1
+
 
 def key_type(name: str) -> str:
     """Return the type of the addresses in a map or set."""
     if name == MACHINES:
         return "ether_addr"
+    if name.startswith(_PORTS):
+        return "inet_service"
     return MAPS.get(name) or {"4": "ipv4_addr", "6": "ipv6_addr"}[name[-1]]
 
 
@@ -88,6 +104,8 @@ def shape(name: str) -> Shape:
         return Shape((address, "iface_index"))
     if name.startswith(_SOCKET_GROUP):
         return Shape((address, "inet_proto", port))
+    if name.startswith(_SERVICES):
+        return Shape((address, port), interval=True)
     single = name in _NEIGHBOUR_SETS or name in LINKED.values() or name.startswith(_ADDRESS_GROUP)
     return Shape((address,), interval=not single)
 
@@ -98,13 +116,17 @@ def group_set(group: Group, version: int) -> str:
 
 
 def group_sets(group: Group, members: Members) -> Iterator[tuple[str, Mapping[Key, str]]]:
-    """Yield the sets of a group, each with its elements."""
+    """Yield the sets of a group, each with its elements.
+
+    A long list of networks is named after its content, so that the next one can be loaded beside it.
+    """
     for version in VERSIONS:
+        name = group_set(group, version)
         if group.kind is Kind.NETWORKS:
-            keys = _ranges(member for member in members if member[0].version == version)
+            fixed_name, elements = address_set(address_spans(members, version), version)
+            yield fixed_name if len(elements) > LONG_LIST else name, elements
         else:
-            keys = [(member, b"") for member in members if (len(member) < 16) == (version == 4)]
-        yield group_set(group, version), dict.fromkeys(keys, "")
+            yield name, {(member, b""): "" for member in members if (len(member) < 16) == (version == 4)}
 
 
 def neighbour_sets(
@@ -122,33 +144,55 @@ def neighbour_sets(
     return {**sets}
 
 
-@lru_cache(1024)
-def network_sets(peers: Peers) -> Mapping[str, Mapping[Key, str]]:
+def network_sets(peers: Peers) -> NamedSets:
     """Return a set of ranges for each family. Its name stands for the content, which never changes."""
-    found = {}
-    for version in VERSIONS:
-        ranges = _ranges([each for each in peers.networks if each[0].version == version])
-        if ranges:
-            content = blake2b(repr(ranges).encode(), digest_size=8).hexdigest()
-            found[f"dnsproxy/{content}.{version}"] = dict.fromkeys(ranges, "")
-    return found
+    if (sets := _network_sets.get(peers)) is None:
+        versions = filter(peers.addresses, VERSIONS)
+        sets = _network_sets[peers] = dict(
+            address_set(peers.addresses(version), version) for version in versions
+        )
+    return sets
 
 
-def _ranges(networks: Iterable[tuple[Network, Iterable[Network]]]) -> list[Key]:
-    """Return the addresses of some networks, each without its exceptions, as ranges that do not touch."""
-    found: list[Key] = []
-    for first, after in sorted(
-        key
-        for network, without in networks
-        for key, owner in disjoint([owned(network, "in"), *(owned(each, "out") for each in without)]).items()
-        if owner == "in"
-    ):
-        if found and (not found[-1][1] or first <= found[-1][1]):
-            before, end = found.pop()
-            found.append((before, end and after and max(end, after)))
-        else:
-            found.append((first, after))
-    return found
+def address_set(addresses: Spans, version: int) -> tuple[str, Mapping[Key, str]]:
+    """Return the name and the elements of a set of addresses."""
+    keys = _interval_keys(addresses, 4 if version == 4 else 16)
+    return f"dnsproxy/{digest(keys)}.{version}", dict.fromkeys(keys, "")
+
+
+def port_range_set(ports: Spans) -> tuple[str, Mapping[Key, str]]:
+    """Return the name and the elements of a set of ports."""
+    keys = _interval_keys(ports, 2)
+    # The 16 are the bits of a port. After a rollback, 0.2.0 can delete only sets whose names end in 4 or 6.
+    return f"{_PORTS}{digest(keys)}.16", dict.fromkeys(keys, "")
+
+
+def service_set(services: Iterable[tuple[Span, Span]], version: int) -> tuple[str, Mapping[Key, str]]:
+    """Return the name and the elements of a set of address ranges, each with a range of ports."""
+
+    def pack(address: int, port: int) -> bytes:
+        return address.to_bytes(4 if version == 4 else 16) + port.to_bytes(2) + bytes(2)
+
+    keys = [(pack(addresses[0], ports[0]), pack(addresses[1], ports[1])) for addresses, ports in services]
+    return f"{_SERVICES}{digest(keys)}.{version}", dict.fromkeys(keys, "")
+
+
+def _interval_keys(spans: Spans, octets: int) -> list[Key]:
+    highest = (1 << 8 * octets) - 1
+    return [
+        (first.to_bytes(octets), b"" if last == highest else (last + 1).to_bytes(octets))
+        for first, last in spans
+    ]
+
+
+def digest(content: object) -> str:
+    """Return the part of a name that stands for the content of a set or a chain."""
+    return blake2b(repr(content).encode(), digest_size=8).hexdigest()
+
+
+def is_fixed(name: str) -> bool:
+    """Tell whether a set is named after its content."""
+    return _FIXED.match(name) is not None
 
 
 def owned(prefix: Network, owner: str) -> Owned:
@@ -207,8 +251,23 @@ def key_text(name: str, key: Key) -> str:
         return f"{to_text(first[:-4])} . {int.from_bytes(first[-4:], sys.byteorder)}"
     if not shape(name).interval:
         return learned.key_text(first)
+    if name.startswith(_SERVICES):
+        ports = span_text(int.from_bytes(first[-4:-2]), int.from_bytes(after[-4:-2]))
+        return f"{_addresses_text(first[:-4], int.from_bytes(after[:-4]) + 1)} . {ports}"
+    end = int.from_bytes(after) if after else 1 << 8 * len(first)
+    if name.startswith(_PORTS):
+        return span_text(int.from_bytes(first), end - 1)
+    return _addresses_text(first, end)
+
+
+def span_text(first: int, last: int) -> str:
+    """Return a number or a range of numbers as nft writes it."""
+    return str(first) if first == last else f"{first}-{last}"
+
+
+def _addresses_text(first: bytes, end: int) -> str:
     start = int.from_bytes(first)
-    size = (int.from_bytes(after) if after else 1 << 8 * len(first)) - start
+    size = end - start
     if size & (size - 1) or start % size:
         return f"{to_text(first)}-{to_text((start + size - 1).to_bytes(len(first)))}"
     length = 8 * len(first) + 1 - size.bit_length()

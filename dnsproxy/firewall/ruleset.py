@@ -22,7 +22,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from itertools import chain as chained
-from typing import TYPE_CHECKING, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from dnsproxy.firewall import common, intercept, managed
 from dnsproxy.firewall.chains import (
@@ -33,49 +34,41 @@ from dnsproxy.firewall.chains import (
     chain_text,
 )
 from dnsproxy.firewall.elements import VERSIONS, SetSpec, TableId, endpoint_set, key_types
-from dnsproxy.firewall.endpoint import endpoint_rules
+from dnsproxy.firewall.endpoint import PART
+from dnsproxy.firewall.endpoint import endpoint_rules as endpoint_rules  # noqa: PLC0414 - a released name
+from dnsproxy.firewall.maps import CLIENTS as CLIENTS  # noqa: PLC0414 - a released name
 from dnsproxy.firewall.maps import (
-    CLIENTS,
     DNS_MAPS,
     LINKED,
     LINKS,
-    MACS,
     MAPS,
     ORIGINALS,
     Key,
+    NamedSets,
     Owned,
     disjoint,
     group_set,
     group_sets,
+    is_fixed,
     key_text,
     map_text,
     neighbour_sets,
-    network_sets,
-    owned,
 )
+from dnsproxy.firewall.maps import MACS as MACS  # noqa: PLC0414 - a released name
+from dnsproxy.firewall.maps import network_sets as network_sets  # noqa: PLC0414 - a released name
+from dnsproxy.firewall.maps import owned as owned  # noqa: PLC0414 - a released name
 from dnsproxy.firewall.settings import Settings as Settings  # noqa: PLC0414, TC001 - a released name
+from dnsproxy.firewall.shares import Share, ShareMaker, chain_name
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.groups import Group, Members
-    from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.snapshot import InForce
 
 
-class Share(NamedTuple):
-    """The share of one endpoint in the firewall.
-
-    Its `elements` (map and key) and its `networks` (map and prefix) lead to the chain `name`. The rules there
-    name the sets in `opened`.
-    """
-
-    name: str
-    chain: Chain
-    elements: Sequence[tuple[str, Key]]
-    networks: Sequence[tuple[str, Owned]]
-    opened: Mapping[str, Mapping[Key, str]]
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +76,7 @@ class Firewall:
     """Chains by name, and for each map the chain that an address leads to. Two of them can be compared.
 
     Among the maps are sets of networks: their elements lead to no chain. The `shares` of the endpoints hold
-    as long as the policy has the same `grants` object.
+    as long as the policy has the same `grants` object. The later fields spare the next firewall work, too.
     """
 
     table: TableId
@@ -92,6 +85,14 @@ class Firewall:
     shares: Mapping[Endpoint, Share] = field(default_factory=dict, compare=False)
     grants: object = field(default=None, compare=False)
     peers: Mapping[Group, Members] = field(default_factory=dict, compare=False)
+    groups: Mapping[Group, NamedSets] = field(default_factory=dict, compare=False)
+    dns: intercept.DnsChains | None = field(default=None, compare=False)
+    routes: Mapping[Endpoint, str] = field(default_factory=dict, compare=False)  # to the chains for DNS
+
+    @property
+    def closed(self) -> dict[str, str]:
+        """The keys of the endpoints whose rules cannot be loaded, each with the reason."""
+        return {endpoint.key: share.problem for endpoint, share in self.shares.items() if share.problem}
 
 
 class Change(NamedTuple):
@@ -137,17 +138,56 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     settings = replace(settings, inside=tuple(names), managed=force.interfaces)
     if not (settings.inside or settings.host):
         return Firewall(settings.table)
-    policy, grants = force.policy, force.policy.timed
-    known = former.shares if former and former.grants is grants else {}
+    former, grants = former or Firewall(settings.table), force.policy.timed
     endpoints = force.endpoints.endpoints if settings.inside else (force.endpoints.host,)
-    shares = {each: known.get(each) or _share(policy, each, settings.log_rate) for each in endpoints}
+    groups = {
+        group: former.groups[group]
+        if former.peers.get(group) is members
+        else dict(group_sets(group, members))
+        for group, members in force.peers.items()
+    }
+    aliases = _aliases(groups)
+    known = former.shares if former.grants is grants and aliases == _aliases(former.groups) else {}
+    maker = ShareMaker(force.policy, settings.log_rate, aliases, former.shares)
+    shares = {endpoint: known.get(endpoint) or maker.share(endpoint) for endpoint in endpoints}
+    dns = intercept.DnsChains(force, former.dns)
+    routes = {endpoint: dns.of(endpoint).name for endpoint in endpoints}
+
     chains = common.chains(settings, chain_name(force.endpoints.host))
-    maps: dict[str, dict[Key, str]] = {name: {} for name in MAPS}
-    networks: dict[str, list[Owned]] = {}
-    opened: dict[str, Mapping[Key, str]] = {name: {} for name in ORIGINALS} | neighbour_sets((), {})
+    maps = {name: former.maps[name] for name in MAPS} if routes == former.routes else _maps(shares, routes)
+    maps |= {name: {} for name in ORIGINALS} | neighbour_sets((), {})
+    groups_in_use: set[str] = set()
     for share in shares.values():
         chains[share.name] = share.chain
-        opened.update(share.opened)
+        chains.update(share.parts)
+        maps.update(share.opened)
+        groups_in_use.update(share.groups)
+    chains |= intercept.chains(force, settings)
+    for name, chain, sets in dns.made.values():
+        chains[name] = chain
+        maps.update(sets)
+    for sets in groups.values():
+        maps.update((name, elements) for name, elements in sets.items() if name in groups_in_use)
+    if settings.managed:
+        maps.update(managed.link_sets(endpoints))
+    return Firewall(settings.table, chains, maps, shares, grants, force.peers, groups, dns, routes)
+
+
+def _aliases(groups: Mapping[Group, NamedSets]) -> dict[str, str]:
+    """Return the sets of groups that are named after their content, by their usual names."""
+    return {
+        group_set(group, version): name
+        for group, sets in groups.items()
+        for version, name in zip(VERSIONS, sets, strict=True)
+        if is_fixed(name)
+    }
+
+
+def _maps(shares: Mapping[Endpoint, Share], routes: Mapping[Endpoint, str]) -> dict[str, Mapping[Key, str]]:
+    """Return the maps that lead from a sender to the chain of its endpoint, and to that for its DNS."""
+    maps: dict[str, dict[Key, str]] = {name: {} for name in MAPS}
+    networks: dict[str, list[Owned]] = {}
+    for share in shares.values():
         for name, key in share.elements:
             maps[name][key] = share.name
         for name, network in share.networks:
@@ -155,45 +195,10 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     for name, around in networks.items():  # without any, no two prefixes overlap
         single = ((first, 8 * len(first), after, chain) for (first, after), chain in maps[name].items())
         maps[name] = disjoint([*around, *single])
-    dns = intercept.endpoint_chains(force, shares)
-    chains |= intercept.chains(force, settings) | dict(dns.values())
-    dns_of = {shares[endpoint].name: name for endpoint, (name, _) in dns.items()}
+    dns_of = {shares[endpoint].name: name for endpoint, name in routes.items()}
     for name, twin in DNS_MAPS.items():
         maps[twin] = {key: dns_of[chain] for key, chain in maps[name].items()}
-    opened.update(_peer_sets(force.peers, former))
-    if settings.managed:
-        opened.update(managed.link_sets(endpoints))
-    return Firewall(settings.table, chains, {**maps, **opened}, shares, grants, force.peers)
-
-
-def _peer_sets(
-    peers: Mapping[Group, Members], former: Firewall | None
-) -> Iterator[tuple[str, Mapping[Key, str]]]:
-    for group, members in peers.items():
-        if former is not None and former.peers.get(group) is members:
-            names = (group_set(group, version) for version in VERSIONS)
-            yield from ((name, former.maps[name]) for name in names)
-        else:
-            yield from group_sets(group, members)
-
-
-def _share(policy: Policy, endpoint: Endpoint, log_rate: int) -> Share:
-    connections, kinds = policy.connections(endpoint), policy.kinds(endpoint)
-    chain = Chain(
-        endpoint_rules(connections, kinds, log_rate), f"{endpoint.namespace}.{endpoint.name}", kinds=kinds
-    )
-    opened: dict[str, Mapping[Key, str]] = {}
-    for access in connections.denied + connections.opened:
-        opened |= network_sets(access.peers)
-    name = chain_name(endpoint)
-    elements, networks = [(MACS, (mac, b"")) for mac in endpoint.macs], []
-    for prefix in endpoint.prefixes:
-        first, length, after, _ = each = owned(prefix, name)
-        if length == prefix.max_prefixlen:
-            elements.append((CLIENTS[prefix.version], (first, after)))
-        else:
-            networks.append((CLIENTS[prefix.version], each))
-    return Share(name, chain, elements, networks, opened)
+    return {**maps}
 
 
 def bridged(firewall: Firewall) -> Firewall:
@@ -209,11 +214,6 @@ def bridged(firewall: Firewall) -> Firewall:
     return Firewall(table, chains | {managed.CHAIN: managed.BRIDGE_CHAIN}, links)
 
 
-def chain_name(endpoint: Endpoint) -> str:
-    """Return the name of an endpoint's chain. All chains of ours have a slash in their names."""
-    return f"ep.{endpoint.key}"
-
-
 def sets_of(table: TableId, name: str, chain: Chain) -> list[SetSpec]:
     """Return the endpoint's own sets that the rules of a chain name."""
     endpoint = name.removeprefix("ep.")
@@ -226,56 +226,86 @@ def sets_of(table: TableId, name: str, chain: Chain) -> list[SetSpec]:
 # --- From what is there to what is wanted ---
 
 
-RULES = 800  # of endpoints in one transaction, which has to fit into the socket's buffer
+# The size of a transaction that prepares a switch. Answers wait while the kernel works on one.
+RULES = 400
+_ELEMENTS = 1_000
+_SETS = 100
 
 
 def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]:
     """Yield the transactions from `there` to `goal`; each fills or removes at most `size` endpoints' chains.
 
-    One of them switches: it changes the maps and the chains with hooks. Before it come chains that nothing
-    leads to yet, and other rules for an endpoint. After it go those that nothing leads to any more. So an
+    One of them switches: it changes the maps and the chains with hooks. Before it come sets and chains that
+    nothing leads to yet, and other rules for an endpoint. After it go those that nothing leads to. So an
     endpoint is governed from its first packet on. Chains that the endpoints share come first and go last.
     """
     made = [name for name in goal.maps if name not in there.maps]
     unmade = [name for name in there.maps if name not in goal.maps]
-    if made:
-        yield Change(made=made, mapped=[(name, key) for name in made for key in goal.maps[name]])
-    differing = {name: chain for name, chain in goal.chains.items() if there.chains.get(name) != chain}
+    extra, missing = _missing_elements(there, goal), _missing_elements(goal, there)
+    # A crash may have left a set half filled. It has to be whole before a rule names it.
+    unfinished = {name for name in {name for name, _ in (*extra, *missing)} if is_fixed(name)}
+    yield from (Change(made=names) for names in _portions(made, _SETS))
+    stray = (element for element in extra if element[0] in unfinished)
+    yield from (Change(unmapped=elements) for elements in _portions(stray, _ELEMENTS))
+    aside = chained(
+        (element for element in missing if element[0] in unfinished),
+        ((name, key) for name in made for key in goal.maps[name]),
+    )
+    yield from (Change(mapped=elements) for elements in _portions(aside, _ELEMENTS))
+    differing = {
+        name: chain
+        for name, chain in goal.chains.items()
+        if (present := there.chains.get(name)) is not chain and present != chain
+    }
     hooks, shared, endpoints = _sorted(differing)
     old_hooks, old_shared, old_endpoints = _sorted(
         {name: chain for name, chain in there.chains.items() if name not in goal.chains}
     )
-    longest = max((len(differing[name].rules) or 1 for name in endpoints), default=1)
-    before, after = _portions(endpoints, max(1, min(size, RULES // longest))), _portions(old_endpoints, size)
+    before = _portions_of_chains({name: differing[name] for name in endpoints}, size)
+    after = list(_portions(reversed(old_endpoints), size)) or [[]]  # parts go after those that jump to them
     before[0] = shared + before[0]
     after[-1] = after[-1] + old_shared
     for portion in before[:-1]:
         yield Change(filled=portion)
     switch = Change(
         unhooked=[*old_hooks, *(name for name in hooks if name in there.chains)],
-        unmapped=_missing_elements(there, goal),
+        unmapped=[element for element in extra if element[0] not in unfinished],
         filled=before[-1] + hooks,
-        mapped=_missing_elements(goal, there),
+        mapped=[element for element in missing if element[0] not in unfinished],
         removed=after[0],
     )
     if any(switch):
         yield switch
     for portion in after[1:]:
         yield Change(removed=portion)
-    if unmade:
-        yield Change(unmade=unmade)
+    yield from (Change(unmade=names) for names in _portions(unmade, _SETS))
 
 
 def _sorted(chains: Mapping[str, Chain]) -> tuple[list[str], list[str], list[str]]:
     """Return the names of the chains with hooks, of those that endpoints share, and of the endpoints' own."""
     hooks = [name for name, chain in chains.items() if chain.hook]
-    endpoints = [name for name in chains if name.startswith("ep.")]
+    endpoints = [name for prefix in (PART, "ep.") for name in chains if name.startswith(prefix)]
     known = {*hooks, *endpoints}
     return hooks, [name for name in chains if name not in known], endpoints
 
 
-def _portions(names: list[str], size: int) -> list[list[str]]:
-    return [names[at : at + size] for at in range(0, max(len(names), 1), size)]
+def _portions(items: Iterable[_T], size: int) -> Iterator[list[_T]]:
+    remaining = iter(items)
+    while portion := list(islice(remaining, size)):
+        yield portion
+
+
+def _portions_of_chains(chains: Mapping[str, Chain], size: int) -> list[list[str]]:
+    """Return at least one list of names, each with at most `size` chains and about RULES rules."""
+    portions: list[list[str]] = [[]]
+    rules = 0
+    for name, chain in chains.items():
+        if portions[-1] and (len(portions[-1]) == size or rules + len(chain.rules) > RULES):
+            portions.append([])
+            rules = 0
+        portions[-1].append(name)
+        rules += len(chain.rules)
+    return portions
 
 
 def _missing_elements(some: Firewall, others: Firewall) -> list[tuple[str, Key]]:

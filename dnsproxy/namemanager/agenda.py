@@ -3,7 +3,7 @@
 A *repair* compares all sets with the elements that they should have. A *collection* lets leases end. Both
 come once a minute, and earlier for a reason:
 
-- New rules, a missing set and a request by a person cause one at once.
+- A missing set and a request by a person cause one at once.
 - Changes by other programs are repaired soon, but with a rest in between. The rest is four times as long as
   the last repair, so that a busy neighbour costs at most a fifth of our time.
 - A repair that failed is repeated after a pause. The pauses double, up to ten seconds.
@@ -31,11 +31,12 @@ class Agenda:
 
     `repair_interval`: an event tells of each change by others, so this only catches a lost event.
     `collect_interval`: a lease that ends a minute late harms nobody. While `collecting` is off, no collection
-    comes.
+    comes, and elements leave only for new rules and only with `revoking`.
     """
 
     def __init__(self, now: float, *, repair_interval: float = 60.0, collect_interval: float = 60.0) -> None:
         self.collecting = True
+        self.revoking = False
         self.failures = 0  # repairs in a row that failed
         self._repair_interval = repair_interval
         self._collect_interval = collect_interval
@@ -55,8 +56,10 @@ class Agenda:
 
     def due(self, now: float) -> Job | None:
         """Return the job that is due, the most urgent first."""
-        if self._follows:
-            return "follow"
+        return "follow" if self._follows else self.slow_job(now)
+
+    def slow_job(self, now: float) -> Job | None:
+        """Return the job that is due apart from following new rules, which may never stop coming."""
         if now >= self._repair_at:
             return "repair"
         if self.collecting and now >= self._collect_at:

@@ -51,6 +51,7 @@ class Kernel:
 
     `required` are the sets that have to exist; `fit` are those that passed their last check, `unfit` those
     that failed it. `epoch` grows with every doubt: an answer to an earlier question may be outdated.
+    `pending` sets wait for the chain of their endpoint, so no answer relies on their elements yet.
     """
 
     def __init__(self, opened: Opened) -> None:
@@ -60,6 +61,7 @@ class Kernel:
         self.required: dict[SetSpec, None] = {}
         self.fit: set[SetSpec] = set()
         self.unfit: set[SetSpec] = set()
+        self.pending: set[SetSpec] = set()
         self._opened = opened
         self._claimed: dict[SetSpec, set[tuple[bytes, str]]] = {}
         self._left_over: dict[SetSpec, None] = {}  # sets of an earlier process, until they are read
@@ -71,9 +73,16 @@ class Kernel:
 
     def require(self, specs: Iterable[SetSpec]) -> None:
         """Replace the sets that have to exist."""
-        self.required = dict.fromkeys(specs)
-        self.fit &= self.required.keys()
-        self.unfit &= self.required.keys()
+        wanted = dict.fromkeys(specs)
+        self.change_required(wanted, self.required.keys() - wanted.keys())
+
+    def change_required(self, added: Iterable[SetSpec], removed: Iterable[SetSpec]) -> None:
+        """Change the sets that have to exist."""
+        for spec in removed:
+            self.required.pop(spec, None)
+            self.fit.discard(spec)
+            self.unfit.discard(spec)
+        self.required.update(dict.fromkeys(added))
 
     def sets(self) -> list[SetSpec]:
         """Return every set that may hold an element of ours, also if no rule names it any more."""
@@ -91,12 +100,12 @@ class Kernel:
         self.fit.discard(spec)
         self.forget(spec)
 
-    def forget(self, spec: SetSpec) -> None:
-        """Forget the elements of a set that is gone."""
+    def forget(self, spec: SetSpec, *, relied_on: bool = True) -> None:
+        """Forget the elements of a set that is gone. If they are `relied_on`, no address counts as open."""
         self._claimed.pop(spec, None)
         self._left_over.pop(spec, None)
         self.doubted.pop(spec, None)
-        if self.applied.pop(spec, None):
+        if self.applied.pop(spec, None) and relied_on:
             self._opened.clear()
 
     # -- elements ---------------------------------------------------------------------------------------
@@ -108,9 +117,9 @@ class Kernel:
 
     def has(self, elements: Iterable[Element]) -> bool:
         """Tell whether all of `elements` count as applied."""
-        applied = self.applied
-        for spec, key, _ in elements:  # noqa: SIM110 - a third of the time of `all`
-            if key not in applied.get(spec, ()):
+        applied, pending = self.applied, self.pending
+        for spec, key, _ in elements:  # a third of the time of `all`
+            if key not in applied.get(spec, ()) or (pending and spec in pending):
                 return False
         return True
 
@@ -128,12 +137,11 @@ class Kernel:
         missing = self.applied.get(spec, {}).keys() - content
         return not missing <= self._written_since.get(spec, {}).keys()
 
-    def elements(self) -> Iterator[tuple[SetSpec, bytes]]:
-        """Walk over all elements that may be in a set. `withdraw` may be called meanwhile."""
-        for content in (self.doubted, self.applied):  # in this order: a withdrawn element changes places
-            for spec in list(content):
-                for key in list(content.get(spec, ())):
-                    yield spec, key
+    def elements(self, specs: Collection[SetSpec] | None = None) -> Iterator[tuple[SetSpec, bytes]]:
+        """Walk over the elements that may be in some sets, or in any. `withdraw` may be called meanwhile."""
+        for spec in list(self.doubted | self.applied) if specs is None else specs:
+            for key in [*self.doubted.get(spec, ()), *self.applied.get(spec, ())]:
+                yield spec, key
 
     def withdraw(self, spec: SetSpec, key: bytes) -> None:
         """Stop relying on an element that is about to be deleted, and remember it until it is."""

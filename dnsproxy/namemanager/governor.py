@@ -6,13 +6,16 @@ Each repair reads them back, and mends them once.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+import asyncio
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 import structlog
 
 from dnsproxy.errors import FirewallError
 
 if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
     from dnsproxy.rules.snapshot import InForce
 
 SHOWN: Final = 5  # parts of the firewall that a message names
@@ -33,15 +36,33 @@ class FirewallBackend(Protocol):
         """Return the numbers of the interfaces behind which clients are, 0 for a missing one, at once."""
 
 
+@runtime_checkable
+class IsolatingBackend(Protocol):
+    """A firewall that closes an endpoint whose rules cannot be loaded, and goes on with the others."""
+
+    def closed(self) -> Mapping[str, str]:
+        """Return the keys of the closed endpoints, each with the reason."""
+
+    def retry(self) -> None:
+        """Have the next `enforce` try the rules of the closed endpoints again."""
+
+    async def prune(self, kept: Collection[str]) -> None:
+        """Delete the sets of endpoints that no chain names, apart from those with these names."""
+
+
 class Governor:
     """The firewall and the rules that it follows. Without a firewall there is nothing to do.
 
-    `paused` is on while another instance keeps the chains.
+    `paused` is on while another instance keeps the chains. `closed` has the keys of the endpoints whose
+    rules cannot be loaded, each with the reason.
     """
 
     def __init__(self, firewall: FirewallBackend | None) -> None:
         self.firewall = firewall
         self.paused = False
+        self.closed: Mapping[str, str] = {}
+        self._isolating = firewall if isinstance(firewall, IsolatingBackend) else None
+        self._writing = asyncio.Lock()
         self._followed: InForce | None = None
         self._interfaces: list[int] | None = None
 
@@ -57,9 +78,37 @@ class Governor:
 
     async def enforce(self, force: InForce) -> None:
         """Put the chains for these rules in force, if that was not done yet."""
-        if self.firewall is not None and not self.paused and self._followed is not force:
-            await self.firewall.enforce(force)
-            self._followed = force
+        async with self._writing:
+            if self.firewall is not None and not self.paused and self._followed is not force:
+                self._followed = None
+                await self.firewall.enforce(force)
+                self._followed = force
+                if self._isolating is not None:
+                    self._note_closed(self._isolating.closed())
+
+    def _note_closed(self, closed: Mapping[str, str]) -> None:
+        for key, reason in closed.items() - self.closed.items():
+            log.error("an endpoint is closed because its rules cannot be loaded", endpoint=key, reason=reason)
+        for key in self.closed.keys() - closed.keys():
+            log.info("an endpoint is no longer closed", endpoint=key)
+        self.closed = closed
+
+    def retry_closed(self) -> None:
+        """Have the next `enforce` try the rules of the closed endpoints again."""
+        if self._isolating is not None and self.closed:
+            self._isolating.retry()
+            self._followed = None
+
+    async def prune(self, kept: Collection[str]) -> None:
+        """Delete the sets that endpoints have left behind, as after a crash in the middle of a change."""
+        async with self._writing:
+            if self._isolating is not None and not self.paused:
+                await self._isolating.prune(kept)
+
+    async def pause(self) -> None:
+        """Leave the chains to another instance; return when nothing more is written to them."""
+        async with self._writing:
+            self.paused = True
 
     async def repair(self, force: InForce) -> None:
         """Do the same, then read the chains back, and mend them once.

@@ -2,24 +2,10 @@
 
 *Acknowledged elements.* An answer may rely on an element only after the kernel has acknowledged it, and only
 until just before its deletion is requested. A cached address does not count while its write is on its way.
-applied.py keeps this record. This file decides in which order things happen.
-
-*Group commit.* Answers that have to wait gather while a transaction is on its way, and the next transaction
-takes the elements of all of them. So its size follows the load, without a timer. No answer has a task of its
-own, and a client that gives up takes no write with it. After the write each answer is looked at: it leaves if
-all its elements count, else it gets another turn. An element is written even if its name has left the cache
-meanwhile; the next repair removes it.
-
-*Repair.* A start, new rules, an error, a change by another program and a slow timer all lead to the same
-path. The sets are made and checked, then read, then compared with the wanted elements, and the difference is
-written. A repair does not rely on anything that happened before it. It is cut into steps, and waiting answers
-are written between two steps. After a change of the rules, the difference is written once before our sets are
-read, because reading may take long and revoked addresses have to go at once.
+applied.py keeps this record. This file decides in which order things happen: courier.py writes for the
+answers that wait, and reconciler.py follows new rules and repairs.
 
 *Collection.* Leases end, and only the elements of names that have left the caches are looked at.
-
-*New rules.* Answers that wait are judged again. A client that has lost its permission gets the denial. An
-answer that opens other elements now waits for those.
 
 *Firewall.* If the daemon keeps the chains as well (governor.py), a repair begins with them, so that a new
 endpoint is governed from its first packet on. The state is "enforcing" only if all chains were read back.
@@ -28,9 +14,9 @@ endpoint is governed from its first packet on. The state is "enforcing" only if 
 answer of the kernel to an earlier question counts for nothing either. Doubt delays no deletion. If it lasts
 longer than LONG_DOUBT seconds, the state and the log say so.
 
-*Failure.* A set that is at fault fails alone (writer.py). Any other error, such as missing rights or no
-answer from the kernel, makes the state "not enforcing" until a repair succeeds. Answers are written all the
-same meanwhile, as far as that works.
+*Failure.* A set that is at fault fails alone (writer.py), and so does an endpoint whose rules cannot be
+loaded (governor.py). Any other error, such as missing rights or no answer from the kernel, makes the state
+"not enforcing" until a repair succeeds. Answers are written all the same meanwhile, as far as that works.
 
 *Deadlines* depend on none of this. A timer of the event loop ends the answers that have waited too long, also
 while a transaction hangs.
@@ -40,8 +26,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import deque
-from contextlib import closing, contextmanager
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -49,39 +33,42 @@ import structlog
 
 from dnsproxy.errors import DnsproxyError, SetError
 from dnsproxy.namemanager.agenda import LONGEST_PAUSE, PAUSE, Agenda
+from dnsproxy.namemanager.courier import HOLDS, Courier, OutdatedError
+from dnsproxy.namemanager.courier import TRANSACTION as TRANSACTION  # noqa: PLC0414 - a released name
 from dnsproxy.namemanager.governor import Governor
+from dnsproxy.namemanager.reconciler import READS as READS  # noqa: PLC0414 - a released name
+from dnsproxy.namemanager.reconciler import Reconciler
+from dnsproxy.namemanager.requests import Requests
 from dnsproxy.namemanager.waiting import STOPPED, Waiting
 from dnsproxy.namemanager.writer import CALL_TIMEOUT, MISSING, SetWriter
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import (
+        Callable,
+        Iterator,
+        Mapping,
+        Sequence,
+    )
 
     from dnsproxy.cache.gc import Collector
     from dnsproxy.cache.zombies import Gone
     from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.governor import FirewallBackend
-    from dnsproxy.namemanager.plan import Plan, Transaction
+    from dnsproxy.namemanager.plan import Plan
     from dnsproxy.namemanager.waiting import Hold
     from dnsproxy.namemanager.writer import Sets
     from dnsproxy.rules.snapshot import InForce
 
     K = TypeVar("K")
-    T = TypeVar("T")
 
-TRANSACTION: Final = 1000  # elements in one transaction, 4 ms in the kernel
-READS: Final = 32  # sets read back in one step
-HOLDS: Final = 100  # answers that end or are judged in one step, one to two milliseconds
+
 FULL: Final = 10.0  # seconds between two collections because a set is full
 SILENCE: Final = 60.0  # seconds until the log names the same endpoint again
 LONG_DOUBT: Final = 30.0  # seconds of doubt after which it is a problem
 LONG_COLLECTION: Final = 60.0  # seconds of one collection after which it is a problem
 
 log = structlog.get_logger()
-
-
-class OutdatedError(Exception):
-    """New rules have come, so the job that follows the old ones has ended early."""
 
 
 class NameManager:
@@ -91,7 +78,7 @@ class NameManager:
     clock of the answers and of the agenda.
 
     `ready` is set when the first repair is done. `problem` says why nothing is enforced. `repairs` counts
-    repairs, `drift` the elements that other programs had taken out or put in.
+    repairs.
     """
 
     def __init__(
@@ -105,10 +92,8 @@ class NameManager:
         agenda: Agenda | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self.ready = asyncio.Event()
-        self.rejudge = asyncio.Event()  # set when a live connection may have lost its permission
         self.problem: str | None = None
-        self.repairs = self.drift = 0
+        self.repairs = 0
         self.waiting = Waiting(plan) if waiting is None else waiting
         self.writer = SetWriter(sets, plan.kernel)
         self.governor = Governor(firewall)
@@ -116,14 +101,21 @@ class NameManager:
         self._collector = collector
         self._clock = clock
         self._agenda = Agenda(clock()) if agenda is None else agenda
-        self._wake = asyncio.Event()
+        self._courier = Courier(self.waiting, self.writer, self.governor, plan.kernel, clock)
+        self._reconciler = Reconciler(plan, self._courier, self._agenda, clock)
+        self.ready = self._reconciler.ready
+        self.rejudge = self._reconciler.rejudge  # set when a live connection may have lost its permission
+        self._wake = self._courier.wake
         self._timer: asyncio.TimerHandle | None = None
-        self._asked = {job: Requests() for job in ("follow", "repair", "collect")}  # of people who wait
-        self._adopting = False  # another instance may have filled our sets: learn what they hold
-        self._written = self._followed = 0  # editions of the plan: last written, followed by the present job
+        self._asked = {"follow": self._reconciler.requests, "repair": Requests(), "collect": Requests()}
         self._doubted_since: float | None = None
         self._collecting_since: float | None = None  # the beginning of the running collection
         self._told: dict[str, float] = {}  # when the log has named a trouble
+
+    @property
+    def drift(self) -> int:
+        """The number of elements that other programs had taken out or put in."""
+        return self._reconciler.drift
 
     # -- what others tell -------------------------------------------------------------------------------
 
@@ -138,8 +130,8 @@ class NameManager:
     def enforce(self, force: InForce) -> None:
         """Follow new rules at once: firewall, sets, cached names, and answers that wait."""
         self._agenda.follow_now()
-        if self._plan.enforce(force, followed=self.governor.follows(self._plan.force)):
-            self._agenda.repair_now()
+        self._plan.enforce(force)
+        self._reconciler.hold_unready_sets()
         self._wake.set()
 
     def foreign_change(self, *, firewall: bool = False) -> None:
@@ -156,10 +148,13 @@ class NameManager:
             self._agenda.repair_soon()
         self._wake.set()
 
-    def pause_deletions(self) -> None:
-        """Let no lease end and no element leave: another instance serves from the same sets."""
-        self._agenda.collecting = False
-        self._adopting = True
+    def pause_deletions(self, *, revoke: bool = False) -> None:
+        """Let no lease end and no element leave: another instance serves from the same sets.
+
+        With `revoke`, an element still leaves if new rules do not open it.
+        """
+        self._agenda.collecting, self._agenda.revoking = False, revoke
+        self._reconciler.adopting = True
 
     def resume_deletions(self) -> None:
         """Repair and collect at once, and delete again from now on."""
@@ -175,7 +170,7 @@ class NameManager:
         await self._asked["repair"].ask()
 
     async def in_force(self) -> None:
-        """Return when the kernel has the chains and the sets of the present rules; raise the error if not."""
+        """Return when the kernel has the chains and elements of the present rules; raise the error if not."""
         self._agenda.follow_now()
         self._wake.set()
         await self._asked["follow"].ask()
@@ -197,6 +192,7 @@ class NameManager:
             or _long_doubt(self._doubted_since, self._clock())
             or _long_collection(self._collecting_since, self._clock()),
             "failing": {str(spec): message for spec, message in writer.failing.items()},
+            "closed": dict(self.governor.closed),
             "waiting": len(waiting),
             "queued": waiting.queued,
             "applied": sum(map(len, kernel.applied.values())),
@@ -226,10 +222,17 @@ class NameManager:
                     try:
                         await self._turn()
                     except OutdatedError:
-                        self._agenda.repair_now()  # it does what the job has left undone
+                        self._agenda.repair_now()  # if this instance has to go on after all
                         if self._asked["collect"]:
                             self._agenda.collect_now()
                     except (DnsproxyError, OSError) as error:  # TimeoutError is an OSError
+                        await asyncio.sleep(self._failed(error))
+                    except Exception as error:  # a bug must not end DNS; answers still wait for the kernel
+                        if str(error) != self.problem:
+                            log.exception("unexpected error while writing to the kernel")
+                        self._plan.kernel.doubt()
+                        for asked in self._asked.values():
+                            asked.fail(DnsproxyError(f"unexpected error: {error}; see the daemon's log"))
                         await asyncio.sleep(self._failed(error))
         finally:
             self.waiting.refuse(self.waiting, STOPPED, self._clock())
@@ -249,9 +252,8 @@ class NameManager:
                 self.foreign_change(firewall=firewall)
 
     async def _until_due(self) -> None:
-        left = self._agenda.next_at() - self._clock()
+        left = LONGEST_PAUSE if self.governor.paused else self._agenda.next_at() - self._clock()
         if left > 0 and not self.waiting.queued:
-            self._plan.leaving.clear()  # the firewall has deleted them, and nothing is on its way to them
             try:
                 async with asyncio.timeout(left):
                     await self._wake.wait()
@@ -261,10 +263,12 @@ class NameManager:
 
     async def _turn(self) -> None:
         """Follow new rules, do the job that is due, and write."""
-        job = self._agenda.due(self._clock())
-        if job == "follow":
-            await self._follow()
-        elif job == "repair":
+        if self.governor.paused:
+            await self._courier.write()
+            return
+        await self._reconciler.let_rules_pass()
+        job = self._agenda.slow_job(self._clock())
+        if job == "repair":
             await self._repair()
         elif job == "collect":
             self._collecting_since = self._clock()
@@ -277,7 +281,7 @@ class NameManager:
                 self._collecting_since = None
         elif job == "look":
             self._look()
-        await self._write()
+        await self._courier.write()
 
     def _failed(self, error: Exception) -> float:
         """Note an error that no single set is to blame for; return the seconds until the next try."""
@@ -285,7 +289,7 @@ class NameManager:
         if isinstance(error, SetError) and error.cause in MISSING and not self._agenda.failures:
             log.warning("sets are gone, repairing", error=str(error))
             self._agenda.repair_now()
-            return 0.0
+            return PAUSE if self.governor.paused else 0.0
         self._agenda.repair_soon()
         message = str(error) or f"no answer from the kernel within {CALL_TIMEOUT:g} s"
         if message != self.problem:
@@ -294,38 +298,6 @@ class NameManager:
         return PAUSE
 
     # -- answers ----------------------------------------------------------------------------------------
-
-    async def _write(self) -> None:
-        """Write one transaction of the elements that answers wait for, and let the answers go.
-
-        Sets that were failing before are written last, so that no other answer waits for them.
-        """
-        elements, left = self.waiting.take(TRANSACTION)
-        failing = self.writer.failing
-        late = [element for element in elements if element.spec in failing] if failing else []
-        early = [element for element in elements if element.spec not in failing] if late else elements
-        try:
-            for adds in (early, late):
-                if adds:
-                    await self.writer.write((), adds)
-                left = await self._settle(left)
-        except BaseException:
-            self.waiting.put_back(left)
-            raise
-        closed = self.writer.failing.keys() | self._plan.kernel.unfit
-        if left and closed:
-            self.waiting.refuse_for(left, closed, self._clock())
-        if left:
-            self.waiting.put_back(left)
-
-    async def _settle(self, holds: Sequence[Hold]) -> list[Hold]:
-        """Release the answers that have all their elements, in steps; return the others."""
-        left: list[Hold] = []
-        for at in range(0, len(holds), HOLDS):
-            if at:
-                await asyncio.sleep(0)
-            left += self.waiting.settle(holds[at : at + HOLDS], self._clock())
-        return left
 
     def _expire(self) -> None:
         """End the answers that have waited too long, and come back at the next deadline."""
@@ -336,61 +308,7 @@ class NameManager:
         if deadline is not None:
             self._timer = asyncio.get_running_loop().call_later(max(0.0, deadline - now), self._expire)
 
-    async def _breathe(self) -> None:
-        """Between two steps of a job, let the loop turn and answers pass. OutdatedError if new rules came."""
-        await asyncio.sleep(0)
-        if self.waiting.queued:
-            await self._write()
-        if self._followed != self._plan.edition:
-            raise OutdatedError
-
-    async def _while_answers_pass(self, call: Coroutine[Any, Any, T]) -> T:
-        """Wait for a long call, and write the elements of answers that come meanwhile."""
-        running = asyncio.get_running_loop().create_task(call)
-        running.add_done_callback(lambda _: self._wake.set())
-        try:
-            while not running.done():
-                await self._wake.wait()
-                self._wake.clear()
-                if self.waiting.queued:
-                    await self._write()
-            return running.result()
-        finally:
-            running.cancel()
-
-    async def _stepwise(self, steps: Generator[None, None, T]) -> T:
-        """Work in steps, breathing between them; return their result. A failure abandons them."""
-        with closing(steps):
-            while True:
-                try:
-                    next(steps)
-                except StopIteration as end:
-                    result: T = end.value
-                    return result
-                await self._breathe()
-
     # -- repair -----------------------------------------------------------------------------------------
-
-    async def _follow(self) -> None:
-        """Follow new rules: judge the answers that wait, and make the chains and the sets."""
-        self._agenda.follow_begins()
-        self._followed = self._plan.edition
-        for at, hold in enumerate(self.waiting, 1):
-            self.waiting.judge(hold, self._clock())
-            if at % HOLDS == 0:
-                await asyncio.sleep(0)
-        kernel, leaving = self._plan.kernel, dict(self._plan.leaving)
-        for spec in leaving:
-            kernel.forget(spec)  # from now on no answer may rely on its elements
-        kernel.restore((), leaving)  # but a repair has to read the sets that the firewall does not delete
-        with self._asked["follow"].served():
-            await self.governor.enforce(self._plan.force)
-            for spec, is_gone in leaving.items():
-                if is_gone and spec not in kernel.required:
-                    kernel.forget(spec)
-            await self.writer.check(kernel.required.keys() - kernel.fit - kernel.unfit)
-        if self.ready.is_set():
-            self.rejudge.set()
 
     async def _repair(self) -> None:
         """Make firewall and sets as the rules want them. Their former state does not matter."""
@@ -398,8 +316,8 @@ class NameManager:
         self.repairs += 1
         with self._asked["repair"].served():
             try:
-                await self._repair_all()
-            except (DnsproxyError, OSError):
+                await self._reconciler.repair_all()
+            except Exception:
                 self._agenda.repair_failed(self._clock())
                 raise
         self.writer.tell_recovered()
@@ -408,63 +326,10 @@ class NameManager:
             self.problem = None
         if not self._plan.kernel.in_doubt():
             self._doubted_since = None
-        self._adopting = self._adopting and not self._agenda.collecting
+        self._reconciler.adopting = self._reconciler.adopting and not self._agenda.collecting
         self.ready.set()
         lasting = self.writer.failing.keys() <= self.writer.crowded  # a repair makes no room in a full set
         self._agenda.repair_ended(self._clock(), complete=lasting)
-
-    async def _repair_all(self) -> None:
-        kernel, problem = self._plan.kernel, None
-        try:
-            await self.governor.repair(self._plan.force)
-        except (DnsproxyError, OSError) as error:
-            problem = error  # revoked addresses leave the sets all the same
-        self.writer.retry_all()
-        await self.writer.check(kernel.required)
-        sets = kernel.sets()
-        if self._written != self._plan.edition and self.ready.is_set():
-            await self._read_back([spec for spec in sets if not spec.ours])
-            await self._write_difference()
-            sets = [spec for spec in sets if spec.ours]
-        await self._read_back(sets)
-        await self._write_difference()
-        self.rejudge.set()
-        if problem is not None:
-            raise problem
-
-    async def _read_back(self, specs: Iterable[SetSpec]) -> None:
-        """Take over the content of sets. At the start, and beside another instance, learn from it as well."""
-        kernel, started = self._plan.kernel, self.ready.is_set()
-        missing = unexpected = 0
-        left = deque(spec for spec in specs if spec not in kernel.unfit)
-        while left:
-            with kernel.reading():
-                for spec, content, epoch in await self._while_answers_pass(self.writer.read(left, READS)):
-                    if self._adopting or not started:
-                        await self._stepwise(self._plan.adopt(spec, content, self._clock(), fresh=started))
-                    found = kernel.found(spec, content, certain=kernel.epoch == epoch)
-                    counts = await self._stepwise(found)
-                    missing, unexpected = missing + counts[0], unexpected + counts[1]
-            await self._breathe()
-        if started and (missing or unexpected):
-            self.drift += missing + unexpected
-            log.warning("sets had been changed by others, repairing", missing=missing, extra=unexpected)
-
-    async def _write_difference(self) -> None:
-        """Write the difference between the sets and the wanted elements."""
-        await self._apply(self._plan.changes(TRANSACTION, deletes=self._agenda.collecting))
-        self._written = self._followed
-
-    async def _apply(self, changes: Iterator[Transaction]) -> None:
-        """Write transactions, each before the next is worked out.
-
-        If deletions pause meanwhile, no further element is deleted: another instance has begun to rely on it.
-        """
-        for unneeded, adds in changes:
-            deletes = unneeded if self._agenda.collecting else ()
-            if deletes or adds:
-                await self.writer.write(deletes, adds)
-            await self._breathe()
 
     # -- collection -------------------------------------------------------------------------------------
 
@@ -482,16 +347,17 @@ class NameManager:
                 pair.cause != "idle" for pairs in step.removed.values() for pair in pairs
             ):
                 self.rejudge.set()
-            await self._breathe()
-            await self._stepwise(plan.departed(step.removed, gone))
+            await self._courier.breathe()
+            await self._courier.stepwise(plan.departed(step.removed, gone))
+            await self._reconciler.let_rules_pass()
         theirs = {spec for spec in plan.kernel.sets() if not spec.ours}
         if not unreported:
             theirs.intersection_update(spec for spec, _ in gone)
-        await self._read_back(theirs)
+        await self._reconciler.read_back(theirs)
         if unreported:
-            await self._write_difference()
-        elif gone:
-            await self._apply(plan.review(_emptied(gone), TRANSACTION))
+            await self._reconciler.compare_all(read=False)
+        else:
+            await self._reconciler.review(_emptied(gone))
 
     # -- the log ----------------------------------------------------------------------------------------
 
@@ -565,42 +431,3 @@ def _emptied(some: dict[K, None]) -> Iterator[K]:
     """Walk over keys and let go of each, because freeing a million at once takes long."""
     while some:
         yield some.popitem()[0]
-
-
-class Requests:
-    """The requests for a job. One that comes while the job is being done waits for the next time."""
-
-    def __init__(self) -> None:
-        self._futures: list[asyncio.Future[None]] = []
-
-    def __bool__(self) -> bool:
-        return bool(self._futures)
-
-    def ask(self) -> asyncio.Future[None]:
-        """Return a future that ends with the job, or with its error."""
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._futures.append(future)
-        return future
-
-    @contextmanager
-    def served(self) -> Iterator[None]:
-        """Do the job in this block. Any exception but a known error leaves the requests for the next time."""
-        futures, self._futures = self._futures, []
-        try:
-            yield
-        except (DnsproxyError, OSError) as error:
-            for each in futures:
-                if not each.done():
-                    each.set_exception(error)
-            raise
-        except BaseException:
-            self._futures += futures
-            raise
-        for each in futures:
-            if not each.done():
-                each.set_result(None)
-
-    def cancel(self) -> None:
-        """End all requests: the job will not be done any more."""
-        for each in self._futures:
-            each.cancel()

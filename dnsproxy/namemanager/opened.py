@@ -12,6 +12,7 @@ addresses is taken out, all these replies go with it.
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.cache.answers import Packets
@@ -41,8 +42,8 @@ class Opened:
         self.packets = Packets()
         self._most = most
         self._entries = 0
-        self._holders: dict[bytes, Open | list[Open]] = {}  # address -> the sets with it
-        self._every: list[Grants] = []  # those with open addresses
+        self._holders: dict[bytes, Open | dict[int, Open]] = {}  # address -> the sets with it, by identity
+        self._every: dict[str, list[Grants]] = {}  # those with open addresses, by endpoint
 
     def __len__(self) -> int:
         return self._entries
@@ -61,34 +62,47 @@ class Opened:
         opened: Open | None = grants.open.get(endpoint)  # type: ignore[assignment]
         if opened is None:
             opened = grants.open[endpoint] = Open(self.packets.of(endpoint))
-            self._every.append(grants)
+            self._every.setdefault(endpoint, []).append(grants)
         new = set(addresses).difference(opened)
         opened.update(new)
         self._entries += len(new)
         for address in new:
             known = self._holders.setdefault(address, opened)
-            if known is opened:  # nearly always the only one: no list is made for it
+            if known is opened:  # nearly always the only one: no dict is made for it
                 continue
-            if isinstance(known, list):
-                known.append(opened)
+            if isinstance(known, dict):
+                known[id(opened)] = opened
             else:
-                self._holders[address] = [known, opened]
+                self._holders[address] = {id(known): known, id(opened): opened}
 
     def remove(self, address: bytes) -> None:
         """Take an address out for every endpoint."""
         known = self._holders.pop(address, None)
         if known is None:
             return
-        for opened in known if isinstance(known, list) else (known,):
+        for opened in known.values() if isinstance(known, dict) else (known,):
             self._entries -= 1
             opened.discard(address)
             opened.packets.clear()
 
+    def forget(self, endpoint: str) -> None:
+        """Take out all addresses of one endpoint, and drop its replies."""
+        self.packets.of(endpoint).clear()
+        for grants in self._every.pop(endpoint, ()):
+            opened = grants.open.pop(endpoint)
+            self._entries -= len(opened)
+            for address in opened:
+                holders = self._holders[address]
+                if isinstance(holders, dict) and len(holders) > 1:
+                    del holders[id(opened)]
+                else:
+                    del self._holders[address]
+
     def clear(self) -> None:
         """Take everything out."""
         self.packets.clear()
-        for grants in self._every:
+        for grants in chain.from_iterable(self._every.values()):
             grants.open.clear()
-        self._every = []
+        self._every = {}
         self._holders = {}
         self._entries = 0

@@ -35,25 +35,30 @@ from dnsproxy.firewall.elements import (
     TableId,
     address_of,
     comment_of,
+    end_suffix,
     endpoint_set,
     key_suffix,
     name_in,
     named_set,
 )
 from dnsproxy.namemanager.applied import Content, Kernel
+from dnsproxy.namemanager.backlog import Backlog
 from dnsproxy.namemanager.opened import Opened
-from dnsproxy.rules.peers import EVERY_KIND, SetKind
+from dnsproxy.rules.peers import EVERY_KIND, TIMED, SetKind
+from dnsproxy.rules.ports import all_ports, ranges_of
 from dnsproxy.wire import addresses as ip
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.cache.caches import Caches
     from dnsproxy.cache.lookups import LookupCache
     from dnsproxy.cache.zombies import Gone, Zombies
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.policy import Grant, Grants, View
+    from dnsproxy.rules.policy import Grant, Grants, Timed, View
+    from dnsproxy.rules.selection import Selection
     from dnsproxy.rules.snapshot import InForce
+    from dnsproxy.rules.statements import OpenPorts, Statement
     from dnsproxy.wire.addresses import Network
 
 STEP: Final = 200  # elements looked at in one step of a walk, two milliseconds
@@ -61,6 +66,7 @@ ANSWER_ELEMENTS: Final = 4_096  # that one answer may open, three milliseconds
 ANSWER_ADDRESSES: Final = 1_024  # that one answer may teach, three milliseconds
 UNLEARNED: Final = 1_000  # addresses remembered for people who ask why they were not learned
 TEMPLATES: Final = 1_024  # slots that one endpoint remembers; new rules forget them, too
+_TEMPLATE_ELEMENTS: Final = 100_000  # in all of them
 
 _new_tuple = tuple.__new__
 
@@ -103,7 +109,7 @@ class Place:
         """
         found = self._slots.get((grants, version, chosen))
         if found is None:
-            if len(self._slots) >= TEMPLATES:
+            if len(self._slots) >= TEMPLATES or sum(map(len, self._slots.values())) >= _TEMPLATE_ELEMENTS:
                 self._slots.clear()
             counting = grants.grants if chosen is None else [grants.grants[each] for each in chosen]
             found = self._slots[grants, version, chosen] = self._worked_out(counting, version)
@@ -111,24 +117,30 @@ class Place:
 
     def _worked_out(self, grants: Iterable[Grant], version: int) -> Slots:
         found: Slots = {}
+        ports: dict[tuple[SetSpec, bytes], list[OpenPorts]] = {}
+        shared: list[SetSpec | None] = []
         for grant in grants:
-            kind = SetKind(grant.ports is not None, version, grant.until)
+            kind = SetKind(grant.ports is not None, version, TIMED if grant.until else 0)
             spec = self.sets.get(kind) or self.sets.get(kind._replace(until=0))  # rules of others know these
             if spec is not None:
-                ports = [b""] if grant.ports is None else [key_suffix(*port) for port in sorted(grant.ports)]
-                found.update(dict.fromkeys((spec, port) for port in ports))
-            named = (named_set(self._table, text, version) for text in grant.sets)
-            found.update(dict.fromkeys((spec, b"") for spec in named if spec is not None))
-        return found
+                slot = spec, end_suffix(grant.until) if spec.until else b""
+                if grant.ports is None:
+                    found[slot] = None
+                else:
+                    ports.setdefault(slot, []).append(grant.ports)
+            shared += (named_set(self._table, text, version) for text in grant.sets)
+        for (spec, end), listed in ports.items():
+            found.update(dict.fromkeys((spec, key_suffix(*port) + end) for port in sorted(all_ports(listed))))
+        return found | dict.fromkeys((spec, b"") for spec in shared if spec is not None)
 
 
 class Plan:
     """The elements that should be in the sets, and the difference to those that are (`kernel`).
 
     `table` is the table of our own sets; `governs` tells whether our own firewall uses those of an endpoint,
-    and not rules of others. `edition` grows when new rules change the elements of a name. `leaving` has the
-    sets of endpoints that are gone: True, our firewall deletes them when it follows the rules; False, it may
-    not know them yet. The manager clears it.
+    and not rules of others. `edition` grows when new rules change the elements of a name. `backlog` is the
+    work that new rules leave for the manager, and `leaving` has the sets that our firewall deletes when it
+    follows them. The manager clears both.
     `places` are the endpoints by key. `cut` counts the addresses and CNAME targets that were left out of
     answers that open too much, `cut_of` is the last such answer: endpoint and name. `unlearned` are the last
     addresses that no rule permits, by endpoint and address, each with time and name.
@@ -151,8 +163,9 @@ class Plan:
         self.cut_of = ("", b"")
         self.unlearned: OrderedDict[tuple[str, bytes], tuple[float, bytes]] = OrderedDict()
         self.leaving: dict[SetSpec, bool] = {}
-        self._endpoints: dict[Endpoint, None] = {}
-        self._grants: object = None  # those that end by themselves, under which the places were made
+        self.backlog = Backlog()
+        self._terms: dict[Endpoint, tuple[Selection, tuple[Timed, ...]]] = {}  # that the places were made for
+        self._named: dict[SetSpec, None] = {}  # the sets that rules name
         self._owners: dict[SetSpec, Place] = {}
         self._table = table
         self.governs = governs
@@ -166,39 +179,65 @@ class Plan:
     # -- rules ------------------------------------------------------------------------------------------
 
     def enforce(self, force: InForce, *, followed: bool = False) -> bool:
-        """Follow new rules, and tell whether the sets need a repair. Caches go with their endpoints.
+        """Follow new rules, and add the endpoints that they touch to `backlog`. Caches go with endpoints.
 
-        `followed`: our firewall has the chains for the former rules, so it deletes the sets of endpoints that
-        are gone. If endpoints were only added, the edition stays: all that was judged before is still right.
+        Return whether that is more than the firewall does, if it has `followed` the former rules. If
+        endpoints were only added, the edition stays: all that was judged before is still right.
         """
         private, self.force, self.policy = self.force.private, force, force.policy
-        before, self._endpoints = self._endpoints, dict.fromkeys(force.endpoints.endpoints)
-        same, self._grants = force.policy.timed is self._grants, force.policy.timed
-        new = dict.fromkeys(
-            each for each in self._endpoints if each not in before or not (same or self._keeps(each))
-        )
-        former = [self.places.pop(each.key) for each in before if each not in self._endpoints or each in new]
-        for spec in [spec for place in former for spec in place.sets.values()]:
-            del self._owners[spec]
-        for endpoint in new:
-            place = self.places[endpoint.key] = self._place(endpoint)
-            self._owners |= dict.fromkeys(place.sets.values(), place)
-        for key in {place.key for place in former} - self.places.keys():
-            self.caches.drop(key)
-        if former or private != force.private:
+        before = self._terms
+        self._terms = {endpoint: force.policy.terms(endpoint) for endpoint in force.endpoints.endpoints}
+        comparable = before if private == force.private else {}
+        changed = [endpoint for endpoint, terms in self._terms.items() if comparable.get(endpoint) != terms]
+        outdated = (before.keys() - self._terms.keys()) | (before.keys() & changed)
+        former = {endpoint.key: self._vacate(endpoint, before[endpoint][0]) for endpoint in outdated}
+        for endpoint in changed:
+            is_safe = endpoint in before and not _overtakes(before[endpoint][0], self._terms[endpoint][0])
+            self._occupy(endpoint, chain_is_safe=is_safe)
+        for place in former.values():
+            self._leave(place, followed=followed)
+        self._require_named()
+        added = [spec for endpoint in changed for spec in self.places[endpoint.key].sets.values()]
+        returned = [self.leaving.pop(spec) for spec in added if spec in self.leaving]
+        if former:
             self.edition += 1
-            self.opened.clear()
-        named = (
-            named_set(self._table, text, version)
-            for text in sorted(force.policy.sets)
-            for version in VERSIONS
-        )
-        self.kernel.require(self._owners | dict.fromkeys(spec for spec in named if spec is not None))
-        return self._leave(former, followed=followed) or private != force.private
+        replaced = any(key in self.places for key in former)
+        return bool(returned or replaced or (former and (not followed or self.backlog.sets)))
 
-    def _keeps(self, endpoint: Endpoint) -> bool:
-        """Tell whether an endpoint has the same rules as before."""
-        return self.places[endpoint.key].view is self.policy.view(endpoint)
+    def _vacate(self, endpoint: Endpoint, selection: Selection) -> Place:
+        """Take away the place of an endpoint that has left, or has other rules."""
+        place = self.places.pop(endpoint.key)
+        for spec in place.sets.values():
+            del self._owners[spec]
+        self.opened.forget(endpoint.key)
+        self.backlog.sets.update(self._named_sets(selection.sets))
+        return place
+
+    def _occupy(self, endpoint: Endpoint, *, chain_is_safe: bool) -> None:
+        """Give an endpoint its place. If its present `chain_is_safe`, only new sets wait for the next one."""
+        place = self.places[endpoint.key] = self._place(endpoint)
+        specs = place.sets.values()
+        self._owners |= dict.fromkeys(specs, place)
+        self.backlog.endpoints.add(endpoint.key)
+        if self.governs(endpoint):
+            usable = self.kernel.fit if chain_is_safe else ()
+            self.backlog.unready.update(spec for spec in specs if spec not in usable)
+        self.kernel.change_required(specs, ())
+
+    def _require_named(self) -> None:
+        former, self._named = self._named, dict.fromkeys(self._named_sets(self.policy.sets))
+        dropped = [spec for spec in former if spec not in self._named and spec not in self._owners]
+        self.kernel.change_required(self._named, dropped)
+        self.backlog.sets |= former.keys() ^ self._named.keys()
+
+    def _named_sets(self, texts: Iterable[str]) -> Iterator[SetSpec]:
+        return filter(
+            None, (named_set(self._table, text, version) for text in sorted(texts) for version in VERSIONS)
+        )
+
+    def unowned_sets(self) -> list[SetSpec]:
+        """Return the sets that may hold elements of ours, and belong to no single endpoint."""
+        return [spec for spec in self.kernel.sets() if spec not in self._owners and spec not in self.leaving]
 
     def _place(self, endpoint: Endpoint) -> Place:
         """Return an endpoint with its sets. Rules of others may name all kinds of them, and never change."""
@@ -206,21 +245,16 @@ class Plan:
         kinds = self.policy.kinds(endpoint) if self.governs(endpoint) else EVERY_KIND
         return Place(view, self.caches.of(key), self.caches.zombies[key], self._table, kinds)
 
-    def _leave(self, former: Sequence[Place], *, followed: bool) -> bool:
-        """Note the sets that our firewall deletes with the rules of an endpoint; tell whether more has to go.
-
-        It deletes no set that rules of others use or that endpoints share, and none of an endpoint that is
-        back before the firewall has followed.
-        """
-        governed = [place for place in former if self.governs(place.view.endpoint)]
-        self.leaving |= {spec: followed for place in governed for spec in place.sets.values()}
-        back = self.leaving.keys() & self._owners.keys()
-        for spec in back:
-            del self.leaving[spec]
-        if not former:
-            return bool(back)
-        replaced = any(place.key in self.places for place in former)
-        return bool(back or replaced or not followed or len(governed) < len(former) or self.policy.sets)
+    def _leave(self, place: Place, *, followed: bool) -> None:
+        """Let go of what a former place had, and no present one has."""
+        unused = [spec for spec in place.sets.values() if spec not in self._owners]
+        self.kernel.change_required((), unused)
+        if self.governs(place.view.endpoint):
+            self.leaving |= dict.fromkeys(unused, followed)
+        else:  # rules of others may name them, so they are only emptied
+            self.backlog.sets.update(unused)
+        if place.key not in self.places:
+            self.caches.drop(place.key)
 
     def permits(self, grants: Grants, address: bytes) -> bool:
         """Tell whether a name may have an address: a public one, or one in a range that a rule permits."""
@@ -410,10 +444,13 @@ class Plan:
             if names.setdefault(key, name) != name and self.kernel.name_of(spec, key) == name:
                 names[key] = name
 
-    def _wanted(self) -> Iterator[Element | None]:
+    def _wanted(self, keys: Iterable[str] | None = None) -> Iterator[Element | None]:
         """Walk over the wanted elements, once for each name that opens one; None ends a step."""
         looked = 0
-        for place, name, addresses in self._pairs():
+        for owner, name, addresses in self._pairs(self.places if keys is None else keys):
+            place = self.places.get(owner.key)  # new rules may have come since the last step
+            if place is None or place.cache is not owner.cache:
+                continue
             permitted = self._permitted(place, place.view.grants(name), addresses)
             for element in chain((None,), _elements(name, permitted)):
                 if element is not None:
@@ -422,9 +459,9 @@ class Plan:
                 if looked % STEP == 0:
                     yield None
 
-    def _pairs(self) -> Iterator[tuple[Place, bytes, tuple[bytes, ...]]]:
+    def _pairs(self, keys: Iterable[str]) -> Iterator[tuple[Place, bytes, tuple[bytes, ...]]]:
         """Walk over caches, then zombies: a pair that changes places meanwhile is not missed."""
-        for place in list(self.places.values()):
+        for place in filter(None, map(self.places.get, list(keys))):
             for name in place.cache.walk():
                 yield place, name, place.cache.addresses(name)
             for zombie in place.zombies:
@@ -439,11 +476,22 @@ class Plan:
         """
         if deletes:
             yield from self.review(self.kernel.elements(), size)
+        yield from self.additions(self.places, size)
+
+    def additions(
+        self, keys: Iterable[str], size: int, *, only: Container[SetSpec] | None = None
+    ) -> Iterator[Transaction]:
+        """Yield transactions, as `changes` does, that add the missing elements of some endpoints.
+
+        They fill `only` these sets, or else all that do not wait for their chain.
+        """
+        kernel = self.kernel
         adds: dict[tuple[SetSpec, bytes], Element] = {}
-        for element in self._wanted():
+        for element in self._wanted(keys):
             if element is not None:
                 spec, key, _ = element
-                if key not in self.kernel.applied.get(spec, ()) and spec not in self.kernel.unfit:
+                is_due = spec not in kernel.pending if only is None else spec in only
+                if is_due and key not in kernel.applied.get(spec, ()) and spec not in kernel.unfit:
                     adds.setdefault((spec, key), element)
             if element is None or len(adds) >= size:
                 yield [], list(adds.values())
@@ -546,6 +594,22 @@ class Plan:
         if found is None and self._searched is None:
             return text
         return found
+
+
+def _overtakes(former: Selection, present: Selection) -> bool:
+    """Tell whether the elements of one selection under the chain of the other could open what both forbid.
+
+    That takes a change of both the denials and the names.
+    """
+    if former.connections.denied == present.connections.denied:
+        return False
+
+    def names(statements: Iterable[Statement]) -> set[object]:
+        entries = (entry for statement in statements for entry in statement.grants)
+        return {(pattern, grant.ports and ranges_of(grant.ports), grant.cidrs) for pattern, grant in entries}
+
+    old, new = former.statements.keys(), present.statements.keys()
+    return names(old - new) != names(new - old)
 
 
 def _inside(address: bytes, networks: tuple[Network, ...]) -> bool:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 
 from dnsproxy.errors import Cause, SetError
+from dnsproxy.namemanager import timed
 
 if TYPE_CHECKING:
     import socket
@@ -132,7 +133,7 @@ class SetWriter:
                 for half in _halves(specs):
                     await self._write(_of(half, deletes), _of(half, adds))
             elif error.cause in MISSING and not required:
-                self._kernel.forget(specs[0])  # it went with its endpoint or rule
+                self.forget(specs[0])  # it went with its endpoint or rule
             else:
                 await self._write_again(specs[0], deletes, adds, error)
 
@@ -157,8 +158,10 @@ class SetWriter:
             self._changed[spec] = now
         if not all(spec.ours for spec in specs):
             self._kernel.claim(adds)
+        has_grants = any(spec.until for spec in specs)
+        transaction = timed.for_kernel(self._kernel, deletes, adds) if has_grants else (deletes, adds)
         async with asyncio.timeout(CALL_TIMEOUT):
-            await self.sets.commit(deletes, adds)
+            await self.sets.commit(*transaction)
         self.batches += 1
         self.elements += len(deletes) + len(adds)
         self._kernel.acknowledged(deletes, adds, certain=self._kernel.epoch == epoch)
@@ -171,6 +174,17 @@ class SetWriter:
             log.error("a set is not enforced", set=str(spec), error=str(error))
 
     # -- checking and reading ---------------------------------------------------------------------------
+
+    def forget(self, spec: SetSpec) -> None:
+        """Forget a set on which no answer relies any more."""
+        self._kernel.forget(spec, relied_on=False)
+        for notes in (self._empty, self._changed, self.failing):
+            notes.pop(spec, None)
+        self.crowded.discard(spec)
+
+    async def content(self, spec: SetSpec) -> dict[bytes, str]:
+        """Read one set, and return its elements as the plan has them."""
+        return timed.from_kernel(self._kernel, spec, await self.sets.read(spec))
 
     def retry_all(self) -> None:
         """Give every failing set another chance."""
@@ -221,7 +235,7 @@ class SetWriter:
             except SetError as error:
                 if error.cause not in MISSING or spec in self._kernel.required:
                     raise
-                self._kernel.forget(spec)  # it went with its endpoint or rule
+                self.forget(spec)  # it went with its endpoint or rule
             else:
                 contents.append((spec, content, epoch))
                 total += len(content)
@@ -231,7 +245,7 @@ class SetWriter:
         if (epoch := self._empty.pop(spec, None)) is not None:
             return {}, epoch
         epoch = self._kernel.epoch
-        content = await self.sets.read(spec)
+        content = await self.content(spec)
         if asyncio.get_running_loop().time() - self._changed.pop(spec, -inf) > CHANGING:
             return content, epoch
         for pause in REREADS:
@@ -239,7 +253,7 @@ class SetWriter:
                 return content, epoch
             await asyncio.sleep(pause)
             epoch = self._kernel.epoch
-            content = await self.sets.read(spec)
+            content = await self.content(spec)
         return self._kernel.applied.get(spec, {}) | content, epoch
 
 

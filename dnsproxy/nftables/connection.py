@@ -19,7 +19,7 @@ from fcntl import LOCK_EX, LOCK_UN, flock
 from struct import Struct
 from typing import TYPE_CHECKING, TypeVar
 
-from dnsproxy.errors import KernelError, RightsError
+from dnsproxy.errors import KernelError, RightsError, TooLargeError
 from dnsproxy.linux.netlink import DONE, ERROR, error_number, message, messages
 from dnsproxy.nftables import messages as netlink
 
@@ -105,11 +105,7 @@ class Connection:
         """Apply all of `requests`, or nothing and raise Refusal with the first error."""
         first = self._numbers(len(requests) + 2)
         packet = netlink.batch(requests, first)
-        limit = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) - 32
-        if len(packet) > limit:
-            raise ValueError(
-                f"a transaction of {len(packet)} octets, the limit is {limit}: commit less at once"
-            )
+        self._make_room(len(packet))
         with self._alone():
             self.socket.send(packet)
             answers = {
@@ -120,6 +116,20 @@ class Connection:
                 raise Refusal(number, requests[position - 1].about if position else "")
         if len(requests) not in answers:
             raise Refusal(errno.ENOBUFS)
+
+    def _make_room(self, size: int) -> None:
+        """Let the socket take a transaction, which the kernel wants in one piece."""
+
+        def limit() -> int:
+            return self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) - 32
+
+        if size > limit():
+            _enlarge(self.socket, _SO_SNDBUFFORCE, socket.SO_SNDBUF, size)
+            if size > limit():
+                raise TooLargeError(
+                    f"a firewall change of {size} bytes exceeds the limit of {limit()}: "
+                    "raise the sysctl net.core.wmem_max"
+                )
 
     def dump(self, request: Request) -> Generator[bytes, None, None]:
         """Yield the body of each message of a dump.
@@ -208,11 +218,11 @@ def _netlink_socket() -> socket.socket:
     return made
 
 
-def _enlarge(made: socket.socket, force: int, ask: int) -> None:
+def _enlarge(made: socket.socket, force: int, ask: int, size: int = _BUFFER) -> None:
     try:
-        made.setsockopt(socket.SOL_SOCKET, force, _BUFFER)
+        made.setsockopt(socket.SOL_SOCKET, force, size)
     except PermissionError:  # no CAP_NET_ADMIN where the machine counts it: up to net.core.*mem_max
-        made.setsockopt(socket.SOL_SOCKET, ask, _BUFFER)
+        made.setsockopt(socket.SOL_SOCKET, ask, size)
 
 
 def event_socket() -> socket.socket:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall.elements import key_types
+from dnsproxy.firewall.elements import end_suffix, key_types
 from dnsproxy.linux.netlink import (
     ACK,
     Message,
@@ -155,6 +155,15 @@ def read_elements(body: bytes, *, timed: bool = False) -> Iterator[tuple[bytes, 
         found = attributes(item, 0)
         if 1 in found and (timed or 5 not in found):
             yield found[1][4:], _read_comment(found.get(6, b""))
+
+
+def read_timed_elements(body: bytes, now: float) -> Iterator[tuple[bytes, str]]:
+    """Yield key and comment of the elements in a set for grants. Each key has the end of its timeout."""
+    for item in nested(attributes(body).get(ELEMENT_LIST, b"")):
+        found = attributes(item, 0)
+        if 1 in found:
+            end = round(now + _whole(found[5]) / 1000) if 5 in found else 0
+            yield found[1][4:] + end_suffix(end), _read_comment(found.get(6, b""))
 
 
 def _read_comment(userdata: bytes) -> str:

@@ -18,10 +18,10 @@ from __future__ import annotations
 
 from functools import lru_cache
 from struct import Struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.firewall.elements import comment
-from dnsproxy.firewall.maps import DYNAMIC_SECONDS, DYNAMIC_SIZE, Key, shape
+from dnsproxy.firewall.maps import DYNAMIC_SECONDS, DYNAMIC_SIZE, Key, Shape, shape
 from dnsproxy.linux.netlink import CREATE, DUMP, Request, attribute
 from dnsproxy.nftables import declarations, expressions
 from dnsproxy.nftables.messages import (
@@ -72,6 +72,16 @@ _FLAGS = {
 }
 
 HOOKS = {"prerouting": 0, "input": 1, "forward": 2, "output": 3, "postrouting": 4}
+
+
+class Part(NamedTuple):
+    """The chain or set of the firewall that a request is about, and the words for it in an error."""
+
+    name: str
+    words: str
+
+    def __str__(self) -> str:
+        return self.words
 
 
 # --- Sets and their elements ---
@@ -240,8 +250,13 @@ def delete_table(table: TableId) -> Request:
 
 def new_map(table: TableId, name: str) -> Request:
     """Return the request that creates a map or a set of the ruleset."""
-    types = shape(name)
+    body = declarations.patched(_new_map, name, table, shape(name))
+    return _about(f"map {name} of table", table, NEW_SET, body, name)
+
+
+def _new_map(name: str, table: TableId, types: Shape) -> bytes:
     flags = ("NFT_SET_MAP",) * bool(types.value) + ("NFT_SET_INTERVAL",) * types.interval
+    flags += ("NFT_SET_CONCAT",) * types.has_key_ends
     attributes: list[tuple[str, object]] = [
         ("NFTA_SET_TABLE", table[1]),
         ("NFTA_SET_NAME", name),
@@ -256,7 +271,10 @@ def new_map(table: TableId, name: str) -> Request:
     if types.dynamic:
         attributes.append(("NFTA_SET_TIMEOUT", DYNAMIC_SECONDS * 1000))
         attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_SIZE", DYNAMIC_SIZE)]}))
-    return _about(f"map {name} of table", table, NEW_SET, declarations.packed(declarations.Set, attributes))
+    if types.has_key_ends:
+        fields = [{"attrs": [("NFTA_SET_FIELD_LEN", _MAP_KEYS[field][1])]} for field in types.key]
+        attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_CONCAT", fields)]}))
+    return declarations.packed(declarations.Set, attributes)
 
 
 def _concatenated(types: Sequence[str]) -> tuple[int, int]:
@@ -270,7 +288,7 @@ def _concatenated(types: Sequence[str]) -> tuple[int, int]:
 def new_chain(table: TableId, name: str, hook: Hook | None) -> Request:
     """Return the request that creates a chain, whether it exists or not."""
     return _about(
-        f"chain {name} of table", table, NEW_CHAIN, declarations.patched(_chain, name, table[1], hook)
+        f"chain {name} of table", table, NEW_CHAIN, declarations.patched(_chain, name, table[1], hook), name
     )
 
 
@@ -294,7 +312,11 @@ def new_rules(table: TableId, name: str, chain: Chain) -> Iterator[Request]:
     where = declarations.patched(_rules_of, name, table[1])
     for packed in expressions.packed(chain.rules, chain.endpoint):
         yield _about(
-            f"a rule in chain {name} of table", table, NEW_RULE, where + attribute(RULE_EXPRESSIONS, packed)
+            f"a rule in chain {name} of table",
+            table,
+            NEW_RULE,
+            where + attribute(RULE_EXPRESSIONS, packed),
+            name,
         )
 
 
@@ -326,28 +348,47 @@ def listing(kind: int, table: TableId, name: str = "") -> Request:
     return _about("the content of table", table, kind, body)
 
 
-def _about(words: str, table: TableId, kind: int, body: bytes) -> Request:
-    return Request(kind, _FLAGS.get(kind, 0), FAMILIES[table[0]], body, f"{words} {' '.join(table)}")
+def _about(words: str, table: TableId, kind: int, body: bytes, part: str = "") -> Request:
+    words = f"{words} {' '.join(table)}"
+    return Request(kind, _FLAGS.get(kind, 0), FAMILIES[table[0]], body, Part(part, words) if part else words)
 
 
 def map_elements(kind: int, wall: Firewall, keys: Iterable[tuple[str, Key]]) -> Iterator[Request]:
     """Yield the requests that add elements of maps, or delete them."""
-    packed: dict[str, list[bytes]] = {}
-    for name, (first, after) in keys:
-        found = packed.setdefault(name, [])
-        found.append(_with_key(_start, first, wall.maps[name][first, after]))
-        if after:
-            found.append(_with_key(_end, after))
-    for name, elements in packed.items():
+    keys_by_map: dict[str, list[Key]] = {}
+    for name, key in keys:
+        keys_by_map.setdefault(name, []).append(key)
+    for name, own_keys in keys_by_map.items():
         where = place(wall.table[1], name)
+        if shape(name).has_key_ends:
+            elements = [_with_key_end(*key) for key in own_keys]
+        else:
+            # The start and the end of an interval stay in one request, as the kernel expects them.
+            elements = [
+                _with_key(_start, first, wall.maps[name][first, after]) + (after and _with_key(_end, after))
+                for first, after in own_keys
+            ]
         for part in element_lists(elements):
-            yield _about(f"an element in map {name} of table", wall.table, kind, where + part)
+            yield _about(f"an element in map {name} of table", wall.table, kind, where + part, name)
 
 
 def _with_key(make: Callable[..., bytes], key: bytes, chain: str = "") -> bytes:
     """Return an element of a map: packed once for each length of its chain's name, with the key put in."""
     gap = b"\xaa" * len(key)
     return declarations.patched(make, chain, gap).replace(gap, key)
+
+
+def _with_key_end(first: bytes, last: bytes) -> bytes:
+    """Return an element that is a range in each field of its key."""
+    before, between, after = _range_stencil(len(first))
+    return before + first + between + last + after
+
+
+@lru_cache
+def _range_stencil(octets: int) -> list[bytes]:
+    gap = b"\xaa" * octets
+    ends = [(name, expressions.value_of(gap)) for name in ("NFTA_SET_ELEM_KEY", "NFTA_SET_ELEM_KEY_END")]
+    return element(ends).split(gap)
 
 
 def _start(chain: str, key: bytes) -> bytes:

@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import errno
 import re
+from contextlib import suppress
 from itertools import chain as chained
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from dnsproxy.errors import FirewallError
+from dnsproxy.errors import FirewallError, SetError
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import Chain, Hook
 from dnsproxy.firewall.common import COUNTED
@@ -35,7 +36,7 @@ from dnsproxy.nftables.messages import (
     GET_SETS,
     GET_TABLES,
 )
-from dnsproxy.rules.peers import SetKind
+from dnsproxy.rules.peers import TIMED, SetKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -43,13 +44,14 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.elements import TableId
     from dnsproxy.firewall.ruleset import Change
     from dnsproxy.linux.netlink import Request
-    from dnsproxy.nftables.connection import Connection
     from dnsproxy.nftables.sets import NftSets
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 _DORMANT, _OWNER, _PERSIST = 1, 2, 4  # flags of a table
+_KIND = r"\.(grant(\d*)-)?(addr|port)([46])"  # the end of the name of an endpoint's set
+_ENDPOINT_SET = re.compile(rf"ep\..+{_KIND}")
 
 
 class Table(NamedTuple):
@@ -70,8 +72,9 @@ class NftFirewall:
 
     def __init__(self, sets: NftSets, table: TableId, *, owned: bool = True) -> None:
         self._sets = sets
-        self._main = _Table(sets.connection, table, MAPS, owned=owned)
-        self._bridges = _Table(sets.connection, ("bridge", table[1]), (), owned=owned)
+        self.was_damaged = False  # `enforce` has found that others had changed it; the caller resets this
+        self._main = _Table(sets, table, MAPS, owned=owned)
+        self._bridges = _Table(sets, ("bridge", table[1]), (), owned=owned)
 
     async def claim(self) -> bool:
         """Make the tables ours, or find them so; tell whether the kernel keeps them for us.
@@ -87,22 +90,40 @@ class NftFirewall:
         """Put a firewall in force, in as few changes as it takes.
 
         Between two transactions the sets have their turn, so that no answer waits for a thousand endpoints.
-        Only one call may run at a time.
+        Only one call may run at a time. PartRefusedError names a chain or a set that the kernel refuses.
         """
         bridged = ruleset.bridged(wanted)
-        tables = [self._bridges.follow(bridged), self._main.follow(wanted)]
+        tables = [(self._bridges, bridged), (self._main, wanted)]
         # The link of a reused address counts last: until then, the address leads to its former owner's chain.
-        steps = chained(*(reversed(tables) if bridged.maps and self._bridges.has_chains else tables))
-        while await self._sets.run(next, steps, wanted) is not wanted:
-            pass
+        for table, goal in reversed(tables) if bridged.maps and self._bridges.has_chains else tables:
+            was_known = table.there is not None
+            try:
+                await table.follow(goal)
+            except SetError:
+                if not was_known:
+                    raise
+                # The table may differ from what we remember, so only a refusal after a fresh read counts.
+                self.was_damaged = True
+                await table.follow(goal)
 
     async def check(self, wanted: Firewall) -> list[str]:
         """Read everything back, and return a sentence for each part of `wanted` that is not in force.
 
         That takes 100 us for each endpoint. So ask after `foreign_change` of the sets, not for each status.
         """
-        found = await self._sets.run(self._main.check, wanted)
-        return found + await self._sets.run(self._bridges.check, ruleset.bridged(wanted))
+        found = await self._sets.aside(self._main.check, wanted)
+        return found + await self._sets.aside(self._bridges.check, ruleset.bridged(wanted))
+
+    def doubt(self) -> None:
+        """Read the firewall again before the next change: another instance may write to it."""
+        self._main.there = self._bridges.there = None
+
+    async def prune(self, kept: Collection[str]) -> None:
+        """Delete the sets of endpoints that no chain names, apart from those that are `kept`."""
+        for name in await self._sets.aside(self._main.endpoint_sets):
+            if name not in kept:
+                with suppress(SetError):  # the kernel refuses while a rule names it
+                    await self._sets.transact([_delete_set(self._main.id, name)])
 
     async def refused(self) -> dict[str, int]:
         """Return the kernel's numbers of refused and of forged packets."""
@@ -115,22 +136,24 @@ class NftFirewall:
 
 
 class _Table:
-    """One table, on the thread that does everything that enters the kernel.
+    """One table. Only `follow` runs on the event loop; `check` and `endpoint_sets` run aside.
 
     The firewall in force is read once and then remembered. It is read again by `check`, and after an error.
     """
 
-    def __init__(self, connection: Connection, table: TableId, maps: Collection[str], *, owned: bool) -> None:
+    def __init__(self, sets: NftSets, table: TableId, maps: Collection[str], *, owned: bool) -> None:
         self.id = table
         self._owned = owned
-        self._connection = connection
+        self._sets = sets
+        self._connection = sets.connection
         self._maps = maps
-        self._there: Firewall | None = None
+        self.there: Firewall | None = None
+        self._verified: dict[str, tuple[Chain | None, int]] = {}  # with the hash of what the kernel had
 
     @property
     def has_chains(self) -> bool:
         """Whether the kernel may have chains in it."""
-        return self._there is None or bool(self._there.chains)
+        return self.there is None or bool(self.there.chains)
 
     def claim(self) -> bool:
         """Make the table ours; tell whether the kernel keeps it."""
@@ -160,9 +183,9 @@ class _Table:
                 "`firewall` from the settings: then dnsproxy fills the sets only"
             )
 
-    def _find(self) -> Table | None:
+    def _find(self, *, aside: bool = False) -> Table | None:
         """Return the table if there is one; FirewallError if it belongs to another process."""
-        found = self._list(GET_TABLES, _read_table).get(self.id[1])
+        found = (self._list_aside if aside else self._list)(GET_TABLES, _read_table).get(self.id[1])
         if found and found.owner not in (0, self._connection.port):
             raise FirewallError(
                 f"table {' '.join(self.id)} belongs to another process, probably a running dnsproxy: "
@@ -175,25 +198,36 @@ class _Table:
     ) -> dict[_K, _V]:
         return self._connection.read(packing.listing(kind, self.id, name), read)
 
-    def follow(self, goal: Firewall) -> Iterator[None]:
-        """Put a firewall in force, and pause between two transactions."""
-        if self._there is None:
-            self.claim()
-        there, self._there = self._there or self._read(goal), None  # not known until the last change is made
-        for number, change in enumerate(ruleset.changes(there, goal)):
-            if number:
-                yield
-            self._connection.transact(list(_requests(there, goal, change)))
-        self._there = goal
+    def _list_aside(
+        self, kind: int, read: Callable[[bytes], Iterable[tuple[_K, _V]]], name: str = ""
+    ) -> dict[_K, _V]:
+        """List once. Answers interrupt any long dump, and a change of the firewall by others is an event."""
+        bodies = list(self._sets.lister.dump(packing.listing(kind, self.id, name)))
+        return dict(chained.from_iterable(map(read, bodies)))
+
+    async def follow(self, goal: Firewall) -> None:
+        """Put a firewall in force."""
+        there, self.there = self.there, None  # not known until the last change is made
+        if there is None:
+            await self._sets.run(self.claim)
+            there = await self._sets.aside(self._read, goal)
+        transactions = (list(_requests(there, goal, change)) for change in ruleset.changes(there, goal))
+        while requests := await self._sets.aside(lambda: next(transactions, None)):
+            await self._sets.transact(requests)
+        self.there = goal
+
+    def endpoint_sets(self) -> list[str]:
+        """Return the names of the sets for learned addresses."""
+        return list(filter(_ENDPOINT_SET.fullmatch, self._list_aside(GET_SETS, _read_set_name)))
 
     def check(self, wanted: Firewall) -> list[str]:
         """Read everything, and return a sentence for each part that is missing."""
-        self._there = None
-        found = self._find()
+        self.there = None
+        found = self._find(aside=True)
         if not found or found.dormant:
             return [f"table {' '.join(self.id)} is {'switched off' if found else 'missing'}"]
-        self._there = self._read(wanted)
-        return ruleset.differences(self._there, wanted)
+        self.there = self._read(wanted)
+        return ruleset.differences(self.there, wanted)
 
     def count(self, chain: str) -> int:
         """Return the packets that the counters of a chain have seen."""
@@ -206,7 +240,7 @@ class _Table:
 
     def remove(self) -> bool:
         """Delete the table with our firewall; a table with sets only stays. Tell whether it was deleted."""
-        self._there = None
+        self.there = None
         found = self._find()
         chains = self._list(GET_CHAINS, self._read_chain)
         ours = found is not None and (found.persists or any("/" in name for name in chains))
@@ -217,16 +251,31 @@ class _Table:
 
     def _read(self, wanted: Firewall) -> Firewall:
         """Return the firewall in the kernel. A chain has our rules only if they are equal octet by octet."""
-        hooks = self._list(GET_CHAINS, self._read_chain)
+        hooks = self._list_aside(GET_CHAINS, self._read_chain)
         rules: dict[str, list[bytes]] = {name: [] for name in hooks}
-        for (chain, _), packed in self._list(GET_RULES, _read_rule).items():
-            rules.setdefault(chain, []).append(packed)
-        chains = {name: _recognised(name, hook, rules[name], wanted) for name, hook in hooks.items()}
-        maps = {
-            name: {} if shape(name).dynamic else _ranges(name, self._list(GET_ELEMENTS, _read_element, name))
-            for name in self._list(GET_SETS, _read_map)
-        }
+        for (owner, _), packed in self._list_aside(GET_RULES, _read_rule).items():
+            rules.setdefault(owner, []).append(packed)
+        chains, verified = {}, {}
+        for name, hook in hooks.items():
+            chain = wanted.chains.get(name)
+            proof = chain, hash((hook, *rules[name]))
+            is_known = self._verified.get(name) == proof  # then its rules need not be packed again
+            chains[name] = chain if chain and is_known else _recognised(name, hook, rules[name], wanted)
+            if chains[name] is chain:
+                verified[name] = proof
+        self._verified = verified
+        maps = {}
+        for name in self._list_aside(GET_SETS, _read_map):
+            elements = self._elements(name)
+            maps[name] = wanted.maps[name] if elements == wanted.maps.get(name) else elements  # keep one copy
         return Firewall(self.id, chains, maps)
+
+    def _elements(self, name: str) -> dict[Key, str]:
+        if shape(name).dynamic:
+            return {}
+        if shape(name).has_key_ends:
+            return self._list_aside(GET_ELEMENTS, _read_range, name)
+        return _ranges(name, self._list_aside(GET_ELEMENTS, _read_element, name))
 
     def _read_chain(self, body: bytes) -> Iterator[tuple[str, Hook | None]]:
         found = attributes(body)
@@ -248,7 +297,9 @@ def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Req
         yield packing.new_chain(table, name, chains[name].hook)
         present = set(ruleset.sets_of(table, name, there.chains[name]) if name in there.chains else ())
         needed = ruleset.sets_of(table, name, chains[name])
-        yield from (packing.new_set(spec) for spec in needed if spec not in present)
+        for spec in needed:
+            if spec not in present:
+                yield packing.new_set(spec)._replace(about=packing.Part(spec.name, f"set {spec}"))
     for name in change.filled:
         if name in there.chains and name not in change.unhooked:
             yield packing.delete_rules(table, name)
@@ -263,9 +314,11 @@ def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Req
             kept = set(ruleset.sets_of(table, name, chains[name]) if name in chains else ())
             former = ruleset.sets_of(table, name, there.chains[name])
             yield from (packing.delete_set(spec) for spec in former if spec not in kept)
-    yield from (
-        packing.delete_set(SetSpec(*table, name, 4, ports=False, ours=True)) for name in change.unmade
-    )
+    yield from (_delete_set(table, name) for name in change.unmade)
+
+
+def _delete_set(table: TableId, name: str) -> Request:
+    return packing.delete_set(SetSpec(*table, name, 4, ports=False, ours=True))
 
 
 # --- What comes from the kernel ---
@@ -304,15 +357,29 @@ def _recognised(name: str, hook: Hook | None, rules: Sequence[bytes], wanted: Fi
     ):
         return chain
     own = re.escape(name.replace("/", ".", 1).encode())
-    named = re.findall(own + rb"\.(?:grant(\d+)-)?(addr|port)([46])\0", b"".join(rules))
-    kinds = (SetKind(word == b"port", int(version), int(until or 0)) for until, word, version in named)
+    named = re.findall(own + _KIND.encode() + b"\0", b"".join(rules))
+    kinds = (
+        SetKind(word == b"port", int(version), int(until or TIMED) if grant else 0)
+        for grant, until, word, version in named
+    )
     return Chain((), hook=hook, kinds=tuple(dict.fromkeys(kinds)))
 
 
 def _read_map(body: bytes) -> Iterator[tuple[str, None]]:
     """Yield the name of a map or a set of networks. Most sets are endpoints' own, and not even parsed."""
     if b"dnsproxy/" in body:
-        yield text_of(attributes(body)[2]), None
+        yield from _read_set_name(body)
+
+
+def _read_set_name(body: bytes) -> Iterator[tuple[str, None]]:
+    yield text_of(attributes(body)[2]), None
+
+
+def _read_range(body: bytes) -> Iterator[tuple[Key, str]]:
+    """Yield the first and the last key (attribute 10) of each element in a set of services."""
+    for item in nested(attributes(body).get(ELEMENT_LIST, b"")):
+        found = attributes(item, 0)
+        yield (attributes(found[1], 0)[1], attributes(found.get(10, found[1]), 0)[1]), ""
 
 
 def _read_element(body: bytes) -> Iterator[tuple[tuple[bytes, bool], str]]:

@@ -3,7 +3,8 @@
 One worker thread does nearly everything that enters the kernel, in order: a netlink write blocks inside the
 kernel while another transaction holds the lock of nf_tables, also on a non-blocking socket. The event loop
 only waits for the thread. Reading a set takes no lock, but long, if the set is large. So it has a socket of
-its own, and the loop reads one part after another. Here are also the sentences for a person.
+its own, and the loop reads one part after another. A second thread reads the firewall back and packs its
+changes, so that no answer waits for that. Here are also the sentences for a person.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from queue import SimpleQueue
 from time import CLOCK_BOOTTIME, clock_gettime
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from dnsproxy.errors import Cause, DnsproxyError, KernelError, RightsError, SetError
-from dnsproxy.firewall.elements import SetSpec, add_set, add_table, key_types
-from dnsproxy.linux.netlink import DUMP, Request, messages
+from dnsproxy.errors import Cause, DnsproxyError, KernelError, PartRefusedError, RightsError, SetError
+from dnsproxy.firewall.elements import SetSpec, add_set, add_table, key_types, split_end
+from dnsproxy.linux.netlink import DUMP, Request, attributes, messages, text_of
 from dnsproxy.nftables import messages as netlink
 from dnsproxy.nftables import packing
 from dnsproxy.nftables.connection import (
@@ -33,6 +34,7 @@ from dnsproxy.nftables.connection import (
     drop_events_of,
     event_socket,
 )
+from dnsproxy.rules.peers import TIMED
 
 if TYPE_CHECKING:
     import socket
@@ -108,6 +110,8 @@ class NftSets:
         self._reader = Connection()
         self._one_read = asyncio.Lock()
         self._worker = Worker()
+        self._aside = Worker()
+        self.lister = Connection()  # for jobs that run `aside`
         self._reading: asyncio.AbstractEventLoop | None = None  # the loop that reads events
         self._changed = asyncio.Event()
         self._firewall_changed = False
@@ -135,7 +139,10 @@ class NftSets:
             async with self._one_read:
                 with closing(self._reader.dump(packing.get_elements(spec))) as parts:
                     for part in parts:
-                        found.update(netlink.read_elements(part, timed=bool(spec.until)))
+                        if spec.until == TIMED:
+                            found.update(netlink.read_timed_elements(part, clock_gettime(CLOCK_BOOTTIME)))
+                        else:
+                            found.update(netlink.read_elements(part, timed=bool(spec.until)))
                         await asyncio.sleep(0)
         except Refusal as refusal:
             raise await self.run(self._error, refusal) from None
@@ -173,6 +180,8 @@ class NftSets:
         self._reader.close()
         await self.run(self.connection.close)
         self._worker.close()
+        await self.aside(self.lister.close)
+        self._aside.close()
 
     async def share(self, folder: Path | None) -> socket.socket:
         """Leave the socket to another process between two calls, by a lock in a folder; return the socket.
@@ -189,6 +198,20 @@ class NftSets:
     async def run(self, job: Callable[..., _T], *arguments: object) -> _T:
         """Call `job` on the thread that does everything that enters the kernel."""
         return await self._worker.run(self._explained, job, *arguments)
+
+    async def aside(self, job: Callable[..., _T], *arguments: object) -> _T:
+        """Call a long `job` that writes nothing to the kernel, while writes go on."""
+        try:
+            return await self._aside.run(job, *arguments)
+        except Refusal as refusal:
+            raise await self.run(self._error, refusal) from None
+
+    async def transact(self, requests: Sequence[Request]) -> None:
+        """Apply a transaction of the firewall, and stop watching the sets that it deletes."""
+        await self.run(self.connection.transact, requests)
+        for request in requests:
+            if request.kind == netlink.DELETE_SET and isinstance(spec := request.about, SetSpec):
+                self._watched.discard((request.family, spec.table, spec.name))
 
     def _read_events(self) -> None:
         for _ in range(_READS):
@@ -216,7 +239,10 @@ class NftSets:
         if not refusal.about:
             return _refused_whole(refusal.number)
         if not isinstance(refusal.about, SetSpec):
-            return SetError(Cause.OTHER, f"the kernel refused {refusal.about}: {os.strerror(refusal.number)}")
+            message = f"the kernel refused {refusal.about}: {os.strerror(refusal.number)}"
+            if isinstance(refusal.about, packing.Part):
+                return PartRefusedError(refusal.about.name, message)
+            return SetError(Cause.OTHER, message)
         try:
             sets = self._sets([refusal.about])
         except Refusal as second:
@@ -263,10 +289,17 @@ class NftSets:
         requests: list[Request] = []
         replaced = self._vanishing(adds) if self._timed else []
         for spec, elements in _by_set((*deletes, *replaced)).items():
-            timeout = self._timeout(spec)
-            requests += packing.delete_elements(spec, elements, destroy=destroy, timeout=timeout)
+            # Old kernels get an element once more before its deletion. It must not expire in between.
+            timeout = None if spec.until else self._timeout(spec)
+            plain = map(_without_end, elements) if spec.until else elements
+            requests += packing.delete_elements(spec, plain, destroy=destroy, timeout=timeout)
         for spec, elements in _by_set(adds).items():
-            requests += packing.add_elements(spec, elements, timeout=self._timeout(spec))
+            if spec.until != TIMED:
+                requests += packing.add_elements(spec, elements, timeout=self._timeout(spec))
+                continue
+            for until, alike in groupby(elements, lambda element: split_end(element.key)[1]):
+                timeout = self._timeout(spec._replace(until=until))
+                requests += packing.add_elements(spec, map(_without_end, alike), timeout=timeout)
         if requests:
             self.connection.transact(requests)
 
@@ -301,16 +334,24 @@ class NftSets:
 
         Few sets are asked for by their names, because the table may have thousands.
         """
-        if len(specs) <= _FEW and (
-            found := self.connection.find(list(map(packing.get_set, specs)), netlink.read_sets)
-        ):
-            return found
+        if len(specs) <= _FEW:
+            found = self.connection.find(list(map(packing.get_set, specs)), netlink.read_sets)
+            if found or self._has_table(specs[0]):
+                return found
         try:
             return self.connection.read(packing.get_sets(specs[0]), netlink.read_sets)
         except Refusal as refusal:
             if refusal.number != errno.ENOENT:
                 raise
             return None
+
+    def _has_table(self, spec: SetSpec) -> bool:
+        request = packing.listing(netlink.GET_TABLES, (spec.family, spec.table))._replace(about=spec)
+        return spec.table in [text_of(attributes(body)[1]) for body in self.connection.dump(request)]
+
+
+def _without_end(element: Element) -> Element:
+    return element._replace(key=split_end(element.key)[0])
 
 
 def _by_set(elements: Iterable[Element]) -> dict[SetSpec, list[Element]]:

@@ -147,6 +147,7 @@ class Facts:
     more_private: tuple[str, ...] = ()  # further addresses like `private`
     obstacle: Obstacle | None = None  # what stops the packets outside of our firewall
     silent: str = ""  # the addresses of the endpoint, if nothing has come from them
+    unloaded: str = ""  # why the rules of the endpoint cannot be loaded
 
     @property
     def target(self) -> str:
@@ -267,6 +268,12 @@ def _not_in_force(facts: Facts) -> Finding | None:
     if not facts.trouble:
         return None
     return Finding(f"the firewall is not in force: {facts.trouble}", "dnsproxy doctor")
+
+
+def _rules_not_loaded(facts: Facts) -> Finding | None:
+    if not facts.unloaded or facts.free:
+        return None
+    return Finding(f"{facts.client} is closed because {facts.unloaded}", "dnsproxy status")
 
 
 def _same_link(facts: Facts) -> Finding | None:
@@ -537,6 +544,7 @@ def _beyond(facts: Facts) -> str:
 CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
     _unknown_client,
     _not_in_force,
+    _rules_not_loaded,
     _same_link,
     _other_namespace,
     _denied,

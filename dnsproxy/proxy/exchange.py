@@ -213,10 +213,13 @@ class Exchange:
                 self.packets.forget(endpoint.key)
                 if endpoint.managed:  # one of a file may be back with the next reload
                     self.seen.forget(endpoint.key)
-        self._force = force
+        former, self._force = self._force, force
         self.clients.enforce(force)
         self._reader.enforce(force)
-        self._ready.clear()
+        if former.shapes_answers_like(force):
+            self._ready.clear_denials()  # the plan drops the answers of the endpoints that have other rules
+        else:
+            self._ready.clear()
 
     def age(self, seconds: float, now: float) -> None:
         """Make answers, aliases and leases older: the host has slept, and the clock stood still."""

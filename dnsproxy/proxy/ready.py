@@ -51,6 +51,10 @@ class ReadyReplies:
     def clear(self) -> None:
         """Drop all replies."""
         self._packets.clear()
+        self.clear_denials()
+
+    def clear_denials(self) -> None:
+        """Drop the denials, and keep the answers."""
         self._denials.close()
         self._denials = BoundedMemo(DENIALS)
 

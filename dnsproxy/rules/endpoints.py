@@ -175,6 +175,11 @@ class EndpointTable:
     def _levels(self) -> dict[int, list[tuple[int, dict[int, Endpoint]]]]:
         return _levels(self.endpoints, self.host, self._host_addresses)
 
+    @property
+    def host_addresses(self) -> frozenset[bytes]:
+        """The addresses of this machine that no other endpoint claims."""
+        return frozenset(address for address in self._host_addresses if self.find(address) is self.host)
+
     def named(self, text: str) -> Endpoint | None:
         """Return the endpoint `namespace/name`, or the only one that has this name."""
         found = [each for each in self.endpoints if text in (each.key, each.name)]

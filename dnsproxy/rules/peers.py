@@ -199,7 +199,7 @@ class SetKind(NamedTuple):
     """A kind of set that an endpoint can have. `version` is 4 or 6.
 
     `until` is the end of a grant in seconds since the host was started: the kernel deletes the elements then.
-    0: they stay.
+    0: they stay. TIMED: each element has an end of its own.
     """
 
     ports: bool
@@ -207,6 +207,7 @@ class SetKind(NamedTuple):
     until: int = 0
 
 
+TIMED: Final = -1
 EVERY_KIND: Final = tuple(SetKind(ports, version) for version in (4, 6) for ports in (False, True))
 
 

@@ -28,7 +28,7 @@ from dnsproxy.rules import lint
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
-from dnsproxy.rules.peers import Connections, Rule, SetKind
+from dnsproxy.rules.peers import TIMED, Connections, Rule, SetKind
 from dnsproxy.rules.resolvers import Resolvers, denial_at, rules_at
 from dnsproxy.rules.selection import NameIndex, Selection, StatementFinder
 from dnsproxy.rules.statements import Grant, Statement, covered
@@ -480,18 +480,14 @@ class Policy:
 
     def kinds(self, endpoint: Endpoint) -> tuple[SetKind, ...]:
         """Return the kinds of sets that names can fill for an endpoint, and that its packets can need."""
-        kinds = self._kinds(endpoint)
-        return tuple(chain.from_iterable(map(kinds.__getitem__, endpoint.versions)))
-
-    def _kinds(self, endpoint: Endpoint) -> Mapping[int, tuple[SetKind, ...]]:
-        group, timed = self.selection(endpoint), self._timed_for(endpoint)
-        if not (timed and group.restricted):
-            return group.kinds
-        more = sorted({(grant.ports is not None, grant.until) for _, grant in timed})
-        return {
-            version: (*kinds, *(SetKind(ports, version, until) for ports, until in more))
-            for version, kinds in group.kinds.items()
-        }
+        selection, timed = self.terms(endpoint)
+        kinds: tuple[SetKind, ...] = ()
+        for version in endpoint.versions:
+            kinds += selection.kinds[version]
+            if timed and selection.restricted:
+                with_ports = sorted({grant.ports is not None for _, grant in timed})
+                kinds += tuple(SetKind(ports, version, TIMED) for ports in with_ports)
+        return kinds
 
     def may_ask(self, endpoint: Endpoint, name: bytes) -> bool:
         """Tell whether a DNS rule of an endpoint covers a wire name, or the endpoint needs none."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from typing import TYPE_CHECKING, TypeAlias
 
 from dnsproxy.wire.addresses import is_own, is_public, judged
@@ -60,6 +61,11 @@ class InForce:
     peers: Mapping[Group, Members] = field(default_factory=dict)
     gaps: tuple[str, ...] = ()  # why packets of an endpoint with a policy can go around the firewall
     hosts: Hosts = field(default_factory=dict)
+
+    def shapes_answers_like(self, other: InForce) -> bool:
+        """Tell whether an endpoint that has the same policy under both values gets the same answers."""
+        settings = attrgetter("strip", "private", "dns", "dns_servers", "hosts", "endpoints.host_addresses")
+        return bool(settings(self) == settings(other))
 
     def neighbour(self, client: bytes, name: bytes) -> Sequence[bytes]:
         """Return the addresses of a wire name, if it is that of a container beside the client."""

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.policy import Timed
 
 MEMO: Final = "grants"  # the key under which the state on disk has them
-MOST: Final = 1_000  # counted for each endpoint: there a grant has sets, and rules that packets pass
+MOST: Final = 1_000  # counted for each endpoint: there the names of all its grants are matched
 
 log = structlog.get_logger("dnsproxy")
 

@@ -78,7 +78,8 @@ class ProxyEnforcer:
 
     async def applied(self, *, elements: bool) -> None:
         """Return when the kernel has the rules."""
-        await (self._manager.resync() if elements else self._manager.in_force())
+        del elements  # the manager always writes those of the changed endpoints with their chains
+        await self._manager.in_force()
 
     def moved(self, address: bytes) -> None:
         """Have the next query from an address find its endpoint anew."""
@@ -179,10 +180,8 @@ class Rulebook:
             if self._outdated:
                 self._hand_over()
         if self._enforcer is not None:
-            await self._enforcer.applied(elements=False)
+            await self._enforcer.applied(elements=contribution.policies != former.policies)
             self._held.release_known(self.force.endpoints)
-            if contribution.policies != former.policies:
-                await self._enforcer.applied(elements=True)
 
     async def keep_stored(self) -> None:
         """Store the snapshots that `publish` has left for later."""

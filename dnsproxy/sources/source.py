@@ -77,6 +77,14 @@ class Observer(Protocol):
 
 
 @runtime_checkable
+class ClosureObserver(Protocol):
+    """A source that tells its own users which endpoints are closed because their rules cannot be loaded."""
+
+    def observe_closed(self, closed: Callable[[], Mapping[str, str]]) -> None:
+        """Take the function that returns the keys of these endpoints, each with the reason."""
+
+
+@runtime_checkable
 class ServiceDirectory(Protocol):
     """A source that knows where DNAT leads before a connection shows it."""
 

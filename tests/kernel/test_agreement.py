@@ -260,9 +260,5 @@ def test_a_generator_that_forgets_a_rule_is_found_out(net, monkeypatch, forgotte
         "clauses",
         lambda policy: (clause for clause in clauses(policy) if not FORGOTTEN[forgotten](clause)),
     )
-    generator.endpoint_rules.cache_clear()
-    try:
-        with pytest.raises(AssertionError, match="the packet differs"):
-            compare(net, range(300))
-    finally:
-        generator.endpoint_rules.cache_clear()
+    with pytest.raises(AssertionError, match="the packet differs"):
+        compare(net, range(300))

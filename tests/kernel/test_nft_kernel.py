@@ -15,7 +15,7 @@ import time
 import pytest
 from netns import linux_from, needs_linux, network_namespace
 
-from dnsproxy.errors import Cause, RightsError, SetError
+from dnsproxy.errors import Cause, FirewallError, RightsError, SetError
 from dnsproxy.firewall.elements import (
     Element,
     SetSpec,
@@ -28,7 +28,7 @@ from dnsproxy.firewall.elements import (
     key_of,
 )
 from dnsproxy.linux.netlink import attribute
-from dnsproxy.nftables import packing
+from dnsproxy.nftables import messages, packing
 from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.wire import names
@@ -462,10 +462,19 @@ async def test_a_thousand_of_the_longest_elements_go_and_come_in_one_transaction
     assert set(await sets.read(SIX_PORTS)) == {element.key for element in longest(1000)}
 
 
-async def test_more_than_a_transaction_holds_is_said_before_anything_is_sent(sets):
+async def test_the_socket_grows_for_a_large_transaction(sets):
     await sets.ensure([SIX_PORTS])
-    with pytest.raises(ValueError, match="commit less at once"):
-        await sets.commit([], longest(30_000))
+    elements = longest(15_000)
+    await sets.commit([], elements)
+    last = packing.get_element(SIX_PORTS, elements[-1].key)
+    assert list(sets.connection.find([last], messages.read_elements)) == [elements[-1].key]
+
+
+async def test_a_transaction_that_the_socket_cannot_take_names_the_sysctl(sets, monkeypatch):
+    monkeypatch.setattr("dnsproxy.nftables.connection._enlarge", lambda *_: None)  # as in a user namespace
+    await sets.ensure([SIX_PORTS])
+    with pytest.raises(FirewallError, match=r"net\.core\.wmem_max"):
+        await sets.commit([], longest(15_000))
     assert listed(SIX_PORTS) == []
 
 

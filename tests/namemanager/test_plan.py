@@ -154,7 +154,7 @@ def test_a_set_of_the_users_form_in_our_own_table_is_ours():
     ]
 
 
-@pytest.mark.parametrize(("governs", "kind"), [(True, "grant500-port4"), (False, "port4")])
+@pytest.mark.parametrize(("governs", "kind"), [(True, "grant-port4"), (False, "port4")])
 def test_a_grant_that_ends_has_sets_of_its_own_unless_the_rules_are_the_users(governs, kind):
     world = World()
     world.plan.governs = lambda _: governs
@@ -779,7 +779,7 @@ def test_an_endpoint_that_is_added_leaves_everything_as_it_was():
     assert endpoint_set(OURS, "default/new", 4, ports=True) in world.plan.kernel.required
     world.plan.enforce(InForce(world.policy, world.endpoints))
     assert world.plan.edition == edition + 1
-    assert len(world.plan.opened) == 0
+    assert len(world.plan.opened) == 1
 
 
 def test_other_permitted_ranges_are_new_rules():

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import errno
 from dataclasses import replace
+from types import SimpleNamespace
 
 from firewall_world import endpoint, force
 
@@ -97,7 +98,9 @@ class OldKernel:
 
 def test_a_kernel_that_keeps_no_tables_gets_one_without_an_owner():
     kernel = OldKernel()
-    table = ruleset._Table(kernel, ("inet", "dnsproxy"), ["dnsproxy/macs"], owned=True)
+    table = ruleset._Table(
+        SimpleNamespace(connection=kernel), ("inet", "dnsproxy"), ["dnsproxy/macs"], owned=True
+    )
     assert not table.claim()
     assert not table.claim()
     assert kernel.taken == [[messages.NEW_TABLE, messages.NEW_SET]] * 2

@@ -40,7 +40,7 @@ from dnsproxy.util.waiting import first
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from dnsproxy.config import KubernetesSection
     from dnsproxy.kube.credentials import Credentials
@@ -89,6 +89,10 @@ class NodeAgent:
             self._draft = self._last or self._draft
             self._in_force = Assignment(self._draft.endpoints, list(self._policies))
         return self._last
+
+    def observe_closed(self, closed: Callable[[], Mapping[str, str]]) -> None:
+        """Report the pods whose rules cannot be loaded."""
+        self._reporter.closed = closed
 
     def observe(self, seen: Seen) -> None:
         """Report the refused names in `seen`, and hide those there that search lists make."""

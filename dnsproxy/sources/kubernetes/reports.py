@@ -13,7 +13,7 @@ from dnsproxy.proxy.seen import Seen
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
+    from collections.abc import Callable, Container, Iterable, Mapping
 
     from dnsproxy.errors import Problem
     from dnsproxy.sources.kubernetes.cluster import Cluster
@@ -35,11 +35,13 @@ class Reporter:
         self, cluster: Cluster, policies: Policies, pods: Callable[[], dict[str, Pod]], recorder: Recorder
     ) -> None:
         self.seen = Seen()
+        self.closed: Callable[[], Mapping[str, str]] = dict
         self._cluster = cluster
         self._policies = policies
         self._pods = pods
         self._recorder = recorder
         self._policies_told: dict[str, tuple[Policy, float]] = {}  # by UID, with the time
+        self._closed_told: dict[tuple[str, str], float] = {}  # by UID and reason
         self._pods_told: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -48,6 +50,7 @@ class Reporter:
             await asyncio.sleep(PERIOD)
             if self._cluster.synced:
                 self.report_policies(time.monotonic())
+                self.report_closed(time.monotonic())
                 self.report_pods(time.monotonic())
 
     def report_policies(self, now: float) -> None:
@@ -82,6 +85,23 @@ class Reporter:
             self._recorder.record(about, "PartlyEnforced", f"{version}. {_joined(policy.notes)}")
         else:
             self._recorder.record(about, "Accepted", f"{version} has no errors.", warning=False)
+
+    def report_closed(self, now: float) -> None:
+        """Report some of the pods that are closed because their rules cannot be loaded."""
+        pods = self._pods()
+        closed = {(pods[key].uid, reason): pods[key] for key, reason in self.closed().items() if key in pods}
+        self._closed_told = {
+            case: told_at
+            for case, told_at in self._closed_told.items()
+            if case in closed and now - told_at < REPEAT
+        }
+        for uid, reason in sorted(closed.keys() - self._closed_told.keys())[:POLICIES_AT_ONCE]:
+            self._closed_told[uid, reason] = now
+            pod = closed[uid, reason]
+            about = Reference("v1", "Pod", pod.namespace, pod.name, uid)
+            self._recorder.record(
+                about, "RulesNotLoaded", f"No policy opens a connection for this pod, because {reason}"
+            )
 
     def report_pods(self, now: float) -> None:
         """Report the names that pods were refused since their last Event."""

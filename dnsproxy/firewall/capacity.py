@@ -1,0 +1,77 @@
+"""Finds the policies that are valid, but too large for the kernel, before anything is loaded."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import Problem, TooLargeError
+from dnsproxy.firewall.elements import SET_SIZE
+from dnsproxy.firewall.endpoint import Program
+from dnsproxy.rules.ports import all_ports
+from dnsproxy.rules.selection import Selection
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.pattern import Pattern
+    from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.statements import Grant, Statement
+
+_SURELY_FITS: Final = 400  # pairs of a peer and a port, which need not be compiled to know that
+
+
+def oversized(policy: Policy, endpoints: Iterable[Endpoint]) -> list[Problem]:
+    """Return an error for each group of these endpoints whose rules cannot be loaded."""
+    examples = {policy.selection(endpoint): endpoint.key for endpoint in endpoints}
+    return [problem for selection, key in examples.items() for problem in _too_many_rules(selection, key)]
+
+
+def problems(policy: Policy, endpoints: Iterable[Endpoint], *, firewall: bool) -> Iterator[Problem]:
+    """Yield all that exceeds a limit. A statement that selects none of the endpoints is judged alone."""
+    examples = {policy.selection(endpoint): endpoint.key for endpoint in endpoints}
+    in_use = {statement for selection in examples for statement in selection.statements}
+    for statement in policy.statements:
+        if statement not in in_use:
+            examples[Selection.of((statement,), policy.enforcement)] = "an endpoint with this policy"
+    for selection, subject in examples.items():
+        yield from _too_many_ports(selection)
+        if firewall:
+            yield from _too_many_rules(selection, subject)
+
+
+def _too_many_rules(selection: Selection, subject: str) -> Iterator[Problem]:
+    if sum(map(_pairs, selection.statements)) <= _SURELY_FITS:
+        return
+    try:
+        Program(selection.connections)
+    except TooLargeError as error:
+        largest = max(selection.statements, key=_pairs)
+        yield replace(largest.place, message=f"cannot load the rules for {subject}: {error}")
+
+
+def _pairs(statement: Statement) -> int:
+    return sum(
+        len(access.ports) * max(1, len(access.peers.addresses(4)) + len(access.peers.addresses(6)))
+        for access in (*statement.opened, *statement.denials)
+    )
+
+
+def _too_many_ports(selection: Selection) -> Iterator[Problem]:
+    """Yield an error for each name of which not even one address fits into a set."""
+    if selection.port_count <= SET_SIZE:
+        return
+    grants_of: dict[Pattern, list[Grant]] = {}
+    for statement in selection.statements:
+        for pattern, grant in statement.grants:
+            grants_of.setdefault(pattern, []).append(grant)
+    for grants in grants_of.values():
+        count = len(all_ports(grant.ports for grant in grants if grant.ports))
+        if count > SET_SIZE:
+            rule = grants[0].rule
+            message = (
+                f"this name opens {count:,} ports, counted for each protocol, and the limit is {SET_SIZE:,}; "
+                "leave the ports out to mean every port"
+            )
+            yield Problem(rule.file, rule.line, rule.column, rule.path, message)

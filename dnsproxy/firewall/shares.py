@@ -1,0 +1,116 @@
+"""The share of each endpoint in the firewall. A share is made again only when its endpoint's rules change."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.errors import TooLargeError
+from dnsproxy.firewall.chains import Chain
+from dnsproxy.firewall.endpoint import Program
+from dnsproxy.firewall.maps import CLIENTS, MACS, owned
+from dnsproxy.rules.peers import Connections
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from dnsproxy.firewall.maps import Key, NamedSets, Owned
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy
+
+
+class Share(NamedTuple):
+    """The share of one endpoint in the firewall.
+
+    Its `elements` (map and key) and its `networks` (map and prefix) lead to the chain `name`. The rules there
+    name the sets in `opened` and the chains in `parts`. They come from `program`, which is compiled from
+    `connections`. If those cannot be loaded, `problem` says why, and the chain refuses everything.
+    """
+
+    name: str
+    chain: Chain
+    elements: Sequence[tuple[str, Key]]
+    networks: Sequence[tuple[str, Owned]]
+    opened: NamedSets
+    parts: Mapping[str, Chain] = {}
+    connections: Connections = Connections()
+    program: Program | None = None
+    problem: str = ""
+
+    @property
+    def groups(self) -> Iterable[str]:
+        """The names of the sets of groups that its rules look into."""
+        return self.program.groups.values() if self.program and not self.problem else ()
+
+    def uses(self, name: str) -> bool:
+        """Tell whether it needs a chain or a set."""
+        is_own_set = name.rpartition(".")[0] == f"ep.{self.chain.endpoint}"
+        return is_own_set or name in (self.name, *self.opened, *self.parts, *self.groups)
+
+    def closed(self, problem: str) -> Share:
+        """Return the share with a chain that allows nothing. In audit mode it still refuses nothing."""
+        nothing = Program(Connections(restricted=True, audited=self.connections.audited))
+        chain = Chain(nothing.rules(()), self.chain.endpoint)
+        return self._replace(chain=chain, opened={}, parts={}, problem=problem)
+
+
+def chain_name(endpoint: Endpoint) -> str:
+    """Return the name of an endpoint's chain. All chains of ours have a slash in their names."""
+    return f"ep.{endpoint.key}"
+
+
+class ShareMaker:
+    """Makes the shares for one policy from the `former` ones. `aliases` are as `Program` takes them."""
+
+    def __init__(
+        self, policy: Policy, log_rate: int, aliases: Mapping[str, str], former: Mapping[Endpoint, Share]
+    ) -> None:
+        self._policy = policy
+        self._log_rate = log_rate
+        self._aliases = aliases
+        self._former = former
+        # Endpoints with the same statements have the same object, and comparing long lists would be slow.
+        self._examples = {id(share.connections): share for share in former.values()}
+
+    def share(self, endpoint: Endpoint) -> Share:
+        """Return the share of an endpoint."""
+        connections, kinds = self._policy.connections(endpoint), self._policy.kinds(endpoint)
+        known = self._former.get(endpoint)
+        is_current = known and known.connections is connections and self._has_current_sets(known)
+        if known and is_current and (known.problem or known.chain.kinds == kinds):
+            return known
+        program, problem = self._compile(connections)
+        name, label = chain_name(endpoint), f"{endpoint.namespace}.{endpoint.name}"
+        share = Share(name, Chain((), label), *_senders(endpoint, name), {}, {}, connections, program)
+        if program is None:
+            share = share.closed(problem)
+        else:
+            chain = Chain(program.rules(kinds, label), label, kinds=kinds)
+            share = share._replace(chain=chain, opened=program.sets, parts=program.parts(label))
+        self._examples[id(connections)] = share
+        return share
+
+    def _has_current_sets(self, share: Share) -> bool:
+        if share.program is None or not share.program.groups:
+            return True
+        return all(self._aliases.get(plain, plain) == used for plain, used in share.program.groups.items())
+
+    def _compile(self, connections: Connections) -> tuple[Program | None, str]:
+        example = self._examples.get(id(connections))
+        if example and self._has_current_sets(example):
+            return example.program, example.problem
+        try:
+            return Program(connections, self._log_rate, self._aliases), ""
+        except TooLargeError as error:
+            return None, str(error)
+
+
+def _senders(endpoint: Endpoint, chain: str) -> tuple[list[tuple[str, Key]], list[tuple[str, Owned]]]:
+    """Return the single addresses and the networks of an endpoint, each with the name of its map."""
+    elements, networks = [(MACS, (mac, b"")) for mac in endpoint.macs], []
+    for prefix in endpoint.prefixes:
+        first, length, after, _ = network = owned(prefix, chain)
+        if length == prefix.max_prefixlen:
+            elements.append((CLIENTS[prefix.version], (first, after)))
+        else:
+            networks.append((CLIENTS[prefix.version], network))
+    return elements, networks

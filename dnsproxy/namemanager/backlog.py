@@ -1,0 +1,29 @@
+"""The work that new rules have left for the writer."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dnsproxy.firewall.elements import SetSpec
+
+
+@dataclass(slots=True)
+class Backlog:
+    """What has changed since the kernel last followed the rules.
+
+    `endpoints` are the keys of those that came or have other rules. `sets` may have elements to delete, and
+    belong to no present endpoint. `unready` sets must serve no answer before their endpoint's new chain is in
+    force.
+    """
+
+    endpoints: set[str] = field(default_factory=set)
+    sets: set[SetSpec] = field(default_factory=set)
+    unready: set[SetSpec] = field(default_factory=set)
+
+    def add(self, other: Backlog) -> None:
+        """Take back work that was not finished."""
+        self.endpoints |= other.endpoints
+        self.sets |= other.sets
+        self.unready |= other.unready

@@ -1,0 +1,58 @@
+"""Callers that wait for a job of the writer."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from dnsproxy.errors import DnsproxyError
+
+if TYPE_CHECKING:
+    from collections.abc import (
+        Iterator,
+    )
+
+
+class Requests:
+    """The requests for a job. One that comes while the job is being done waits for the next time."""
+
+    def __init__(self) -> None:
+        self._futures: list[asyncio.Future[None]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._futures)
+
+    def ask(self) -> asyncio.Future[None]:
+        """Return a future that ends with the job, or with its error."""
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._futures.append(future)
+        return future
+
+    @contextmanager
+    def served(self) -> Iterator[None]:
+        """Do the job in this block. Any exception but a known error leaves the requests for the next time."""
+        futures, self._futures = self._futures, []
+        try:
+            yield
+        except (DnsproxyError, OSError) as error:
+            for each in futures:
+                if not each.done():
+                    each.set_exception(error)
+            raise
+        except BaseException:
+            self._futures += futures
+            raise
+        for each in futures:
+            if not each.done():
+                each.set_result(None)
+
+    def fail(self, error: DnsproxyError) -> None:
+        """End all requests with an error."""
+        with suppress(DnsproxyError), self.served():
+            raise error
+
+    def cancel(self) -> None:
+        """End all requests: the job will not be done any more."""
+        for each in self._futures:
+            each.cancel()
