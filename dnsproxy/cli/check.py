@@ -40,6 +40,7 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     Exit 0: no fault, 3: faults. They are printed on standard error as FILE:LINE:COLUMN: PATH: MESSAGE. A note
     names an entry of a document that is not enforced here, or that has another effect than it seems.
     """
+    from dnsproxy.firewall import capacity
     from dnsproxy.install import service
     from dnsproxy.observe import names
     from dnsproxy.rules.documents import ALL_KINDS
@@ -60,6 +61,9 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
         notes += _checked_domains(texts, faults)
         faults += service.problems(config, settings, texts) if settings else ()
         table, policy = inputs.load(texts, settings)
+        faults += capacity.problems(
+            policy, table.endpoints, firewall=not settings or settings.firewall.governs
+        )
     except DocumentError as error:
         faults += error.problems
     if faults:

@@ -19,7 +19,7 @@ from dnsproxy import config as settings
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify
-from dnsproxy.sources.files import dropped, load_documents, opened, watched
+from dnsproxy.sources.files import dropped, load_documents, opened, oversized, watched
 from dnsproxy.util import files
 
 if TYPE_CHECKING:
@@ -146,6 +146,8 @@ class Reloader:
         """Read and check all documents; only a reload that was asked for may open an endpoint."""
         loaded = await asyncio.to_thread(load_documents, config, self.loaded)
         if errors := dropped(self.loaded, loaded):
+            raise DocumentError(errors)
+        if config.firewall.governs and (errors := await asyncio.to_thread(oversized, self.loaded, loaded)):
             raise DocumentError(errors)
         if asked or loaded.policy is self.loaded.policy:
             return loaded

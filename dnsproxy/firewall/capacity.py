@@ -60,8 +60,6 @@ def _pairs(statement: Statement) -> int:
 
 def _too_many_ports(selection: Selection) -> Iterator[Problem]:
     """Yield an error for each name of which not even one address fits into a set."""
-    if selection.port_count <= SET_SIZE:
-        return
     grants_of: dict[Pattern, list[Grant]] = {}
     for statement in selection.statements:
         for pattern, grant in statement.grants:

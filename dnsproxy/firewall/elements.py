@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 PROTOCOLS = {6: "tcp", 17: "udp", 132: "sctp"}  # IANA protocol numbers, as nft names them
 VERSIONS = (4, 6)
 
+SET_SIZE = 50_000  # elements in one of our sets, which the kernel lists in 0.2 seconds
 MAX_COMMENT = 127  # octets; nft's own limit is 128 with the final NUL
 _CUT = "..."  # never part of a name: a name has no empty label
 _HEAD = 32  # octets kept of the beginning of a long name; the end tells the owner of the domain

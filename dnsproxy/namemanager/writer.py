@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 
 from dnsproxy.errors import Cause, SetError
+from dnsproxy.firewall.elements import SET_SIZE
 from dnsproxy.namemanager import timed
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.applied import Kernel
 
 CALL_TIMEOUT: Final = 5.0  # seconds until a call to the kernel counts as failed
-LARGEST: Final = 50_000  # elements in one of our sets, which the kernel lists in 0.2 seconds
+LARGEST: Final = SET_SIZE
 READ: Final = 10_000  # elements that are read before the first of them are compared
 CHANGING: Final = 1.0  # seconds after a write in which a read may lack elements
 REREADS: Final = (0.01, 0.02, 0.04)  # seconds before each repeated read

@@ -34,9 +34,13 @@ def build(
 
 
 def _compiled(
-    stated: list[Statement], notes: list[Problem], endpoints: EndpointTable, enforcement: Enforcement
+    stated: list[Statement],
+    notes: list[Problem],
+    endpoints: EndpointTable,
+    enforcement: Enforcement,
+    former: Policy | None = None,
 ) -> Policy:
-    policy = Policy(stated, endpoints, enforcement)
+    policy = Policy(stated, endpoints, enforcement, former)
     policy.notes += notes + policy.lint(stated)
     return policy
 
@@ -71,14 +75,20 @@ def joined(files: Sequence[ParsedFile], *, lenient: bool) -> Content:
 
 
 def assemble(
-    content: Content, undeclared_host: Endpoint, enforcement: Enforcement, *, inside: bool, host: bool
+    content: Content,
+    undeclared_host: Endpoint,
+    enforcement: Enforcement,
+    *,
+    inside: bool,
+    host: bool,
+    former: Policy | None = None,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of content without errors. The options are those of `load`."""
     this_host = next(
         (endpoint for endpoint in content.endpoints if endpoint.key == HOST_KEY), undeclared_host
     )
     endpoints = EndpointTable(content.endpoints, this_host)
-    policy = _compiled(content.statements, content.notes, endpoints, enforcement)
+    policy = _compiled(content.statements, content.notes, endpoints, enforcement, former)
     policy.notes = distinct(policy.notes + policy.sets_only(inside=inside, host=host))
     return endpoints, policy
 

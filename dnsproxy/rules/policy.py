@@ -30,7 +30,7 @@ from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import TIMED, Connections, Rule, SetKind
 from dnsproxy.rules.resolvers import Resolvers, denial_at, rules_at
-from dnsproxy.rules.selection import NameIndex, Selection, StatementFinder
+from dnsproxy.rules.selection import NameIndex, Selection, StatementFinder, out_of_reach
 from dnsproxy.rules.statements import Grant, Statement, covered
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
@@ -316,11 +316,16 @@ class View:
 class Policy:
     """All statements for all endpoints. Only its memos change, and the endpoints and grants of run time.
 
-    `timed` are the grants that end by themselves: another object after each change, and in each policy.
+    `timed` are the grants that end by themselves: another object after each change, and in each policy. A
+    `former` policy spares the search for the statements of endpoints that no changed one can select.
     """
 
     def __init__(
-        self, stated: Sequence[Statement], endpoints: EndpointTable, enforcement: Enforcement
+        self,
+        stated: Sequence[Statement],
+        endpoints: EndpointTable,
+        enforcement: Enforcement,
+        former: Policy | None = None,
     ) -> None:
         self.statements = tuple(stated)
         self.memo = BoundedMemo()
@@ -335,8 +340,16 @@ class Policy:
         self._finder = StatementFinder(stated, endpoints.host)
         self._groups: dict[Selection, _Group] = {}
         self._selections: dict[Endpoint, Selection] = {}
+        known = former._untouched_by(self) if former else {}  # noqa: SLF001
         for endpoint in endpoints.endpoints:
-            self.selection(endpoint)
+            self._selections[endpoint] = known.get(endpoint) or self.selection(endpoint)
+
+    def _untouched_by(self, successor: Policy) -> dict[Endpoint, Selection]:
+        if successor.enforcement != self.enforcement:
+            return {}
+        selections = dict(self._selections)  # a reload calls this in a thread
+        changed = set(self.statements).symmetric_difference(successor.statements)
+        return {endpoint: selections[endpoint] for endpoint in out_of_reach(changed, selections)}
 
     @cached_property
     def index(self) -> NameIndex:

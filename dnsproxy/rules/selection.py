@@ -119,6 +119,23 @@ def _bundles_of(statements: Iterable[Statement]) -> Iterator[_Bundle]:
         yield _bundles.get(members) or _bundles.setdefault(members, _Bundle(members))
 
 
+def out_of_reach(statements: Iterable[Statement], endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    """Return endpoints that none of the statements can select, by a quick look at the values of labels."""
+    values = set()
+    for statement in statements:
+        if label := statement.one_label():
+            values.add(label[1])
+        elif statement.namespace is not None and not statement.node:
+            values.add(statement.namespace)
+        else:
+            return []
+    return [
+        endpoint
+        for endpoint in endpoints
+        if values.isdisjoint((endpoint.namespace, *endpoint.labels.values(), *endpoint.inherited.values()))
+    ]
+
+
 class StatementFinder:
     """Finds the statements that select an endpoint, without trying those that need another label."""
 

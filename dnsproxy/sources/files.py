@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import Problem
+from dnsproxy.firewall import capacity
 from dnsproxy.rules.endpoints import built_in_host
 from dnsproxy.rules.loading import assemble, joined, load
 from dnsproxy.rules.parsing import FileParser, ParsedFile
@@ -80,7 +81,14 @@ def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
     if former and of_policy == known.of_policy:
         endpoints, policy = former.endpoints, former.policy
     else:
-        endpoints, policy = assemble(content, known.undeclared_host, enforcement, inside=inside, host=host)
+        endpoints, policy = assemble(
+            content,
+            known.undeclared_host,
+            enforcement,
+            inside=inside,
+            host=host,
+            former=former.policy if former else None,
+        )
 
     return Loaded(
         endpoints,
@@ -124,6 +132,15 @@ def dropped(before: Loaded, after: Loaded) -> list[Problem]:
     in_force = {statement.place.file for statement in before.policy.statements}
     in_force.update(endpoint.file for endpoint in before.endpoints.endpoints)
     return [problem for problem in after.unread + after.skipped if problem.file in in_force]
+
+
+def oversized(before: Loaded, after: Loaded) -> list[Problem]:
+    """Return the errors of endpoints whose new rules are too large. Unchanged ones hold up no reload."""
+    known = set(map(before.policy.selection, before.endpoints.endpoints))
+    changed = (
+        endpoint for endpoint in after.endpoints.endpoints if after.policy.selection(endpoint) not in known
+    )
+    return capacity.oversized(after.policy, changed)
 
 
 def opened(before: Loaded, after: Loaded) -> list[Problem]:

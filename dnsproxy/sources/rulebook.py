@@ -233,7 +233,7 @@ class Rulebook:
     def beside_others(self, loaded: Loaded) -> Loaded:
         """Return the endpoints and the policy that these files would make with the other sources."""
         contributions = self._contributions | {files.NAME: files.contribution(loaded)}
-        endpoints, policy = _combined(contributions.values(), loaded.policy)
+        endpoints, policy = _combined(contributions.values(), loaded.policy, self.force.policy)
         return loaded._replace(endpoints=endpoints, policy=policy)
 
     def on_host(self, local: Collection[bytes]) -> None:
@@ -263,7 +263,7 @@ class Rulebook:
 
     def _made(self, compiled: Policy, former: Policy | None = None) -> InForce:
         section, contributions = self._section, self._contributions.values()
-        endpoints, policy = _combined(contributions, compiled)
+        endpoints, policy = _combined(contributions, compiled, former)
         if self._neighbours is None and any(endpoint.macs for endpoint in endpoints.endpoints):
             self._follow_neighbours()
         if former is not None and former is not policy:
@@ -367,13 +367,15 @@ def _endpoints(contributions: Iterable[Contribution]) -> list[Endpoint]:
     return [endpoint for contribution in contributions for endpoint in contribution.endpoints]
 
 
-def _combined(contributions: Collection[Contribution], compiled: Policy) -> tuple[EndpointTable, Policy]:
+def _combined(
+    contributions: Collection[Contribution], compiled: Policy, former: Policy | None
+) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of all sources. That is `compiled` while no policy has changed."""
     this_host, *others = _endpoints(contributions)
     endpoints = EndpointTable((), this_host).beside(others)
     statements = tuple(statement for contribution in contributions for statement in contribution.policies)
     if statements == compiled.statements:
         return endpoints, compiled
-    policy = Policy(statements, endpoints, compiled.enforcement)
+    policy = Policy(statements, endpoints, compiled.enforcement, former)
     policy.notes = compiled.notes
     return endpoints, policy
