@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import signal
 from asyncio import AbstractEventLoop, SelectorEventLoop
+from functools import wraps
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
@@ -55,6 +56,7 @@ def _isolated(request):
 def _skip_when_a_lab_lacks_a_program():
     enter = Namespace.enter
 
+    @wraps(enter)
     def enter_or_skip(namespace, *command):
         if command and os.sep not in str(command[0]):
             needs.programs(command[0])
