@@ -58,6 +58,10 @@ class Aliases:
             if not aliases:
                 del self._endpoints[largest]
 
+    def forget(self, endpoint: str) -> None:
+        """Drop the aliases of an endpoint that was removed."""
+        self._count -= len(self._endpoints.pop(endpoint, ()))
+
     def age(self, seconds: float) -> None:
         """Let all aliases end earlier."""
         for alias in self:

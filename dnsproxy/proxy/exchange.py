@@ -211,7 +211,10 @@ class Exchange:
         for endpoint in self._force.endpoints.endpoints:
             if endpoint.key not in keys:
                 self.packets.forget(endpoint.key)
-                if endpoint.managed:  # one of a file may be back with the next reload
+                self._learner.forget(endpoint.key)
+                if endpoint.source == "api":
+                    self.seen.retire(endpoint.key, keys)
+                elif endpoint.managed:  # one of a file may be back with the next reload
                     self.seen.forget(endpoint.key)
         former, self._force = self._force, force
         self.clients.enforce(force)

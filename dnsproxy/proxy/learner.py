@@ -60,6 +60,11 @@ class Learner:
                 )
         return elements
 
+    def forget(self, endpoint: str) -> None:
+        """Drop the aliases and zones of an endpoint that was removed."""
+        self.aliases.forget(endpoint)
+        self.zones.forget(endpoint)
+
     def age(self, seconds: float, now: float) -> None:
         """Make all that was learned older."""
         self.aliases.age(seconds)

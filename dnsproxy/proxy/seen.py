@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 KEPT: Final = 7 * 86_400.0  # seconds since an entry was seen last
 ENTRIES: Final = 1_000  # names of an endpoint, and as many connections; up to twice as many for a while
 ENDPOINTS: Final = 10_000  # with refusals; containers come and go
+RETIRED: Final = 100  # removed endpoints whose entries stay, in case their names come back
 LOOK: Final = 3_600.0  # seconds between two looks for old entries
 STEP: Final = 1_000  # endpoints that are looked at in one step
 NAMES: Final = 100  # of one address: many sites can share it
@@ -116,6 +117,7 @@ class Seen:
         self._entries = entries
         self._endpoints = endpoints
         self._memories: dict[str, Memory] = {}
+        self._retired: dict[str, None] = {}  # the oldest first
         self._gone: set[str] = set()  # endpoints whose rows have to leave the disk
 
     def names(self, endpoint: str, since: float = -inf) -> list[SeenName]:
@@ -173,6 +175,16 @@ class Seen:
             self._gone.add(endpoint)
             if len(self._gone) > self._endpoints:  # nobody takes them: there is no state on disk
                 self._gone.pop()
+
+    def retire(self, endpoint: str, present: Container[str]) -> None:
+        """Keep the entries of a removed endpoint until RETIRED others have followed it."""
+        self._retired.pop(endpoint, None)
+        self._retired[endpoint] = None
+        if len(self._retired) > RETIRED:
+            oldest = next(iter(self._retired))
+            del self._retired[oldest]
+            if oldest not in present:
+                self.forget(oldest)
 
     def _new(self, endpoint: str) -> Memory:
         if len(self._memories) >= self._endpoints:

@@ -19,9 +19,11 @@ from patience import PATIENCE, soon, until
 from program import free_port
 
 from dnsproxy import config
+from dnsproxy.cache.aliases import Alias
 from dnsproxy.daemon import app, build
 from dnsproxy.demo import zone
 from dnsproxy.errors import NetworkError
+from dnsproxy.proxy import seen
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.source import Contribution, FixedSource, memo_key
@@ -133,6 +135,22 @@ async def test_stored_rows_that_cannot_be_read_do_not_prevent_the_start(tmp_path
     source.restore = lambda memo: json.loads(memo["source/test"])["pods"]
     async with app.running(settings(tmp_path), [source]) as proxy:
         assert await allowed(proxy) == ["two"]
+
+
+async def test_removed_endpoints_leave_no_aliases_and_only_the_last_ones_their_refusals(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(seen, "RETIRED", 2)
+    async with app.running(
+        settings(tmp_path), [FixedSource("test", Contribution(policies=POLICIES))]
+    ) as proxy:
+        for name in "abcad":
+            await proxy.rules.add(DOCUMENT | {"metadata": {"name": name, "labels": {"may": "two"}}}, inf)
+            assert await allowed(proxy) == ["two"]
+            proxy.exchange.aliases.add(Alias(f"default/{name}", b"\4edge\0", inf, b"\3two\4test\0"))
+            await proxy.rules.added.remove(f"default/{name}")
+        assert [name for name in "abcd" if proxy.exchange.seen.names(f"default/{name}")] == ["a", "d"]
+        assert list(proxy.exchange.aliases) == []
 
 
 async def test_the_earlier_source_wins_and_the_lost_claim_is_named(tmp_path):
