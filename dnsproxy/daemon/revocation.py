@@ -15,12 +15,16 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.firewall.common import REVOKED
 from dnsproxy.linux import conntrack, flows, host, interfaces, sockets
+from dnsproxy.namemanager.rejudge import Rejudge
 from dnsproxy.rules.compiled import Destination, Flow, decide
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.namemanager.plan import Plan
-    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.snapshot import InForce
 
 UDP: Final = socket.IPPROTO_UDP
 EXEMPT: Final = (53, 67, 68, 546, 547)  # DNS and DHCP have rules of their own
@@ -29,13 +33,19 @@ REST: Final = 10  # times as long as a pass took
 
 
 async def follow(plan: Plan, settings: Settings, changed: asyncio.Event) -> None:
-    """Judge all UDP flows again whenever `changed` is set."""
+    """Judge UDP flows again whenever `changed` is set: first all, then those that a change can concern."""
+    judged: InForce | None = None  # the rules of the last pass
     while True:
         await changed.wait()
+        keys = changed.take() if isinstance(changed, Rejudge) else None
         changed.clear()
         began = time.monotonic()
+        clients = None if keys is None or judged is None else _touched_clients(judged, plan.force, keys)
+        judged = plan.force
         wrong = []
-        for number, flow in enumerate(await asyncio.to_thread(_governed, plan.force.endpoints, settings)):
+        for number, flow in enumerate(
+            await asyncio.to_thread(_governed, judged.endpoints, settings, clients)
+        ):
             if _allowed(plan, flow) == bool(flow.mark & REVOKED):
                 wrong.append(flow)
             if number % STEP == 0:
@@ -45,7 +55,36 @@ async def follow(plan: Plan, settings: Settings, changed: asyncio.Event) -> None
         await asyncio.sleep(REST * (time.monotonic() - began))
 
 
-def _governed(endpoints: EndpointTable, settings: Settings) -> list[flows.Tracked]:
+def _touched_clients(before: InForce, after: InForce, keys: frozenset[str]) -> set[bytes] | None:
+    """Return the addresses whose flows may have another verdict now; None if they cannot be listed."""
+    former, present = set(before.endpoints.endpoints), set(after.endpoints.endpoints)
+    touched = {endpoint for endpoint in former | present if endpoint.key in keys}
+    if keys != {endpoint.key for endpoint in touched}:  # one has come and gone since the last pass
+        return None
+    touched.update(former ^ present, _with_other_peers(before, after))
+    if any(endpoint.macs or endpoint.is_wide or endpoint is after.endpoints.host for endpoint in touched):
+        return None
+    return {prefix.network_address.packed for endpoint in touched for prefix in endpoint.prefixes}
+
+
+def _with_other_peers(before: InForce, after: InForce) -> Iterator[Endpoint]:
+    """Yield the endpoints whose rules name a group with other members."""
+    groups = {
+        group
+        for group, members in after.peers.items()
+        if (known := before.peers.get(group)) is not members and known != members
+    }
+    for endpoint in after.endpoints.endpoints if groups else ():
+        connections = after.policy.connections(endpoint)
+        for access in (*connections.denied, *connections.opened):
+            if not groups.isdisjoint((*access.peers.groups, *access.peers.cluster)):
+                yield endpoint
+                break
+
+
+def _governed(
+    endpoints: EndpointTable, settings: Settings, clients: set[bytes] | None
+) -> list[flows.Tracked]:
     """Return the flows to other machines whose clients the firewall judges."""
     ours = sockets.own_udp_ports() if settings.host else set()
     is_inside, link_of = cache(partial(interfaces.is_inside, inside=settings.inside)), cache(host.link_of)
@@ -58,7 +97,7 @@ def _governed(endpoints: EndpointTable, settings: Settings) -> list[flows.Tracke
             return settings.host and flow.original.source_port not in ours
         return is_inside(client) and not (link_of(client) and link_of(client) == link_of(server))
 
-    return list(filter(governs, flows.tracked(UDP)))
+    return list(filter(governs, flows.tracked(UDP) if clients is None else flows.opened_by(UDP, clients)))
 
 
 def _allowed(plan: Plan, flow: flows.Tracked) -> bool:

@@ -153,10 +153,12 @@ def open_socket(protocol: int = _NETLINK_NETFILTER) -> socket.socket:
         raise KernelError(f"{_NO_CONNTRACK} (netlink socket: {error.strerror})") from None
 
 
-def dump(connect: Connect, abandoned: threading.Event) -> Iterator[Message]:
-    """Yield the messages of the list of all connections, with the last one."""
+def dump(
+    connect: Connect, abandoned: threading.Event, family: int = socket.AF_UNSPEC, filters: bytes = b""
+) -> Iterator[Message]:
+    """Yield the messages of the list of all connections, or of those that match, with the last one."""
     with connect() as sock:
-        sock.send(_HEADER.pack(20, _GET, REQUEST | DUMP, 0, 0, socket.AF_UNSPEC, 0, 0))
+        sock.send(_HEADER.pack(20 + len(filters), _GET, REQUEST | DUMP, 0, 0, family, 0, 0) + filters)
         while True:
             try:
                 datagram = sock.recv(DATAGRAM)

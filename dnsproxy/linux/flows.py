@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import sys
 import threading
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -21,7 +22,7 @@ from dnsproxy.linux.netlink import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
 # linux/netfilter/nfnetlink_conntrack.h
 _NEW, _NESTED, _EXCLUSIVE = 0x100, 0x8000, 0x200
@@ -31,6 +32,8 @@ _STATUS, _ANSWERED = 3, 0x0E  # reply seen, assured, confirmed
 _TCP, _TCP_FLAGS = 1, 4  # CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_FLAGS_ORIGINAL
 # Without a handshake the kernel knows no window scale, and sets SACK_PERM and BE_LIBERAL on a guess.
 _WINDOW_SCALE, _GUESSED = 0x01, 0x02 | 0x08
+_FILTER, _BY_SOURCE, _BY_PROTOCOL = 25, 0x01, 0x08  # CTA_FILTER and its flags; Linux before 5.8 ignores it
+_FEW = 4  # sources that are asked for one by one; the kernel walks its whole table for each
 _IDLE = 5 * 86_400  # seconds; the kernel's default for established TCP
 
 
@@ -71,6 +74,34 @@ def tracked(protocol: int, address: bytes = b"") -> Iterator[Tracked]:
             flow = _tracked(attributes(entry.body))
             if flow.original.protocol == protocol and address in (b"", flow.original.target):
                 yield flow
+
+
+def opened_by(protocol: int, sources: Collection[bytes]) -> Iterator[Tracked]:
+    """Yield the connections of a protocol that some addresses have opened. Call this in a thread."""
+    ipv4 = {source for source in sources if len(source) == 4}
+    batches = [{source} for source in ipv4] if len(ipv4) <= _FEW else [ipv4]
+    if ipv6 := set(sources) - ipv4:
+        batches.append(ipv6)
+    for batch in batches:
+        for entry in conntrack.dump(conntrack.open_socket, threading.Event(), *_filter(protocol, batch)):
+            if entry.kind == _NEW and (len(batch) > _FEW or any(source in entry.body for source in batch)):
+                flow = _tracked(attributes(entry.body))
+                if flow.original.protocol == protocol and flow.original.source in batch:
+                    yield flow
+
+
+def _filter(protocol: int, sources: set[bytes]) -> tuple[int, bytes]:
+    """Return the family and the attributes by which the kernel leaves out connections of others."""
+    source = min(sources)
+    family = socket.AF_INET if len(source) == 4 else socket.AF_INET6
+    flags, parts = _BY_PROTOCOL, [_nested(2, attribute(1, bytes((protocol,))))]
+    # Many kernels invert the filter for an IPv6 address, and list all but the matching connections.
+    if family == socket.AF_INET and len(sources) == 1:
+        flags |= _BY_SOURCE
+        parts.append(_nested(1, attribute(1, source)))
+    return family, _nested(_ORIGINAL, *parts) + _nested(
+        _FILTER, attribute(1, flags.to_bytes(4, sys.byteorder))
+    )
 
 
 def picked_up() -> Iterator[Tracked]:

@@ -343,10 +343,11 @@ class NameManager:
             step = self._collector.step(self._clock())
             unreported, done = unreported + step.unreported, step.done
             self._tell_of_evicted(step.removed)
-            if step.unreported or any(
-                pair.cause != "idle" for pairs in step.removed.values() for pair in pairs
-            ):
+            if step.unreported:
                 self.rejudge.set()
+            for key, pairs in step.removed.items():
+                if any(pair.cause not in ("idle", "dropped") for pair in pairs):
+                    self.rejudge.set_for([key])
             await self._courier.breathe()
             await self._courier.stepwise(plan.departed(step.removed, gone))
             await self._reconciler.let_rules_pass()

@@ -23,6 +23,7 @@ import structlog
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.namemanager.backlog import Backlog
 from dnsproxy.namemanager.courier import TRANSACTION, Courier, OutdatedError
+from dnsproxy.namemanager.rejudge import Rejudge
 from dnsproxy.namemanager.requests import Requests
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class Reconciler:
 
     def __init__(self, plan: Plan, courier: Courier, agenda: Agenda, clock: Callable[[], float]) -> None:
         self.ready = asyncio.Event()
-        self.rejudge = asyncio.Event()
+        self.rejudge = Rejudge()
         self.drift = 0
         self.requests = Requests()  # of those who wait until the present rules are in force
         self.adopting = False  # another instance may have filled our sets: learn what they hold
@@ -93,7 +94,7 @@ class Reconciler:
                 raise
         self._failed = False
         if self.ready.is_set():
-            self.rejudge.set()
+            self.rejudge.set_for(backlog.endpoints)
 
     async def _follow_chains(self, force: InForce, backlog: Backlog, *, is_first: bool) -> None:
         plan, leaving = self._plan, list(self._plan.leaving)

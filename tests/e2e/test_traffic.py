@@ -202,9 +202,9 @@ def test_the_start_names_the_document_that_lets_the_operator_in_again(gateway):
 
 
 @contextmanager
-def udp_pair(gateway, address):
+def udp_pair(gateway, address, source=""):
     with (
-        connected(gateway.client, address, "udp", 443) as client,
+        connected(gateway.client, address, "udp", 443, source=source) as client,
         gateway.world.call(lambda: socket.socket(client.family, socket.SOCK_DGRAM)) as server,
     ):
         server.settimeout(PATIENCE)
@@ -241,6 +241,24 @@ def test_a_revoked_name_ends_a_udp_download_to_a_silent_client(gateway, version)
                 client.recv(9)
             assert not arrives()
         assert talks(client, server), "allowed again"
+
+
+@families
+def test_a_removed_endpoint_loses_its_udp_download_without_a_repair(gateway, version):
+    assert command(gateway, "endpoints", "add", "job", STRANGER[version]).returncode == 0
+    with (
+        udp_pair(gateway, WWW[version], STRANGER[version]) as (client, server),
+        udp_pair(gateway, OPEN[version]) as bystander,
+    ):
+
+        def arrives():
+            server.send(b"data")
+            assert talks(*bystander)
+            return bool(select.select([client], [], [], 0.1)[0] and client.recv(9))
+
+        assert arrives()
+        assert command(gateway, "endpoints", "remove", "job").returncode == 0
+        wait_for(lambda: not arrives(), "the end of the download", seconds=30)  # repairs are a minute apart
 
 
 @families
