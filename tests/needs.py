@@ -39,13 +39,15 @@ def sandbox():
     command("create a user namespace with its own /proc", "unshare", *options, "true")
 
 
-def address(text):
-    """A loopback address: many containers have no ::1."""
+def loopback(address):
+    """Skip if the address is IPv6 and there is no ::1, as in many containers."""
+    if ":" not in address:
+        return
     try:
-        with socket.socket(socket.AF_INET6 if ":" in text else socket.AF_INET) as probe:
-            probe.bind((text, 0))
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::1", 0))
     except OSError as error:
-        pytest.skip(f"cannot use the address {text}: {error.strerror}")
+        pytest.skip(f"cannot use the address ::1: {error.strerror}")
 
 
 @cache

@@ -15,6 +15,7 @@ import dns.message
 import dns.query
 import dns.rcode
 import dns.rdatatype
+import needs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -177,6 +178,7 @@ async def over(transport, host, port, name):
 @pytest.mark.parametrize("transport", ["udp", "tcp"])
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 async def test_serves_and_reads_the_file_again_when_it_changes(tmp_path, host, transport):
+    needs.loopback(host)
     path = tmp_path / "zone"
     path.write_text(TEXT)
     said, seen = [], []

@@ -191,12 +191,12 @@ def test_without_netlink_there_is_loopback_and_one_word_about_it():
 
 
 async def test_closing_ends_the_thread():
-    before = threading.active_count()
+    before = set(threading.enumerate())  # those of earlier tests may end at any time
     found = host.changes(pytest.fail)
-    assert await anext(found) >= host.LOOPBACK
-    assert threading.active_count() == before + 1
+    assert bytes((127, 0, 0, 1)) in await anext(found)
+    (thread,) = set(threading.enumerate()) - before
     await found.aclose()
-    assert threading.active_count() == before
+    assert not thread.is_alive()
 
 
 def test_addresses_of_other_protocols_are_not_addresses_of_this_host():

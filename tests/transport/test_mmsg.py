@@ -6,6 +6,7 @@ import struct
 import sys
 from contextlib import ExitStack
 
+import needs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -129,6 +130,7 @@ def test_a_closed_descriptor_is_an_error():
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1", "0.0.0.0", "::"])
 def test_a_peer_is_the_sockaddr_of_the_sender_and_takes_the_reply_back(udp, host):
+    needs.loopback(host)
     server = udp(host)
     layout = layout_of(server)
     loopback = "::1" if ":" in host else "127.0.0.1"
@@ -156,6 +158,7 @@ def test_a_peer_is_the_sockaddr_of_the_sender_and_takes_the_reply_back(udp, host
     ],
 )
 def test_a_wildcard_socket_replies_from_the_address_that_was_asked(udp, host, dual, asked):
+    needs.loopback(host)
     server = udp(host, dual=dual)
     layout = layout_of(server)
     receiver, sender = Receiver(4096, layout), Sender(layout)
@@ -172,6 +175,7 @@ def test_a_wildcard_socket_replies_from_the_address_that_was_asked(udp, host, du
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::"])
 def test_a_peer_names_no_interface(udp, host):
+    needs.loopback(host)
     server = udp(host)
     layout = layout_of(server)
     client = udp("::1" if ":" in host else "127.0.0.1")

@@ -3,6 +3,7 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
+import needs
 import pytest
 from netns import network_namespace
 from users import as_ordinary_user
@@ -17,6 +18,7 @@ both = pytest.mark.parametrize("kind", [DATAGRAM, STREAM], ids=["udp", "tcp"])
 @both
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1", "0.0.0.0", "::"])
 def test_a_socket_is_bound_where_it_was_asked_to(kind, host):
+    needs.loopback(host)
     with bound(host, 0, kind) as sock:
         assert sock.type == kind
         assert sock.getsockname()[0] == host
@@ -32,6 +34,7 @@ def test_both_wildcards_stand_side_by_side(kind):
 @both
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 def test_an_occupied_port_names_the_suspects_and_the_way_to_find_out(kind, host):
+    needs.loopback(host)
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind) as other:
         other.bind((host, 0))
         if kind == STREAM:

@@ -8,6 +8,7 @@ import resource
 import socket
 from contextlib import asynccontextmanager, contextmanager
 
+import needs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -125,6 +126,7 @@ def test_any_octets_are_messages_or_an_error(octets):
     ],
 )
 async def test_a_query_is_answered(host, asked, source):
+    needs.loopback(host)
     exchange = Echo()
     async with listening(exchange, host) as (_, port):
         reader, writer = await soon(

@@ -6,6 +6,7 @@ import random
 import socket
 from contextlib import asynccontextmanager, contextmanager
 
+import needs
 import pytest
 from patience import soon, until
 from transport_fakes import Echo, Later, ask, message, reply_to, udp_client
@@ -50,6 +51,7 @@ def dual_stack():
     ],
 )
 async def test_a_client_gets_its_answer_from_the_address_it_asked(host, asked, source):
+    needs.loopback(host)
     exchange = Echo()
     with listening(exchange, host) as (_, port), udp_client(port, asked, local(asked)) as client:
         assert await ask(client, message(1)) == reply_to(message(1))
@@ -58,6 +60,7 @@ async def test_a_client_gets_its_answer_from_the_address_it_asked(host, asked, s
 
 @pytest.mark.parametrize(("asked", "source"), [("127.0.0.1", FOUR), ("127.0.0.2", FOUR), ("::1", SIX)])
 async def test_a_dual_stack_socket_serves_both_families(asked, source):
+    needs.loopback(asked)
     exchange = Echo()
     with listening(exchange, sock=dual_stack()) as (_, port), udp_client(port, asked, local(asked)) as client:
         assert await ask(client, message(2)) == reply_to(message(2))
@@ -65,6 +68,7 @@ async def test_a_dual_stack_socket_serves_both_families(asked, source):
 
 
 async def test_both_wildcards_serve_their_family_on_one_port():
+    needs.loopback("::1")
     exchange = Echo()
     with (
         listening(exchange, "::") as (_, port),

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import needs
 import pytest
 import trustme
 from patience import soon, until
@@ -120,6 +121,7 @@ def open_descriptors():
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 async def test_each_server_has_its_sockets_on_ports_of_their_own(host):
+    needs.loopback(host)
     async with answering(host) as far, asking(far.server, sockets=5) as (exchange, _):
         assert len(far.server.udp) == 5
         assert {channel.server for channel in far.server.udp} == {far.server}

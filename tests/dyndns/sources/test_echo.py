@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import needs
 import pytest
 from web_server import HANG_UP, SILENCE, reply, serving
 
@@ -21,6 +22,7 @@ def mirror(seen):
 
 @pytest.mark.parametrize(("length", "address"), [(4, "127.0.0.1"), (16, "::1")])
 async def test_the_family_is_forced_on_the_socket(ca, length, address):
+    needs.loopback("::1")
     async with serving(mirror, ca.context, ("127.0.0.1", "::1")) as web:
         url = f"https://localhost:{web.port}/"
         assert await echo.ask(url, length, PATIENT, ca.cafile) == from_text(address)

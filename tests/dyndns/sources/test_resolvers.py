@@ -9,6 +9,7 @@ import dns.flags
 import dns.message
 import dns.rcode
 import dns.rrset
+import needs
 import pytest
 
 from dnsproxy.dyndns.sources import SourceError, resolvers
@@ -68,6 +69,7 @@ def at(service, port, servers=LOOPBACK):
 @pytest.mark.parametrize("service", ["opendns", "cloudflare"])
 @pytest.mark.parametrize(("host", "length"), [("127.0.0.1", 4), ("::1", 16)])
 async def test_the_address_of_the_asker(service, host, length):
+    needs.loopback(host)
     async with server(mirror, host) as played:
         assert await resolvers.ask(at(service, played.port), length, 5.0) == from_text(host)
     [query] = played.queries
