@@ -16,7 +16,7 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.pattern import match_pattern
-from dnsproxy.rules.peers import Rule, SetKind
+from dnsproxy.rules.peers import TIMED, Rule, SetKind
 from dnsproxy.rules.policy import BoundedMemo, Grant
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_labels, from_text
@@ -413,8 +413,8 @@ def test_a_grant_that_ends_allows_a_name_to_its_endpoint_alone_until_it_is_taken
     assert not world.allows("b.test")
     assert world.view("ep3") is before  # what is known of other endpoints stays
     assert not world.allows("api.new.test", "ep3")
-    assert SetKind(True, 4, 500) in world.policy.kinds(world.endpoint("ep1"))
-    assert SetKind(True, 4, 500) not in world.policy.kinds(world.endpoint("ep3"))
+    assert SetKind(True, 4, TIMED) in world.policy.kinds(world.endpoint("ep1"))
+    assert SetKind(True, 4, TIMED) not in world.policy.kinds(world.endpoint("ep3"))
     world.policy.grant({None: (timed("api.new.test"),)})
     assert world.allows("api.new.test", "ep3")
     world.policy.grant({})

@@ -1,0 +1,58 @@
+"""Valid policies that are too large for the kernel."""
+
+import json
+
+import pytest
+from click.testing import CliRunner
+from home import ENDPOINTS, native
+
+from dnsproxy import config
+from dnsproxy.cli.check import check
+from dnsproxy.firewall.ruleset import Settings, wanted
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.files import load_documents, oversized
+
+MANY_RULES = native("app", *(f"20.0.0.{number}:{1000 + number}" for number in range(250)))
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    monkeypatch.setattr("dnsproxy.firewall.compaction.SERVICES", 100)
+    monkeypatch.setattr("dnsproxy.firewall.endpoint.MAX_RULES", 500)
+    settings = config.read(json.dumps({"policy": {"directory": str(tmp_path)}}), "dnsproxy.yaml")
+
+    def load(former=None, **files):
+        for name, text in {"endpoints": ENDPOINTS, **files}.items():
+            (tmp_path / f"{name}.yaml").write_text(text)
+        return load_documents(settings, former)
+
+    return load
+
+
+@pytest.mark.parametrize(
+    ("policy", "message"),
+    [
+        (MANY_RULES, "cannot load the rules for default/app: its policies need more than 500 firewall rules"),
+        (MANY_RULES.replace("app: app", "app: later"), "for an endpoint with this policy"),
+        (native("app", *(f"a.test:{at}-{at + 255}" for at in range(1, 25_601, 256))), "opens 51,200 ports"),
+    ],
+    ids=["rules", "no endpoint yet", "ports"],
+)
+def test_check_refuses_them(load, tmp_path, policy, message):
+    load(app=policy)
+    (problem,) = CliRunner().invoke(check, [str(tmp_path)]).exception.problems
+    assert problem.file.endswith("app.yaml")
+    assert message in problem.message
+
+
+def test_a_start_closes_their_endpoint_alone(load):
+    loaded = load(app=MANY_RULES, guest=native("guest", "20.0.0.1"))
+    firewall = wanted(InForce(loaded.policy, loaded.endpoints), Settings(inside=("br0",)))
+    assert list(firewall.closed) == ["default/app"]
+
+
+def test_a_reload_refuses_them_only_when_they_are_new(load):
+    small = load()
+    large = load(small, app=MANY_RULES)
+    assert len(oversized(small, large)) == 1
+    assert oversized(large, load(large, guest=native("guest", "a.test"))) == []

@@ -1,0 +1,232 @@
+"""A change concerns the endpoints that it touches, and so does its failure."""
+
+import asyncio
+import errno
+import json
+import random
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+from embedded_router import API, TENANT, WWW, allowing, embedded_router, endpoint, with_daemon
+
+from dnsproxy.admin.state import State
+from dnsproxy.admin.status import ready, status
+from dnsproxy.admin.why import why
+from dnsproxy.daemon.handover import Handover
+from dnsproxy.firewall.elements import endpoint_set
+from dnsproxy.nftables import messages
+from dnsproxy.nftables.connection import Refusal
+from dnsproxy.rules.groups import Group
+from dnsproxy.rules.peers import Peers
+
+pytestmark = pytest.mark.kernel
+
+
+@pytest.fixture
+def router():
+    with embedded_router() as router:
+        yield router
+
+
+def after_each_transaction(router, monkeypatch, probe):
+    """Return the set of the results that a probe has from now on."""
+    connection, results = router.proxy.manager.writer.sets.connection, set()
+    transact = connection.transact
+
+    def transact_and_probe(requests):
+        transact(requests)
+        results.add(probe())
+
+    monkeypatch.setattr(connection, "transact", transact_and_probe)
+    return results
+
+
+def refused_by_the_kernel():
+    """Return a policy with a rule that names a set which does not exist."""
+    (statement,) = allowing("www.test:443", "20.0.0.1")
+    unknown = replace(statement.opened[0], peers=Peers(groups=(Group("unknown", ""),)))
+    return [replace(statement, opened=[unknown])]
+
+
+async def assert_only_the_tenant_is_closed(router):
+    await router.assert_bystander_is_served()
+    assert await router.resolve("www.test") == "SERVFAIL"
+    assert not router.reaches(WWW)
+    state = State(router.proxy)
+    (problem,) = status(state).problems
+    assert problem.startswith("default/tenant is closed because the kernel refused")
+    assert problem in str(await why(state, "www.test:443", "default/tenant"))
+    assert ready(state).status == "ok"
+
+
+def test_an_endpoint_that_the_kernel_refuses_is_closed_alone_also_at_a_start(router):
+    async def before_the_restart(router):
+        await router.publish(allowing("www.test:443"))
+        assert await router.resolve("www.test") == WWW
+        await router.publish(refused_by_the_kernel())
+        await assert_only_the_tenant_is_closed(router)
+        await router.proxy.manager.resync()
+        await assert_only_the_tenant_is_closed(router)
+
+    async def after_the_restart(router):
+        await assert_only_the_tenant_is_closed(router)
+        await router.publish(allowing("www.test:443"))
+        assert router.reaches(WWW)
+        assert status(State(router.proxy)).problems == []
+
+    router.run(before_the_restart)
+    router.run(after_the_restart)
+
+
+@with_daemon
+async def test_a_repair_opens_an_endpoint_when_the_kernel_has_memory_again(router, monkeypatch):
+    connection = router.proxy.manager.writer.sets.connection
+    transact = connection.transact
+
+    def without_memory(requests):
+        for request in requests:
+            if request.kind == messages.NEW_ELEMENTS and bytes([20, 0, 0, 1]) in request.body:
+                raise Refusal(errno.ENOMEM, request.about)
+        transact(requests)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(connection, "transact", without_memory)
+        await router.publish(allowing("www.test:443", "20.0.0.1"))
+        await assert_only_the_tenant_is_closed(router)
+    await router.proxy.manager.resync()
+    assert await router.resolve("www.test") == WWW
+    assert router.reaches(WWW)
+    assert router.reaches("20.0.0.1")
+
+
+@with_daemon
+async def test_a_connection_that_both_policies_allow_is_never_refused(router, monkeypatch):
+    await router.publish(allowing("www.test"))
+    await router.resolve("www.test")
+    results = after_each_transaction(router, monkeypatch, lambda: router.reaches(WWW))
+    for entry in ("www.test:443", "*.test:443", f"{WWW}:443", "www.test"):
+        await router.publish(allowing(entry))
+    assert results == {True}
+
+
+@with_daemon
+async def test_a_namesake_at_another_address_inherits_no_element(router, monkeypatch):
+    await router.publish(allowing("www.test:443"))
+    await router.resolve("www.test")
+    await router.publish(allowing("www.test:443"), endpoints=[endpoint("tenant", "10.0.0.99")])
+    results = after_each_transaction(router, monkeypatch, lambda: router.reaches(WWW))
+    await router.publish(allowing("api.test:443"))
+    assert results == {False}
+
+
+def seconds_left(router):
+    (grants,) = (listed for listed in router.listed("set") if "grant" in listed["name"] and "elem" in listed)
+    return max(element["elem"]["timeout"] for element in grants["elem"])
+
+
+def test_grants_share_a_set_in_which_an_address_has_the_latest_end(router):
+    async def grant_twice(router):
+        await router.publish(allowing())
+        await router.proxy.rules.grants.add("default/tenant", "www.test", 443, 9000, "test")
+        rules = router.listed("rule")
+        await router.proxy.rules.grants.add("default/tenant", "alias.test", 443, 600, "test")
+        assert router.listed("rule") == rules
+        assert [await router.resolve(name) for name in ("www.test", "alias.test")] == [WWW, WWW]
+        await router.proxy.manager.resync()
+        assert router.proxy.manager.drift == 0
+        assert 8000 < seconds_left(router) <= 9000
+
+    async def revoke_after_a_restart(router):
+        longer, shorter = grants = router.proxy.rules.grants
+        await grants.revoke(longer, "test")
+        assert router.reaches(WWW)
+        assert 0 < seconds_left(router) <= 600
+        await grants.revoke(shorter, "test")
+        assert not router.reaches(WWW)
+
+    router.run(grant_twice)
+    router.run(revoke_after_a_restart)
+
+
+@with_daemon
+async def test_changes_take_effect_while_another_instance_prepares_to_take_over(router):
+    await router.publish(allowing("www.test:443", "api.test:443"))
+    assert [await router.resolve(name) for name in ("www.test", "api.test")] == [WWW, API]
+    with closing(await asyncio.to_thread(Handover, router.directory / "state")) as successor:
+        for handed in await asyncio.to_thread(successor.prepare):
+            handed.close()
+        await router.publish(allowing("www.test:443"))
+        assert (router.reaches(WWW), router.reaches(API)) == (True, False)
+        await router.publish(
+            allowing("api.test:443", who="newcomer"), endpoints=[endpoint("newcomer", TENANT)]
+        )
+        assert await router.resolve("api.test") == API
+        assert (router.reaches(WWW), router.reaches(API)) == (False, True)
+
+
+@with_daemon
+async def test_a_repair_deletes_a_set_that_a_crash_has_left_behind(router):
+    stray = endpoint_set(("inet", "dnsproxy"), "default/gone", 4, ports=True)
+    before = router.listed("set")
+    await router.proxy.manager.writer.sets.ensure([stray])
+    await router.proxy.manager.resync()
+    assert router.listed("set") == before
+
+
+async def table_of(router):
+    """Return the rules of each chain and the keys of each set, without what depends on their history."""
+    table = {chain["name"]: [] for chain in router.listed("chain")}
+    for rule in router.listed("rule"):
+        table[rule["chain"]].append(rule["expr"])
+    for listed in router.listed("set") + router.listed("map"):
+        keys = (entry["elem"]["val"] if "elem" in str(entry) else entry for entry in listed.get("elem", ()))
+        table[listed["name"]] = sorted(map(json.dumps, keys))
+    return table
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 40))]
+)
+def test_after_any_changes_the_kernel_has_what_a_fresh_start_writes(router, seed):
+    rng = random.Random(seed)
+    entries = ["www.test", "www.test:443", "*.test:80", "api.test:443", "20.0.0.0/8"]
+    entries += [f"21.0.0.{number}:{number}" for number in range(50, 56)]
+    names, policies = ["tenant", "second", "third"], {}
+
+    async def change():
+        grants, name = router.proxy.rules.grants, rng.choice(names)
+        endpoints = router.published.endpoints
+        match rng.choice(["policy", "policy", "addresses", "grant", "revoke", "query", "query", "repair"]):
+            case "policy":
+                policies[name] = allowing(*rng.sample(entries, rng.randrange(len(entries))), who=name)
+            case "addresses":
+                endpoints = map(
+                    endpoint, rng.sample(names, rng.randint(1, 3)), [TENANT, "10.0.0.0/24", "fd00::5"]
+                )
+            case "grant":
+                port, seconds = rng.choice([None, 22]), rng.randint(600, 900)
+                return await grants.add(
+                    f"default/{name}", rng.choice(["www.test", "*.test"]), port, seconds, "test"
+                )
+            case "revoke" if list(grants):
+                return await grants.revoke(rng.choice(list(grants)), "test")
+            case "query":
+                return await router.resolve(rng.choice(["www.test", "alias.test", "api.test"]))
+            case "repair":
+                return await router.proxy.manager.resync()
+        return await router.publish(sum(policies.values(), ()), endpoints=endpoints)
+
+    async def five_changes():
+        for _ in range(5):
+            assert await change() != "SERVFAIL"
+
+    async def overlapping_changes(router):
+        for _ in range(4):
+            await asyncio.gather(five_changes(), five_changes(), five_changes())
+        assert router.proxy.manager.status()["failures"] == 0
+        return await table_of(router)
+
+    changed = router.run(overlapping_changes)
+    router.namespace.run("nft", "flush ruleset")
+    assert changed == router.run(table_of)

@@ -1,0 +1,20 @@
+from itertools import pairwise
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dnsproxy.util import spans
+
+SPANS = st.lists(st.builds(lambda first, more: (first, first + more), st.integers(0, 30), st.integers(0, 8)))
+
+
+def numbers(listed):
+    return {number for first, last in listed for number in range(first, last + 1)}
+
+
+@given(SPANS, SPANS)
+def test_spans_behave_as_sets_of_numbers(kept, holes):
+    result = spans.subtract(spans.union(kept), spans.union(holes))
+    assert numbers(result) == numbers(kept) - numbers(holes)
+    assert {number for number in range(40) if spans.contains(result, number)} == numbers(result)
+    assert all(left[1] + 1 < right[0] for left, right in pairwise(result))
