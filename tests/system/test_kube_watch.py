@@ -151,6 +151,13 @@ async def test_a_crd_that_comes_later_and_an_object_that_is_too_deep_for_python(
         world.kubectl("create", "--raw", things.path(world.namespace), "-f", "-", input=deep)
         await world.knows("deep")
 
+        world.proxy.refusals = [404, 404]  # for the watch and for discovery
+        world.proxy.disconnect()
+        await until(lambda: "answers 404" in world.watch.error)
+        assert [*world.watch.objects.values()] == ["deep"]
+        world.kubectl("delete", "crd/things.test.example")
+        await world.knows()
+
 
 async def test_a_client_certificate_names_the_user(cluster, tmp_path):
     pem = b64encode(cluster.certificate.read_bytes()).decode()
