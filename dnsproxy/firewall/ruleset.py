@@ -159,9 +159,10 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     groups_in_use: set[str] = set()
     for share in shares.values():
         chains[share.name] = share.chain
-        chains.update(share.parts)
-        maps.update(share.opened)
-        groups_in_use.update(share.groups)
+        if share.parts or share.opened or groups:  # most endpoints have names only
+            chains.update(share.parts)
+            maps.update(share.opened)
+            groups_in_use.update(share.groups)
     chains |= intercept.chains(force, settings)
     for name, chain, sets in dns.made.values():
         chains[name] = chain

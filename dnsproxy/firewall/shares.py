@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import TooLargeError
@@ -35,6 +36,7 @@ class Share(NamedTuple):
     connections: Connections = Connections()
     program: Program | None = None
     problem: str = ""
+    has_grants: bool = False
 
     @property
     def groups(self) -> Iterable[str]:
@@ -68,16 +70,21 @@ class ShareMaker:
         self._log_rate = log_rate
         self._aliases = aliases
         self._former = former
-        # Endpoints with the same statements have the same object, and comparing long lists would be slow.
-        self._examples = {id(share.connections): share for share in former.values()}
+
+    @cached_property
+    def _examples(self) -> dict[int, Share]:
+        """A share for each `Connections` object, by identity: comparing long lists would be slow."""
+        return {id(share.connections): share for share in self._former.values()}
 
     def share(self, endpoint: Endpoint) -> Share:
         """Return the share of an endpoint."""
-        connections, kinds = self._policy.connections(endpoint), self._policy.kinds(endpoint)
-        known = self._former.get(endpoint)
-        is_current = known and known.connections is connections and self._has_current_sets(known)
-        if known and is_current and (known.problem or known.chain.kinds == kinds):
-            return known
+        connections, known = self._policy.connections(endpoint), self._former.get(endpoint)
+        if known and known.connections is connections and self._has_current_sets(known):
+            timed = self._policy.timed
+            may_differ = known.has_grants or None in timed or endpoint.key in timed
+            if known.problem or not may_differ or known.chain.kinds == self._policy.kinds(endpoint):
+                return known
+        kinds = self._policy.kinds(endpoint)
         program, problem = self._compile(connections)
         name, label = chain_name(endpoint), f"{endpoint.namespace}.{endpoint.name}"
         share = Share(name, Chain((), label), *_senders(endpoint, name), {}, {}, connections, program)
@@ -85,7 +92,10 @@ class ShareMaker:
             share = share.closed(problem)
         else:
             chain = Chain(program.rules(kinds, label), label, kinds=kinds)
-            share = share._replace(chain=chain, opened=program.sets, parts=program.parts(label))
+            has_grants = any(kind.until for kind in kinds)
+            share = share._replace(
+                chain=chain, opened=program.sets, parts=program.parts(label), has_grants=has_grants
+            )
         self._examples[id(connections)] = share
         return share
 

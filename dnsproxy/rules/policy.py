@@ -30,7 +30,7 @@ from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import TIMED, Connections, Rule, SetKind
 from dnsproxy.rules.resolvers import Resolvers, denial_at, rules_at
-from dnsproxy.rules.selection import NameIndex, Selection, StatementFinder, out_of_reach
+from dnsproxy.rules.selection import NameIndex, Outline, Selection, StatementFinder, out_of_reach
 from dnsproxy.rules.statements import Grant, Statement, covered
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
@@ -331,13 +331,17 @@ class Policy:
         self.memo = BoundedMemo()
         self.enforcement = enforcement
         self.notes: list[Problem] = []
-        self.selectors = frozenset(pattern.text for each in stated for pattern, _ in each.grants)
-        self.sets = frozenset(name for each in stated for _, grant in each.grants for name in grant.sets)
+        outlines = former._outlines if former else {}  # noqa: SLF001
+        self._outlines: dict[Statement, Outline] = {
+            statement: outlines.get(statement) or Outline.of(statement) for statement in stated
+        }
+        self.selectors = frozenset[str]().union(*(outline.selectors for outline in self._outlines.values()))
+        self.sets = frozenset[str]().union(*(outline.sets for outline in self._outlines.values()))
         self.timed: Mapping[str | None, tuple[Timed, ...]] = {}
         self._views: dict[tuple[Any, ...], View] = {}
         self._scopes: dict[tuple[Any, ...], _Scope] = {}
         self._host = endpoints.host
-        self._finder = StatementFinder(stated, endpoints.host)
+        self._finder = StatementFinder(self._outlines, endpoints.host)
         self._groups: dict[Selection, _Group] = {}
         self._selections: dict[Endpoint, Selection] = {}
         known = former._untouched_by(self) if former else {}  # noqa: SLF001

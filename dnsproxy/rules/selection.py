@@ -9,7 +9,7 @@ for all endpoints, and an endpoint has the same rules as before exactly if it ha
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakValueDictionary
 
 from dnsproxy.rules.compiled import combine
@@ -19,7 +19,7 @@ from dnsproxy.rules.resolvers import Resolvers, resolvers_of
 from dnsproxy.rules.statements import holds, labels_of
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Iterator, Sequence
+    from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.pattern import Pattern
@@ -119,6 +119,21 @@ def _bundles_of(statements: Iterable[Statement]) -> Iterator[_Bundle]:
         yield _bundles.get(members) or _bundles.setdefault(members, _Bundle(members))
 
 
+class Outline(NamedTuple):
+    """What a policy needs of every statement: its `one_label`, the texts of its patterns, and its sets."""
+
+    label: tuple[str, str] | None
+    selectors: tuple[str, ...]
+    sets: tuple[str, ...]
+
+    @classmethod
+    def of(cls, statement: Statement) -> Outline:
+        """Return the outline of a statement."""
+        selectors = tuple(pattern.text for pattern, _ in statement.grants)
+        sets = {name for _, grant in statement.grants for name in grant.sets}
+        return cls(statement.one_label(), selectors, tuple(sets))
+
+
 def out_of_reach(statements: Iterable[Statement], endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     """Return endpoints that none of the statements can select, by a quick look at the values of labels."""
     values = set()
@@ -139,11 +154,11 @@ def out_of_reach(statements: Iterable[Statement], endpoints: Iterable[Endpoint])
 class StatementFinder:
     """Finds the statements that select an endpoint, without trying those that need another label."""
 
-    def __init__(self, statements: Iterable[Statement], host: Endpoint) -> None:
+    def __init__(self, statements: Mapping[Statement, Outline], host: Endpoint) -> None:
         self._host = host
         self._stated: dict[tuple[str, str] | None, dict[int, Statement]] = {}  # by label, then by place
-        for place, statement in enumerate(statements):
-            self._stated.setdefault(statement.one_label(), {})[place] = statement
+        for place, (statement, outline) in enumerate(statements.items()):
+            self._stated.setdefault(outline.label, {})[place] = statement
 
     def selecting(self, endpoint: Endpoint) -> tuple[Statement, ...]:
         """Return the statements that select an endpoint, in document order."""
