@@ -1,8 +1,8 @@
 """Tasks that run beside DNS and must never end it.
 
-The writer of the sets and the clock of the queries are DNS: a fault in them ends the process, since answers
-would be wrong or missing. Every other task, from warm-up to DynDNS, is a companion. Its fault is logged
-once, stays in `faults` for `status`, and the task starts again after a pause that grows with each attempt.
+The writer of the sets and the clock of the queries are DNS. Every other task, from warm-up to DynDNS, is a
+companion. Its fault is logged once, stays in `faults` for `status`, and the task starts again after a pause
+that grows with each attempt.
 """
 
 from __future__ import annotations
