@@ -34,6 +34,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # An ordinary user's PATH lacks the folders of nft, nsd and unbound.
 os.environ["PATH"] += ":/usr/sbin:/sbin"
 
+os.umask(0o022)  # Other users read the files of some tests.
+
 # The gate draws the same examples in every run; `make deep` looks for new ones.
 settings.register_profile(
     "fast", derandomize=True, max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow]

@@ -207,10 +207,10 @@ def test_a_scraper_that_asks_for_openmetrics_gets_it(world):
 
 
 def test_nothing_is_done_before_somebody_asks(world):
-    before = threading.active_count()
+    before = set(threading.enumerate())
     world.state.faults = lambda: pytest.fail("read although nobody asked")
     registry_of(world.state)
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 def test_a_dyndns_record_tells_its_address_times_and_holds():

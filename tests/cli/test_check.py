@@ -274,7 +274,9 @@ def test_an_ordinary_user_can_check_the_settings_of_the_daemon(dnsproxy, write):
         own.mkdir(0o700)
         write(own, "token", "t" * 64)
         (own / "token").chmod(0o600)
-        shutil.copytree(TREE / "config" / "policies.d", folder / "policies.d")
+        (folder / "policies.d").mkdir()
+        for sample in (TREE / "config" / "policies.d").glob("*.yaml"):  # without the modes of the checkout
+            shutil.copyfile(sample, folder / "policies.d" / sample.name)
         write(
             folder,
             "dnsproxy.yaml",

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 import ssl
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -403,6 +404,7 @@ async def test_new_servers_are_opened_and_old_ones_let_go_when_answered():
 
 async def test_closing_leaves_no_descriptor_and_no_task():
     async with answering(tcp=True) as far:
+        gc.collect()  # or the garbage of earlier tests could close descriptors meanwhile
         before = open_descriptors()
         async with asking(far.server) as (exchange, upstreams):
             forward(exchange, 1, Inbox())
