@@ -51,12 +51,14 @@ class Dies:
 
 async def first_pass(folder, publisher, boot="this"):
     """Start with the state in a folder, and return the view after the first pass."""
-    sync = Sync(Home(), publisher, None, Disk(folder), clocks=Clocks(boot=boot), chance=lambda: 0.0)
+    disk = Disk(folder)
+    sync = Sync(Home(), publisher, None, disk, clocks=Clocks(boot=boot), chance=lambda: 0.0)
     sync.update(Documents((domain(),)))
     task = asyncio.get_running_loop().create_task(sync.run())
     await until(lambda: sync.views() and sync.views()[0][0].phase is not Phase.PENDING, 0.01)
     task.cancel()
     await asyncio.wait([task])
+    disk.store.close()
     return sync.views()[0][0]
 
 
