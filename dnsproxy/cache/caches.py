@@ -124,6 +124,13 @@ class Caches:
             self._evicted += zombies.evicted
             self._evicted_live += zombies.evicted_live
 
+    def keep_departures(self, now: float) -> None:
+        """Make zombies of the pairs that wait for a collection, so that a stop stores them too."""
+        for key, cache in self.endpoints.items():
+            for name, address in cache.departures:
+                if not cache.holds(name, address):
+                    self.zombies[key].add(name, address, now)
+
     def evicted(self) -> tuple[int, int]:
         """Return how many zombies were evicted by limits: those without a connection, those with one."""
         every = self._evicted + sum(each.evicted for each in self.zombies.values())

@@ -127,20 +127,28 @@ class Departures(OrderedDict[Pair, None]):
 
     def __init__(self) -> None:
         super().__init__()
+        self.names = Reverse()  # by address
         self._lost = 0
 
     def add(self, pairs: Collection[Pair], bound: int | None = None) -> None:
         """Add pairs. Above a bound, each of them drops the oldest pair, which counts as lost."""
         self.update(dict.fromkeys(pairs))
+        for name, address in pairs:
+            self.names.link((address,), name)
         if bound is not None:
             for _ in range(min(len(pairs), len(self) - bound)):
-                self.popitem(last=False)
+                self._pop_oldest()
                 self._lost += 1
 
     def take(self, budget: int) -> tuple[list[Pair], int]:
         """Take out up to `budget` pairs. Return them, and the number of pairs lost since the last time."""
         lost, self._lost = self._lost, 0
-        return [self.popitem(last=False)[0] for _ in range(min(budget, len(self)))], lost
+        return [self._pop_oldest() for _ in range(min(budget, len(self)))], lost
+
+    def _pop_oldest(self) -> Pair:
+        (name, address), _ = self.popitem(last=False)
+        self.names.unlink(address, name)
+        return name, address
 
 
 _new_tuple = tuple.__new__

@@ -261,6 +261,7 @@ class Proxy:
         self.rules.close()
         await self._sockets.close()
         if self.keeper is not None:
+            self.plan.caches.keep_departures(asyncio.get_running_loop().time())
             await self.keeper.close()
         if self._writer is not None:
             await asyncio.to_thread(self._writer.stop)

@@ -88,17 +88,16 @@ class Plane:
 
     async def _load(self, force: InForce) -> None:
         """Write the firewall. Endpoints that need a part which the kernel refuses are closed instead."""
+        loaded = self._last.shares
         while True:
             await self._compile(force)
             try:
                 await self._kept.enforce(self._goal(force))
             except PartRefusedError as error:
-                closed = {
-                    endpoint: share.closed(str(error))
-                    for endpoint, share in self._last.shares.items()
-                    if not share.problem and share.uses(error.part)
-                }
+                dependents = self._last.dependents(error.part, loaded)
+                closed = {endpoint: self._last.shares[endpoint].closed(str(error)) for endpoint in dependents}
                 if not closed:  # all endpoints need this part
+                    self.retry()
                     raise
                 self._last = replace(self._last, shares={**self._last.shares, **closed})
             else:

@@ -32,7 +32,7 @@ SET_SIZE = 50_000  # elements in one of our sets, which the kernel lists in 0.2 
 MAX_COMMENT = 127  # octets; nft's own limit is 128 with the final NUL
 _CUT = "..."  # never part of a name: a name has no empty label
 _HEAD = 32  # octets kept of the beginning of a long name; the end tells the owner of the domain
-_END = 5  # octets of the end of a grant in a key, which makes the length of that key odd
+END_SIZE = 5  # octets of the end of a grant in a key, which makes the length of that key odd
 
 TableId: TypeAlias = tuple[str, str]  # nftables family and name, such as ("inet", "dnsproxy")
 
@@ -115,17 +115,17 @@ def key_of(address: bytes, protocol: int, port: int) -> bytes:
 
 def end_suffix(until: int) -> bytes:
     """Return the last part of the key of a grant's element. The kernel gets it as a timeout."""
-    return until.to_bytes(_END)
+    return until.to_bytes(END_SIZE)
 
 
 def split_end(key: bytes) -> tuple[bytes, int]:
     """Return a key as the kernel has it, and the end of its grant, or 0."""
-    return (key[:-_END], int.from_bytes(key[-_END:])) if len(key) % 2 else (key, 0)
+    return (key[:-END_SIZE], int.from_bytes(key[-END_SIZE:])) if len(key) % 2 else (key, 0)
 
 
 def address_of(key: bytes) -> bytes:
     """Return the address in a key, with ports or without."""
-    return key[:4] if len(key) in (4, 12, 4 + _END, 12 + _END) else key[:16]
+    return key[:4] if len(key) in (4, 12, 4 + END_SIZE, 12 + END_SIZE) else key[:16]
 
 
 def key_text(key: bytes) -> str:

@@ -105,23 +105,28 @@ class DnsChain(NamedTuple):
 
 
 class DnsChains:
-    """The chains for the DNS of endpoints. `made` has those that were asked for."""
+    """The chains for the DNS of endpoints. `used` has those that were asked for, by name."""
 
     def __init__(self, force: InForce, former: DnsChains | None = None) -> None:
-        self.made: dict[object, DnsChain] = {}
+        self._made: dict[object, DnsChain] = {}
+        self.used: dict[str, DnsChain] = {}
         self._force = force
         self._special = {force.endpoints.host, *map(force.endpoints.find, force.dns.upstreams)}
         self._context: object = force.dns, force.dns_servers, force.endpoints.host_addresses
-        self._known = former.made if former and former._context == self._context else {}  # noqa: SLF001
+        self._known = former._made if former and former._context == self._context else {}  # noqa: SLF001
 
-    def of(self, endpoint: Endpoint) -> DnsChain:
+    def of(self, endpoint: Endpoint, *, closed: bool = False) -> DnsChain:
         """Return the chain of an endpoint. Those with the same servers share it."""
         force, special = self._force, endpoint if endpoint in self._special else None
         key = is_selected(force, endpoint), endpoint.managed, force.policy.resolvers(endpoint).named, special
-        if key not in self.made:
+        if (chain := self._made.get(key)) is None:
             known = None if special else self._known.get(key)
-            self.made[key] = known or _chain_of(force, endpoint)
-        return self.made[key]
+            chain = self._made[key] = known or _chain_of(force, endpoint)
+        # The kernel may have refused just these sets. The host's chain is named by the shared chains.
+        if closed and chain.sets and endpoint is not force.endpoints.host:
+            chain = _named_chain(((_PROXY,),), {})
+        self.used[chain.name] = chain
+        return chain
 
 
 def _chain_of(force: InForce, endpoint: Endpoint) -> DnsChain:

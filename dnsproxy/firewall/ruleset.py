@@ -94,6 +94,18 @@ class Firewall:
         """The keys of the endpoints whose rules cannot be loaded, each with the reason."""
         return {endpoint.key: share.problem for endpoint, share in self.shares.items() if share.problem}
 
+    def dependents(self, part: str, loaded: Mapping[Endpoint, Share]) -> Iterator[Endpoint]:
+        """Yield the open endpoints that cannot be loaded without a chain or a set.
+
+        If it is the chain of one, those that are not `loaded` yet and have the same rules would fail too.
+        """
+        programs = [share.program for share in self.shares.values() if share.name == part]
+        for endpoint, share in self.shares.items():
+            is_alike = share.program in programs and loaded.get(endpoint) is not share
+            for_dns = self.dns is not None and part in self.dns.used[self.routes[endpoint]].sets
+            if not share.problem and (is_alike or for_dns or share.uses(part)):
+                yield endpoint
+
 
 class Change(NamedTuple):
     """One transaction, in the order that the kernel wants: nothing may go while something names it.
@@ -151,7 +163,9 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     maker = ShareMaker(force.policy, settings.log_rate, aliases, former.shares)
     shares = {endpoint: known.get(endpoint) or maker.share(endpoint) for endpoint in endpoints}
     dns = intercept.DnsChains(force, former.dns)
-    routes = {endpoint: dns.of(endpoint).name for endpoint in endpoints}
+    routes = {
+        endpoint: dns.of(endpoint, closed=bool(share.problem)).name for endpoint, share in shares.items()
+    }
 
     chains = common.chains(settings, chain_name(force.endpoints.host))
     maps = {name: former.maps[name] for name in MAPS} if routes == former.routes else _maps(shares, routes)
@@ -164,7 +178,7 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
             maps.update(share.opened)
             groups_in_use.update(share.groups)
     chains |= intercept.chains(force, settings)
-    for name, chain, sets in dns.made.values():
+    for name, chain, sets in dns.used.values():
         chains[name] = chain
         maps.update(sets)
     for sets in groups.values():

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
 
+_AUDITED = " (in audit mode, its connections still pass)"
+
 
 class Share(NamedTuple):
     """The share of one endpoint in the firewall.
@@ -50,8 +52,12 @@ class Share(NamedTuple):
 
     def closed(self, problem: str) -> Share:
         """Return the share with a chain that allows nothing. In audit mode it still refuses nothing."""
-        nothing = Program(Connections(restricted=True, audited=self.connections.audited))
-        chain = Chain(nothing.rules(()), self.chain.endpoint)
+        audited = self.connections.audited
+        kinds = self.chain.kinds if audited else ()  # its answers go on, and need their sets
+        rules = Program(Connections(restricted=True, audited=audited)).rules(kinds)
+        chain = Chain(rules, self.chain.endpoint, kinds=kinds)
+        if audited and not problem.endswith(_AUDITED):
+            problem += _AUDITED
         return self._replace(chain=chain, opened={}, parts={}, problem=problem)
 
 
@@ -87,7 +93,9 @@ class ShareMaker:
         kinds = self._policy.kinds(endpoint)
         program, problem = self._compile(connections)
         name, label = chain_name(endpoint), f"{endpoint.namespace}.{endpoint.name}"
-        share = Share(name, Chain((), label), *_senders(endpoint, name), {}, {}, connections, program)
+        share = Share(
+            name, Chain((), label, kinds=kinds), *_senders(endpoint, name), {}, {}, connections, program
+        )
         if program is None:
             share = share.closed(problem)
         else:

@@ -42,14 +42,14 @@ from dnsproxy.firewall.elements import (
     named_set,
 )
 from dnsproxy.namemanager.applied import Content, Kernel
-from dnsproxy.namemanager.backlog import Backlog
 from dnsproxy.namemanager.opened import Opened
+from dnsproxy.namemanager.worklist import Worklist
 from dnsproxy.rules.peers import EVERY_KIND, TIMED, SetKind
 from dnsproxy.rules.ports import all_ports, ranges_of
 from dnsproxy.wire import addresses as ip
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.cache.caches import Caches
     from dnsproxy.cache.lookups import LookupCache
@@ -94,13 +94,18 @@ class Place:
         self._slots: dict[tuple[Grants, int, tuple[int, ...] | None], Slots] = {}
 
     def holds(self, name: bytes, address: bytes) -> bool:
-        """Tell whether a name has an address, in the cache or among the zombies."""
-        return self.cache.holds(name, address) or self.zombies.holds(name, address)
+        """Tell whether a name has an address: in the cache, among the zombies, or on its way there."""
+        return (
+            self.cache.holds(name, address)
+            or self.zombies.holds(name, address)
+            or (name, address) in self.cache.departures
+        )
 
     def names(self, address: bytes) -> list[bytes]:
-        """Return the names of an address in the cache and among the zombies, in no order."""
+        """Return the names that hold an address, in no order."""
         zombie = self.zombies.of(address)
-        return [*self.cache.holders(address), *(zombie.names if zombie is not None else ())]
+        evicted = self.cache.departures.names.of(address)
+        return [*self.cache.holders(address), *evicted, *(zombie.names if zombie is not None else ())]
 
     def slots(self, grants: Grants, version: int, chosen: tuple[int, ...] | None = None) -> Slots:
         """Return the elements that one address opens, without the address. Worked out once.
@@ -138,7 +143,7 @@ class Plan:
     """The elements that should be in the sets, and the difference to those that are (`kernel`).
 
     `table` is the table of our own sets; `governs` tells whether our own firewall uses those of an endpoint,
-    and not rules of others. `edition` grows when new rules change the elements of a name. `backlog` is the
+    and not rules of others. `edition` grows when new rules change the elements of a name. `worklist` is the
     work that new rules leave for the manager, and `leaving` has the sets that our firewall deletes when it
     follows them. The manager clears both.
     `places` are the endpoints by key. `cut` counts the addresses and CNAME targets that were left out of
@@ -163,7 +168,8 @@ class Plan:
         self.cut_of = ("", b"")
         self.unlearned: OrderedDict[tuple[str, bytes], tuple[float, bytes]] = OrderedDict()
         self.leaving: dict[SetSpec, bool] = {}
-        self.backlog = Backlog()
+        self.worklist = Worklist()
+        self.under_way = Worklist()  # what the manager has taken from there, and not finished
         self._terms: dict[Endpoint, tuple[Selection, tuple[Timed, ...]]] = {}  # that the places were made for
         self._named: dict[SetSpec, None] = {}  # the sets that rules name
         self._owners: dict[SetSpec, Place] = {}
@@ -179,7 +185,7 @@ class Plan:
     # -- rules ------------------------------------------------------------------------------------------
 
     def enforce(self, force: InForce, *, followed: bool = False) -> bool:
-        """Follow new rules, and add the endpoints that they touch to `backlog`. Caches go with endpoints.
+        """Follow new rules, and add the endpoints that they touch to `worklist`. Caches go with endpoints.
 
         Return whether that is more than the firewall does, if it has `followed` the former rules. If
         endpoints were only added, the edition stays: all that was judged before is still right.
@@ -192,7 +198,8 @@ class Plan:
         outdated = (before.keys() - self._terms.keys()) | (before.keys() & changed)
         former = {endpoint.key: self._vacate(endpoint, before[endpoint][0]) for endpoint in outdated}
         for endpoint in changed:
-            is_safe = endpoint in before and not _overtakes(before[endpoint][0], self._terms[endpoint][0])
+            earlier = former[endpoint.key].view.endpoint if endpoint.key in former else None
+            is_safe = earlier is not None and self._can_keep_chain(earlier, before[earlier][0], endpoint)
             self._occupy(endpoint, chain_is_safe=is_safe)
         for place in former.values():
             self._leave(place, followed=followed)
@@ -202,7 +209,21 @@ class Plan:
         if former:
             self.edition += 1
         replaced = any(key in self.places for key in former)
-        return bool(returned or replaced or (former and (not followed or self.backlog.sets)))
+        return bool(returned or replaced or (former and (not followed or self.worklist.sets)))
+
+    def _can_keep_chain(self, earlier: Endpoint, former: Selection, endpoint: Endpoint) -> bool:
+        """Tell whether the new elements of an endpoint are harmless under the chain that it has now."""
+        if (earlier.prefixes, earlier.macs, earlier.links) != (
+            endpoint.prefixes,
+            endpoint.macs,
+            endpoint.links,
+        ):
+            return False
+        present = self.policy.selection(endpoint)
+        if endpoint.key in self.worklist.endpoints or endpoint.key in self.under_way.endpoints:
+            # The kernel may have an even older chain, with other denials than either.
+            return not (former.connections.denied or present.connections.denied)
+        return not _overtakes(former, present)
 
     def _vacate(self, endpoint: Endpoint, selection: Selection) -> Place:
         """Take away the place of an endpoint that has left, or has other rules."""
@@ -210,7 +231,7 @@ class Plan:
         for spec in place.sets.values():
             del self._owners[spec]
         self.opened.forget(endpoint.key)
-        self.backlog.sets.update(self._named_sets(selection.sets))
+        self.worklist.sets.update(self._named_sets(selection.sets))
         return place
 
     def _occupy(self, endpoint: Endpoint, *, chain_is_safe: bool) -> None:
@@ -218,17 +239,17 @@ class Plan:
         place = self.places[endpoint.key] = self._place(endpoint)
         specs = place.sets.values()
         self._owners |= dict.fromkeys(specs, place)
-        self.backlog.endpoints.add(endpoint.key)
+        self.worklist.endpoints.add(endpoint.key)
         if self.governs(endpoint):
             usable = self.kernel.fit if chain_is_safe else ()
-            self.backlog.unready.update(spec for spec in specs if spec not in usable)
+            self.worklist.unready.update(spec for spec in specs if spec not in usable)
         self.kernel.change_required(specs, ())
 
     def _require_named(self) -> None:
         former, self._named = self._named, dict.fromkeys(self._named_sets(self.policy.sets))
         dropped = [spec for spec in former if spec not in self._named and spec not in self._owners]
         self.kernel.change_required(self._named, dropped)
-        self.backlog.sets |= former.keys() ^ self._named.keys()
+        self.worklist.sets |= former.keys() ^ self._named.keys()
 
     def _named_sets(self, texts: Iterable[str]) -> Iterator[SetSpec]:
         return filter(
@@ -252,7 +273,7 @@ class Plan:
         if self.governs(place.view.endpoint):
             self.leaving |= dict.fromkeys(unused, followed)
         else:  # rules of others may name them, so they are only emptied
-            self.backlog.sets.update(unused)
+            self.worklist.sets.update(unused)
         if place.key not in self.places:
             self.caches.drop(place.key)
 
@@ -464,6 +485,8 @@ class Plan:
         for place in filter(None, map(self.places.get, list(keys))):
             for name in place.cache.walk():
                 yield place, name, place.cache.addresses(name)
+            for name, address in list(place.cache.departures):
+                yield place, name, (address,)
             for zombie in place.zombies:
                 for name in list(zombie.names):
                     yield place, name, (zombie.address,)
@@ -479,19 +502,19 @@ class Plan:
         yield from self.additions(self.places, size)
 
     def additions(
-        self, keys: Iterable[str], size: int, *, only: Container[SetSpec] | None = None
+        self, keys: Iterable[str], size: int, *, is_due: Callable[[SetSpec], bool] | None = None
     ) -> Iterator[Transaction]:
         """Yield transactions, as `changes` does, that add the missing elements of some endpoints.
 
-        They fill `only` these sets, or else all that do not wait for their chain.
+        They fill the sets for which `is_due` holds, or else all that do not wait for their chain.
         """
         kernel = self.kernel
         adds: dict[tuple[SetSpec, bytes], Element] = {}
         for element in self._wanted(keys):
             if element is not None:
                 spec, key, _ = element
-                is_due = spec not in kernel.pending if only is None else spec in only
-                if is_due and key not in kernel.applied.get(spec, ()) and spec not in kernel.unfit:
+                is_open = is_due(spec) if is_due else spec not in kernel.pending
+                if is_open and key not in kernel.applied.get(spec, ()) and spec not in kernel.unfit:
                     adds.setdefault((spec, key), element)
             if element is None or len(adds) >= size:
                 yield [], list(adds.values())

@@ -1,9 +1,10 @@
 """Brings the chains and the sets in line with the rules: for the changed endpoints, or for all.
 
 *New rules.* Answers that wait are judged again. A client that has lost its permission gets the denial. An
-answer that opens other elements now waits for those. Only the endpoints in the plan's backlog are looked at.
-Their new sets are filled, then their chains are switched, then their other sets follow. So a connection that
-both the old and the new rules allow is never refused.
+answer that opens other elements now waits for those. Only the endpoints in the plan's worklist are looked at.
+New elements are added, then the chains are switched, then revoked elements go. So a connection that both the
+old and the new rules allow is not refused. Where that order could open what both forbid, the plan calls the
+sets *unready*, and the order is the opposite.
 
 *Repair.* A start, an error, a change by another program and a slow timer all lead to the same path. The sets
 are made and checked, then read, then compared with the wanted elements, and the difference is written. A
@@ -20,16 +21,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from dnsproxy.errors import DnsproxyError
-from dnsproxy.namemanager.backlog import Backlog
+from dnsproxy.errors import DnsproxyError, SetError
 from dnsproxy.namemanager.courier import TRANSACTION, Courier, OutdatedError
 from dnsproxy.namemanager.rejudge import Rejudge
 from dnsproxy.namemanager.requests import Requests
+from dnsproxy.namemanager.worklist import Worklist
+from dnsproxy.namemanager.writer import MISSING
 
 if TYPE_CHECKING:
     from collections.abc import (
         Callable,
-        Collection,
         Coroutine,
         Iterable,
         Iterator,
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.snapshot import InForce
 
 _ENDPOINTS: Final = 8  # that are repaired before new rules have their turn
+_SWITCHES: Final = 3  # in a row for an endpoint that keeps changing, before its revoked elements go
 READS: Final = 32  # sets read back in one step
 
 log = structlog.get_logger()
@@ -71,7 +73,7 @@ class Reconciler:
     def hold_unready_sets(self) -> None:
         """Let no answer rely on the sets that wait for the chain of their endpoint."""
         if self._governor.firewall is not None:
-            self._plan.kernel.pending |= self._plan.backlog.unready
+            self._plan.kernel.pending |= self._plan.worklist.unready
 
     async def let_rules_pass(self) -> None:
         """Follow new rules, if there are any. Jobs call this where they hold no decision about an element."""
@@ -81,27 +83,39 @@ class Reconciler:
     async def _follow(self) -> None:
         """Put the present rules in force for the endpoints that they touch. An error loses none of them."""
         self._agenda.follow_begins()
-        plan, is_first = self._plan, self._followed is None and not self.ready.is_set()
-        backlog, plan.backlog = plan.backlog, Backlog()
         with self.requests.served():
             try:
-                await self._follow_chains(plan.force, backlog, is_first=is_first)
-                if not is_first:  # else the first repair comes next
-                    await self._follow_sets(backlog)
-            except BaseException:
-                plan.backlog.add(backlog)
-                self._failed = True
-                raise
-        self._failed = False
-        if self.ready.is_set():
-            self.rejudge.set_for(backlog.endpoints)
+                await self._follow_once()
+            except SetError as error:
+                if error.cause not in MISSING:
+                    raise
+                await self._follow_once()  # another program has deleted sets, and this makes them again
 
-    async def _follow_chains(self, force: InForce, backlog: Backlog, *, is_first: bool) -> None:
+    async def _follow_once(self) -> None:
+        plan, is_first = self._plan, self._followed is None and not self.ready.is_set()
+        worklist = plan.under_way
+        try:
+            for _ in range(_SWITCHES):
+                worklist.add(plan.worklist)
+                plan.worklist = Worklist()
+                await self._follow_chains(plan.force, worklist, is_first=is_first)
+                # Elements are judged by the newest rules, so the chains should have those too.
+                if worklist.endpoints.isdisjoint(plan.worklist.endpoints):
+                    break
+            if not is_first:  # else the first repair comes next
+                await self._follow_sets(worklist)
+        except BaseException:
+            self._failed = True
+            raise
+        plan.under_way, self._failed = Worklist(), False
+        if self.ready.is_set():
+            self.rejudge.set_for(worklist.endpoints)
+
+    async def _follow_chains(self, force: InForce, worklist: Worklist, *, is_first: bool) -> None:
         plan, leaving = self._plan, list(self._plan.leaving)
         await self._courier.judge_all()
-        # At a start, the sets are there from the last process. But 0.2.0 has other ones for grants.
-        unready = [spec for spec in backlog.unready if spec.until or not is_first]
-        await self._prepare(unready, backlog)
+        if self._governor.firewall is not None:
+            await (self._fill_at_start(worklist) if is_first else self._fill_ahead(worklist))
         await self._courier.while_answers_pass(self._governor.enforce(force))
         if self._governor.paused:
             raise OutdatedError
@@ -109,23 +123,44 @@ class Reconciler:
         for spec in leaving:
             plan.leaving.pop(spec, None)
             self._writer.forget(spec)
-        await self._follow_closed(backlog)
+        await self._follow_closed(worklist)
+        worklist.unready.clear()
         plan.kernel.pending.clear()
         self.hold_unready_sets()  # of rules that came meanwhile
         self._courier.waiting.put_back(self._courier.waiting)
 
-    async def _prepare(self, specs: Collection[SetSpec], backlog: Backlog) -> None:
-        """Before their chains are switched, fill new sets, and clear others of a former owner's elements."""
-        new = {spec for spec in specs if spec not in self._plan.kernel.fit}
-        await self._revoke([spec for spec in specs if spec in self._plan.kernel.required])
-        if new:
-            await self._apply(self._plan.additions(backlog.endpoints, TRANSACTION, only=new))
+    async def _fill_at_start(self, worklist: Worklist) -> None:
+        """Fill the sets that the last process has not left filled, as after a flush of the ruleset."""
+        specs = worklist.unready & self._plan.kernel.required.keys()
+        if self.adopting:
+            # Queries wait, and the former instance has left all sets. Only 0.2.0 has other ones for grants.
+            specs = {spec for spec in specs if spec.until}
+        await self._writer.check(specs)
+        if empty := set(filter(self._writer.is_empty, specs)):
+            await self._apply(
+                self._plan.additions(worklist.endpoints, TRANSACTION, is_due=empty.__contains__)
+            )
 
-    async def _follow_closed(self, backlog: Backlog) -> None:
-        """Give up the sets of closed endpoints, and add those that are open again to the backlog."""
-        former, self._closed = self._closed, set(self._governor.closed)
-        backlog.endpoints |= former - self._closed
-        closing = [key for key in self._closed if key not in former or key in backlog.endpoints]
+    async def _fill_ahead(self, worklist: Worklist) -> None:
+        """Clear the unready sets of former rules' elements, and add all that the old chains can bear."""
+        kernel = self._plan.kernel
+        unnamed = worklist.unready - kernel.fit  # new sets, which no rule looks into yet
+
+        def is_due(spec: SetSpec) -> bool:
+            return spec in unnamed or (spec not in kernel.pending and not self._failed)
+
+        await self._check_and_revoke([spec for spec in worklist.unready if spec in kernel.required])
+        await self._apply(self._plan.additions(worklist.endpoints, TRANSACTION, is_due=is_due))
+
+    async def _follow_closed(self, worklist: Worklist) -> None:
+        """Give up the sets of closed endpoints, and add those that are open again to the worklist."""
+        places = filter(None, map(self._plan.places.get, self._governor.closed))
+        closed = {
+            place.key for place in places if not self._plan.policy.connections(place.view.endpoint).audited
+        }
+        former, self._closed = self._closed, closed
+        worklist.endpoints |= former - self._closed
+        closing = [key for key in self._closed if key not in former or key in worklist.endpoints]
         for place in filter(None, map(self._plan.places.get, closing)):
             self._plan.opened.forget(place.key)
             for spec in place.sets.values():
@@ -134,15 +169,17 @@ class Reconciler:
         if closing:
             await self._prune()
 
-    async def _follow_sets(self, backlog: Backlog) -> None:
+    async def _follow_sets(self, worklist: Worklist) -> None:
         plan = self._plan
-        await self._revoke([*self._sets_of(backlog.endpoints), *backlog.sets])
-        await self._apply(plan.additions(backlog.endpoints, TRANSACTION))
-        for spec in backlog.sets:
+        later = plan.kernel.pending - plan.kernel.fit  # the new sets of rules that came meanwhile
+        own = (spec for spec in self._sets_of(worklist.endpoints) if spec not in later)
+        await self._check_and_revoke([*own, *worklist.sets])
+        await self._apply(plan.additions(worklist.endpoints, TRANSACTION))
+        for spec in worklist.sets:
             if spec.ours and spec not in plan.kernel.required and not plan.kernel.size(spec):
                 self._writer.forget(spec)
 
-    async def _revoke(self, specs: Sequence[SetSpec]) -> None:
+    async def _check_and_revoke(self, specs: Sequence[SetSpec]) -> None:
         """Make some sets exist, and delete the elements that the rules do not open."""
         kernel = self._plan.kernel
         unchecked = {spec for spec in specs if spec in kernel.required and spec not in kernel.fit}
@@ -179,6 +216,7 @@ class Reconciler:
         await self.compare_all(read=True)
         self.rejudge.set()
         if problem is not None:
+            await self.review(plan.kernel.elements(list(plan.leaving)))  # the old chains still name these
             raise problem
 
     def _is_settled(self, spec: SetSpec) -> bool:
@@ -190,7 +228,7 @@ class Reconciler:
             await self._follow()
         if self._followed is not None and self._governor.firewall is not None:
             await self._courier.while_answers_pass(self._governor.repair(self._followed))
-            await self._follow_closed(self._plan.backlog)
+            await self._follow_closed(self._plan.worklist)
             await self._prune()
 
     async def compare_all(self, *, read: bool) -> None:
@@ -198,7 +236,7 @@ class Reconciler:
         plan, kernel = self._plan, self._plan.kernel
         await self.let_rules_pass()
         if read:
-            await self.read_back(spec for spec in plan.unowned_sets() if spec not in plan.backlog.sets)
+            await self.read_back(spec for spec in plan.unowned_sets() if spec not in plan.worklist.sets)
         keys = list(plan.places)
         for at in range(0, len(keys), _ENDPOINTS):
             await self.let_rules_pass()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall.elements import Element, split_end
+from dnsproxy.firewall.elements import END_SIZE, Element, split_end
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -32,7 +32,7 @@ def for_kernel(
         Element(spec, key, name)
         for spec, keys in affected.items()
         for key, name in _known(kernel, spec).items()
-        if split_end(key)[0] in keys
+        if key[:-END_SIZE] in keys
     ]
     deleted = {(spec, key) for spec, key, _ in deletes}
     remaining = [element for element in present if element[:2] not in deleted]

@@ -12,7 +12,7 @@ long, when one of its sets fails, when there is no room, or when new rules no lo
 gets the refusal (SERVFAIL), or the answer all the same if the operator chose that.
 
 If an answer ends before its turn, its elements stay queued and count against the limits. They are written
-anyway, because the client will ask again.
+anyway, because the client will ask again, unless new rules have come since.
 """
 
 from __future__ import annotations
@@ -197,8 +197,10 @@ class Waiting:
         opens = hold.judge()
         if isinstance(opens, bytes):
             self.refused += 1
+            hold.edition = -1  # the present rules do not open its elements
             self._end(hold, opens, DENIED, now)
         elif any(element.spec not in self._plan.kernel.required for element in opens):
+            hold.edition = -1
             self.refuse([hold], REFUSED, now)
         else:
             if hold.queued:
@@ -235,7 +237,8 @@ class Waiting:
         queues, self._queues, self._queued = self._queues, {}, {}
         for hold in chain.from_iterable(queues.values()):
             hold.queued = False
-            elements.update(dict.fromkeys(hold.elements))
+            if not self._is_obsolete(hold):
+                elements.update(dict.fromkeys(hold.elements))
             if hold in self._holds:
                 whole.append(hold)
             else:
@@ -248,6 +251,8 @@ class Waiting:
         looks, limit = 0, LOOKS * share
         while queue and share > 0 and looks < limit:
             hold = queue[0]
+            if self._is_obsolete(hold):
+                hold.taken = len(hold.elements)
             piece = hold.elements[hold.taken : hold.taken + share]
             lacking = dict.fromkeys(self._plan.kernel.lacking(piece))
             elements.update(lacking)
@@ -261,6 +266,10 @@ class Waiting:
                 else:
                     self._forget(hold)
         return looks
+
+    def _is_obsolete(self, hold: Hold) -> bool:
+        """Tell whether an answer has ended under other rules, which may have opened more than the present."""
+        return hold.edition != self._plan.edition and hold not in self._holds
 
     def put_back(self, holds: Iterable[Hold]) -> None:
         """Give answers another turn."""

@@ -187,6 +187,10 @@ class SetWriter:
         """Read one set, and return its elements as the plan has them."""
         return timed.from_kernel(self._kernel, spec, await self.sets.read(spec))
 
+    def is_empty(self, spec: SetSpec) -> bool:
+        """Tell whether the last check has made a set or found it empty, and nothing was written since."""
+        return spec in self._empty
+
     def retry_all(self) -> None:
         """Give every failing set another chance."""
         self.failing = {}

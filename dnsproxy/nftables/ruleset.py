@@ -22,7 +22,7 @@ from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import Chain, Hook
 from dnsproxy.firewall.common import COUNTED
 from dnsproxy.firewall.elements import SetSpec
-from dnsproxy.firewall.maps import MAPS, Key, shape
+from dnsproxy.firewall.maps import MAPS, Key, is_fixed, shape
 from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.nftables import expressions, messages, packing
@@ -148,6 +148,7 @@ class _Table:
         self._connection = sets.connection
         self._maps = maps
         self.there: Firewall | None = None
+        self._whole: set[str] = set()  # sets that were read back, and that nobody can change
         self._verified: dict[str, tuple[Chain | None, int]] = {}  # with the hash of what the kernel had
 
     @property
@@ -209,6 +210,7 @@ class _Table:
         """Put a firewall in force."""
         there, self.there = self.there, None  # not known until the last change is made
         if there is None:
+            self._whole = set()
             await self._sets.run(self.claim)
             there = await self._sets.aside(self._read, goal)
         transactions = (list(_requests(there, goal, change)) for change in ruleset.changes(there, goal))
@@ -266,8 +268,12 @@ class _Table:
         self._verified = verified
         maps = {}
         for name in self._list_aside(GET_SETS, _read_map):
-            elements = self._elements(name)
+            elements = (
+                wanted.maps[name] if name in self._whole and name in wanted.maps else self._elements(name)
+            )
             maps[name] = wanted.maps[name] if elements == wanted.maps.get(name) else elements  # keep one copy
+        if self._owned:  # changes wait for this read, and a long list would take most of it
+            self._whole = {name for name in maps if is_fixed(name) and maps[name] is wanted.maps.get(name)}
         return Firewall(self.id, chains, maps)
 
     def _elements(self, name: str) -> dict[Key, str]:

@@ -29,9 +29,10 @@ from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import Pattern
 from dnsproxy.rules.peers import TIMED, Connections, Rule, SetKind
+from dnsproxy.rules.ports import without
 from dnsproxy.rules.resolvers import Resolvers, denial_at, rules_at
 from dnsproxy.rules.selection import NameIndex, Outline, Selection, StatementFinder, out_of_reach
-from dnsproxy.rules.statements import Grant, Statement, covered
+from dnsproxy.rules.statements import Grant, Statement
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -145,7 +146,6 @@ class _Group:
         self.empty = Grants()
         self.made: dict[Ids, Grants] = {}
         self._memo = memo
-        self._closed = selection.closed
 
     def grants(self, matches: _Matches) -> Grants:
         """Return the grants of some patterns; the same rules give the same object."""
@@ -163,12 +163,11 @@ class _Group:
         return Grants(kept, any(grant.rule.cnames for grant in kept)) if kept else self.empty
 
     def _without_closed(self, grant: Grant) -> Grant | None:
-        if not self._closed:
+        if not self.selection.denied_ports:
             return grant
         if grant.ports is None:  # a set cannot hold all ports but some; the firewall refuses them
-            return None if any(each.every_port for each in self._closed) else grant
-        closed = [each for denial in self._closed for each in denial.ports]
-        ports = frozenset(port for port in grant.ports if not covered(closed, *port))
+            return None if self.selection.denies_all else grant
+        ports = without(grant.ports, self.selection.denied_ports)
         return replace(grant, ports=ports) if ports else None
 
 

@@ -10,7 +10,7 @@ from dnsproxy.rules.fields import PortRange
 from dnsproxy.util import spans
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
 Port: TypeAlias = tuple[int, int]  # protocol, and port or ICMP type
 _T = TypeVar("_T")
@@ -74,3 +74,13 @@ def all_ports(port_sets: Iterable[AbstractSet[Port]]) -> AbstractSet[Port]:
     """Return the union of some sets of ports, without expanding their ranges."""
     distinct = {id(ports): ports for ports in port_sets}
     return _PortRanges(port_range for ports in distinct.values() for port_range in ranges_of(ports))
+
+
+def without(ports: AbstractSet[Port], closed: Mapping[int, spans.Spans]) -> AbstractSet[Port]:
+    """Return the ports that are not among the `closed` ones of their protocol."""
+    remaining = (
+        PortRange(protocol, *span)
+        for protocol, own in by_protocol(ranges_of(ports)).items()
+        for span in spans.subtract(own, closed.get(protocol, ()))
+    )
+    return port_set(tuple(remaining))

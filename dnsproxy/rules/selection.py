@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from dnsproxy.rules.compiled import combine
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.peers import SetKind, merged
+from dnsproxy.rules.ports import by_protocol
 from dnsproxy.rules.resolvers import Resolvers, resolvers_of
 from dnsproxy.rules.statements import holds, labels_of
 
@@ -71,7 +72,7 @@ class _Bundle:
             opened=list(merged(access for statement in statements for access in statement.opened)),
             denials=list(merged(access for statement in statements for access in statement.denials)),
         )
-        self.closed = [
+        self.unconditional = [
             denial for statement in statements for denial in statement.denials if denial.unconditional
         ]
 
@@ -79,8 +80,8 @@ class _Bundle:
 class Selection:
     """All that some statements say about the endpoints that they select.
 
-    `closed` are the denials that hold for every peer, and `sets` the names of the sets that rules fill.
-    `kinds` are the endpoint's own sets, by address family.
+    `denied_ports` are denied for every peer, and with `denies_all` all packets are. `sets` are the names of
+    the sets that rules fill. `kinds` are the endpoint's own sets, by address family.
     """
 
     def __init__(self, statements: Sequence[Statement], enforcement: str) -> None:
@@ -95,7 +96,9 @@ class Selection:
         )
         self.sets = frozenset[str]().union(*(bundle.sets for bundle in bundles))
         denying = [bundle for bundle in bundles if self.audited or not bundle.summary.audit]
-        self.closed = [denial for bundle in denying for denial in bundle.closed]
+        denials = [denial for bundle in denying for denial in bundle.unconditional]
+        self.denied_ports = by_protocol(ports for denial in denials for ports in denial.ports)
+        self.denies_all = any(denial.every_port for denial in denials)
         with_ports = {grant.ports is not None for bundle in bundles for _, grant in bundle.summary.grants}
         self.kinds = {
             version: tuple(SetKind(ports, version) for ports in sorted(with_ports) if self.restricted)

@@ -176,12 +176,20 @@ class Rulebook:
         else:
             self._outdated = True
             await self._store(name)  # first, so that a crash frees nobody whom the kernel has restricted
+            compiled = await self._compile_aside() if contribution.policies != former.policies else None
             await asyncio.sleep(0)  # changes that arrive together are applied together
             if self._outdated:
-                self._hand_over()
+                is_current = compiled and compiled.enforcement == self.force.policy.enforcement
+                self._hand_over(compiled if is_current else None)
         if self._enforcer is not None:
             await self._enforcer.applied(elements=contribution.policies != former.policies)
             self._held.release_known(self.force.endpoints)
+
+    async def _compile_aside(self) -> Policy:
+        """Compile the policies of all sources in a thread, so that no query waits for a long one."""
+        contributions, present = list(self._contributions.values()), self.force.policy
+        _, policy = await asyncio.to_thread(_combined, contributions, present, present)
+        return policy
 
     async def keep_stored(self) -> None:
         """Store the snapshots that `publish` has left for later."""

@@ -292,3 +292,13 @@ def test_differences_are_told_in_words():
         "02:00:00:00:00:10 is not taken for default/tv",
         "::/0 is taken for default/tv",
     ]
+
+
+def test_a_half_filled_set_is_completed_before_a_rule_names_it():
+    denial = to("192.0.2.1", "192.0.2.9")
+    before, goal = wanted(force(TV, CI), INSIDE), wanted(force(TV, CI, denied=(denial,)), INSIDE)
+    (name,) = goal.maps.keys() - before.maps.keys()
+    there = replace(before, maps={**before.maps, name: {}})
+    for change in changes(there, goal, 1):
+        there = applied(there, goal, change)
+        assert not change.filled or there.maps[name] == goal.maps[name]

@@ -1,123 +1,17 @@
-"""A change concerns the endpoints that it touches, and so does its failure."""
+"""A change concerns the endpoints that it touches."""
 
 import asyncio
-import errno
 import json
 import random
 from contextlib import closing
-from dataclasses import replace
 
 import pytest
-from embedded_router import API, TENANT, WWW, allowing, embedded_router, endpoint, with_daemon
+from embedded_router import API, TENANT, WWW, allowing, endpoint, with_daemon
 
-from dnsproxy.admin.state import State
-from dnsproxy.admin.status import ready, status
-from dnsproxy.admin.why import why
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.firewall.elements import endpoint_set
-from dnsproxy.nftables import messages
-from dnsproxy.nftables.connection import Refusal
-from dnsproxy.rules.groups import Group
-from dnsproxy.rules.peers import Peers
 
 pytestmark = pytest.mark.kernel
-
-
-@pytest.fixture
-def router():
-    with embedded_router() as router:
-        yield router
-
-
-def after_each_transaction(router, monkeypatch, probe):
-    """Return the set of the results that a probe has from now on."""
-    connection, results = router.proxy.manager.writer.sets.connection, set()
-    transact = connection.transact
-
-    def transact_and_probe(requests):
-        transact(requests)
-        results.add(probe())
-
-    monkeypatch.setattr(connection, "transact", transact_and_probe)
-    return results
-
-
-def refused_by_the_kernel():
-    """Return a policy with a rule that names a set which does not exist."""
-    (statement,) = allowing("www.test:443", "20.0.0.1")
-    unknown = replace(statement.opened[0], peers=Peers(groups=(Group("unknown", ""),)))
-    return [replace(statement, opened=[unknown])]
-
-
-async def assert_only_the_tenant_is_closed(router):
-    await router.assert_bystander_is_served()
-    assert await router.resolve("www.test") == "SERVFAIL"
-    assert not router.reaches(WWW)
-    state = State(router.proxy)
-    (problem,) = status(state).problems
-    assert problem.startswith("default/tenant is closed because the kernel refused")
-    assert problem in str(await why(state, "www.test:443", "default/tenant"))
-    assert ready(state).status == "ok"
-
-
-def test_an_endpoint_that_the_kernel_refuses_is_closed_alone_also_at_a_start(router):
-    async def before_the_restart(router):
-        await router.publish(allowing("www.test:443"))
-        assert await router.resolve("www.test") == WWW
-        await router.publish(refused_by_the_kernel())
-        await assert_only_the_tenant_is_closed(router)
-        await router.proxy.manager.resync()
-        await assert_only_the_tenant_is_closed(router)
-
-    async def after_the_restart(router):
-        await assert_only_the_tenant_is_closed(router)
-        await router.publish(allowing("www.test:443"))
-        assert router.reaches(WWW)
-        assert status(State(router.proxy)).problems == []
-
-    router.run(before_the_restart)
-    router.run(after_the_restart)
-
-
-@with_daemon
-async def test_a_repair_opens_an_endpoint_when_the_kernel_has_memory_again(router, monkeypatch):
-    connection = router.proxy.manager.writer.sets.connection
-    transact = connection.transact
-
-    def without_memory(requests):
-        for request in requests:
-            if request.kind == messages.NEW_ELEMENTS and bytes([20, 0, 0, 1]) in request.body:
-                raise Refusal(errno.ENOMEM, request.about)
-        transact(requests)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(connection, "transact", without_memory)
-        await router.publish(allowing("www.test:443", "20.0.0.1"))
-        await assert_only_the_tenant_is_closed(router)
-    await router.proxy.manager.resync()
-    assert await router.resolve("www.test") == WWW
-    assert router.reaches(WWW)
-    assert router.reaches("20.0.0.1")
-
-
-@with_daemon
-async def test_a_connection_that_both_policies_allow_is_never_refused(router, monkeypatch):
-    await router.publish(allowing("www.test"))
-    await router.resolve("www.test")
-    results = after_each_transaction(router, monkeypatch, lambda: router.reaches(WWW))
-    for entry in ("www.test:443", "*.test:443", f"{WWW}:443", "www.test"):
-        await router.publish(allowing(entry))
-    assert results == {True}
-
-
-@with_daemon
-async def test_a_namesake_at_another_address_inherits_no_element(router, monkeypatch):
-    await router.publish(allowing("www.test:443"))
-    await router.resolve("www.test")
-    await router.publish(allowing("www.test:443"), endpoints=[endpoint("tenant", "10.0.0.99")])
-    results = after_each_transaction(router, monkeypatch, lambda: router.reaches(WWW))
-    await router.publish(allowing("api.test:443"))
-    assert results == {False}
 
 
 def seconds_left(router):
@@ -163,6 +57,21 @@ async def test_changes_take_effect_while_another_instance_prepares_to_take_over(
         )
         assert await router.resolve("api.test") == API
         assert (router.reaches(WWW), router.reaches(API)) == (False, True)
+
+
+@with_daemon
+async def test_a_change_waits_while_another_instance_has_the_chains_and_follows_if_that_ends(router):
+    await router.publish(allowing(WWW))
+    with closing(await asyncio.to_thread(Handover, router.directory / "state")) as successor:
+        for handed in await asyncio.to_thread(successor.prepare):
+            handed.close()
+        await asyncio.to_thread(successor.take)
+        change = asyncio.create_task(router.publish(allowing(API)))
+        done, _ = await asyncio.wait([change], timeout=0.3)
+        assert not done
+        assert router.reaches(WWW)
+    await change
+    assert (router.reaches(WWW), router.reaches(API)) == (False, True)
 
 
 @with_daemon

@@ -5,7 +5,7 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 import pytest
-from embedded_router import allowing, embedded_router, policy_text, statements, with_daemon
+from embedded_router import allowing, policy_text, statements, with_daemon
 
 from dnsproxy.firewall import capacity
 from dnsproxy.rules.fields import EVERY_PORT, PortRange
@@ -18,12 +18,6 @@ FIRST = {4: ip_address("20.0.0.0"), 6: ip_address("2a00::")}
 # Rules in a policy, and networks and ports in a rule. Each endpoint gets three such policies.
 SHAPES = [(1, 2, 120), (300, 1, 1), (20, 4, 4), (1, 1500, 40), (6, 3, 2)]
 LARGEST_SHAPES = [(1, 80_000, 2), (15_000, 1, 1), (1, 2, 30_000), (300, 60, 60), (2_500, 12, 12)]
-
-
-@pytest.fixture
-def router():
-    with embedded_router() as router:
-        yield router
 
 
 class RandomRule:

@@ -171,8 +171,7 @@ async def test_what_a_waiter_waits_for_is_added_even_if_its_name_was_dropped_mea
         writer.caches.of("default/ci").force(from_text("b.example.com"), 2000.0)
         await asyncio.sleep(0.03)
         assert writer.answers[dropped].applied
-        writer.manager.foreign_change()
-        await asyncio.sleep(1)
+        await writer.manager.collect()
         assert set(writer.sets.kernel[PORT4]) == keys(ONE)
 
 

@@ -115,3 +115,29 @@ async def test_an_unexpected_error_is_reported_and_ends_nothing():
         firewall.error = None
         await asyncio.sleep(11)
         assert writer.manager.status()["state"] == "enforcing"
+
+
+@pytest.mark.parametrize("flushed", [False, True])
+async def test_a_repair_keeps_an_evicted_address_that_may_have_a_connection(flushed):
+    async with Writer(DOCUMENTS, names_per_endpoint=10, zombies_per_endpoint=10).running() as writer:
+        for number in range(11):
+            writer.ask(f"n{number}.test", bytes([20, 0, 0, number]), who="e0")
+        await asyncio.sleep(0.1)
+        if flushed:
+            writer.sets.flush()
+        await writer.manager.resync()
+        assert [len(content) for content in writer.in_kernel().values()] == [11]
+
+
+async def test_answers_that_were_queued_open_nothing_after_a_revocation():
+    async with Writer(DOCUMENTS, FakeSets(delay=partial(asyncio.sleep, 0.005)), hold=5).running() as writer:
+        before = writer.in_kernel()
+        grant(writer, "*.example")
+        await writer.manager.in_force()
+        for number in range(100):
+            addresses = (bytes([20, 1, number, last]) for last in range(100))
+            writer.ask(f"n{number}.example", *addresses, who="e0")
+        grant(writer)
+        await writer.manager.in_force()
+        await asyncio.sleep(30)
+        assert writer.in_kernel() == before

@@ -1,6 +1,7 @@
 """A ready reply is what the exchange would have made of the query, with all that it records."""
 
 import random
+from dataclasses import replace
 
 import dns.edns
 import dns.message
@@ -9,6 +10,7 @@ from exchange_world import CI, WWW, World
 
 from dnsproxy.cache.aliases import Alias
 from dnsproxy.cache.answers import Answers
+from dnsproxy.sources.grants import TimedGrant
 from dnsproxy.wire.names import from_text
 
 ALLOWED, DENIED = "www.example.com", "denied.example.net"
@@ -109,3 +111,16 @@ def test_a_large_answer_is_released_in_steps_and_at_the_latest_when_the_proxy_st
     for action in world.exchange.stop(101.0):
         world.act(action)
     assert (len(world.client), places.taken) == (8, 0)
+
+
+@pytest.mark.parametrize(
+    ("granted_to", "settings", "stays"),
+    [("default/strict", {}, True), ("default/ci", {}, False), ("default/strict", {"strip": True}, False)],
+)
+def test_a_reply_outlives_only_changes_for_other_endpoints(granted_to, settings, stays):
+    world, wire = cached_world(), variant(random.Random(1), ALLOWED)
+    judged(world, wire)
+    world.policy.grant({granted_to: (TimedGrant(1, granted_to, ALLOWED, 22, "", 900, 0, 0).for_policy(),)})
+    world.enforce(replace(world.force, **settings))
+    world.ask(DENIED)  # any query makes the client known again
+    assert bool(ready(world, wire)) == stays

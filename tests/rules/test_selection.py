@@ -2,7 +2,7 @@
 
 import tracemalloc
 
-from embedded_router import allowing, endpoint, statements
+from embedded_router import allowing, endpoint, policy_text, statements
 from home import document
 from hypothesis import given
 from hypothesis import strategies as st
@@ -55,10 +55,11 @@ def test_port_ranges_are_not_expanded():
     tracemalloc.start()
     try:
         stated = allowing(*(f"a.test:{first}-{first + 255}" for first in range(1000, 1500)), who="red")
-        policy = Policy(stated, TABLE, "default")
+        denial = policy_text("red", egressDeny=[{"toPorts": [{"ports": [{"port": "1000"}]}]}])
+        grants = Policy(stated + statements(denial), TABLE, "default").view(RED).grants(NAMES[0]).grants
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert peak < 10_000_000  # their 256,000 single ports take 30 MB
-    ports = policy.view(RED).grants(NAMES[0]).grants[0].ports
-    assert ports == {(protocol, port) for protocol in (6, 17) for port in range(1000, 1256)}
+    ports = grants[0].ports
+    assert ports == {(protocol, port) for protocol in (6, 17) for port in range(1001, 1256)}

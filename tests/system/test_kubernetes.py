@@ -407,6 +407,13 @@ class Traffic:
             )
         self.folders = [node.directory / "var/tmp" for node in cluster.nodes.values()]
 
+    def stop(self):
+        self.cluster.kubectl("delete", "pods", "-l", "app in (busy,idle)")
+        self.cluster.box.stop("echo")
+        for folder in self.folders:
+            for name in ("busy", "idle", "errors"):
+                (folder / name).unlink()
+
     def errors(self):
         """Wait for twenty more echoes on each open connection; return the kinds of new errors."""
         echoes = [folder / app for folder in self.folders for app in ("busy", "idle")]
@@ -443,6 +450,33 @@ def agent_of(node):
     return found and node.succeeds("sh", "-c", script, found[1]) and found[1]
 
 
+def kill_agents(cluster):
+    """Kill the agent on each node, and wait until its successor is ready."""
+    agents = {
+        node: wait_for(lambda node=node: agent_of(node), "the agent") for node in cluster.nodes.values()
+    }
+    for node, pid in agents.items():
+        node.sh(f"kill -KILL {pid}")
+    wait_for(
+        lambda: all(agent_of(node) not in (None, False, pid) for node, pid in agents.items()), "new agents"
+    )
+
+
+def test_a_tenant_with_many_ports_harms_nobody_also_after_a_restart(cluster):
+    cluster.apply(policy("busy", to("toFQDNs: [{matchName: good.example}]")))
+    traffic = Traffic(cluster)
+    ports = [
+        {"ports": [{"port": str(port)} for port in range(first, first + 80, 2)]} for first in (80, 160, 240)
+    ]
+    rule = {"toCIDR": [f"{GOOD}/32", "2001:db8::1/128"], "toPorts": ports}
+    cluster.apply(policy("client", f"egress: [{json.dumps(rule)}]"))
+    expect(cluster, "good:80", "good:81 bad:80")
+    assert not traffic.errors()
+    traffic.stop()
+    kill_agents(cluster)
+    expect(cluster, "good:80", "good:81 bad:80")
+
+
 @pytest.mark.usefixtures("proxy")
 def test_traffic_outlives_an_upgrade_a_stopped_api_server_and_a_killed_agent(cluster):
     cluster.apply(
@@ -456,21 +490,13 @@ def test_traffic_outlives_an_upgrade_a_stopped_api_server_and_a_killed_agent(clu
     cluster.box.stop("api-server", "KILL")
     try:
         assert not traffic.errors()
-        agents = {
-            node: wait_for(lambda node=node: agent_of(node), "the agent") for node in cluster.nodes.values()
-        }
-        for node, pid in agents.items():
-            node.sh(f"kill -KILL {pid}")
-        wait_for(
-            lambda: all(agent_of(node) not in (None, False, pid) for node, pid in agents.items()),
-            "new agents",
-        )
+        kill_agents(cluster)
         assert traffic.errors() <= {"lookup"}
         wait_for(
             lambda: not (errors := traffic.errors()) or (errors != {"lookup"} and pytest.fail(str(errors))),
             "lookups",
         )
-        for node in agents:
+        for node in cluster.nodes.values():
             assert cluster.addresses["db-n1"][0] in node.sh(
                 "nft list table inet dnsproxy | grep -A3 'set dnsproxy/addresses'"
             )
@@ -478,7 +504,7 @@ def test_traffic_outlives_an_upgrade_a_stopped_api_server_and_a_killed_agent(clu
         cluster.start_api_server()
     expect(cluster, "db:80", "web:80")
     assert not traffic.errors()
-    cluster.kubectl("delete", "pods", "-l", "app in (busy,idle)")
+    traffic.stop()
 
 
 @pytest.mark.parametrize("count", [10, 10, 10] if os.environ.get("DNSPROXY_DEEP") else [4])

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Backlog:
+class Worklist:
     """What has changed since the kernel last followed the rules.
 
     `endpoints` are the keys of those that came or have other rules. `sets` may have elements to delete, and
@@ -22,8 +22,8 @@ class Backlog:
     sets: set[SetSpec] = field(default_factory=set)
     unready: set[SetSpec] = field(default_factory=set)
 
-    def add(self, other: Backlog) -> None:
-        """Take back work that was not finished."""
+    def add(self, other: Worklist) -> None:
+        """Take on further work."""
         self.endpoints |= other.endpoints
         self.sets |= other.sets
         self.unready |= other.unready

@@ -1,0 +1,8 @@
+import pytest
+from embedded_router import embedded_router
+
+
+@pytest.fixture
+def router():
+    with embedded_router() as router:
+        yield router

@@ -1,0 +1,154 @@
+"""Verdicts between two transactions of a change."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from embedded_router import (
+    API,
+    WWW,
+    allowing,
+    endpoint,
+    policy_text,
+    statements,
+    with_daemon,
+)
+from patience import until
+
+from dnsproxy.nftables.connection import Connection
+
+pytestmark = pytest.mark.kernel
+
+
+def after_each_transaction(monkeypatch, probe):
+    """Return the set of the results that a probe has from now on."""
+    transact, results = Connection.transact, set()
+
+    def transact_and_probe(connection, requests):
+        transact(connection, requests)
+        results.add(probe())
+
+    monkeypatch.setattr(Connection, "transact", transact_and_probe)
+    return results
+
+
+def hold_chains(router, monkeypatch):
+    """Return an event that is set when chains are to be written, and one that lets that go on."""
+    plane, reached, free = router.proxy.manager.governor.firewall, asyncio.Event(), asyncio.Event()
+    enforce = plane.enforce
+
+    async def enforce_later(force):
+        reached.set()
+        await free.wait()
+        await enforce(force)
+
+    monkeypatch.setattr(plane, "enforce", enforce_later)
+    return reached, free
+
+
+async def begin_to_publish(router, policies):
+    former, task = router.proxy.rules.force, asyncio.create_task(router.publish(policies))
+    await until(lambda: router.proxy.rules.force is not former)
+    return task
+
+
+@with_daemon
+async def test_a_name_that_moves_to_an_existing_set_is_never_refused(router, monkeypatch):
+    await router.publish(allowing("www.test", "api.test:443"))
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    await router.publish(allowing("www.test:443", "api.test:443"))
+    assert results == {True}
+
+
+@with_daemon
+async def test_a_grant_that_is_extended_is_never_refused(router, monkeypatch):
+    await router.publish(allowing())
+    await router.proxy.rules.grants.add("default/tenant", "www.test", 443, 600, "test")
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    await router.proxy.rules.grants.add("default/tenant", "www.test", 443, 9000, "test")
+    assert results == {True}
+
+
+@with_daemon
+async def test_an_endpoint_that_is_read_again_with_its_policy_is_never_refused(router, monkeypatch):
+    await router.publish(allowing("www.test:443", "api.test:443"))
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    await router.publish(allowing(f"{WWW}:443", "api.test:443"), endpoints=[replace(router.tenant)])
+    assert results == {True}
+
+
+@with_daemon
+async def test_a_change_that_comes_during_another_one_refuses_nothing(router, monkeypatch):
+    await router.publish(allowing("www.test"))
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    reached, free = hold_chains(router, monkeypatch)
+    first = await begin_to_publish(router, allowing("www.test", "api.test"))
+    await reached.wait()
+    second = await begin_to_publish(router, allowing("www.test:443"))
+    free.set()
+    await asyncio.gather(first, second)
+    assert results == {True}
+
+
+@with_daemon
+async def test_a_new_name_does_not_overtake_an_earlier_denial(router, monkeypatch):
+    names = allowing("www.test:443")
+    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    await router.publish(names)
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
+    _, free = hold_chains(router, monkeypatch)
+    first = await begin_to_publish(router, names + denial)
+    second = await begin_to_publish(router, allowing("*.test:443") + denial)
+    query = asyncio.create_task(router.resolve("api.test"))
+    await until(lambda: router.proxy.manager.waiting.kept)
+    await router.resolve("www.test", "10.0.0.6")
+    free.set()
+    await asyncio.gather(first, second, query)
+    assert results == {False}
+
+
+@with_daemon
+async def test_a_connection_that_both_policies_allow_is_never_refused(router, monkeypatch):
+    await router.publish(allowing("www.test"))
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    for entry in ("www.test:443", "*.test:443", f"{WWW}:443", "www.test"):
+        await router.publish(allowing(entry))
+    assert results == {True}
+
+
+@with_daemon
+async def test_a_namesake_at_another_address_inherits_no_element(router, monkeypatch):
+    await router.publish(allowing("www.test:443"))
+    await router.resolve("www.test")
+    await router.publish(allowing("www.test:443"), endpoints=[endpoint("tenant", "10.0.0.99")])
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    await router.publish(allowing("api.test:443"))
+    assert results == {False}
+
+
+def test_a_start_on_an_empty_ruleset_never_refuses_a_learned_address(router, monkeypatch):
+    async def learn(router):
+        await router.publish(allowing("www.test:443"))
+        assert await router.resolve("www.test") == WWW
+
+    router.run(learn)
+    router.namespace.run("nft", "flush ruleset")
+    results = after_each_transaction(monkeypatch, lambda: (router.reaches(WWW), router.reaches(API)))
+    router.run(lambda router: router.assert_bystander_is_served())
+    assert results == {(True, True), (True, False)}
+
+
+@with_daemon
+async def test_a_name_and_its_denial_that_come_and_go_together_open_nothing(router, monkeypatch):
+    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    await router.publish(allowing("*.test:443") + denial)
+    await router.resolve("api.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
+    await router.publish(allowing("www.test:443"))
+    await router.publish(allowing("*.test:443") + denial)
+    assert results == {False}
