@@ -1,7 +1,8 @@
 """What is in force while some policies wait for a list of their peers, such as that of all pods.
 
 Such a policy cannot be enforced yet: its denials would be empty, and so would its permissions. A running pod
-that it selects keeps the policies that it had, and a new one stays unknown. Other pods notice nothing.
+that it selects keeps the policies that it had, and a new one stays unknown. A policy that is kept stays in
+force for all pods that it selects. Other pods notice nothing.
 """
 
 from __future__ import annotations
@@ -35,14 +36,28 @@ def while_waiting(wanted: Assignment, in_force: Assignment, waiting: Collection[
         elif any(policy.selects(pod) for policy in waiting):
             # Its old labels and deleted policies stay too. Without them it could be free for a while.
             pods.append(former)
-            current = {policy.latest.reference for policy in ready if policy.selects(former)}
+            current = {policy.latest.reference: policy for policy in ready if policy.selects(former)}
             for policy in in_force.policies:
-                if policy.latest.reference not in current and policy.selects(former):
+                successor = current.get(policy.latest.reference)
+                # A restriction that the new version lacks may have moved into a policy that waits.
+                replaced = successor and _restrictions(successor, former) >= _restrictions(policy, former)
+                if policy.selects(former) and not replaced:
                     kept[policy] = None
         else:
             pods.append(pod)
     pods += [pod for pod in newcomers if not any(policy.selects(pod) for policy in (*waiting, *kept))]
     return Assignment(pods, [*kept, *ready])
+
+
+def _restrictions(policy: Policy, pod: Endpoint) -> set[object]:
+    """Return the ways in which a policy refuses connections of a pod."""
+    restrictions: set[object] = set()
+    for statement in policy.statements_for(pod):
+        if statement.refuses:
+            restrictions.update((denial.peers, denial.ports) for denial in statement.denials)
+            if statement.default_deny:
+                restrictions.add("default deny")
+    return restrictions
 
 
 def _identity(pod: Endpoint) -> tuple[object, ...]:

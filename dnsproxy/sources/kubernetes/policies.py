@@ -54,8 +54,12 @@ class Policy:
 
     def selects(self, pod: Endpoint) -> bool:
         """Tell whether one of its statements applies to a pod."""
+        return bool(self.statements_for(pod))
+
+    def statements_for(self, pod: Endpoint) -> list[Statement]:
+        """Return those of its statements that apply to a pod."""
         labels = labels_of(pod)
-        return any(statement.selects(pod, labels, _HOST) for statement in self.statements)
+        return [statement for statement in self.statements if statement.selects(pod, labels, _HOST)]
 
     @property
     def consequence(self) -> str:

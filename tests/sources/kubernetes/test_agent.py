@@ -105,6 +105,26 @@ async def test_a_pod_keeps_its_last_policy_while_the_next_one_waits(world, succe
         await world.until(lambda: world.reached_by("shop/db") == [DB])
 
 
+@pytest.mark.parametrize(
+    "restriction",
+    [
+        {"egress": [{"toCIDR": ["198.51.100.1"]}]},
+        {"egressDeny": [{"toCIDR": [OUTSIDE]}], "enableDefaultDeny": {"egress": False}},
+    ],
+    ids=["default deny", "denial"],
+)
+async def test_a_restriction_that_moves_into_a_waiting_policy_holds_meanwhile(world, restriction):
+    world.policy("shop/old", **restriction)
+    async with world.running():
+        await world.until(lambda: world.reached_by("shop/db") is not None)
+        world.policy("shop/new", egress=TO_DB)
+        world.policy("shop/old", egress=[{"toCIDR": ["198.51.100.1"]}], enableDefaultDeny={"egress": False})
+        world.policy("other/p", egress=[{}])
+        world.pod("other/closed")
+        await world.until(lambda: world.reached_by("other/closed") == [])
+        assert OUTSIDE not in world.reached_by("shop/db")
+
+
 async def test_restored_peers_hold_until_their_list_is_back(world):
     world.policy("shop/p", egress=TO_DB)
     world.all_pods.set()
