@@ -110,12 +110,12 @@ class TextReader:
         self._started = time_ns()
 
     def read(self, file: str) -> str:
-        """Return the text of a file, which is opened only if it may have changed."""
-        mark = _mark(file)
+        """Return the text of a file, which is read only if it may have changed."""
         known = self.known.get(file) or self._former.get(file)
-        if known is not None and known[0] == mark:
+        if known is not None and known[0] == _fresh_mark(file):
             self.known[file] = known
             return known[1]
+        mark = _mark(file)
         text = read_text(Path(file), errors="surrogateescape")  # The parser says where bad bytes stand.
         if _has_aged(mark, self._started):
             self.known[file] = mark, text
@@ -302,12 +302,27 @@ def _is_manifest(mark: Mark) -> bool:
     return re.search(r'^[\t {]*"?apiVersion"?:', start, re.MULTILINE) is not None and "\0" not in start
 
 
+def _fresh_mark(file: str) -> Mark | None:
+    """Open a file and return its mark. On NFS, a mere `stat` may be answered from a cache for a minute."""
+    try:
+        descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+        try:
+            return _mark_of(file, os.fstat(descriptor))
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return None
+
+
 def _mark(path: str | Path) -> Mark:
     """Return the mark of one path; strings, since a Path costs more than the look at the file."""
     try:
-        found = os.stat(path)  # noqa: PTH116 - see above
+        return _mark_of(path, os.stat(path))  # noqa: PTH116 - see above
     except OSError as error:
         return (str(path), error.strerror or "")
+
+
+def _mark_of(path: str | Path, found: os.stat_result) -> Mark:
     if S_ISDIR(found.st_mode):
         return (str(path), DIRECTORY)  # its own times change with files that are not policies
     return (str(path), found.st_dev, found.st_ino, found.st_mtime_ns, found.st_ctime_ns, found.st_size)

@@ -2,9 +2,11 @@
 
 import gc
 import json
+import os
 import random
 import time
 import weakref
+from functools import cache
 from unittest.mock import Mock
 
 import pytest
@@ -52,6 +54,17 @@ def test_a_write_within_one_tick_of_the_clock_is_not_missed(settings, tmp_path, 
     before = load_documents(settings)
     (tmp_path / "a.yaml").write_text(client(1, "example.org"))
     assert "example.org." in load_documents(settings, before).policy.selectors
+
+
+def test_a_change_is_read_although_stat_still_answers_from_a_cache(settings, tmp_path, monkeypatch):
+    """An NFS client does so for up to a minute, unless the file is opened."""
+    monkeypatch.setattr(files, "time_ns", lambda: time.time_ns() + 10**10)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "stat", cache(os.stat))
+        before = load_documents(settings)
+        (tmp_path / "a.yaml").write_text(client(1, "other.example"))
+        after = load_documents(settings, before)
+    assert "other.example." in after.policy.selectors
 
 
 def test_the_policy_stays_until_a_document_or_the_enforcement_changes(settings, tmp_path):
