@@ -7,6 +7,7 @@ repeats an object, is left out. That fails `check` and `status`, but stops no da
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -199,7 +200,12 @@ class _Reader:
                 _refuse_stump(file, text)
                 self._skip_unrelated(file, text)
         except DocumentError as error:
-            self._leave_out_for(error.problems[0])
+            if files.is_large_log(file):
+                self._skip(file, f"it is larger than {files.LARGEST >> 20} MiB, and begins like no policy")
+            elif _is_schema_or_patch(self._peek(file)):
+                self._skip(file, "it holds no policy")
+            else:
+                self._leave_out_for(error.problems[0])
 
     def _admit(self, file: str, text: str, claims: _Claims, *, may_repeat: bool) -> None:
         if other := claims.add(file, text):
@@ -280,6 +286,17 @@ def _refuse_stump(file: str, text: str) -> None:
         raise DocumentError.of(file, files.EMPTY)
     if len(text) < files.STUMP:
         parse(text, file)
+
+
+def _is_schema_or_patch(text: str) -> bool:
+    """Recognize a JSON Schema and a JSON Patch, which name the fields of a policy without being one."""
+    with suppress(ValueError, RecursionError):
+        match json.loads(text):
+            case {"kind": _}:
+                return False
+            case {"properties": dict()} | [{"op": str(), "path": str()}, *_]:
+                return True
+    return False
 
 
 def _holds_ours(text: str) -> bool:

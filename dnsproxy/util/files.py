@@ -285,6 +285,15 @@ def _marks(path: Path) -> Iterable[Mark]:
         yield (mark[0], str(error))
 
 
+def is_large_log(file: str) -> bool:
+    """Tell whether a file is too large to be read, and does not begin like a policy."""
+    match _fresh_mark(file):
+        case (*_, int(size)) as mark:
+            return size > LARGEST and not _is_manifest(mark)
+        case _:
+            return False
+
+
 @lru_cache(4096)
 def _is_manifest(mark: Mark) -> bool:
     """Tell a policy from a log in JSON, which never rests and would put off every reload."""

@@ -17,7 +17,7 @@ from dnsproxy.dyndns.documents import PasswordPlace
 from dnsproxy.dyndns.passwords import Passwords
 from dnsproxy.sources.files import load_documents, load_domains
 from dnsproxy.sources.rulebook import Rulebook
-from dnsproxy.util.files import signature
+from dnsproxy.util.files import LARGEST, signature
 
 SETTINGS = "listen: ['10.10.0.1:53']\nupstream: {servers: [10.99.0.53]}\nfirewall: {inside: [br0]}\n"
 CLIENT = """apiVersion: dnsproxy/v1
@@ -171,6 +171,8 @@ def test_other_suffixes_are_read_and_watched(site, name, text):
     ("name", "text", "note"),
     [
         ("package.json", "{}", "holds no policy"),
+        ("schema.json", '{"type": "object", "properties": {"endpointSelector": {}}}', "holds no policy"),
+        ("patch.json", '[{"op": "remove", "path": "/spec/endpointSelector"}]', "holds no policy"),
         ("app.yaml~", POLICY, "does not end in .yaml"),
         ("app.yaml.dpkg-old", POLICY, "does not end in .yaml"),
         ("app.yaml.disabled", POLICY, "does not end in .yaml"),
@@ -195,6 +197,7 @@ def test_a_file_that_is_left_out_is_named(site, name, text, note):
         ("a.YAML", CLIENT.replace("name: app", "name: old"), "repeats a name or an address"),
         ("a.json", JSON[:-9], "the file is not read"),
         ("a.json", JSON[:9], "not JSON"),
+        ("a.json", '[{"endpointSelector": {}, "egress": []}]', "the file is not read"),
         ("a.json", "// exported\n" + JSON, "begins with a comment"),
         ("empty.YAML", "", "is empty"),
         ("a.yaml.txt", POLICY, "does not end in .yaml"),
@@ -212,6 +215,12 @@ def test_a_policy_that_is_left_out_fails_check_but_stops_no_daemon(site, name, t
     assert error in site.run("check", site.folder, code=3)
     assert [problem.file for problem in load_documents(site.settings).missing] == [str(site.folder / name)]
     site.assert_enforced()
+
+
+@pytest.mark.parametrize(("line", "code"), [('{"name": "example.com"}', 0), (JSON, 3)], ids=["log", "policy"])
+def test_a_json_file_that_is_too_large_fails_check_only_if_it_begins_like_a_policy(site, line, code):
+    site.write("large.json", f"{line}\n" * (LARGEST // len(line)))
+    assert "is larger than" in site.run("check", code=code)
 
 
 def annotated(annotation):
