@@ -287,9 +287,9 @@ def _marks(path: Path) -> Iterable[Mark]:
 
 def is_large_log(file: str) -> bool:
     """Tell whether a file is too large to be read, and does not begin like a policy."""
-    match _fresh_mark(file):
+    match _mark(file):
         case (*_, int(size)) as mark:
-            return size > LARGEST and not _is_manifest(mark)
+            return size > LARGEST and os.access(file, os.R_OK) and not _is_manifest(mark)
         case _:
             return False
 
