@@ -35,11 +35,11 @@ def test_from_a_wheel_on_the_newest_python_of_conda_forge(tmp_path):
     """That Python is built for an old C library, and lacks some functions of `os` and `signal`."""
     require("micromamba")
     prefix, wheels = tmp_path / "conda", tmp_path / "wheels"
-    micromamba = "env", "MAMBA_REGISTER_ENVS=false", "micromamba"  # no entry in ~/.conda
-    run(*micromamba, "create", "-y", f"--prefix={prefix}", "-c", "conda-forge", "python", "pip", timeout=600)
+    run("micromamba", "create", "-y", f"--prefix={prefix}", "-c", "conda-forge", "python", "pip", timeout=600)
     run(sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", wheels, TREE, timeout=600)
     run(prefix / "bin/python", "-m", "pip", "install", "--no-compile", *wheels.iterdir(), timeout=600)
     check_demo_exec_and_init(prefix, tmp_path)
+    run("micromamba", "env", "remove", "-y", f"--prefix={prefix}")  # also from the list in ~/.conda
 
 
 def check_demo_exec_and_init(venv, tmp_path):
