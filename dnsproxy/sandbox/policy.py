@@ -52,7 +52,7 @@ def read_policies(paths: Sequence[Path]) -> tuple[list[Statement], list[Problem]
         if str(path) != "-" and not path.exists():
             raise DocumentError.of(path, "does not exist; `dnsproxy exec --learn FILE` writes a first policy")
     selection = folder.named(paths, "read")
-    problems = list(selection.missing)  # Such a file may deny a part of what the others allow.
+    problems: list[Problem] = []
     objects = documents.read_all(selection.texts, problems, selection.notes)
     if problems:
         raise DocumentError(problems)

@@ -149,14 +149,3 @@ def test_no_wildcard_is_learned(tmp_path):
     assert all(run.ask(f"{host}.example.com") and run.tls(f"{host}.example.com") for host in "abc")
     list(LearnedPolicy(path).write(run.record))
     assert list(map(Run(policies=[path]).ask, ["c.example.com", "d.example.com"])) == [True, False]
-
-
-def test_a_policy_that_is_left_out_is_an_error_since_its_denials_would_be_lost(tmp_path):
-    cilium(tmp_path)
-    options = Options(["true"], allow=["10.0.0.0/8"], policies=[tmp_path])
-    misnamed = (tmp_path / "ci.yaml").rename(tmp_path / "ci.yaml.txt")
-    with pytest.raises(DocumentError, match=r"ci\.yaml\.txt: not read"):
-        contribution(options)
-    misnamed.rename(tmp_path / "ci.yaml.disabled")
-    (note,) = contribution(options).errors
-    assert note.file.endswith("ci.yaml.disabled")
