@@ -4,8 +4,10 @@ That matters for root: even a daemon with `sets.backend: show` uses the connecti
 create namespaces cannot reach the firewall either, and cli/conftest.py replaces the default paths for them.
 """
 
+import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 from dnsproxy.linux import libc, netns
@@ -24,7 +26,7 @@ def isolate():
     libc.call("unshare", netns.NEWNET | netns.NEWNS)
     libc.call("mount", None, "/", None, MS_REC | MS_PRIVATE, None)  # or the machine would get our mounts
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    mounts.hide(sockets=[], shared=[], resolv_conf=RESOLV_CONF)
+    _hide_run()
     Path("/run/systemd").mkdir()  # for systemd-analyze
     for folder in EMPTIED_FOLDERS:
         if Path(folder).is_dir():
@@ -32,6 +34,17 @@ def isolate():
     for pattern in SAVED:
         for ruleset in filter(Path.is_file, Path("/etc").glob(pattern)):
             libc.call("mount", "/dev/null", ruleset, None, MS_BIND, None)
+
+
+def _hide_run():
+    """Cover /run, apart from the checkout and the temporary folder, if they are there."""
+    needed = {Path(__file__).resolve().parents[1], Path(tempfile.gettempdir()).resolve()}
+    kept = {folder: os.open(folder, os.O_PATH) for folder in sorted(needed) if Path("/run") in folder.parents}
+    mounts.hide(sockets=[], shared=[], resolv_conf=RESOLV_CONF)
+    for folder, descriptor in kept.items():
+        folder.mkdir(parents=True, exist_ok=True)
+        libc.call("mount", f"/proc/self/fd/{descriptor}", folder, None, MS_BIND, None)
+        os.close(descriptor)
 
 
 def _is_possible():

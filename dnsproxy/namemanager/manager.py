@@ -117,6 +117,10 @@ class NameManager:
         """The number of elements that other programs had taken out or put in."""
         return self._reconciler.drift
 
+    @drift.setter
+    def drift(self, count: int) -> None:
+        self._reconciler.drift = count
+
     # -- what others tell -------------------------------------------------------------------------------
 
     def keep(self, wire: bytes, hold: Hold) -> None:

@@ -32,6 +32,10 @@ CASES = {
         {**OPEN, "trouble": "there is no interface br0: mend `inside`"},
         "the firewall is not in force: there is no interface br0",
     ),
+    "_rules_not_loaded": (
+        {**OPEN, "unloaded": "the kernel refused a rule", "reply": Reply("SERVFAIL")},
+        "default/ci is closed because the kernel refused a rule",
+    ),
     "_same_link": (
         {"address": "192.0.2.1", "by_address": True, "link": "br0", "barred": "EgressPolicy default/ci"},
         "nothing here blocks 192.0.2.1 for default/ci: both are on br0, and reach each other directly",
