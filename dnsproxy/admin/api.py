@@ -646,13 +646,20 @@ def _handler(operation: Operation) -> Callable[[web.Request], Awaitable[web.Stre
 
 
 def _warning(call: Call) -> dict[str, str]:
-    """Return the header that tells the caller of a change that a restart would undo it."""
-    if call.request.method == "GET" or not call.request.path.startswith(("/v1/grants", "/v1/endpoints")):
+    """Return the header that tells the caller of a change what keeps it from having its whole effect."""
+    state, path = call.state, call.request.path
+    if call.request.method == "GET":
         return {}
-    store = call.state.store()
-    if not store or not store.get("unstored"):
-        return {}
-    return {"Dnsproxy-Warning": "in force, not stored: a restart undoes this until the state can be written"}
+    warnings = []
+    if path.startswith(("/v1/grants", "/v1/endpoints")) and (state.store() or {}).get("unstored"):
+        warnings.append("in force, not stored: a restart undoes this until the state can be written")
+    if path == "/v1/reload" and state.left_out():
+        warnings.append("a policy file is left out, and restricts nobody")
+    changes_rules = path.startswith(("/v1/grants", "/v1/endpoints", "/v1/reload", "/v1/sets"))
+    if changes_rules and (closed := sorted(state.manager.governor.closed)):
+        others = f" and {len(closed) - 1} more" if len(closed) > 1 else ""
+        warnings.append(f"the rules of {closed[0]}{others} cannot be loaded")
+    return {"Dnsproxy-Warning": "; ".join(warnings)} if warnings else {}
 
 
 async def _checked(model: type[Parameters], request: web.Request) -> Parameters:

@@ -368,6 +368,7 @@ class Case:
     def _evidence(self) -> Iterator[str]:
         """Yield everything that is known of the target, a line each."""
         state, place = self._state, self._place
+        yield from (f"file     {file} is left out; `dnsproxy check` says why" for file in state.left_out())
         if self._reply:
             alias = f" as {', '.join(map(plain, self._reply.cnames))}" if self._reply.cnames else ""
             reason = f" ({self._reply.reason})" if self._reply.reason else ""

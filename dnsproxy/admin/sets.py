@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal
 
 from dnsproxy.admin.state import Row, State, Steps
-from dnsproxy.firewall.elements import key_text
+from dnsproxy.firewall.elements import key_text, split_end
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator, Mapping
@@ -146,6 +146,11 @@ def verified(
     ]
     extra = [ExampleRow(key_text(key), "extra", content.get(key, "")) for key in difference.extra[:EXAMPLES]]
     return VerifiedRow(
-        str(spec), owner, spec.ours, state.sets.enforces, len(content), len(applied),
+        str(spec), owner, spec.ours, state.sets.enforces, _count(spec, content), _count(spec, applied),
         len(difference.missing), len(difference.extra), [*missing, *extra][:EXAMPLES], error,
     )  # fmt: skip
+
+
+def _count(spec: SetSpec, elements: Mapping[bytes, str]) -> int:
+    """Count elements as nft does, for which several grants of one address are one element."""
+    return len({split_end(key)[0] for key in elements}) if spec.until else len(elements)

@@ -104,7 +104,7 @@ class Duration(click.ParamType[float]):
 def reload(admin: Admin) -> None:
     """Read settings and policies again, and wait for the result.
 
-    With any fault, everything stays as it was. Exit 0: in force, 3: faults.
+    With any fault, everything stays as it was. Exit 0: in force, 1: the kernel does not take it, 3: faults.
     """
     admin.post("/v1/reload")
     print("in force: settings and policies as the files say now")

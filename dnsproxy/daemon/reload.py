@@ -147,7 +147,9 @@ class Reloader:
         loaded = await asyncio.to_thread(load_documents, config, self.loaded)
         if errors := dropped(self.loaded, loaded):
             raise DocumentError(errors)
-        if config.firewall.governs and (errors := await asyncio.to_thread(oversized, self.loaded, loaded)):
+        if errors := await asyncio.to_thread(
+            oversized, self.loaded, loaded, firewall=config.firewall.governs
+        ):
             raise DocumentError(errors)
         if asked or loaded.policy is self.loaded.policy:
             return loaded

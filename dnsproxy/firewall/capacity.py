@@ -12,7 +12,7 @@ from dnsproxy.rules.ports import all_ports
 from dnsproxy.rules.selection import Selection
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.pattern import Pattern
@@ -22,23 +22,27 @@ if TYPE_CHECKING:
 _SURELY_FITS: Final = 400  # pairs of a peer and a port, which need not be compiled to know that
 
 
-def oversized(policy: Policy, endpoints: Iterable[Endpoint]) -> list[Problem]:
-    """Return an error for each group of these endpoints whose rules cannot be loaded."""
+def oversized(policy: Policy, endpoints: Iterable[Endpoint], *, firewall: bool) -> list[Problem]:
+    """Return the limits that these endpoints exceed. That of the rules counts only with our `firewall`."""
     examples = {policy.selection(endpoint): endpoint.key for endpoint in endpoints}
-    return [problem for selection, key in examples.items() for problem in _too_many_rules(selection, key)]
+    return [problem for selection, key in examples.items() for problem in _excess(selection, key, firewall)]
 
 
-def problems(policy: Policy, endpoints: Iterable[Endpoint], *, firewall: bool) -> Iterator[Problem]:
-    """Yield all that exceeds a limit. A statement that selects none of the endpoints is judged alone."""
-    examples = {policy.selection(endpoint): endpoint.key for endpoint in endpoints}
-    in_use = {statement for selection in examples for statement in selection.statements}
+def problems(policy: Policy, endpoints: Collection[Endpoint], *, firewall: bool) -> Iterator[Problem]:
+    """Yield the same, and judge each statement alone that selects none of the endpoints."""
+    yield from oversized(policy, endpoints, firewall=firewall)
+    in_use = {statement for endpoint in endpoints for statement in policy.selecting(endpoint)}
     for statement in policy.statements:
         if statement not in in_use:
-            examples[Selection.of((statement,), policy.enforcement)] = "an endpoint with this policy"
-    for selection, subject in examples.items():
+            alone = Selection.of((statement,), policy.enforcement)
+            yield from _excess(alone, "an endpoint with this policy", firewall)
+
+
+def _excess(selection: Selection, subject: str, firewall: bool) -> Iterator[Problem]:
+    if selection.port_count > SET_SIZE:
         yield from _too_many_ports(selection)
-        if firewall:
-            yield from _too_many_rules(selection, subject)
+    if firewall:
+        yield from _too_many_rules(selection, subject)
 
 
 def _too_many_rules(selection: Selection, subject: str) -> Iterator[Problem]:

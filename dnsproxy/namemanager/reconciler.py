@@ -172,7 +172,10 @@ class Reconciler:
     async def _follow_sets(self, worklist: Worklist) -> None:
         plan = self._plan
         later = plan.kernel.pending - plan.kernel.fit  # the new sets of rules that came meanwhile
-        own = (spec for spec in self._sets_of(worklist.endpoints) if spec not in later)
+        own = [spec for spec in self._sets_of(worklist.endpoints) if spec not in later]
+        for spec in own:  # a set that was full may have room under the new rules
+            self._writer.failing.pop(spec, None)
+            self._writer.crowded.discard(spec)
         await self._check_and_revoke([*own, *worklist.sets])
         await self._apply(plan.additions(worklist.endpoints, TRANSACTION))
         for spec in worklist.sets:

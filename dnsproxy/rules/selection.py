@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from dnsproxy.rules.compiled import combine
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.peers import SetKind, merged
-from dnsproxy.rules.ports import by_protocol
+from dnsproxy.rules.ports import all_ports, by_protocol
 from dnsproxy.rules.resolvers import Resolvers, resolvers_of
 from dnsproxy.rules.statements import holds, labels_of
 
@@ -104,6 +104,12 @@ class Selection:
             version: tuple(SetKind(ports, version) for ports in sorted(with_ports) if self.restricted)
             for version in (4, 6)
         }
+
+    @property
+    def port_count(self) -> int:
+        """The number of different ports that all its names open together."""
+        grants = (grant for bundle in self._bundles for _, grant in bundle.summary.grants)
+        return len(all_ports(grant.ports for grant in grants if grant.ports))
 
     @classmethod
     def of(cls, statements: tuple[Statement, ...], enforcement: str) -> Selection:

@@ -134,30 +134,36 @@ def dropped(before: Loaded, after: Loaded) -> list[Problem]:
     return [problem for problem in after.unread + after.skipped if problem.file in in_force]
 
 
-def oversized(before: Loaded, after: Loaded) -> list[Problem]:
+def oversized(before: Loaded, after: Loaded, *, firewall: bool = True) -> list[Problem]:
     """Return the errors of endpoints whose new rules are too large. Unchanged ones hold up no reload."""
     known = set(map(before.policy.selection, before.endpoints.endpoints))
     changed = (
         endpoint for endpoint in after.endpoints.endpoints if after.policy.selection(endpoint) not in known
     )
-    return capacity.oversized(after.policy, changed)
+    return capacity.oversized(after.policy, changed, firewall=firewall)
 
 
 def opened(before: Loaded, after: Loaded) -> list[Problem]:
     """Return a fault for each restricted client that would be free though its file is still there.
 
-    Either no policy selects its endpoint any more, or a free endpoint has one of its addresses.
+    Either no enforcing policy selects its endpoint any more, or a free endpoint has one of its addresses.
     """
     faults = []
     free = {
         endpoint.key: endpoint
         for endpoint in after.endpoints.endpoints
-        if not after.policy.restricts(endpoint)
+        if not _is_enforced(after.policy, endpoint)
     }
     machines = {mac for endpoint in after.endpoints.endpoints for mac in endpoint.macs}
     for endpoint in filter(before.policy.restricts, before.endpoints.endpoints):
         for owner in _free_owners(endpoint, after.endpoints, free, machines):
             policies = [each.place.file for each in before.policy.selecting(endpoint) if each.default_deny]
+            if after.policy.restricts(owner):  # in audit mode only
+                if not _is_enforced(before.policy, endpoint):
+                    continue
+                # A file that still selects the endpoint was not cut off: its author has chosen audit mode.
+                remaining = {statement.place.file for statement in after.policy.selecting(owner)}
+                policies = [file for file in policies if file not in remaining]
             sources = policies if owner.key == endpoint.key else [endpoint.file]
             if file := next(filter(os.path.exists, sources), None):
                 message = (
@@ -167,6 +173,11 @@ def opened(before: Loaded, after: Loaded) -> list[Problem]:
                 faults.append(Problem(file, 0, 0, "", message))
                 break
     return faults
+
+
+def _is_enforced(policy: Policy, endpoint: Endpoint) -> bool:
+    connections = policy.connections(endpoint)
+    return connections.restricted and not connections.audited
 
 
 def _free_owners(

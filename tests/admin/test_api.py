@@ -318,6 +318,26 @@ async def test_a_reload_answers_with_the_faults_or_with_success(tmp_path):
     assert world.reloads == 2
 
 
+async def test_a_reload_tells_what_is_not_in_force(tmp_path):
+    world = World()
+    manager = world.state.manager
+    world.state.left_out = lambda: ["app.json"]
+    manager.governor.closed = {CI: "the kernel refused a rule"}
+
+    async def refused():
+        raise KernelError("no memory")
+
+    async with asking(world, tmp_path) as call:
+        async with call.session.post("http://d/v1/reload") as answer:
+            assert answer.headers["Dnsproxy-Warning"] == (
+                "a policy file is left out, and restricts nobody; the rules of default/ci cannot be loaded"
+            )
+        manager.problem, manager.in_force = "no memory", refused
+        status, body = await call("POST", "/v1/reload")
+    assert status == 409
+    assert body["error"].endswith("does not follow them yet: no memory")
+
+
 async def test_a_pass_is_answered_with_what_it_knows_or_with_why_not(tmp_path):
     world = World()
     async with asking(world, tmp_path) as call:

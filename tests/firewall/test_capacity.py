@@ -12,6 +12,7 @@ from dnsproxy.firewall.ruleset import Settings, wanted
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.sources.files import load_documents, oversized
 
+MANY_PORTS = native("app", *(f"a.test:{at}-{at + 255}" for at in range(1, 25_601, 256)))
 MANY_RULES = native("app", *(f"20.0.0.{number}:{1000 + number}" for number in range(250)))
 
 
@@ -34,7 +35,7 @@ def load(tmp_path, monkeypatch):
     [
         (MANY_RULES, "cannot load the rules for default/app: its policies need more than 500 firewall rules"),
         (MANY_RULES.replace("app: app", "app: later"), "for an endpoint with this policy"),
-        (native("app", *(f"a.test:{at}-{at + 255}" for at in range(1, 25_601, 256))), "opens 51,200 ports"),
+        (MANY_PORTS, "opens 51,200 ports"),
     ],
     ids=["rules", "no endpoint yet", "ports"],
 )
@@ -51,8 +52,9 @@ def test_a_start_closes_their_endpoint_alone(load):
     assert list(firewall.closed) == ["default/app"]
 
 
-def test_a_reload_refuses_them_only_when_they_are_new(load):
+@pytest.mark.parametrize("policy", [MANY_RULES, MANY_PORTS], ids=["rules", "ports"])
+def test_a_reload_refuses_them_only_when_they_are_new(load, policy):
     small = load()
-    large = load(small, app=MANY_RULES)
+    large = load(small, app=policy)
     assert len(oversized(small, large)) == 1
     assert oversized(large, load(large, guest=native("guest", "a.test"))) == []

@@ -141,3 +141,15 @@ async def test_answers_that_were_queued_open_nothing_after_a_revocation():
         await writer.manager.in_force()
         await asyncio.sleep(30)
         assert writer.in_kernel() == before
+
+
+async def test_a_full_set_is_no_problem_once_new_rules_have_made_room():
+    async with Writer(DOCUMENTS).running() as writer:
+        (element,) = writer.opens("www.test", ONE, who="e0")
+        writer.sets.sizes[element.spec] = 1
+        writer.ask("www.test", ONE, TWO, who="e0")
+        await asyncio.sleep(0.05)
+        assert writer.manager.status()["failing"]
+        writer.swap(DOCUMENTS.replace("*.test", "api.test"))
+        await writer.manager.in_force()
+        assert not writer.manager.status()["failing"]
