@@ -37,7 +37,7 @@ def connects(namespace, address, port=443):
         with open_connection(namespace, address, port, PATIENCE) as sock:
             # Thousands of connections in TIME_WAIT would use up the ports.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
-    except (ConnectionRefusedError, ConnectionResetError):
+    except (ConnectionRefusedError, ConnectionResetError, BrokenPipeError):  # the last: reset after a FIN
         return False
     return True
 

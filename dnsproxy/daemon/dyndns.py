@@ -63,6 +63,8 @@ async def _run(config: Config) -> None:
         companions.start("addresses", partial(_follow_addresses, domains))
         companions.start("administration", partial(administer, config, lambda: domains.sync, read))
         companions.start("watchdog", reassure_watchdog)
+        # The first turn of the companions opens the admin socket, which `systemctl reload` needs at once.
+        await asyncio.sleep(0)
         log.info("ready", domains=len(found.domains))
         notify("READY=1")
         await stop.wait()

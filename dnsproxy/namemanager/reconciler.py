@@ -247,16 +247,17 @@ class Reconciler:
             specs = [spec for spec in self._sets_of(group) if spec in kernel.fit]
             if read:
                 await self.read_back(specs)
-            await self.review(kernel.elements(specs))
+            # The read has adopted all that another instance may need, so the rest is revoked.
+            await self.review(kernel.elements(specs), revoking=read and self._agenda.revoking)
             await self._apply(plan.additions(group, TRANSACTION))
         # Shared sets come last, because the names that need their elements may have been adopted just now.
         await self.review(kernel.elements(plan.unowned_sets()))
 
-    async def review(self, candidates: Iterator[tuple[SetSpec, bytes]]) -> None:
+    async def review(self, candidates: Iterator[tuple[SetSpec, bytes]], *, revoking: bool = False) -> None:
         """Delete those of some elements that no name needs, unless another instance may need them."""
-        while self._agenda.collecting and (some := list(islice(candidates, TRANSACTION))):
+        while (revoking or self._agenda.collecting) and (some := list(islice(candidates, TRANSACTION))):
             await self.let_rules_pass()
-            await self._apply(self._plan.review(some, TRANSACTION))
+            await self._apply(self._plan.review(some, TRANSACTION), revoking=revoking)
 
     async def read_back(self, specs: Iterable[SetSpec]) -> None:
         """Take over the content of sets. At the start, and beside another instance, learn from it as well."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-from contextlib import suppress
 
 import pytest
 import yaml
@@ -33,12 +32,8 @@ def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
     (tmp_path / "dnsproxy.yaml").write_text(yaml.safe_dump(settings))
     path = tmp_path / "admin.sock"
     process = Program("dyndns", "--config", tmp_path / "dnsproxy.yaml", error=tmp_path / "log")
-
-    def shown():
-        with suppress(OSError):  # it does not listen yet
-            return ask_admin(path, "GET", "/v1/domains")[1]
-
-    wait_for(shown, "the record")
+    wait_for(lambda: '"ready"' in (tmp_path / "log").read_text(), "the start")
+    wait_for(lambda: ask_admin(path, "GET", "/v1/domains")[1], "the record")  # raises if it does not listen
     process.send_signal(signal.SIGHUP)
     wait_for(lambda: "documents in force" in (tmp_path / "log").read_text(), "the documents")
     status, ready = ask_admin(path, "GET", "/readyz")

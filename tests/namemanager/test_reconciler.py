@@ -153,3 +153,14 @@ async def test_a_full_set_is_no_problem_once_new_rules_have_made_room():
         writer.swap(DOCUMENTS.replace("*.test", "api.test"))
         await writer.manager.in_force()
         assert not writer.manager.status()["failing"]
+
+
+async def test_a_successor_is_ready_only_when_what_its_rules_revoke_is_closed():
+    async with Writer(DOCUMENTS).running() as former:
+        former.ask("www.test", ONE, who="e0")
+        former.ask("api.test", TWO, who="e0")
+        await asyncio.sleep(0.05)
+    successor = Writer(DOCUMENTS.replace("*.test", "api.test"), former.sets)
+    successor.manager.pause_deletions(revoke=True)
+    async with successor.running():
+        assert [list(content.values()) for content in successor.in_kernel().values()] == [["api.test."]]
