@@ -48,7 +48,7 @@ from dnsproxy.admin.parameters import (
 from dnsproxy.admin.rules import PolicyRow, RuleRow, SelectorRow, policy, rules, selectors
 from dnsproxy.admin.seen import SeenConnectionRow, SeenNameRow, seen
 from dnsproxy.admin.sets import Difference, ResyncedRow, SetRow, VerifiedRow, sets, sets_with_owner, verified
-from dnsproxy.admin.state import TEXT_COST, Row, in_steps
+from dnsproxy.admin.state import TEXT_COST, Row, State, in_steps
 from dnsproxy.admin.status import (
     SETS_ONLY,
     ConntrackRow,
@@ -72,7 +72,7 @@ if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
 
     from dnsproxy.admin.parameters import Parameters
-    from dnsproxy.admin.state import State, Steps
+    from dnsproxy.admin.state import Steps
     from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.proxy.events import Event
     from dnsproxy.rules.endpoints import Endpoint
@@ -288,7 +288,8 @@ async def _reload(call: Call) -> ReloadedRow:
     if faults:
         raise ApiError(422, "files have faults; settings and policies stay as they were", faults)
     try:
-        if call.state.manager.problem:  # it may or may not concern the new rules
+        # DynDNS alone has no firewall. A problem of one may or may not concern the new rules.
+        if isinstance(call.state, State) and call.state.manager.problem:
             await call.state.manager.in_force()
     except (DnsproxyError, OSError) as error:
         raise ApiError(
@@ -648,7 +649,7 @@ def _handler(operation: Operation) -> Callable[[web.Request], Awaitable[web.Stre
 def _warning(call: Call) -> dict[str, str]:
     """Return the header that tells the caller of a change what keeps it from having its whole effect."""
     state, path = call.state, call.request.path
-    if call.request.method == "GET":
+    if call.request.method == "GET" or not isinstance(state, State):  # DynDNS alone has no rules
         return {}
     warnings = []
     if path.startswith(("/v1/grants", "/v1/endpoints")) and (state.store() or {}).get("unstored"):

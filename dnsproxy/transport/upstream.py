@@ -106,6 +106,13 @@ class _Answers:
                 sink.send(wire, peer)
 
 
+class _Closed:
+    """The sink of a channel whose socket is gone."""
+
+    def send(self, wire: bytes, peer: object) -> None:
+        """Drop the message."""
+
+
 class UpstreamSocket(Datagrams):
     """One connected UDP socket to one server; a Sink without peers."""
 
@@ -348,6 +355,8 @@ class Upstreams:
             else:
                 old.channel.pending.clear()  # a retry goes another way
                 old.close()
+                # The two refer to each other, and the daemon does not look for cycles among old objects.
+                old.channel.sink = _Closed()
 
     async def close(self) -> None:
         """Close everything. Queries in flight stay unanswered."""

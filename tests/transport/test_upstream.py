@@ -4,6 +4,7 @@ import asyncio
 import gc
 import socket
 import ssl
+import weakref
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -271,9 +272,11 @@ async def test_a_replaced_socket_listens_until_its_queries_are_answered():
         upstreams.maintain(now + ROTATE + 2)
         far.answer()
         await until(lambda: len(inbox.got) == 2)
-        assert old.sink._fd >= 0
+        sock, replaced = old.sink._sock, weakref.ref(old.sink)
+        assert sock.fileno() >= 0
         upstreams.maintain(now + ROTATE + 3)
-        assert old.sink._fd == -1
+        assert sock.fileno() == -1
+        assert replaced() is None, "it is freed without the collector of cycles"
         forward(exchange, 3, inbox)
         await until(lambda: far.asked)
         assert far.asked[0][1] == new.sink._sock.getsockname()
@@ -285,11 +288,12 @@ async def test_a_replaced_socket_that_is_never_answered_is_closed_all_the_same()
         forward(exchange, 1, Inbox())
         await until(lambda: far.asked)
         (old,) = far.server.udp
+        replaced = old.sink
         upstreams.maintain(now + ROTATE + 1)
         upstreams.maintain(now + ROTATE + 1 + DRAIN - 1)
-        assert old.sink._fd >= 0
+        assert replaced._fd >= 0
         upstreams.maintain(now + ROTATE + 1 + DRAIN)
-        assert old.sink._fd == -1
+        assert replaced._fd == -1
         assert old.pending == {}, "a retry finds another socket"
 
 
@@ -309,13 +313,14 @@ async def test_a_socket_that_failed_is_replaced_before_its_time():
     async with asking(Server("127.0.0.1", 1), sockets=1) as (exchange, upstreams):
         (old,) = exchange.server.udp
         inbox = Inbox()
+        replaced = old.sink
         forward(exchange, 1, inbox)
         await until(lambda: inbox.got)
         now = asyncio.get_running_loop().time()
         upstreams.maintain(now)
         assert exchange.server.udp != [old]
         assert len(exchange.server.udp) == 1
-        assert old.sink._fd == -1
+        assert replaced._fd == -1
 
 
 async def test_a_flood_of_strays_ends_a_socket_before_its_time_and_a_late_answer_does_not():
@@ -386,6 +391,7 @@ async def test_new_servers_are_opened_and_old_ones_let_go_when_answered():
         forward(exchange, 2, inbox, stream=True)
         await until(lambda: len(one.asked) == 2)
         old = [*one.server.udp, *one.server.tcp]
+        sinks = [channel.sink for channel in old[:2]]
         kept = Server("127.0.0.1", 9)
         upstreams.update([two.server, kept, kept])
         assert (one.server.udp, one.server.tcp) == ([], [])
@@ -398,7 +404,7 @@ async def test_new_servers_are_opened_and_old_ones_let_go_when_answered():
         await until(lambda: len(inbox.got) == 2)
         upstreams.maintain(asyncio.get_running_loop().time())
         assert upstreams._draining == []
-        assert [channel.sink._fd for channel in old[:2]] == [-1, -1]
+        assert [sink._fd for sink in sinks] == [-1, -1]
         await until(lambda: old[2].sink._transport is None)
 
 

@@ -10,6 +10,9 @@ from probes import connects, resolve
 from system.soak.model import TARGETS, VERSIONS, Timeline, fresh_target
 
 DENIALS = ("NXDOMAIN", "REFUSED")
+# A name comes again long after it has left the caches and the sets. Endless names would look like a leak for
+# an hour, while they fill the daemon's memo of 100,000 verdicts.
+FRESH_NAMES = 1_500
 
 
 class Client:
@@ -40,7 +43,7 @@ class Client:
                 self.check(target)
 
     def fresh_target(self):
-        serial = next(self._serials)
+        serial = next(self._serials) % FRESH_NAMES
         return fresh_target(f"{self.machine.name}{serial}", serial, VERSIONS[serial % 2])
 
     def ask(self, target):
