@@ -7,6 +7,7 @@ rules, and a chain is no more than a reference to them.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import zip_longest
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from dnsproxy.firewall.elements import comment
@@ -33,15 +34,22 @@ class Match:
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """The packet's `fields` are in the set `name`; in a map (`verdicts`), the element found there decides."""
+    """The packet's `fields` are in the set `name`; in a map (`verdicts`), the element found there decides.
+
+    If there are `masks`, each field has one, which may be empty.
+    """
 
     fields: tuple[str, ...]
     name: str
     verdicts: bool = False
     differs: bool = False
+    masks: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        return f"{' . '.join(self.fields)} {'vmap ' if self.verdicts else '!= ' * self.differs}@{self.name}"
+        fields = (
+            f"{field} & {mask}" if mask else field for field, mask in zip_longest(self.fields, self.masks)
+        )
+        return f"{' . '.join(fields)} {'vmap ' if self.verdicts else '!= ' * self.differs}@{self.name}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,16 +1,18 @@
 """Turns many clauses into a few, whose networks and ports are elements of sets.
 
 All ports of one peer and protocol become one set of ports, so networks and ports are never multiplied. If
-many networks have ports of their own, they go together into one set of *services*, whose elements are a range
-of addresses with a range of ports. Such a set takes much of the kernel's memory, so few networks do without.
+many networks have ports of their own, they go together into sets of *services*: pairs of an address prefix
+and a port prefix. There is one hash set for each pair of their lengths, and its rule masks the packet's
+address and port. docs/design/firewall.md says why that is not one set of ranges.
 """
 
 from __future__ import annotations
 
 from functools import cache
+from ipaddress import ip_address
+from itertools import product
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from dnsproxy.errors import TooLargeError
 from dnsproxy.firewall.elements import PROTOCOLS, VERSIONS
 from dnsproxy.firewall.maps import service_set
 from dnsproxy.rules.compiled import Anyone, Clause, Networks
@@ -21,13 +23,24 @@ from dnsproxy.util import spans
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from dnsproxy.firewall.maps import NamedSets
+    from dnsproxy.firewall.maps import Key
     from dnsproxy.rules.compiled import Peer
 
 FEW: Final = 4  # lists of networks that keep rules of their own
-SERVICES: Final = 100_000  # in one set; the kernel's time to add an element grows with their number
+SERVICES: Final = 300_000  # for one protocol: more than a folder may have entries
+_PORT_STEP: Final = 4  # bits; so ports have four masks, and a range has about a hundred prefixes at most
+_BITS: Final = {4: 32, 6: 128}
 
 _Entries: TypeAlias = tuple[tuple[Networks, spans.Spans], ...]
+
+
+class Services(NamedTuple):
+    """A set of addresses with ports. The masks are as nft writes them, and empty for whole values."""
+
+    name: str
+    elements: Mapping[Key, str]
+    version: int
+    masks: tuple[str, str]
 
 
 class Compact(NamedTuple):
@@ -38,7 +51,7 @@ class Compact(NamedTuple):
 
     clause: Clause
     ports: spans.Spans = ()
-    services: NamedSets | None = None
+    services: tuple[Services, ...] | None = None
 
 
 def compact(clauses: Iterable[Clause]) -> Iterator[Compact]:
@@ -76,7 +89,8 @@ def _by_template(clauses: Iterable[Clause]) -> dict[Clause, dict[Peer, list[span
 def _worth_joining(ports_of: Mapping[Peer, spans.Spans]) -> Iterator[Networks]:
     """Yield the networks that go into one set: the smallest, as long as there is room."""
     sizes = {
-        peer: sum(len(_prefixes(peer, version)) for version in VERSIONS) * max(1, len(ports))
+        peer: sum(len(_prefixes(peer, version)) for version in VERSIONS)
+        * max(1, len(spans.blocks(ports, 16, _PORT_STEP)))
         for peer, ports in (ports_of.items() if len(ports_of) > FEW else ())
         if isinstance(peer, Networks)
     }
@@ -93,44 +107,24 @@ def _worth_joining(ports_of: Mapping[Peer, spans.Spans]) -> Iterator[Networks]:
         yield peer
 
 
-def _prefixes(peer: Networks, version: int) -> list[spans.Span]:
-    """Return the addresses of some networks as prefixes. Two prefixes overlap only if one has the other."""
-    prefixes = []
-    for first, last in peer.peers.addresses(version):
-        start = first
-        while start <= last:
-            size = 1 << (last - start + 1).bit_length() - 1
-            if start:
-                size = min(size, start & -start)  # a prefix starts at a multiple of its size
-            prefixes.append((start, start + size - 1))
-            start += size
-    return prefixes
+def _prefixes(peer: Networks, version: int) -> list[tuple[int, int]]:
+    return spans.blocks(peer.peers.addresses(version), _BITS[version])
 
 
-def _services(entries: _Entries) -> NamedSets:
-    families = ((version, _disjoint_services(entries, version)) for version in VERSIONS)
-    return dict(service_set(services, version) for version, services in families if services)
-
-
-def _disjoint_services(entries: _Entries, version: int) -> list[tuple[spans.Span, spans.Span]]:
-    """Return addresses with ports. The kernel refuses overlaps, so a prefix omits the ports of wider ones."""
-    listed: dict[spans.Span, list[spans.Span]] = {}
+def _services(entries: _Entries) -> tuple[Services, ...]:
+    by_masks: dict[tuple[int, int, int], set[tuple[int, int]]] = {}
     for peer, ports in entries:
-        for prefix in _prefixes(peer, version):
-            listed.setdefault(prefix, []).extend(ports)
-    services: list[tuple[spans.Span, spans.Span]] = []
-    around: list[tuple[int, spans.Spans]] = []  # the wider prefixes, each with its last address and ports
-    for first, last in sorted(listed, key=lambda prefix: (prefix[0], -prefix[1])):
-        while around and around[-1][0] < first:
-            around.pop()
-        ports = spans.union(listed[first, last])
-        for _, covered in around:
-            ports = spans.subtract(ports, covered)
-        around.append((last, ports))
-        services += (((first, last), port_range) for port_range in ports)
-        if len(services) > 2 * SERVICES:
-            raise TooLargeError(
-                f"its overlapping networks and ports need more than {2 * SERVICES:,} set elements; "
-                "remove the entries that a wider network already covers"
-            )
-    return services
+        port_prefixes = spans.blocks(ports, 16, _PORT_STEP)
+        for version in VERSIONS:
+            for (address, address_mask), (port, port_mask) in product(
+                _prefixes(peer, version), port_prefixes
+            ):
+                by_masks.setdefault((version, address_mask, port_mask), set()).add((address, port))
+    return tuple(_service_set(pairs, *masks) for masks, pairs in sorted(by_masks.items(), reverse=True))
+
+
+def _service_set(pairs: set[tuple[int, int]], version: int, address_mask: int, port_mask: int) -> Services:
+    # A mask that has the last bit has all of them.
+    address = "" if address_mask & 1 else str(ip_address(address_mask.to_bytes(_BITS[version] // 8)))
+    port = "" if port_mask & 1 else str(port_mask)
+    return Services(*service_set(sorted(pairs), version), version, (address, port))

@@ -111,9 +111,12 @@ class Program:
         clause = entry.clause
         if entry.services is None:
             yield from (peer + self._ports(clause, entry.ports) for peer in self._peer(clause))
-        else:
-            protocol, port = _port_field(clause)
-            yield from (protocol + lookup for lookup in self._in_sets(clause, entry.services, port))
+            return
+        protocol, port = _port_field(clause)
+        for name, elements, version, masks in entry.services:
+            self.sets[name] = elements
+            lookup = Lookup((_address(version, clause.address_side), port), name, masks=masks)
+            yield *protocol, lookup, *self._without(clause, version)
 
     def _peer(self, clause: Clause) -> Iterator[Rule]:
         """Yield the ways in which a packet can match the peer of a clause."""
@@ -136,11 +139,11 @@ class Program:
             case Networks(peers):
                 yield from self._in_sets(clause, network_sets(peers))
 
-    def _in_sets(self, clause: Clause, sets: NamedSets, *port: str) -> Iterator[Rule]:
+    def _in_sets(self, clause: Clause, sets: NamedSets) -> Iterator[Rule]:
         for name, elements in sets.items():
             if (version := int(name[-1])) in _versions(clause):
                 self.sets[name] = elements
-                yield self._in_set(clause, version, name, *port)
+                yield self._in_set(clause, version, name)
 
     def _in_set(self, clause: Clause, version: int, name: str, *port: str) -> Rule:
         return Lookup((_address(version, clause.address_side), *port), name), *self._without(clause, version)

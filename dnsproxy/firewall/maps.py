@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Peers
-    from dnsproxy.util.spans import Span, Spans
+    from dnsproxy.util.spans import Spans
     from dnsproxy.wire.addresses import Network
 
 MACS, CLIENTS = "dnsproxy/macs", {4: "dnsproxy/clients4", 6: "dnsproxy/clients6"}
@@ -58,7 +58,7 @@ ORIGINALS = (*TRANSLATIONS.values(), *ORIGINAL_ADDRESSES.values(), *ORIGINAL_POR
 DYNAMIC_SIZE, DYNAMIC_SECONDS = 65_535, 5
 
 # The first address of a range and the one after it, which is b"" at the end of all addresses; or a whole
-# key and b"". In a set of services: the first address and port, and the last ones.
+# key and b"".
 Key: TypeAlias = tuple[bytes, bytes]
 NamedSets: TypeAlias = "Mapping[str, Mapping[Key, str]]"
 # The first address of a prefix, its length, the address after it (as in a key), and the chain or word for it.
@@ -72,11 +72,6 @@ class Shape(NamedTuple):
     value: tuple[str, ...] = ()
     interval: bool = False
     dynamic: bool = False
-
-    @property
-    def has_key_ends(self) -> bool:
-        """Whether an element is a range in each of several fields, and so has its own last key."""
-        return self.interval and len(self.key) > 1
 
 
 def key_type(name: str) -> str:
@@ -105,7 +100,7 @@ def shape(name: str) -> Shape:
     if name.startswith(_SOCKET_GROUP):
         return Shape((address, "inet_proto", port))
     if name.startswith(_SERVICES):
-        return Shape((address, port), interval=True)
+        return Shape((address, port))
     single = name in _NEIGHBOUR_SETS or name in LINKED.values() or name.startswith(_ADDRESS_GROUP)
     return Shape((address,), interval=not single)
 
@@ -167,13 +162,10 @@ def port_range_set(ports: Spans) -> tuple[str, Mapping[Key, str]]:
     return f"{_PORTS}{digest(keys)}.16", dict.fromkeys(keys, "")
 
 
-def service_set(services: Iterable[tuple[Span, Span]], version: int) -> tuple[str, Mapping[Key, str]]:
-    """Return the name and the elements of a set of address ranges, each with a range of ports."""
-
-    def pack(address: int, port: int) -> bytes:
-        return address.to_bytes(4 if version == 4 else 16) + port.to_bytes(2) + bytes(2)
-
-    keys = [(pack(addresses[0], ports[0]), pack(addresses[1], ports[1])) for addresses, ports in services]
+def service_set(services: Iterable[tuple[int, int]], version: int) -> tuple[str, Mapping[Key, str]]:
+    """Return the name and the elements of a set of addresses, each with a port."""
+    octets = 4 if version == 4 else 16
+    keys = [(address.to_bytes(octets) + port.to_bytes(2) + bytes(2), b"") for address, port in services]
     return f"{_SERVICES}{digest(keys)}.{version}", dict.fromkeys(keys, "")
 
 
@@ -249,11 +241,10 @@ def key_text(name: str, key: Key) -> str:
         return f"{to_text(first[:-8])} . {first[-8:-2].hex(':')}"
     if name in LINKS.values():
         return f"{to_text(first[:-4])} . {int.from_bytes(first[-4:], sys.byteorder)}"
+    if name.startswith(_SERVICES):
+        return f"{to_text(first[:-4])} . {int.from_bytes(first[-4:-2])}"
     if not shape(name).interval:
         return learned.key_text(first)
-    if name.startswith(_SERVICES):
-        ports = span_text(int.from_bytes(first[-4:-2]), int.from_bytes(after[-4:-2]))
-        return f"{_addresses_text(first[:-4], int.from_bytes(after[:-4]) + 1)} . {ports}"
     end = int.from_bytes(after) if after else 1 << 8 * len(first)
     if name.startswith(_PORTS):
         return span_text(int.from_bytes(first), end - 1)

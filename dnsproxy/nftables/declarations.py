@@ -33,25 +33,13 @@ with narrow_import():
 Attributes: TypeAlias = "Sequence[tuple[str, object]]"
 Tree: TypeAlias = "dict[str, Attributes]"  # what pyroute2 takes for a nested value
 
-Chain, Table = nft_chain_msg, nft_table_msg
+Chain, Set, Table = nft_chain_msg, nft_set_msg, nft_table_msg
 
 
 class _Anew:
     """A class of ours with its own attributes. pyroute2 takes those of its parent if that was used before."""
 
     _nlmsg_base__compiled_nla = False
-
-
-class Set(_Anew, nft_set_msg):
-    """A set."""
-
-    class set_desc(_Anew, nft_set_msg.set_desc):  # noqa: N801 - pyroute2 finds it by this name
-        """The size of a set, and the fields of its key."""
-
-        class list_elem(_Anew, nft_set_msg.set_desc.list_elem.set_field_attribute):  # noqa: N801
-            """One field. pyroute2 numbers the fields, and nests each in another list."""
-
-            header_type = 1
 
 
 class Elements(_Anew, nft_set_elem_list_msg):

@@ -213,11 +213,14 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:
 def _with_set(statement: Lookup | Update, endpoint: str) -> Iterator[Tree]:
     """Yield the loads of some fields into registers in a row, and the use of them."""
     registers, words = [], 0
+    masks = iter(statement.masks if isinstance(statement, Lookup) else ())
     for name in (
         statement.fields if isinstance(statement, Lookup) else filter(None, (*statement.key, statement.value))
     ):
         registers.append(_register(words))
         yield _load(field(name), registers[-1])
+        if mask := next(masks, ""):
+            yield _bits(_octets(field(name), mask), bytes(field(name).octets), registers[-1])
         words += -(-field(name).octets // 4)
     if isinstance(statement, Update):
         value = {"sreg_data": registers[-1]} if statement.value else {}
@@ -260,8 +263,15 @@ def _marked(mark: Mark) -> Iterator[Tree]:
         yield _cmp(value)
 
 
-def _bits(mask: bytes, xor: bytes) -> Tree:
-    data = {"sreg": 1, "dreg": 1, "len": len(mask), "op": 0, "mask": value_of(mask), "xor": value_of(xor)}
+def _bits(mask: bytes, xor: bytes, register: int = 1) -> Tree:
+    data = {
+        "sreg": register,
+        "dreg": register,
+        "len": len(mask),
+        "op": 0,
+        "mask": value_of(mask),
+        "xor": value_of(xor),
+    }
     return expression("bitwise", data)
 
 

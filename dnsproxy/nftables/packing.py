@@ -248,15 +248,14 @@ def delete_table(table: TableId) -> Request:
     )
 
 
-def new_map(table: TableId, name: str) -> Request:
-    """Return the request that creates a map or a set of the ruleset."""
-    body = declarations.patched(_new_map, name, table, shape(name))
+def new_map(table: TableId, name: str, size: int = 0) -> Request:
+    """Return the request that creates a map or a set of the ruleset, for at most `size` elements if given."""
+    body = declarations.patched(_new_map, name, table, shape(name), size)
     return _about(f"map {name} of table", table, NEW_SET, body, name)
 
 
-def _new_map(name: str, table: TableId, types: Shape) -> bytes:
+def _new_map(name: str, table: TableId, types: Shape, size: int) -> bytes:
     flags = ("NFT_SET_MAP",) * bool(types.value) + ("NFT_SET_INTERVAL",) * types.interval
-    flags += ("NFT_SET_CONCAT",) * types.has_key_ends
     attributes: list[tuple[str, object]] = [
         ("NFTA_SET_TABLE", table[1]),
         ("NFTA_SET_NAME", name),
@@ -271,9 +270,8 @@ def _new_map(name: str, table: TableId, types: Shape) -> bytes:
     if types.dynamic:
         attributes.append(("NFTA_SET_TIMEOUT", DYNAMIC_SECONDS * 1000))
         attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_SIZE", DYNAMIC_SIZE)]}))
-    if types.has_key_ends:
-        fields = [{"attrs": [("NFTA_SET_FIELD_LEN", _MAP_KEYS[field][1])]} for field in types.key]
-        attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_CONCAT", fields)]}))
+    elif size:
+        attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_SIZE", size)]}))
     return declarations.packed(declarations.Set, attributes)
 
 
@@ -355,19 +353,13 @@ def _about(words: str, table: TableId, kind: int, body: bytes, part: str = "") -
 
 def map_elements(kind: int, wall: Firewall, keys: Iterable[tuple[str, Key]]) -> Iterator[Request]:
     """Yield the requests that add elements of maps, or delete them."""
-    keys_by_map: dict[str, list[Key]] = {}
-    for name, key in keys:
-        keys_by_map.setdefault(name, []).append(key)
-    for name, own_keys in keys_by_map.items():
+    packed: dict[str, list[bytes]] = {}
+    for name, (first, after) in keys:
+        # The start and the end of an interval stay in one request, as the kernel expects them.
+        end = _with_key(_end, after) if after else b""
+        packed.setdefault(name, []).append(_with_key(_start, first, wall.maps[name][first, after]) + end)
+    for name, elements in packed.items():
         where = place(wall.table[1], name)
-        if shape(name).has_key_ends:
-            elements = [_with_key_end(*key) for key in own_keys]
-        else:
-            # The start and the end of an interval stay in one request, as the kernel expects them.
-            elements = [
-                _with_key(_start, first, wall.maps[name][first, after]) + (after and _with_key(_end, after))
-                for first, after in own_keys
-            ]
         for part in element_lists(elements):
             yield _about(f"an element in map {name} of table", wall.table, kind, where + part, name)
 
@@ -376,19 +368,6 @@ def _with_key(make: Callable[..., bytes], key: bytes, chain: str = "") -> bytes:
     """Return an element of a map: packed once for each length of its chain's name, with the key put in."""
     gap = b"\xaa" * len(key)
     return declarations.patched(make, chain, gap).replace(gap, key)
-
-
-def _with_key_end(first: bytes, last: bytes) -> bytes:
-    """Return an element that is a range in each field of its key."""
-    before, between, after = _range_stencil(len(first))
-    return before + first + between + last + after
-
-
-@lru_cache
-def _range_stencil(octets: int) -> list[bytes]:
-    gap = b"\xaa" * octets
-    ends = [(name, expressions.value_of(gap)) for name in ("NFTA_SET_ELEM_KEY", "NFTA_SET_ELEM_KEY_END")]
-    return element(ends).split(gap)
 
 
 def _start(chain: str, key: bytes) -> bytes:

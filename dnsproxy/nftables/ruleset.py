@@ -279,8 +279,6 @@ class _Table:
     def _elements(self, name: str) -> dict[Key, str]:
         if shape(name).dynamic:
             return {}
-        if shape(name).has_key_ends:
-            return self._list_aside(GET_ELEMENTS, _read_range, name)
         return _ranges(name, self._list_aside(GET_ELEMENTS, _read_element, name))
 
     def _read_chain(self, body: bytes) -> Iterator[tuple[str, Hook | None]]:
@@ -295,7 +293,10 @@ class _Table:
 def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Request]:
     """Yield the requests of one transaction. Chains exist before a rule or an element names them."""
     table, chains = wanted.table, wanted.chains
-    yield from (packing.new_map(table, name) for name in change.made)
+    for name in change.made:
+        # A hash set without a size moves its elements while it grows, and a read then misses some.
+        has_size = is_fixed(name) and not shape(name).interval
+        yield packing.new_map(table, name, len(wanted.maps[name]) if has_size else 0)
     for name in change.unhooked:
         yield packing.delete_chain(table, name)
     yield from packing.map_elements(messages.DELETE_ELEMENTS, there, change.unmapped)
@@ -379,13 +380,6 @@ def _read_map(body: bytes) -> Iterator[tuple[str, None]]:
 
 def _read_set_name(body: bytes) -> Iterator[tuple[str, None]]:
     yield text_of(attributes(body)[2]), None
-
-
-def _read_range(body: bytes) -> Iterator[tuple[Key, str]]:
-    """Yield the first and the last key (attribute 10) of each element in a set of services."""
-    for item in nested(attributes(body).get(ELEMENT_LIST, b"")):
-        found = attributes(item, 0)
-        yield (attributes(found[1], 0)[1], attributes(found.get(10, found[1]), 0)[1]), ""
 
 
 def _read_element(body: bytes) -> Iterator[tuple[tuple[bytes, bool], str]]:

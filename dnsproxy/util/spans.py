@@ -45,3 +45,21 @@ def contains(spans: Spans, number: int) -> bool:
     """Tell whether a number is in one of the spans."""
     position = bisect_left(spans, number, key=_last)
     return position < len(spans) and spans[position][0] <= number
+
+
+def blocks(spans: Spans, bits: int, step: int = 1) -> list[tuple[int, int]]:
+    """Cut spans of numbers with so many `bits` into prefixes, each as its first number and its mask.
+
+    The lengths of the prefixes are multiples of `step`.
+    """
+    prefixes = []
+    for first, last in spans:
+        start = first
+        while start <= last:
+            free_bits = (last - start + 1).bit_length() - 1
+            if start:  # a prefix starts at a multiple of its size
+                free_bits = min(free_bits, (start & -start).bit_length() - 1)
+            size = 1 << free_bits - free_bits % step
+            prefixes.append((start, (1 << bits) - size))
+            start += size
+    return prefixes

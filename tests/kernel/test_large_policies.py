@@ -29,7 +29,8 @@ class RandomRule:
         self.networks = [self.network(rng, 16 * rules * networks) for _ in range(networks)]
         starts = (1000 + rng.randrange(min(60_000, 4 * rules * ports)) for _ in range(ports))
         self.ports = [
-            (rng.choice(["TCP", "UDP", "ANY"]), start, start + rng.choice([0, 0, 1, 9])) for start in starts
+            (rng.choice(["TCP", "UDP", "ANY"]), start, start + rng.choice([0, 0, 1, 9, 40]))
+            for start in starts
         ]
 
     @staticmethod

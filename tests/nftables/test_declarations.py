@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 import pytest
-from pyroute2.netlink.nfnetlink.nftsocket import nft_rule_msg, nft_set_elem_list_msg, nft_set_msg
+from pyroute2.netlink.nfnetlink.nftsocket import nft_rule_msg, nft_set_elem_list_msg
 from pyroute2.nftables.expressions import genex
 
 from dnsproxy.linux import netlink
@@ -93,11 +93,3 @@ def test_one_module_of_pyroute2_imports_all_the_others():
 def test_the_rest_of_pyroute2_can_be_imported_later():
     links = "from pyroute2 import IPRoute; print(len(IPRoute().get_links()) > 0)"
     assert run(f"import dnsproxy.nftables.declarations; {links}") == "True"
-
-
-@pytest.mark.parametrize(("message", "lengths"), [(nft_set_msg, [0, 0]), (declarations.Set, [4, 2])])
-def test_the_fields_of_a_key_lose_their_lengths(message, lengths):
-    fields = [{"attrs": [("NFTA_SET_FIELD_LEN", length)]} for length in (4, 2)]
-    packed = declarations.packed(message, [("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_CONCAT", fields)]})])
-    listed = nested(netlink.attributes(netlink.attributes(packed, 0)[9], 0)[2])
-    assert [int.from_bytes(netlink.attributes(field, 0).get(1, b"")) for field in listed] == lengths

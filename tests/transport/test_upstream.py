@@ -391,7 +391,7 @@ async def test_new_servers_are_opened_and_old_ones_let_go_when_answered():
         forward(exchange, 2, inbox, stream=True)
         await until(lambda: len(one.asked) == 2)
         old = [*one.server.udp, *one.server.tcp]
-        sinks = [channel.sink for channel in old[:2]]
+        sinks = [channel.sink for channel in old]
         kept = Server("127.0.0.1", 9)
         upstreams.update([two.server, kept, kept])
         assert (one.server.udp, one.server.tcp) == ([], [])
@@ -404,8 +404,8 @@ async def test_new_servers_are_opened_and_old_ones_let_go_when_answered():
         await until(lambda: len(inbox.got) == 2)
         upstreams.maintain(asyncio.get_running_loop().time())
         assert upstreams._draining == []
-        assert [sink._fd for sink in sinks] == [-1, -1]
-        await until(lambda: old[2].sink._transport is None)
+        assert [sink._fd for sink in sinks[:2]] == [-1, -1]
+        await until(lambda: sinks[2]._transport is None)
 
 
 async def test_closing_leaves_no_descriptor_and_no_task():

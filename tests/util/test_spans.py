@@ -18,3 +18,10 @@ def test_spans_behave_as_sets_of_numbers(kept, holes):
     assert numbers(result) == numbers(kept) - numbers(holes)
     assert {number for number in range(40) if spans.contains(result, number)} == numbers(result)
     assert all(left[1] + 1 < right[0] for left, right in pairwise(result))
+
+
+@given(SPANS, st.sampled_from([1, 2]))
+def test_blocks_match_exactly_the_numbers_of_the_spans(listed, step):
+    blocks = spans.blocks(spans.union(listed), 6, step)
+    matched = [number for number in range(64) for first, mask in blocks if number & mask == first]
+    assert matched == sorted(numbers(listed))
