@@ -95,15 +95,19 @@ class Firewall:
         return {endpoint.key: share.problem for endpoint, share in self.shares.items() if share.problem}
 
     def dependents(self, part: str, loaded: Mapping[Endpoint, Share]) -> Iterator[Endpoint]:
-        """Yield the open endpoints that cannot be loaded without a chain or a set.
+        """Yield the endpoints that cannot be loaded without a chain or a set.
 
-        If it is the chain of one, those that are not `loaded` yet and have the same rules would fail too.
+        If it is the second chain with the same rules, the others that are not `loaded` yet would fail too.
         """
-        programs = [share.program for share in self.shares.values() if share.name == part]
+        refused = {share.program for share in self.shares.values() if share.problem}
+        programs = refused & {share.program for share in self.shares.values() if share.name == part}
         for endpoint, share in self.shares.items():
             is_alike = share.program in programs and loaded.get(endpoint) is not share
             for_dns = self.dns is not None and part in self.dns.used[self.routes[endpoint]].sets
-            if not share.problem and (is_alike or for_dns or share.uses(part)):
+            if share.problem:
+                if share.chain.kinds and share.uses(part):
+                    yield endpoint
+            elif is_alike or for_dns or share.uses(part):
                 yield endpoint
 
 

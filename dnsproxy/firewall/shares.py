@@ -53,7 +53,8 @@ class Share(NamedTuple):
     def closed(self, problem: str) -> Share:
         """Return the share with a chain that allows nothing. In audit mode it still refuses nothing."""
         audited = self.connections.audited
-        kinds = self.chain.kinds if audited else ()  # its answers go on, and need their sets
+        # Audited answers go on and need their sets, unless the kernel has refused even those.
+        kinds = self.chain.kinds if audited and not self.problem else ()
         rules = Program(Connections(restricted=True, audited=audited)).rules(kinds)
         chain = Chain(rules, self.chain.endpoint, kinds=kinds)
         if audited and not problem.endswith(_AUDITED):

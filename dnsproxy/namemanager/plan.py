@@ -220,9 +220,11 @@ class Plan:
         ):
             return False
         present = self.policy.selection(endpoint)
+        if former.connections.denied != present.connections.denied:
+            self.worklist.denials.add(endpoint.key)
         if endpoint.key in self.worklist.endpoints or endpoint.key in self.under_way.endpoints:
-            # The kernel may have an even older chain, with other denials than either.
-            return not (former.connections.denied or present.connections.denied)
+            # The kernel may have an even older chain, so the names of several changes add up.
+            return endpoint.key not in self.worklist.denials and endpoint.key not in self.under_way.denials
         return not _overtakes(former, present)
 
     def _vacate(self, endpoint: Endpoint, selection: Selection) -> Place:

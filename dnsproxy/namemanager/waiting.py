@@ -12,7 +12,7 @@ long, when one of its sets fails, when there is no room, or when new rules no lo
 gets the refusal (SERVFAIL), or the answer all the same if the operator chose that.
 
 If an answer ends before its turn, its elements stay queued and count against the limits. They are written
-anyway, because the client will ask again, unless new rules have come since.
+anyway, because the client will ask again, unless its endpoint has other rules by then.
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ class Hold(ABC):
     edition: int = -1  # of the rules by which it was judged last
     queued: bool = False
     taken: int = 0  # of its elements, in this turn
+    place: object = None  # its endpoint under the rules that open its elements
 
     @abstractmethod
     def refusal(self) -> bytes:
@@ -120,6 +121,7 @@ class Waiting:
         """Let an answer wait; return False if an answer had to go for it, maybe this one itself."""
         self.kept += 1
         hold.wire, hold.edition = wire, self._plan.edition
+        hold.place = self._plan.places.get(hold.owner)
         self._holds[hold] = None
         self._elements += len(hold.elements)
         self._append(hold)
@@ -197,16 +199,15 @@ class Waiting:
         opens = hold.judge()
         if isinstance(opens, bytes):
             self.refused += 1
-            hold.edition = -1  # the present rules do not open its elements
             self._end(hold, opens, DENIED, now)
         elif any(element.spec not in self._plan.kernel.required for element in opens):
-            hold.edition = -1
             self.refuse([hold], REFUSED, now)
         else:
             if hold.queued:
                 self._queued[hold.owner] += len(opens) - len(hold.elements)
             self._elements += len(opens) - len(hold.elements)
             hold.elements, hold.taken = opens, 0
+            hold.place = self._plan.places.get(hold.owner)
             # The kernel has them all now, but perhaps not any more when this answer has its turn.
             if not opens:
                 self.released += 1
@@ -269,7 +270,7 @@ class Waiting:
 
     def _is_obsolete(self, hold: Hold) -> bool:
         """Tell whether an answer has ended under other rules, which may have opened more than the present."""
-        return hold.edition != self._plan.edition and hold not in self._holds
+        return hold not in self._holds and hold.place is not self._plan.places.get(hold.owner)
 
     def put_back(self, holds: Iterable[Hold]) -> None:
         """Give answers another turn."""

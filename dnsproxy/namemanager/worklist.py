@@ -15,15 +15,17 @@ class Worklist:
 
     `endpoints` are the keys of those that came or have other rules. `sets` may have elements to delete, and
     belong to no present endpoint. `unready` sets must serve no answer before their endpoint's new chain is in
-    force.
+    force. `denials` are the keys of the endpoints whose denials have changed.
     """
 
     endpoints: set[str] = field(default_factory=set)
     sets: set[SetSpec] = field(default_factory=set)
     unready: set[SetSpec] = field(default_factory=set)
+    denials: set[str] = field(default_factory=set)
 
     def add(self, other: Worklist) -> None:
         """Take on further work."""
         self.endpoints |= other.endpoints
         self.sets |= other.sets
         self.unready |= other.unready
+        self.denials |= other.denials

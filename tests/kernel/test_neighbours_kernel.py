@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 from contextlib import contextmanager
 
+import needs
 import pytest
 from netns import network_namespace
 
@@ -124,6 +125,7 @@ def test_an_address_that_moves_to_another_machine_is_reported():
 
 
 def test_a_forwarding_entry_that_names_an_address_is_not_its_neighbour_entry():
+    needs.command("create a vxlan link", "unshare", "--net", "ip", "link", "add", "type", "vxlan", "id", "1")
     forward = ["bridge", "fdb", "add", "02:00:00:00:00:09", "dev", "vx0", "dst", "192.0.2.5"]
 
     async def main():

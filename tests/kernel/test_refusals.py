@@ -129,3 +129,22 @@ async def test_the_last_name_is_revoked_also_while_the_chains_cannot_be_written(
     with pytest.raises(FirewallError):
         await router.proxy.manager.resync()
     assert not router.reaches(WWW)
+
+
+@with_daemon
+async def test_a_refused_set_of_an_audited_endpoint_concerns_nobody_else(router, monkeypatch):
+    refuse(
+        router, monkeypatch, lambda request: request.kind == messages.NEW_SET and b"tenant" in request.body
+    )
+    (statement,) = allowing("www.test:443")
+    await router.publish([replace(statement, audit=True)])
+    assert router.reaches(API)
+    await router.assert_bystander_is_served()
+
+
+@with_daemon
+async def test_one_refused_chain_closes_no_other_replica(router, monkeypatch):
+    replica = replace(endpoint("replica", "10.0.1.1"), labels={"app": "tenant"})
+    refuse(router, monkeypatch, lambda request: b"/replica" in request.body and b".port4" in request.body)
+    await router.publish(allowing("www.test:443"), endpoints=[replica, router.tenant])
+    assert list(router.proxy.manager.governor.closed) == ["default/replica"]

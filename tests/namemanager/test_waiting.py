@@ -29,7 +29,7 @@ class World:
     def __init__(self, **settings):
         self.kernel = Kernel(Opened())
         self.kernel.require([SPEC, OTHER])
-        self.plan = SimpleNamespace(kernel=self.kernel, edition=1)
+        self.plan = SimpleNamespace(kernel=self.kernel, places={}, edition=1)
         self.waiting = Waiting(self.plan, **settings)
         self.sent, self.ends = Sent(), {}
 
