@@ -248,6 +248,9 @@ class _Table:
         ours = found is not None and (found.persists or any("/" in name for name in chains))
         if ours:
             self._refuse_foreign_chains()
+            # The kernel empties the maps of a table before its rules end, which would reset connections.
+            if unhooking := [packing.delete_chain(self.id, name) for name, hook in chains.items() if hook]:
+                self._connection.transact(unhooking)
             self._connection.transact([packing.delete_table(self.id)])
         return ours
 

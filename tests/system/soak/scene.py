@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from itertools import count
 from random import Random
 
+import program
 import pytest
 from huge_policies import add_routes, write_policy
 from patience import PATIENCE, wait_for
@@ -156,7 +157,11 @@ class Scene:
         with self.daemon.dns_works.perhaps(False):
             assert self.site.stop() == 0, "the daemon has failed at its stop"
             with self.daemon.has_rules.perhaps(False):
-                self.site.router.run("nft", "flush", "ruleset")
+                # Not `nft flush ruleset`, during which the kernel itself can refuse machines with `macs`.
+                off = program.run(
+                    "firewall", "off", "--config", self.site.config, namespace=self.site.router.pid
+                )
+                assert off.returncode == 0, off.stderr
                 self.daemon.start()
         self.check_everybody()
 
