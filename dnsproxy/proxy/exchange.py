@@ -4,7 +4,7 @@ The exchange owns no socket and no clock. An *action* says "give these octets to
 silence.
 
     client -> query()   not a query: silence; malformed: FORMERR; unknown client: REFUSED
-                        a query of our own that a redirect has sent back: silence, so that it ends
+                        a query of our own that a redirect has sent back: it waits for its own flight
                         a zone transfer (AXFR, IXFR): REFUSED
                         the policy denies the name: the denial, at once; nothing leaves this host
                         the policy allows the name, and the cache has the answer: it is released
@@ -341,7 +341,7 @@ class Exchange:
             action = flights.ask(query, now)
         except OwnQueryError:
             self._notice_loop(query.wire, query.end)
-            return None
+            action = flights.join_own(query)
         counts["joined" if action is LATER else "forwarded"] += 1
         if query.payer is not None:
             self._limiter.charge(query.payer, query.name, action, now)

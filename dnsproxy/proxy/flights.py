@@ -55,7 +55,7 @@ _RANDOM_CASE: Final = attrgetter("random_case")
 
 
 class OwnQueryError(Exception):
-    """A query that the proxy sent upstream has come back as a query to the proxy."""
+    """A query equals one that the proxy has sent upstream. Probably a redirect has sent that one back."""
 
 
 @dataclass(slots=True, eq=False)
@@ -129,7 +129,7 @@ class Flights:
     def ask(self, query: Query, now: float) -> Action | None:
         """Ask a server the question of a query. Return LATER if the query has joined a flight.
 
-        None: no server can be asked. OwnQueryError: a redirect has sent one of our own queries back to us.
+        None: no server can be asked. OwnQueryError: the query may be one of ours; pass it to `join_own`.
         """
         client, wire, end, stream = query.client, query.wire, query.end, query.client.stream
         query.deadline = query.deadline or query.started + self._timeout
@@ -138,17 +138,14 @@ class Flights:
             question = at_server(query.server, question)
         same = self._flights.get(question)
         repeats = same is not None and any(ident == wire[:2] for _, ident in same.sent)
-        if (repeats or stream) and self.has_sent(wire, end):
+        if (repeats or stream) and self._equal_flight(query) is not None:
             raise OwnQueryError
         wire = query.rebuilt or wire
         if same is not None and same.open and not stream:
             first = same.queries[0]
             sent = first.rebuilt or first.wire
             if sent[first.end :] == wire[end:] and sent[2:_NAME] == wire[2:_NAME]:
-                same.queries.append(query)
-                client.places.taken += 1
-                self.waiting += 1
-                return LATER
+                return self._join(same, query)
             stream = True
         ident, case = (self._noise or self._draw()).pop()
         servers = self._kept_server(query, now) if query.server else self._routes.of(query.name)
@@ -171,6 +168,39 @@ class Flights:
             self._flights[flight if stream else question] = flight
         return action
 
+    def join_own(self, query: Query) -> Action:
+        """Let a query that equals one of ours wait for the answer to that one.
+
+        If it is ours, this ends the loop. But a client can also have chosen the same ID by chance, and then
+        it needs the answer.
+        """
+        flight = self._equal_flight(query)
+        assert flight is not None
+        # In a loop, each retry comes back too. With deadlines of their own, these would never let it end.
+        query.deadline = max(waiting.deadline for waiting in flight.queries)
+        return self._join(flight, query)
+
+    def _join(self, flight: Flight, query: Query) -> Action:
+        flight.queries.append(query)
+        query.client.places.taken += 1
+        self.waiting += 1
+        return LATER
+
+    def _equal_flight(self, query: Query) -> Flight | None:
+        """Return the flight that was sent with exactly the bytes of a query, and over the same transport."""
+        for channel, flight in self._with_id(query.wire[:2]):
+            is_same_way = channel.stream is query.client.stream and flight.queries[0].server == query.server
+            if is_same_way and _spelled(flight, channel.server)[2:] == query.wire[2:]:
+                return flight
+        return None
+
+    def _with_id(self, ident: bytes) -> Iterator[tuple[Channel, Flight]]:
+        """Yield the flights that wait for an answer with this ID, each with its channel."""
+        for server in chain(self._routes, self.named):
+            for channel in (*server.udp, *server.tcp):
+                if (flight := channel.pending.get(ident)) is not None:
+                    yield channel, flight
+
     def _kept_server(self, query: Query, now: float) -> tuple[Server, ...]:
         """Return the server that a query was sent to; none if its endpoint has too many in use."""
         client = query.client
@@ -186,12 +216,9 @@ class Flights:
 
     def has_sent(self, wire: bytes, end: int) -> bool:
         """Tell whether a query whose question ends at `end` is one of ours, with its ID and letters."""
-        servers = chain(self._routes, self.named)
-        channels = chain.from_iterable((*server.udp, *server.tcp) for server in servers)
         return any(
             _spelled(flight, channel.server)[_NAME:end] == wire[_NAME:end]
-            for channel in channels
-            if (flight := channel.pending.get(wire[:2])) is not None
+            for channel, flight in self._with_id(wire[:2])
         )
 
     def probed(self, name: bytes) -> list[Server]:

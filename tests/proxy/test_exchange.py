@@ -103,8 +103,8 @@ def test_a_query_of_our_own_that_a_redirect_sends_back_ends_and_is_told(stream):
     world = World()
     world.ask("www.example.com", stream=stream)
     assert world.exchange.problem == ""
-    assert come_back(world, 0, stream=stream) is None
-    assert (len(world.log), world.flights.waiting) == (1, 1)
+    world.act(come_back(world, 0, stream=stream))
+    assert (len(world.log), world.replies()) == (1, [])
     assert "own queries come back" in world.exchange.problem
     world.answer([], stream=stream)
     for _ in range(2):
@@ -120,6 +120,39 @@ def test_a_client_may_choose_the_id_of_our_own_query_by_accident(stream):
     [(_, sent)] = world.log
     world.ask("www.example.com", stream=stream, id=sent.id)
     assert (world.flights.waiting, world.exchange.counts["looped"]) == (2, 0)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize("edns", [-1, 0])
+def test_a_client_is_answered_if_its_query_has_both_the_id_and_the_spelling_of_ours(stream, edns):
+    world = World()
+    for server in world.servers:
+        server.random_case = False  # as for local servers, with which the ID alone decides
+    world.ask("a.lookup.test", stream=stream)
+    [(_, sent)] = world.log
+    world.ask("a.lookup.test", stream=stream, id=sent.id, use_edns=edns)
+    for channel, query in world.log:
+        world.act(world.exchange.answer(channel, dns.message.make_response(query).to_wire(), 100.1))
+    replies = world.replies()
+    assert [reply.rcode() for reply in replies] == [dns.rcode.NOERROR] * 2
+    assert (replies[1].id, replies[1].edns) == (sent.id, edns)
+    assert world.exchange.problem == ""
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_queries_that_keep_coming_back_end_with_the_first_one(stream):
+    world = World()
+    world.ask("www.example.com", stream=stream)
+    returned = 0
+    for now in (100.5, 101.5, 102.5, 103.5):
+        for _, query in world.log[returned:]:
+            world.act(world.exchange.query(query.to_wire(), CI, world.client, "loop", now, stream=stream))
+        returned = len(world.log)
+        world.tick(now + 0.6)
+    assert world.flights.waiting == 0
+    assert len(world.log) <= 4, "only the retries of the first query were sent"
+    assert {reply.rcode() for reply in world.replies()} == {dns.rcode.SERVFAIL}
+    assert "own queries come back" in world.exchange.problem
 
 
 @pytest.mark.parametrize("source", [STRICT, STRANGER])
