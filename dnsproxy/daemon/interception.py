@@ -16,6 +16,7 @@ from dnsproxy.linux.host import LOOPBACK
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.inputs import query_limits
 from dnsproxy.transport.sockets import bound, make_transparent
+from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT, RESOLVED_STUBS, from_text
 
@@ -30,6 +31,7 @@ ATTEMPTS = 5  # to find a port that is free for both protocols and families
 log = structlog.get_logger("dnsproxy")
 
 
+@new_fields_from("transparent")
 class OwnPorts(NamedTuple):
     """The ports that the firewall redirects to (firewall/intercept.py), and their sockets."""
 

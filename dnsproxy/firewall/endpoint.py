@@ -253,7 +253,7 @@ def _learned_rules(
     for side, version, without in learned:
         guard = translated if side is Side.ORIGINAL else ()
         for kind in (kind for kind in kinds if kind.version == version):
-            name = f"ep.{{}}.{kind_text(*kind)}"
+            name = f"ep.{{}}.{kind_text(kind.ports, kind.version, kind.until, kind.checked)}"
             if kind.ports and kind.checked:
                 lookup = next(_port_lookups(name, version, side, frozenset()))  # that for TCP comes first
                 checking.append((*guard, *lookup, *without, check))

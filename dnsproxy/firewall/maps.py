@@ -14,6 +14,7 @@ from dnsproxy.firewall.elements import VERSIONS
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.groups import Group, Kind, Members
 from dnsproxy.rules.peers import LONG_LIST, address_spans
+from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ NamedSets: TypeAlias = "Mapping[str, Mapping[Key, str]]"
 Owned: TypeAlias = tuple[bytes, int, bytes, str]
 
 
+@new_fields_from("seconds")
 class Shape(NamedTuple):
     """The types of a set's key, and of a map's value. A `dynamic` one is filled by rules, for `seconds`."""
 

@@ -11,6 +11,7 @@ from dnsproxy.firewall.chains import Chain
 from dnsproxy.firewall.endpoint import Program
 from dnsproxy.firewall.maps import CLIENTS, MACS, owned
 from dnsproxy.rules.peers import Connections
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 _AUDITED = " (in audit mode, its connections still pass)"
 
 
+@new_fields_from("parts")
 class Share(NamedTuple):
     """The share of one endpoint in the firewall.
 

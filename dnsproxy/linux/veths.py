@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import rtnetlink
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 _LOOPBACK: Final = 1  # its number in every namespace
 
 
+@new_fields_from("namespace")
 class Veth(NamedTuple):
     """Our end of a pair, the packed addresses at the other end, and what it is a port of.
 

@@ -20,6 +20,7 @@ from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.nftables import packing, xtables
 from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.messages import ELEMENT_LIST, GET_CHAINS, GET_RULES, GET_TABLES, RULE_EXPRESSIONS
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -38,6 +39,7 @@ _SOURCE_PORT, _SYN = 49152, b"\2"  # of an ordinary client's first packet
 _STATUS_DNAT = (0x20).to_bytes(4, sys.byteorder)  # IPS_DST_NAT
 
 
+@new_fields_from("untranslated")
 class Packet(NamedTuple):
     """A packet at a hook. Empty interfaces and addresses, and port 0, are unknown."""
 

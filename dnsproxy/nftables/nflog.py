@@ -34,6 +34,7 @@ from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.messages import ELEMENT_LIST
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import version_of
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -59,6 +60,7 @@ class DroppedQuery(NamedTuple):
     link: int
 
 
+@new_fields_from("query")
 class Refused(NamedTuple):
     """One refused packet.
 

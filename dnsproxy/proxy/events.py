@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
-from dnsproxy.util.tuples import last_field_is_new
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -66,7 +66,7 @@ class ResponseEvent(NamedTuple):
         return "failed" if self.cause else "allowed"
 
 
-@last_field_is_new
+@new_fields_from("server_name")
 class ConnectionEvent(NamedTuple):
     """The firewall refused a packet of a client, or would have done so without audit mode.
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.util.stored import skipping_unreadable
-from dnsproxy.util.tuples import last_field_is_new
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -50,7 +50,7 @@ class SeenName(NamedTuple):
         return self.verdict.audited
 
 
-@last_field_is_new
+@new_fields_from("server_name")
 class SeenConnection(NamedTuple):
     """A connection that an endpoint tried to make, with the names that it knew for the address.
 

@@ -23,7 +23,7 @@ from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.groups import Group
 from dnsproxy.rules.peers import Connections, merged
 from dnsproxy.rules.ports import all_ports, ranges_of
-from dnsproxy.util.tuples import last_field_is_new
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -110,7 +110,7 @@ _ENTITIES: Final = {
 }
 
 
-@last_field_is_new
+@new_fields_from("checked")
 class Clause(NamedTuple):
     """Allow or deny some ports (None: all packets) of one peer. `access` is where it comes from.
 
@@ -128,7 +128,7 @@ class Clause(NamedTuple):
     checked: bool = False
 
 
-@last_field_is_new
+@new_fields_from("checked")
 class Decision(NamedTuple):
     """What the policy says of a connection, also in audit mode. Without a `rule`, the default has decided.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.rules.fields import EVERY_PORT, PROTOCOLS, WEB_PORTS, Check, PortRange
@@ -22,6 +23,8 @@ OpenPorts: TypeAlias = AbstractSet[tuple[int, int]]  # (IANA protocol, port)
 
 TCP: Final = PROTOCOLS["TCP"]
 USUAL_PORTS: Final = {Check.TLS: PortRange(TCP, 443, 443), Check.HTTP: PortRange(TCP, 80, 80)}
+
+_set_kind = lru_cache(64)(SetKind)  # There are few kinds, and a large policy asks for them often.
 
 _WEB: Final = by_protocol(ranges_of(WEB_PORTS))
 
@@ -64,7 +67,7 @@ class Grant:
 
     def set_kind(self, version: int, until: int = 0) -> SetKind:
         """Return the kind of set that gets its addresses of one family."""
-        return SetKind(self.ports is not None, version, until, self.check is not None or self.except_web)
+        return _set_kind(self.ports is not None, version, until, self.check is not None or self.except_web)
 
 
 def with_web_checks(grants: Iterable[tuple[Pattern, Grant]]) -> list[tuple[Pattern, Grant]]:

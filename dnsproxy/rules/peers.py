@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.fields import EVERY_PORT, PortRange
 from dnsproxy.util import spans
-from dnsproxy.util.tuples import last_field_is_new
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -204,7 +204,7 @@ def _union(peers: Iterable[Peers]) -> Peers:
     )
 
 
-@last_field_is_new
+@new_fields_from("checked")
 class SetKind(NamedTuple):
     """A kind of set that an endpoint can have. `version` is 4 or 6.
 
@@ -225,6 +225,7 @@ TIMED: Final = -1
 EVERY_KIND: Final = tuple(SetKind(ports, version) for version in (4, 6) for ports in (False, True))
 
 
+@new_fields_from("guards")
 class Connections(NamedTuple):
     """The connections of an endpoint beside those to the addresses of names.
 

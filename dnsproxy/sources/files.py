@@ -21,6 +21,7 @@ from dnsproxy.rules.parsing import FileParser, ParsedFile
 from dnsproxy.sources import folder
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util.files import Mark, TextReader
+from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.util.yamlparse import Budget
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ class _Inputs:
     undeclared_host: Endpoint = field(default_factory=built_in_host)
 
 
+@new_fields_from("missing")
 class Loaded(NamedTuple):
     """The checked documents: for the proxy, and for DynDNS. `unread` names policies that were left out."""
 

@@ -31,7 +31,7 @@ from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grant
 from dnsproxy.util import times
 from dnsproxy.util.stored import skipping_unreadable
-from dnsproxy.util.tuples import last_field_is_new
+from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ MOST: Final = 1_000  # counted for each endpoint: there the names of all its gra
 log = structlog.get_logger("dnsproxy")
 
 
-@last_field_is_new
+@new_fields_from("check")
 class TimedGrant(NamedTuple):
     """One grant: for an endpoint (its key; None: all) and a port (None: all), `by` a person or program.
 
@@ -114,13 +114,14 @@ class TimedGrants:
         self._grants = {}  # another instance may have revoked some since the last time
         if MEMO not in memo:
             return
-        layout = TypeAdapter(TimedGrant)
+        layout, checks = TypeAdapter(TimedGrant), TypeAdapter(list[Literal["TLS", "HTTP"]])
         with skipping_unreadable(MEMO):
             boot, last, rows = json.loads(memo[MEMO])
             self._last = int(last)
             for row in rows:
                 with skipping_unreadable(MEMO):
-                    self._restore(layout.validate_python(row), boot)
+                    released = layout.validate_python(row[:8])  # A ninth value is the check.
+                    self._restore(TimedGrant._make([*released, *checks.validate_python(row[8:])]), boot)
 
     def _restore(self, grant: TimedGrant, boot: str) -> None:
         now, wall = self._clock(), self._wall()
@@ -189,7 +190,7 @@ class TimedGrants:
 
     async def _put_in_force(self) -> None:
         # A release skips a row with a check, instead of taking it for a grant without one.
-        rows = [grant if grant.check else grant[:-1] for grant in self]
+        rows = [(*grant, grant.check) if grant.check else grant for grant in self]
         try:
             await self._remember(MEMO, json.dumps([self._boot, self._last, rows]).encode())
         except DnsproxyError as error:

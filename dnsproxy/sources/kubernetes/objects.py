@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.kube.events import Reference
 from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ class Node(NamedTuple):
     ready: bool
 
 
+@new_fields_from("ports")
 class Service(NamedTuple):
     """A Service; `addresses` are its cluster IPs."""
 
@@ -73,6 +75,7 @@ class Service(NamedTuple):
         return f"{self.namespace}/{self.name}"
 
 
+@new_fields_from("hostnames")
 class Backends(NamedTuple):
     """An EndpointSlice; `service` is `namespace/name`."""
 
