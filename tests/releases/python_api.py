@@ -1,7 +1,8 @@
 """The public Python names of a version, with their arguments.
 
 Run as a script, this prints them for the `dnsproxy` that it can import: a line for each module, and under it
-an indented line for each name, such as `Store.remember(self, key, value=...)`.
+an indented line for each name, such as `Store.remember(self, key, value=...)`. A named tuple has a second
+line with the fields into which it unpacks, such as `Alias = name, target`.
 """
 
 import ast
@@ -25,7 +26,7 @@ def describe_package():
         defined = _defined_names(ast.parse(inspect.getsource(module)).body)
         for name in dict.fromkeys([*defined, *getattr(module, "__all__", ())]):
             if not any(part.startswith("_") for part in name.split(".")):
-                yield f"  {name}{_outline(_signature(attrgetter(name)(module)))}"
+                yield from _describe(name, attrgetter(name)(module))
 
 
 def _describe_api(package):
@@ -34,7 +35,13 @@ def _describe_api(package):
         value = getattr(package, name)
         members = [member for member in vars(value) if inspect.isclass(value) and not member.startswith("_")]
         for path in (name, *(f"{name}.{member}" for member in members)):
-            yield f"  {path}{_outline(_signature(attrgetter(path)(package)))}"
+            yield from _describe(path, attrgetter(path)(package))
+
+
+def _describe(name, value):
+    yield f"  {name}{_outline(_signature(value))}"
+    if inspect.isclass(value) and issubclass(value, tuple) and hasattr(value, "_fields"):
+        yield f"  {name} = {', '.join(value._fields)}"
 
 
 def _defined_names(statements):
@@ -97,6 +104,8 @@ def breaks(recording):
         if not line.startswith(" "):
             path, module = line, import_module(line)
             continue
+        if " = " in line:  # test_tuples.py checks these.
+            continue
         name, parenthesis, arguments = line.strip().partition("(")
         try:
             value = attrgetter(name)(module)
@@ -105,6 +114,16 @@ def breaks(recording):
             continue
         if parenthesis and not accepts_calls_of(f"({arguments}", value):
             yield f"{path}.{name}({arguments} is now {_outline(_signature(value))}"
+
+
+def named_tuples(recording):
+    """Yield the module, the name and the fields of each recorded named tuple."""
+    for line in recording.splitlines():
+        if not line.startswith(" "):
+            path = line
+        elif " = " in line:
+            name, fields = line.strip().split(" = ")
+            yield path, name, tuple(fields.split(", "))
 
 
 def accepts_calls_of(outline, function):
