@@ -77,11 +77,14 @@ suite: $(VENV)/.dev ## the tests
 deep: $(VENV)/.dev ## the tests with 100,000 examples for every property, and full-size attacks
 	DNSPROXY_DEEP=1 $(PYTEST) --timeout=0
 
-bench: $(VENV)/.dev ## all figures of docs/performance.md, as root: 25 minutes; BENCH=--quick has queries only
+# It has an environment of its own. The development tools bring packages that structlog loads if it finds them,
+# so the daemon would start slower and take more memory than an installed one.
+bench: ## all figures of docs/performance.md, as root: 25 minutes; BENCH=--quick has queries only
 	@tools/parts system
 	@tools/parts bench
-	$(BIN)/python -m compileall -q dnsproxy
-	$(BIN)/python bench/run.py --write docs/performance.md $(BENCH)
+	@$(MAKE) --silent $(VENV)/bench/.bench VENV=$(VENV)/bench
+	$(VENV)/bench/bin/python -m compileall -q dnsproxy
+	$(VENV)/bench/bin/python bench/run.py --write docs/performance.md $(BENCH)
 
 parts:
 	@tools/parts test
@@ -100,6 +103,10 @@ $(VENV)/.run: pyproject.toml $(PINS)
 
 $(VENV)/.dev: $(VENV)/.run
 	@$(INSTALL) --constraint $(PINS) --group dev
+	@touch $@
+
+$(VENV)/.bench: $(VENV)/.run
+	@$(INSTALL) --constraint $(PINS) --group bench
 	@touch $@
 
 # Not after $(VENV)/.run: that cannot be made while the pins contradict pyproject.toml.
