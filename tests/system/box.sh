@@ -9,7 +9,14 @@ set -eu
 if [ "$1" != --inside ]; then
     mkdir -p "$1"; dir=$(realpath "$1"); shift
     groups=()
-    trap 'for g in "${groups[@]}"; do find "$g" -depth -type d -delete; done; rm -f "$dir/in" "$dir/pid"' EXIT
+    clean_up() {
+        rm -f "$dir/in" "$dir/pid"
+        # A command that was run through DIR/in stays in the cgroups for a moment after the box has ended.
+        for group in "${groups[@]}"; do
+            timeout 5 sh -c 'until find "$0" -depth -type d -delete 2>/dev/null; do sleep 0.05; done' "$group"
+        done
+    }
+    trap clean_up EXIT
     rm -f "$dir/pid"; : >"$dir/cgroups"
     while IFS=: read -r _ kind path; do       # below our own cgroups, so their limits still hold
         if [ -n "$kind" ]; then at=/sys/fs/cgroup/${kind#name=}; echo "-t cgroup -o ${kind/name=/none,name=} none $at"

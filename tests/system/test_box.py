@@ -20,3 +20,4 @@ def test_programs_end_with_their_box_also_in_a_nested_one(box, tmp_path):
         wait_for(lambda: inner.log("sleeper") == "inner\n", "the program")
     assert process.poll() is not None
     assert "sleep" not in box.sh("cat /proc/[0-9]*/comm")
+    assert box.sh("find /sys/fs/cgroup -name 'box-*'") == ""
