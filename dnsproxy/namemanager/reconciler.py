@@ -177,6 +177,8 @@ class Reconciler:
             self._writer.crowded.discard(spec)
         await self._check_and_revoke([*own, *worklist.sets])
         await self._apply(plan.additions(worklist.endpoints, TRANSACTION))
+        if not self._writer.failing.keys() <= self._writer.crowded:  # revoked elements may still be there
+            self._agenda.repair_for_failing_set()
         for spec in worklist.sets:
             if spec.ours and spec not in plan.kernel.required and not plan.kernel.size(spec):
                 self._writer.forget(spec)

@@ -266,6 +266,23 @@ async def test_a_full_set_that_gets_room_is_filled_again_by_itself():
         assert [line["event"] for line in lines] == ["a set is enforced again"]
 
 
+@pytest.mark.parametrize("trouble_lasts", [0.5, 20])
+async def test_a_revocation_that_the_kernel_refuses_is_repeated_with_growing_pauses(trouble_lasts):
+    sets = sets_with_hub()
+    async with Writer(POLICY, sets).running() as writer:
+        writer.ask("a.example.com", ONE)
+        await asyncio.sleep(1)
+        sets.trouble = lambda deletes, adds: SetError(Cause.OTHER, "out of memory")
+        for port in range(80, 90):
+            writer.swap(POLICY.replace('com", ports: [443', f'net", ports: [{port}'))
+            await asyncio.sleep(trouble_lasts / 10)
+        assert set(sets.kernel[PORT4]) == keys(ONE)
+        sets.trouble = lambda deletes, adds: None
+        await asyncio.sleep(trouble_lasts * 1.5)
+        assert (sets.kernel[PORT4], writer.manager.status()["failing"]) == ({}, {})
+        assert writer.manager.repairs < 15
+
+
 async def test_sets_that_misfit_at_the_start_leave_the_others_working():
     error = SetError(Cause.MISMATCH, f"set {PORT4} has type ipv4_addr")
     sets = sets_with_hub(unfit={PORT4: error})
