@@ -74,10 +74,18 @@ def publish(bench: Bench, file: Path, document: Path | None) -> int:
     file.write_text(json.dumps({"about": about, "results": asdict(results), "checks": promises}, indent=1))
     if document is not None:
         page.fill(document, "queries", text)
+        page.fill(document, "limits", _missed_limits(found))
         bars = [(one.title, _middle(results, ALL, f"{one.name}, cached"), _middle(results, ALL, one.name))
                 for one in FORWARDERS]  # fmt: skip
         document.with_suffix(".svg").write_text(chart.draw(bars))
     return 0 if all(check.holds for check in found) else 1
+
+
+def _missed_limits(found: Sequence[Check]) -> str:
+    missed = [check for check in found if not check.holds]
+    rows = [[check.text, f"{check.value:.3g}", f"{check.limit:g}"] for check in missed]
+    summary = f"This run kept {len(found) - len(missed)} of the {len(found)} limits in `bench/report.py`."
+    return "\n".join([summary, "", *page.table(["missed", "measured", "limit"], rows)])
 
 
 # --- the promises
@@ -106,18 +114,23 @@ def _ratio(results: Results, scenario: str, ours: str, other: str, limit: float)
     if ours not in loads or other not in loads:
         return None
     ratios = [one.cost / two.cost for one, two in zip(loads[ours], loads[other], strict=True)]
-    return Check(f"{scenario}: CPU per query, {ours}, to {other}", median(ratios), limit)
+    return Check(
+        f"scenario {scenario}: CPU per query of {ours}, as a multiple of {other}", median(ratios), limit
+    )
 
 
 def _growth(results: Results, scenario: str) -> Check | None:
     costs = [_cost(loads) for loads in results.loads.get(scenario, {}).values()]
-    return Check(f"{scenario}: dearest to cheapest", max(costs) / min(costs), 1.15) if costs else None
+    text = f"scenario {scenario}: the highest CPU per query, as a multiple of the lowest"
+    return Check(text, max(costs) / min(costs), 1.15) if costs else None
 
 
 def _latency(results: Results, ours: str, other: str, limit: float) -> Check | None:
     if ours not in results.delays or other not in results.delays:
         return None
-    return Check(f"l: ms of p50, {ours}, above {other}", _added(results, ours, other)[0], limit)
+    return Check(
+        "scenario l: ms of median latency that a cached answer adds", _added(results, ours, other)[0], limit
+    )
 
 
 def _sizes(results: Results, ours: str) -> Iterable[Check]:
@@ -126,9 +139,11 @@ def _sizes(results: Results, ours: str) -> Iterable[Check]:
         yield Check("MB at 20,000 names", memory.known, 100)
     if results.restarts:
         yield Check(
-            "s: seconds of CPU until the first answer", median(each.cpu for each in results.restarts), 0.4
+            "scenario s: seconds of CPU until the first answer",
+            median(each.cpu for each in results.restarts),
+            0.4,
         )
-        yield Check("s: seconds without answers", median(each.gap for each in results.restarts), 0.5)
+        yield Check("scenario s: seconds without answers", median(each.gap for each in results.restarts), 0.5)
 
 
 def _losses(results: Results) -> Iterable[Check]:
@@ -142,7 +157,7 @@ def _losses(results: Results) -> Iterable[Check]:
         ]
         lost = sum(load.failed(expected) for loads in ours for load in loads)
         if lost:
-            yield Check(f"{scenario}: queries of ours lost or failed", lost, 0)
+            yield Check(f"scenario {scenario}: queries that dnsproxy lost or failed", lost, 0)
 
 
 # --- the tables
@@ -258,12 +273,12 @@ def _in_flight(results: Results) -> list[str]:
 
 
 def _spread(loads: Sequence[Load] | None, expected: str = "NOERROR") -> str:
-    """Return the median cost, the lowest and the highest one, and the share of queries that failed."""
+    """Return the median cost, the lowest and the highest one, and the number of queries that failed."""
     if not loads:
         return ""
     costs = [load.cost for load in loads]
     failed = sum(min(load.failed(expected), load.failed("NXDOMAIN")) for load in loads)
-    mark = f", {failed / sum(load.sent for load in loads):.2%} failed" if failed else ""
+    mark = f", {failed:,} of {sum(load.sent for load in loads):,} failed" if failed else ""
     return f"{median(costs):.1f} ({min(costs):.1f}-{max(costs):.1f}{mark})"
 
 
