@@ -108,6 +108,8 @@ def _suffix(text: str) -> str:
 
 
 def _source(text: str) -> str:
+    if not SOURCE(text) and "@" in text:  # not quoted: it may hold a password
+        raise ValueError("invalid source: it must not contain a user name or password")
     if not SOURCE(text):
         raise ValueError(
             f"invalid source {text!r}: expected an https:// URL, dns:opendns, dns:cloudflare, gateway, "

@@ -61,6 +61,8 @@ HIDDEN = "hunter2-geheim"
         ({"endpoint": "https://me:geheim@dyndns.strato.com/nic/update"}, "HOST/PATH without credentials"),
         ({"username": '"a:b"'}, "contain a colon"),
         ({"sources": "{ipv4: [ftp://x]}"}, "invalid source"),
+        ({"sources": '{ipv4: ["https://me:geheim@ip.example"]}'}, "user name or password"),
+        ({"sources": '{ipv4: ["fritzbox:me:geheim@192.168.178.1"]}'}, "user name or password"),
         ({"sources": "{ipv4: [fritzbox]}", "quorum": 2}, "a quorum of 2 needs more"),
         ({"refreshDays": 24}, "expected 25 or more"),
         ({"ipaddress": "93.184.216.34"}, "did you mean 'ipAddress'"),
