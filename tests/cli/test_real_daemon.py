@@ -52,13 +52,14 @@ async def test_a_read_verb_prints_a_table_and_json(run, verb):
 async def test_names_that_were_learned_are_listed_explained_and_forgotten(run):
     assert "*.example.com.   " in (await run("names"))[1]
     assert "www.example.com.   " in (await run("cache list -e ci"))[1]
+    assert "www.example.com." in (await run("cache list -s lookup"))[1]
     assert "www.example.com" in (await run("why 93.184.216.34"))[1]
     assert await run("cache clean -f -p www.example.com") == (
         0,
         "forgotten: 1 pair of name and address\n",
         "",
     )
-    assert "lookup   www.example.com." not in (await run("cache list"))[1]
+    assert "www.example.com." not in (await run("cache list -s lookup"))[1]
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def assert_all_are_restricted(site):
     site.assert_restricted("docker/job", OF_JOB, OF_TV)
     assert site.fetch("docker/free", *SITES) == ["ok"] * 3, "a container without a label notices nothing"
     assert site.show("StatusText") == "enforcing"
-    assert "may drop" not in site.sh("dnsproxy check; dnsproxy status; dnsproxy doctor")
+    assert "another table" not in site.sh("dnsproxy check; dnsproxy status; dnsproxy doctor")
 
 
 def test_all_four_uses_work_in_one_daemon(site):
