@@ -1,6 +1,6 @@
-# The proxy beside one restricted service: docs/containers.md.
-# First name one real DNS server under "dns" in /etc/docker/daemon.json, restart Docker, and repeat
-# that server in containers.yaml. Then a label is all that a service needs.
+# The proxy and one restricted service. See docs/containers.md.
+# First set one real DNS server under "dns" in /etc/docker/daemon.json, restart Docker, and set
+# the same server in containers.yaml. Then a label is all that a service needs.
 name: dnsproxy
 
 services:
@@ -28,7 +28,7 @@ services:
     volumes:
       - ./containers.yaml:/etc/dnsproxy/dnsproxy.yaml:ro
       - state:/var/lib/dnsproxy
-      # This socket is root on the host, also with `ro`. The guide shows how to filter it.
+      # This socket gives root access to the host, even with `ro`. The guide shows how to filter it.
       - /run/docker.sock:/run/docker.sock:ro
 
 volumes:

@@ -2,5 +2,5 @@
 docker:
   # The same as "dns" in /etc/docker/daemon.json, such as [192.168.1.1].
   dns: []
-# The firewall brings the queries of containers here, so port 53 of the host stays free.
+# The firewall redirects the queries of containers here, so port 53 of the host stays free.
 listen: ["127.0.0.1:5300"]

@@ -6,13 +6,13 @@ upstream:
   mark: 0                      # a mark would need CAP_NET_ADMIN
 policy:
   directory: demo.d
-  # The zone has addresses reserved for documentation. Here they count as public.
+  # The zone has addresses reserved for documentation. Here they are treated as public.
   private: [192.0.2.0/24, 198.51.100.0/24, "2001:db8::/32"]
 sets:
   backend: auto                # real sets with CAP_NET_ADMIN, otherwise they are printed
   table: inet dnsproxy_demo
 state:
-  directory: null              # nothing is kept
+  directory: null              # no state is saved
 admin:
   socket: demo.sock            # for `dnsproxy status` and the other commands
 events:

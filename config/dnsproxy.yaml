@@ -1,11 +1,12 @@
-# Every setting of dnsproxy, with its default and the reason for it. An empty file means the same.
+# Every setting of dnsproxy, with its default and the reason for it. An empty file has the same effect.
 # docs/configuration.md explains the settings; `dnsproxy check --config FILE` finds errors.
 
 # Loopback only, so that no network is served by accident.
 listen: ["127.0.0.1:53", "[::1]:53"]
 
 upstream:
-  # Empty: the servers in resolv_conf. Over TLS: ["tls://9.9.9.9#dns.quad9.net"].
+  # If this is empty, the servers in resolv_conf are used. For DNS over TLS, write
+  # ["tls://9.9.9.9#dns.quad9.net"].
   servers: []
   # With this default, the proxy asks the same servers as the host did before.
   resolv_conf: /etc/resolv.conf
@@ -13,29 +14,34 @@ upstream:
   routes: {}
   # A zone file that answers instead of real servers, for tests and demonstrations.
   zone: null
-  # Seconds for one query. Most clients ask again after 5 s.
+  # The timeout of a query, in seconds. Most clients retry after 5 seconds.
   timeout: 4.0
   # Seconds until the next server is asked too. Four servers fit into the timeout.
   attempt: 1.0
-  # The firewall mark of the proxy's own queries, for rules of your own. 0: none.
+  # The firewall mark of the proxy's own queries, for your own rules. 0 sets no mark.
   mark: 53
-  # Whether a server is asked in random letter case, against forged answers: {192.0.2.53: false}. Without an entry, servers in
-  # private networks are not, since some of them look names up by case.
+  # Whether queries to a server use random letter case, which makes answers harder to forge:
+  # {192.0.2.53: false}. By default this is on, except for servers in private networks, because some
+  # of those are case-sensitive.
   random_case: {}
 
 dns:
-  # Whose queries to other servers the firewall brings to the proxy. selected: only of clients that a policy selects, which is
-  # the better choice for a new set-up. all: everybody's, as in earlier releases.
+  # Whose queries to other DNS servers are redirected to the proxy: those of `all` clients, or only
+  # those of clients that a policy has `selected`. For a new installation, prefer `selected`.
   intercept: all
-  # Servers that get the allowed queries which were sent to them. Queries to others go to `upstream`.
+  # Allowed queries that a client sends to one of these servers are forwarded to it. All other
+  # queries go to `upstream`.
   servers: []
-  # Whether every server does, as in Cilium. Off, because a client that chooses its server could open any address.
+  # Forward to any server that a DNS rule covers, as Cilium does. This is off, because a client that
+  # chooses its server could open any address.
   any_server: false
   # Zones whose answers keep loopback and private addresses, such as the block lists of a mail server.
   unfiltered: []
-  # Against DNS tunnels: a rule for every name allows only the names that the endpoint may connect to, or that a rule lists.
+  # Stop DNS tunnels: a rule for every name then allows only the names that the endpoint may connect
+  # to, or that a rule lists.
   strict: false
-  # Bytes an hour that the queries of a restricted endpoint may carry, such as 65536. null: no limit.
+  # How many bytes per hour the queries of a restricted endpoint may carry, such as 65536. null means
+  # no limit.
   budget: null
 
 policy:
@@ -43,65 +49,76 @@ policy:
   directory: policies.d
   # Read its subdirectories too.
   recursive: false
-  # A second directory, in which the dashboard saves rules and endpoints. null: it writes to `directory`, if it may.
+  # A second directory, in which the dashboard saves rules and endpoints. With null, it saves them
+  # in `directory`, if that is writable.
   saved: null
-  # Clients without a policy: default allows everything, always allows nothing.
-  # audit: no policy refuses anything, and the query log says what would have been refused.
+  # With `default`, clients without a policy are unrestricted, and with `always` they are blocked.
+  # With `audit`, no policy refuses anything, and the query log shows what would have been refused.
   enforcement: default
-  # All resolvers accept nxdomain at once. After refused, some wait, or ask another server.
+  # The answer for a denied name. All resolvers accept `nxdomain` immediately. After `refused`, some
+  # of them wait, or try another server.
   deny: nxdomain
-  # Seconds that a client may remember a denial. Short, so that a new rule works soon.
+  # How many seconds a client may cache a denial. This is short, so that a new rule works soon.
   deny_ttl: 5
-  # Private ranges that every rule may open. Empty: a public name must not open a way into your own network.
+  # Private ranges that every rule may open. This is empty, so that a public name cannot open a way
+  # into your own network.
   private: []
   # Whether all private addresses that stay closed are removed from answers. Those of this host always are.
   strip_private: false
-  # Ports with Cilium's serverNames: closed, or check, which opens them for these TLS names.
+  # Ports with Cilium's serverNames stay `closed`. With `check`, they are open for those TLS names.
   server_names: closed
 
 cache:
-  # Answers that are kept for all clients. 0: every query goes to a server.
+  # How many answers are cached, for all clients together. With 0, every query is forwarded.
   answers: 50000
-  # Seconds that an answer may serve after its TTL while no server answers. 0: such queries fail.
+  # How many seconds after its TTL an answer may be served while no server responds. With 0, such
+  # queries fail.
   stale: 86400
-  # Seconds that an address stays open at least, because programs use addresses for longer than their TTL.
+  # An address stays open for at least this many seconds, because programs use addresses for longer
+  # than their TTL.
   minimum_ttl: 3600
-  # A longer TTL is shortened to this, also in the answer: some servers send 68 years.
+  # A longer TTL is shortened to this, also in the answer. Some servers send a TTL of 68 years.
   maximum_ttl: 604800
-  # Large services have hundreds of addresses for one name. 0: the most that one answer can have.
+  # Large services have hundreds of addresses for one name. 0 means 4,096, the most in one answer.
   addresses_per_name: 1000
   # This limits the memory that one client can fill.
   names_per_endpoint: 100000
 
 zombies:
-  # Addresses of one client that stay open after they expire, because a connection uses them. 0: none.
+  # How many expired addresses of one client may stay open because a connection uses them. With 0,
+  # such connections can break.
   per_endpoint: 10000
   # Seconds that an address stays open after its last connection.
   grace: 0
 
 sets:
-  # nft: change the firewall, or do not start. show: only print the changes. auto: nft with CAP_NET_ADMIN, else show.
+  # `nft` changes the firewall, and does not start if it cannot. `show` only prints the changes.
+  # `auto` is `nft` if the daemon has CAP_NET_ADMIN, and `show` otherwise.
   backend: nft
   # The nftables table for the sets, as FAMILY NAME. inet is for IPv4 and IPv6.
   table: inet dnsproxy
-  # Seconds that an answer waits for the kernel at most. Usually a millisecond is enough; a thousand clients that
-  # ask at once need more, and stub resolvers wait 5 seconds.
+  # How many seconds an answer may wait for the kernel. A millisecond is usually enough, but not if a
+  # thousand clients ask at the same time. Stub resolvers wait 5 seconds.
   hold: 1.0
-  # After this time: servfail, since connections to the address would fail; or release the answer anyway.
+  # After that time, send `servfail`, because connections to the address would fail. `release` sends
+  # the answer anyway.
   on_timeout: servfail
 
 firewall:
-  # The interfaces of the clients, such as [br0] or ["veth*"]. Empty: you load firewall rules of your own.
+  # The interfaces of the clients, such as [br0] or ["veth*"]. If this is empty, you have to load
+  # your own firewall rules.
   inside: []
   # Whether the programs of this machine have to follow the policy of the endpoint `host`.
   host: false
-  # With host: the users of upstream servers on this machine, such as [unbound]. Their DNS passes, so that there is no loop.
+  # With `host`: the users that run upstream servers on this machine, such as [unbound]. Their queries
+  # are not redirected, so that there is no loop.
   resolver_users: []
-  # Whether clients connect nowhere until the daemon starts. Off: clients stay online if the daemon fails to start.
+  # Whether clients are blocked until the daemon starts. This is off, so that they stay online if the
+  # daemon fails to start.
   closed_at_boot: false
-  # Refused packets a second that each endpoint may report. Further ones are refused without an event.
+  # How many refused packets per second are logged for each endpoint. Further ones are still refused.
   log_rate: 5
-  # Whether the queries of clients come to the proxy without NAT. For a cluster with NetworkPolicies.
+  # Whether the queries of clients reach the proxy without NAT. Use this in a cluster with NetworkPolicies.
   transparent: false
 
 # With {}, the pods of this node are endpoints, and policies come from the API server: docs/kubernetes.md.
@@ -111,7 +128,8 @@ kubernetes: null
 docker: null
 
 limits:
-  # Queries in flight. One endpoint can take at most half of what the others leave free. Further ones get SERVFAIL.
+  # How many queries may be in flight. Further ones get SERVFAIL. One endpoint can use at most half of
+  # what the others leave.
   queries: 16384
   # TCP connections, in total and per client.
   tcp_connections: 1024
@@ -120,17 +138,18 @@ limits:
   tcp_idle: 30
 
 state:
-  # Learned names and addresses are kept here across restarts. null: nowhere.
+  # Learned names and addresses are kept here across restarts. With null, nothing is saved.
   directory: /var/lib/dnsproxy
   # When migrating from Cilium: the output of `cilium-dbg fqdn cache list -o json`, learned at the next start.
   preload: null
 
 warm_up:
-  # Seconds between queries for all names in your policies. null: off, because it reveals these names to the servers.
+  # Look up all names in your policies at this interval, in seconds. This is off, because it reveals
+  # those names to the upstream servers.
   interval: null
 
 dyndns:
-  # A program that gets each event of a DynDNS record as JSON, such as ["/usr/local/bin/tell-me"].
+  # A program that gets each event of a DynDNS record as JSON, such as ["/usr/local/bin/notify"].
   hook_command: []
   # A URL that gets the same JSON.
   hook_url: null
@@ -140,30 +159,34 @@ dyndns:
 admin:
   # The socket through which commands talk to the daemon. Root and the socket's group may use it.
   socket: /run/dnsproxy/admin.sock
-  # The loopback address of the dashboard, and of the same API. Its port opens with the first link of `dnsproxy ui`, and is
-  # another one after each start, unless you name one. null: no dashboard.
+  # The loopback address of the dashboard and the admin API. The port opens when you first run
+  # `dnsproxy ui`, and changes with each start unless you specify one. null disables the dashboard.
   listen: 127.0.0.1
-  # A file with a token of at least 16 characters, for programs that use this port. Name a port above: it is always open then.
+  # A file with a token of at least 16 characters, for programs that use this port. It needs a fixed
+  # port in `listen` above, which is then always open.
   token_file: null
-  # The lease files of DHCP servers, for the names of devices. null: the usual places of dnsmasq, ISC dhcpd and Kea.
+  # The lease files of DHCP servers, for the names of devices. null means the usual locations of
+  # dnsmasq, ISC dhcpd and Kea.
   leases: null
 
 metrics:
-  # A loopback port for Prometheus and health checks, such as 127.0.0.1:9253. Off: no port opens by accident.
+  # A loopback port for Prometheus and health checks, such as 127.0.0.1:9253. This is off, so that no
+  # port opens by accident.
   listen: null
-  # Off: `listen` takes loopback addresses only, because metrics need no token.
+  # Whether `listen` may be a non-loopback address. This is off, because metrics need no token.
   public: false
-  # Off: the number of metrics would grow with the number of clients.
+  # Whether there are metrics for each client. This is off, because their number grows with the clients.
   per_endpoint: false
 
 events:
-  # The query log, a file or "-". Off, because it reveals the queries of each client.
+  # The query log: a file, or "-" for standard output. This is off, because it reveals the queries of
+  # each client.
   file: null
-  # Lines per second. Lost lines are counted.
+  # The maximum number of lines per second. Dropped lines are counted.
   rate: 1000
 
 log:
   # debug, info, warning or error.
   level: info
-  # auto: text on a terminal, JSON elsewhere.
+  # text, json or auto, which is text on a terminal and JSON elsewhere.
   format: auto

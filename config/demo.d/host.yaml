@@ -10,6 +10,6 @@ spec:
   - rotate.demo.test:443         # edit demo.zone to see its address change
   - "*.pool.demo.test:80"
   - internal.demo.test:443       # answered, but the private 10.0.0.10 stays closed without `cidrs`
-  - big.demo.test:443            # too big for UDP, so the client asks again over TCP
-  resolve:                       # only resolved, nothing opens
+  - big.demo.test:443            # too big for UDP, so the client retries over TCP
+  resolve:                       # may be resolved, but opens no address
   - _http._tcp.demo.test

@@ -1,4 +1,4 @@
-# Every field, most of them ours: the original's CRD leaves them out.
+# Every field of a Domain. Most of them are additions that the original controller's CRD lacks.
 apiVersion: dyndns.contrib.strato.com/v1alpha1
 kind: Domain
 metadata:
@@ -23,8 +23,8 @@ spec:
   suffix: "::1:2:3:4/64"          # host bits to append to the detected prefix
   allowRanges: []                 # non-public ranges that may be published
   endpoint: https://dyndns.strato.com/nic/update
-  refreshDays: 30                 # send an unchanged record again; default never
-  afterAbuse: stop                # wait (an hour and longer) or stop (until `domains resume`)
+  refreshDays: 30                 # resend an unchanged record after this many days; off by default
+  afterAbuse: stop                # wait (an hour or longer) or stop (until `domains resume`)
 ---
 apiVersion: dyndns.contrib.strato.com/v1alpha1
 kind: Domain
@@ -32,6 +32,6 @@ metadata:
   name: fixed-example-de
 spec:
   fqdn: fixed.example.de
-  ipAddress: 93.184.216.34        # a fixed address: Manual mode, nothing is looked for
+  ipAddress: 93.184.216.34        # a fixed address (Manual mode), so nothing is detected
   password:
     env: STRATO_PASSWORD

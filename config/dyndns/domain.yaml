@@ -1,5 +1,5 @@
 # A host whose address record at STRATO follows the public IPv4 address of this machine.
-# The documents of the original controller, unchanged; copy them into policy.directory.
+# The documents have the format of the original controller. Copy them into policy.directory.
 # The Secret comes first, since kubectl applies documents in their order.
 apiVersion: v1
 kind: Secret
@@ -16,6 +16,6 @@ metadata:
 spec:
   fqdn: "www.example.de"
   enabled: true
-  interval: 5                     # minutes between two checks; 5 is the least
+  interval: 5                     # minutes between checks; at least 5
   password:
     name: strato-dyndns-password

@@ -57,7 +57,7 @@ rules:
   resources: [ciliumnetworkpolicies/status, ciliumclusterwidenetworkpolicies/status]
   verbs: [patch]
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-# An agent that ends looks whether its node will get another one.
+# When an agent exits, it checks whether its node will get a new one.
 - {apiGroups: [""], resources: [nodes], verbs: [get]}
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [dnsproxy-agent], verbs: [get]}
 ---
@@ -110,8 +110,9 @@ spec:
       app.kubernetes.io/name: dnsproxy
       app.kubernetes.io/instance: "dnsproxy"
       app.kubernetes.io/component: agent
-  # The new pod starts beside the old one, and takes its sockets over. So it declares no ports, which the
-  # scheduler would find taken, and its probes use no port, at which the other pod might answer.
+  # The new pod starts while the old one still runs, and takes over its sockets. It declares no
+  # ports, because the scheduler would find them in use. Its probes use no port either, because the
+  # old pod might answer there.
   updateStrategy:
     rollingUpdate: {maxSurge: 10%, maxUnavailable: 0}
   template:
@@ -125,7 +126,7 @@ spec:
     spec:
       serviceAccountName: dnsproxy-agent
       hostNetwork: true
-      # The node's own servers: the cluster's DNS may itself be a client.
+      # Use the node's DNS servers, because the cluster's DNS may itself be a client of the agent.
       dnsPolicy: Default
       enableServiceLinks: false
       priorityClassName: "system-node-critical"
@@ -150,7 +151,7 @@ spec:
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
-          # The folders of the node belong to root.
+          # The directories on the node belong to root.
           runAsUser: 0
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true

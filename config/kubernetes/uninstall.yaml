@@ -42,7 +42,8 @@ subjects:
 - {kind: ServiceAccount, name: dnsproxy-uninstall, namespace: "kube-system"}
 ---
 # Source: dnsproxy/templates/uninstall.yaml
-# Rules outlive their agent. A pod on each node removes them as soon as the Job below has ended the agents.
+# Firewall rules outlive their agent. A pod on each node removes them once the Job below has stopped
+# the agents.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -68,7 +69,7 @@ spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 2
       hostNetwork: true
-      # The node's own servers: the cluster's DNS may itself be a client.
+      # Use the node's DNS servers, because the cluster's DNS may itself be a client of the agent.
       dnsPolicy: Default
       enableServiceLinks: false
       priorityClassName: "system-node-critical"
@@ -89,7 +90,7 @@ spec:
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
-          # The folders of the node belong to root.
+          # The directories on the node belong to root.
           runAsUser: 0
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
@@ -121,7 +122,7 @@ spec:
       restartPolicy: Never
       serviceAccountName: dnsproxy-uninstall
       enableServiceLinks: false
-      # No policy and no dead agent may hold this pod back.
+      # Use the host network, so that neither a policy nor a failed agent can block this pod.
       hostNetwork: true
       nodeSelector: {"kubernetes.io/os":"linux"}
       tolerations:

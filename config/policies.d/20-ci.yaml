@@ -7,6 +7,6 @@ spec:
   allow:
   - github.com:443
   - "**.githubusercontent.com:443"                       # names at any depth
-  - {pattern: "*.files.example", ports: [443], set: files}  # also into the sets files4 and files6
+  - {pattern: "*.files.example", ports: [443], set: files}  # also fills the sets files4 and files6
   - {name: git.corp.example, ports: [22, 443/TCP], cidrs: [10.0.0.0/8]}   # private addresses need `cidrs`
   resolve: ["*.corp.example"]                            # clients may resolve these names, but not connect to them

@@ -1,4 +1,4 @@
-# A policy of Cilium, unchanged. The first rule allows queries, the second one connections.
+# An unchanged Cilium policy. The first rule allows queries, the second one connections.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata: {name: crawler}

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: dnsproxy
-description: Egress policies with DNS names for pods, beside any network plugin that uses netfilter
+description: Egress policies by DNS name for pods, with any network plugin that uses netfilter
 type: application
 version: 0.3.0
 appVersion: 0.3.0

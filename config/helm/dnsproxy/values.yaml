@@ -1,19 +1,19 @@
 # Build the image from the Dockerfile, and push it where the nodes can pull it.
 image:
   repository: localhost/dnsproxy
-  # Empty: the version of the chart.
+  # Defaults to the version of the chart.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# With true, nothing is refused. Events, `why` and `learn` tell what would be.
+# Audit mode: nothing is refused, and Events, `why` and `learn` show what would be.
 audit: false
 
-# With true, and with Helm's --skip-crds, the chart creates the missing CRDs of the enabled components,
-# upgrades its own, and leaves those of other programs alone.
+# Let the chart create the missing CRDs of the enabled components, and upgrade those that it has
+# installed. CRDs of other programs are not changed. Use this together with Helm's --skip-crds.
 manageCRDs: false
 
-# Objects for the Prometheus operator, whose CRDs the cluster must have.
+# Create a PodMonitor and alert rules. This needs the CRDs of the Prometheus operator.
 monitoring:
   podMonitor: false
   alerts: false
@@ -22,51 +22,55 @@ monitoring:
 
 agent:
   enabled: true
-  # With enabled: false, remove the agents and their rules. Only for `helm template`; Helm needs no help.
+  # Together with `enabled: false`, remove the agents and their firewall rules. You need this only
+  # with `helm template`, because `helm upgrade` and `helm uninstall` do it automatically.
   cleanup: false
-  # Settings of the daemon (docs/configuration.md), over those of the chart. For example, to let new pods
-  # pass while their node's agent is down: {kubernetes: {unknown: allow}}
+  # Settings of the daemon (docs/configuration.md), which override those of the chart. For example,
+  # {kubernetes: {unknown: allow}} leaves new pods unrestricted while their node's agent is down.
   settings: {}
-  # The version whose default settings apply (docs/helm.md). Empty: the version that was first installed.
-  # `helm template` cannot find that out and assumes 0.2.0, so set it there for a new installation.
+  # The version whose default settings apply (docs/helm.md). Defaults to the version that was first
+  # installed. `helm template` cannot detect that and assumes 0.2.0, so if you use it for a new
+  # installation, set the current version here.
   defaults: ""
-  # A port of the node, for Prometheus. It needs no token. 0: none.
+  # The port on each node that serves metrics, without authentication. Set 0 to disable it.
   metricsPort: 9353
-  # Folders of the node: the state that outlives a restart, and the container runtime's CNI cache.
+  # Directories on the node: for the agent's state, and the container runtime's CNI cache.
   stateDirectory: /var/lib/dnsproxy
   cniDirectory: /var/lib/cni
-  # After a boot, no pod starts before the agent is ready. This installs a CNI plugin into these folders.
+  # After a node boots, keep its pods from starting until the agent is ready. This installs a CNI
+  # plugin in the two directories below.
   closedAtBoot: false
   cniConfigDirectory: /etc/cni/net.d
   cniBinDirectory: /opt/cni/bin
-  # Give nodes a NoSchedule taint with this key while their agent is not ready.
+  # Give nodes a NoSchedule taint with the key below while their agent is not ready.
   taintNodes: false
   taintKey: dnsproxy/agent-not-ready
-  # Where SELinux is enforcing, the agent needs {type: spc_t} to use the node's folders.
+  # If SELinux is enforcing, the agent needs {type: spc_t} to access the node's directories.
   seLinuxOptions: {}
   priorityClassName: system-node-critical
   resources:
     requests: {cpu: 50m, memory: 128Mi}
   nodeSelector: {kubernetes.io/os: linux}
-  # A node without an agent restricts nothing.
+  # Tolerate every taint, because pods on a node without an agent are unrestricted.
   tolerations: [{operator: Exists}]
   podAnnotations: {}
 
 # DynDNS for Domain objects (docs/dyndns.md). It works without the agent.
 controller:
   enabled: false
-  # One works; the others stand by.
+  # Only one replica is active at a time. The others are on standby.
   replicas: 1
-  # The only namespace whose Domains and Secrets it may read. Empty: all.
+  # Limit the controller to the Domains and Secrets of one namespace. Defaults to all namespaces.
   namespace: ""
-  # The only Secrets that it may read. Empty: any, by its name.
+  # Limit the controller to these Secrets. By default, it may read any Secret, but not list them.
   secretNames: []
-  # The update service of Domains that name none, and others that they may name.
+  # The default update service, and other ones that a Domain may choose.
   endpoint: https://dyndns.strato.com/nic/update
   otherEndpoints: []
-  # The sources of the address; a Domain may choose among them. Empty: the built-in web and DNS services.
+  # Where to detect the public address. A Domain may choose among these sources. Defaults to the
+  # built-in web and DNS services.
   sources: {ipv4: [], ipv6: []}
-  # The sections log and dyndns of docs/configuration.md.
+  # Settings of the controller: the sections `log` and `dyndns` of docs/configuration.md.
   settings: {}
   env: []
   resources:

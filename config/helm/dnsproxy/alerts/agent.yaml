@@ -6,7 +6,7 @@ groups:
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: The dnsproxy agent on {{ $labels.node }} does not answer.
+      summary: The dnsproxy agent on {{ $labels.node }} is not responding.
       description: Pods with a policy have no DNS there, and new pods have no network. See the agent's log.
   - alert: DnsproxyAgentsMissing
     expr: absent(up{job="dnsproxy-agent"})
@@ -27,7 +27,7 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: Pods on {{ $labels.node }} are closed because their rules cannot be loaded.
+      summary: Pods on {{ $labels.node }} are blocked because their rules cannot be loaded.
       description: Run `kubectl get events -A --field-selector reason=RulesNotLoaded` to see which.
   - alert: DnsproxyQueriesLost
     expr: dnsproxy_interfaces_losing_queries{job="dnsproxy-agent"} > 0
@@ -41,5 +41,5 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: The dnsproxy agent on {{ $labels.node }} cannot write its state.
+      summary: The dnsproxy agent on {{ $labels.node }} cannot save its state.
       description: A restart would close the addresses that pods have looked up. Check the node's disk.

@@ -6,12 +6,12 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: No dnsproxy controller answers.
+      summary: No dnsproxy controller is responding.
       description: DynDNS records are not updated. See the log of the controller's pod.
   - alert: DnsproxyRecordOutOfDate
     expr: dnsproxy_dyndns_in_sync{job="dnsproxy-controller"} == 0
     for: 30m
     labels: {severity: warning}
     annotations:
-      summary: The DynDNS record {{ $labels.host }} does not have the right address.
+      summary: The DynDNS record {{ $labels.host }} is not up to date.
       description: Run `kubectl describe domain` for the reason.

@@ -40,7 +40,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
 {{/*
-Under `helm upgrade --reuse-values`, the values lack every key that the former chart did not have. So the
+Under `helm upgrade --reuse-values`, the values lack every key that the previous chart did not have. So the
 templates read keys that came after 0.2.0 with a default of their own.
 */}}
 {{- define "dnsproxy.taintKey" -}}
@@ -54,7 +54,7 @@ templates read keys that came after 0.2.0 with a default of their own.
 {{/* What the agent's pod and the one that removes its rules have in common. It ends within `volumes`. */}}
 {{- define "dnsproxy.nodePod" -}}
 hostNetwork: true
-# The node's own servers: the cluster's DNS may itself be a client.
+# Use the node's DNS servers, because the cluster's DNS may itself be a client of the agent.
 dnsPolicy: Default
 enableServiceLinks: false
 priorityClassName: {{ .Values.agent.priorityClassName | quote }}
@@ -78,7 +78,7 @@ volumes:
 {{ include "dnsproxy.image" (first .) }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
-  # The folders of the node belong to root.
+  # The directories on the node belong to root.
   runAsUser: 0
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -91,13 +91,13 @@ volumeMounts:
 {{- end }}
 
 {{/* A pod that only talks to the API server. It ends within its container.
-Takes (list $ "agent" "component"), where "agent" or "controller" tells beside which pods it runs. */}}
+Takes (list $ "agent" "component"), where "agent" or "controller" selects the nodes on which it runs. */}}
 {{- define "dnsproxy.clientPod" -}}
 {{- $root := first . -}}
 serviceAccountName: {{ $root.Release.Name }}-{{ last . }}
 enableServiceLinks: false
 {{- if eq (index . 1) "agent" }}
-# No policy and no dead agent may hold this pod back.
+# Use the host network, so that neither a policy nor a failed agent can block this pod.
 hostNetwork: true
 nodeSelector: {{ toJson $root.Values.agent.nodeSelector }}
 tolerations:

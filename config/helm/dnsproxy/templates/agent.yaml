@@ -25,7 +25,7 @@ rules:
   resources: [ciliumnetworkpolicies/status, ciliumclusterwidenetworkpolicies/status]
   verbs: [patch]
 - {apiGroups: [""], resources: [events], verbs: [create, patch]}
-# An agent that ends looks whether its node will get another one.
+# When an agent exits, it checks whether its node will get a new one.
 - {apiGroups: [""], resources: [nodes], verbs: [get]}
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ .Release.Name }}-agent], verbs: [get]}
 ---
@@ -57,8 +57,9 @@ spec:
   selector:
     matchLabels:
       {{- include "dnsproxy.labels" $agent | nindent 6 }}
-  # The new pod starts beside the old one, and takes its sockets over. So it declares no ports, which the
-  # scheduler would find taken, and its probes use no port, at which the other pod might answer.
+  # The new pod starts while the old one still runs, and takes over its sockets. It declares no
+  # ports, because the scheduler would find them in use. Its probes use no port either, because the
+  # old pod might answer there.
   updateStrategy:
     rollingUpdate: {maxSurge: 10%, maxUnavailable: 0}
   template:
@@ -114,7 +115,7 @@ spec:
           periodSeconds: 30
           timeoutSeconds: 10
       {{- if .Values.agent.closedAtBoot }}
-      # A container of its own, so that the process which reads pods' queries cannot write the node's programs.
+      # A separate container, so that the process that reads queries cannot change programs on the node.
       - name: gate
         args: [chart, gate, {{ quote $networks }}, {{ quote .Values.agent.stateDirectory }}]
         env: [{name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}]

@@ -20,7 +20,7 @@ metadata:
   labels:
     {{- include "dnsproxy.labels" $controller | nindent 4 }}
 rules:
-# patch: the state of a record is an annotation.
+# The controller needs `patch` to store the state of a record in an annotation.
 - {apiGroups: [dyndns.contrib.strato.com], resources: [domains], verbs: [get, list, watch, patch]}
 - {apiGroups: [dyndns.contrib.strato.com], resources: [domains/status], verbs: [patch]}
 - {apiGroups: [""], resources: [secrets], resourceNames: {{ toJson $values.secretNames }}, verbs: [get]}

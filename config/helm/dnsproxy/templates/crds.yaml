@@ -2,7 +2,7 @@
 With `manageCRDs`, this takes the place of Helm's own handling of crds/, which never upgrades a CRD, and in
 Helm 4 fails at one of another program. It needs a value because a template cannot see --skip-crds.
 
-Only the CRDs of enabled components count. None is part of the release, so Helm never deletes one.
+Only the CRDs of enabled components are managed. None is part of the release, so Helm never deletes one.
 
     missing             a hook creates it
     ours, and older     a Job upgrades it: Helm cannot change an object that it does not own

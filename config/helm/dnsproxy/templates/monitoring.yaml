@@ -25,7 +25,7 @@ spec:
   selector:
     matchLabels:
       {{- include "dnsproxy.labels" (list $ $component) | nindent 6 }}
-  # The agent's pod declares no port, so the address is put together here.
+  # The agent's pod declares no port, so the address is built here.
   podMetricsEndpoints:
   - relabelings:
     - {action: keep, sourceLabels: [__meta_kubernetes_pod_container_name], regex: {{ $component }}}

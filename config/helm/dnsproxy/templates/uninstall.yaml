@@ -19,7 +19,8 @@ Helm the kinds of the cluster.
 {{- if or $hook .Values.agent.cleanup }}
 {{- $cleanup := list . "cleanup" }}
 {{- $uninstall := list . "uninstall" }}
-# Rules outlive their agent. A pod on each node removes them as soon as the Job below has ended the agents.
+# Firewall rules outlive their agent. A pod on each node removes them once the Job below has stopped
+# the agents.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
