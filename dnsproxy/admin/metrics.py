@@ -55,12 +55,12 @@ QUERIES: Final = {  # key of `Exchange.counts` -> help
     "broken": "answers from upstream that cannot be read",
     "retries": "queries sent to another server",
     "timeouts": "queries that no server answered in time",
-    "failures": "queries that ended with an error on our side",
+    "failures": "queries that failed with an internal error",
     "held": "answers that waited for the kernel",
     "hits": "queries answered from the cache",
     "misses": "queries for which the cache has no answer, or only a stale one",
     "stale": "queries answered from the cache after the TTL, because no server answered",
-    "refreshes": "questions that the cache has asked a server before a client needs the answer",
+    "refreshes": "queries sent to refresh the cache before a client needs the answer",
     "over_budget": "queries refused because their endpoint has used up dns.budget",
     "over_budget_audited": "queries that dns.budget would have refused, but for audit mode",
     "unsupported": "queries that dns.strict or dns.budget refused for their class or their extra records",
@@ -137,7 +137,7 @@ def _queries(state: State) -> Iterator[Metric]:
     )
     yield _gauge(
         "upstream_usable",
-        "whether a server answers",
+        "whether a server responds",
         [({"server": str(each)}, int(not each.is_down)) for each in state.servers()],
     )
 
@@ -204,12 +204,12 @@ def _refused(state: State) -> Iterator[Metric]:
         totals[sender if sender in REASONS else "endpoint", verdict] += count
     yield _counter(
         "refused_packets_total",
-        "all packets that the firewall refused or took for forged, from the kernel's counters",
+        "all packets that the firewall refused or dropped as forged, from the kernel's counters",
         [({"reason": reason}, state.refused_packets.get(reason, 0)) for reason in ("refused", "forged")],
     )
     yield _counter(
         "refused_connections_total",
-        "refused packets that the firewall reported, at most firewall.log_rate a second of each rule",
+        "refused packets that the firewall reported, at most firewall.log_rate a second for each rule",
         [({"sender": sender, "verdict": verdict}, count) for (sender, verdict), count in totals.items()],
     )
 
@@ -221,7 +221,7 @@ def _checks(state: State) -> Iterator[Metric]:
         for check in ("tls", "http")
         for verdict in ("allowed", "denied", "audited")
     ]
-    yield _counter("check_names_total", "TLS hellos and HTTP requests that were judged", names)
+    yield _counter("check_names_total", "TLS hellos and HTTP requests that were checked", names)
     yield _counter(
         "check_packets_dropped_total",
         "packets of checked connections that the daemon dropped",
@@ -240,7 +240,11 @@ def _arrivals(state: State) -> Iterator[Metric]:
     yield _counter(
         "firewall_queries_total", "queries that the firewall saw on their way to the proxy", arrivals.sent
     )
-    yield _counter("firewall_queries_lost_total", "those of them that did not arrive", arrivals.lost)
+    yield _counter(
+        "firewall_queries_lost_total",
+        "queries that the firewall saw, but that did not reach the proxy",
+        arrivals.lost,
+    )
     interfaces = {loss.interface for loss in arrivals.losses}
     yield _gauge(
         "interfaces_losing_queries", "interfaces whose queries do not reach the proxy", len(interfaces)
@@ -256,7 +260,7 @@ def _passes(state: State) -> Iterator[Metric]:
     yield _gauge("conntrack_entries", "connections that the last scan found", tracker.entries)
     completed = passes.completed
     yield _gauge("conntrack_last_completed_pass", "serial number of the last completed scan", completed)
-    yield _gauge("conntrack_observing", "whether connections can be seen", int(passes.observing))
+    yield _gauge("conntrack_observing", "whether the connection table can be read", int(passes.observing))
     if completed:
         age = max(0.0, state.clock() - passes.started_at)
         yield _gauge("conntrack_pass_age_seconds", "time since the last completed scan began", age)
@@ -270,7 +274,7 @@ def _upkeep(state: State) -> Iterator[Metric]:
     at = ended_at + state.ahead()
     yield _gauge("reload_timestamp_seconds", "when the last reload ended, or the start", at)
     yield _gauge("policy_notes", "parts of documents that are not enforced", len(state.plan.policy.notes))
-    yield _gauge("ready", "whether /readyz says so", int(not ready(state).failing))
+    yield _gauge("ready", "whether the daemon is ready, as in /readyz", int(not ready(state).failing))
     yield _gauge("event_subscribers", "live readers of events", len(state.events))
     store = state.store()
     if store is not None:
@@ -334,25 +338,25 @@ def of_records(sync: Sync | None) -> Iterator[Metric]:
     if sync is None:
         return
     updates = [({"host": host, "code": code}, count) for (host, code), count in sync.updates.items()]
-    yield _counter("dyndns_updates", "requests to the provider, by its answer", updates)
+    yield _counter("dyndns_updates", "requests to the provider, by response code", updates)
     checks = [
         ({"family": family, "result": result}, count) for (family, result), count in sync.checks.items()
     ]
     yield _counter("dyndns_checks", "detections of the public address, by result", checks)
-    seconds = HistogramMetricFamily(PREFIX + "dyndns_request_seconds", "seconds of requests to the provider")
+    seconds = HistogramMetricFamily(PREFIX + "dyndns_request_seconds", "duration of requests to the provider")
     seconds.add_metric([], _buckets(sync.seconds), sync.seconds.sum)
     yield seconds
     records = [({"host": view.domain.hostname}, shown) for view, shown in sync.views()]
     failed = [(host, shown.consecutive_failures) for host, shown in records]
     yield _gauge("dyndns_consecutive_failures", "requests that failed in a row", failed)
     well = [(host, shown.last_result is True) for host, shown in records]
-    yield _gauge("dyndns_in_sync", "whether the record has the right addresses", well)
+    yield _gauge("dyndns_in_sync", "whether the record is up to date", well)
     tried = [(host, _seconds(shown.last_attempt)) for host, shown in records if shown.last_attempt]
     yield _gauge("dyndns_last_attempt_timestamp_seconds", "time of the last request", tried)
     done = [(host, _seconds(shown.last_success)) for host, shown in records if shown.last_success]
     yield _gauge("dyndns_last_success_timestamp_seconds", "time of the last accepted request", done)
     held = [(host | {"reason": shown.held_reason or ""}, bool(shown.held_reason)) for host, shown in records]
-    yield _gauge("dyndns_held", "whether nothing is sent, with the reason", held)
+    yield _gauge("dyndns_held", "whether updates are on hold, with the reason", held)
     accepted = [
         (host | {"address": text}, 1) for host, shown in records for text in (shown.ipv4, shown.ipv6) if text
     ]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from dnsproxy import __version__
 from dnsproxy.admin import domains
 from dnsproxy.admin.state import Row, State, Time
-from dnsproxy.explain.daemon import AUDITING, ONLY_SHOWN
+from dnsproxy.explain.daemon import AUDITING, NOT_VERIFIED, ONLY_SHOWN
 from dnsproxy.explain.daemon import SETS_ONLY as SETS_ONLY  # noqa: PLC0414
 from dnsproxy.explain.daemon import SOUND as SOUND  # noqa: PLC0414
 from dnsproxy.explain.daemon import sets_status as sets_status  # noqa: PLC0414
@@ -23,7 +23,7 @@ MEANINGS: Final = {
     AUDITING: "the firewall is in place, and policies in audit mode refuse nothing",
     SETS_ONLY: "your firewall rules decide",
     ONLY_SHOWN: "sets.backend only prints the sets, so nothing is restricted or opened",
-    "starting": "the sets have not been verified yet",
+    "starting": NOT_VERIFIED,
     "not enforcing": "see its log",
 }
 
@@ -210,8 +210,8 @@ def _meaning(manager: Mapping[str, Any], rules: int | None) -> str:
     if rules is None:  # the daemon keeps the rules, or cannot count those of others
         return meaning
     if not rules:
-        return f"{meaning}, and none names the sets: nothing is blocked but names"
-    return f"{meaning}; {rules} {'rule names' if rules == 1 else 'rules name'} the sets"
+        return f"{meaning}, and none uses the sets: only names are blocked"
+    return f"{meaning}; {rules} {'rule uses' if rules == 1 else 'rules use'} the sets"
 
 
 def _dead(state: State) -> str:
@@ -236,9 +236,7 @@ def ready(state: State) -> ReadyRow:
     ]
     reasons = {
         "listeners": "" if state.listening() else "not listening on any address yet",
-        "sets": ""
-        if manager["state"] in SOUND
-        else manager["problem"] or "the sets have not been verified yet",
+        "sets": "" if manager["state"] in SOUND else manager["problem"] or NOT_VERIFIED,
         "upstream": _dead(state),
         "queries": "; ".join(loss.problem for loss in outages),
     }

@@ -114,7 +114,7 @@ def clean(
             print("\nConnections to these addresses will be CUT.")
         else:
             print("\nThe addresses stay open while connections use them.")
-        click.confirm("\nForget it? (--force does not ask)", abort=True)
+        click.confirm("\nForget it? (--force skips this question)", abort=True)
     gone = admin.delete("/v1/lookups", **chosen)
     print(f"forgotten: {counted(gone['pairs'], 'pair', 'pairs')} of name and address")
 

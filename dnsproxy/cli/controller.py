@@ -50,8 +50,9 @@ def controller(
       dnsproxy controller
       dnsproxy controller --namespace home --ipv4-source fritzbox:192.168.178.1
 
-    A Domain can use only the sources and update services that these options name. Of the settings, only the
-    sections log, admin, metrics and dyndns apply.
+    A Domain can use only the sources and update services that these options name. The default sources are
+    the built-in web and DNS services. Of the settings, only the sections log, admin, metrics and dyndns
+    apply.
     """
     from dnsproxy.config import read
     from dnsproxy.daemon import controller as replica

@@ -129,7 +129,7 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="PATH",
     type=_EXISTING,
     multiple=True,
-    help="Keep a path in /run, such as /run/secrets.",
+    help="Share a path in /run, such as /run/secrets.",
 )
 @click.option("--no-tls-check", is_flag=True, help="Do not check the TLS name on port 443.")
 @click.option("--server-names", is_flag=True, help="Open the ports that have serverNames in a Cilium policy.")
@@ -162,7 +162,7 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="FILE",
     type=_OUTPUT,
     callback=_creatable,
-    help="Append each refusal at once, as a line of JSON.",
+    help="Append each refusal immediately, as a line of JSON.",
 )
 @click.option(
     "--fail-on-refusal", is_flag=True, help=f"Exit with {REFUSED} instead of 0 if anything was refused."

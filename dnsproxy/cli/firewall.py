@@ -74,8 +74,9 @@ def off(config: Path) -> None:
 @firewall.command()
 @options.config
 @click.option(
-    "--state", metavar="FOLDER", type=click.Path(readable=False, path_type=Path), default="/var/lib/dnsproxy",
-    show_default=True, help="The daemon's state.directory, in case the settings have an error.",
+    "--state", metavar="DIRECTORY", type=click.Path(readable=False, path_type=Path),
+    default="/var/lib/dnsproxy", show_default=True,
+    help="The daemon's state.directory, in case the settings have an error.",
 )  # fmt: skip
 def close(config: Path, state: Path) -> None:
     """Block all clients until the daemon starts.
@@ -110,4 +111,4 @@ def _close(settings: Config) -> None:
     from dnsproxy.daemon import firewall as plane
 
     plane.close(settings)
-    print(f"closed for {', '.join(boot.closed(settings)) or 'nobody'} until the daemon starts")
+    print(f"closed for {', '.join(boot.closed(settings)) or 'no clients'} until the daemon starts")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 ROOT = Path("/")
 
 _root = click.option(
-    "--root", metavar="FOLDER", type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
+    "--root", metavar="DIRECTORY", type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
     default=ROOT, help="Write the files under this directory instead of /.",
 )  # fmt: skip
 _upstream = click.option(
@@ -186,7 +186,7 @@ def _describe_proxy(setup: Setup) -> list[str]:
     servers = ", ".join(str(server).removesuffix(":53") for server in settings.upstream.servers)
     return [
         f"the proxy listens on {', '.join(map(str, settings.listen))}",
-        f"it asks {servers or 'the DNS servers of this machine'}",
+        f"it forwards to {servers or 'the DNS servers of this machine'}",
     ]
 
 

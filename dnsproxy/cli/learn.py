@@ -82,7 +82,7 @@ def learn(
     if apply and learned.document:
         homes.write(learned.path, learned.document)
         admin.post("/v1/reload")
-        print(f"# {learned.path} is in force.")
+        print(f"# {learned.path} is in effect.")
 
 
 def _endpoint(admin: Admin, settings: Config, key: str) -> Endpoint:

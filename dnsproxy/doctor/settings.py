@@ -52,7 +52,7 @@ def _why_unchecked(path: Path) -> str | None:
     except FileNotFoundError:
         if path == StateSection.model_fields["directory"].default:
             return None  # root or systemd creates it when the daemon first starts
-        return f"{path} does not exist, and user {os.geteuid()} cannot create it; the daemon's user must"
+        return f"{path} does not exist, and user {os.geteuid()} cannot create it; the daemon will need to"
     except PermissionError:
         return f"{path} is in a directory of another user; only root, or the user of the daemon, can check it"
     except OSError as error:

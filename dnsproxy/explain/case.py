@@ -15,7 +15,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import detours, judge, query_limits, server_names
 from dnsproxy.explain.asking import ask_as
 from dnsproxy.explain.causes import Finding, MissingRule, Target, explain, new_policy, on_port, opening_rules
-from dnsproxy.explain.daemon import SETS_ONLY, SOUND, sets_status
+from dnsproxy.explain.daemon import NOT_VERIFIED, SETS_ONLY, SOUND, sets_status
 from dnsproxy.explain.facts import (
     DnsFacts,
     Facts,
@@ -555,9 +555,9 @@ async def _enforcement(state: Daemon, endpoint: Endpoint) -> tuple[str, str]:
             free = ""
         with suppress(DnsproxyError, OSError):
             if not await state.sets.count_rules():
-                free = "no firewall rule names the sets, so only names are blocked"
+                free = "no firewall rule uses the sets, so only names are blocked"
     elif found["state"] not in SOUND:
-        return found["problem"] or "the sets have not been verified yet", free
+        return found["problem"] or NOT_VERIFIED, free
     elif not plan.governs(endpoint):
         free = "the firewall does not restrict it"
     return "", free

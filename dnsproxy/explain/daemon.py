@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 SETS_ONLY: Final = "sets only"  # other programs have the rules
 ONLY_SHOWN: Final = "shown, not enforced"  # the sets are printed, and the kernel has none
 AUDITING: Final = "auditing"  # the firewall was read back, and lets endpoints in audit mode pass
+NOT_VERIFIED: Final = "the sets have not been verified yet"
 SOUND: Final = ("enforcing", AUDITING, SETS_ONLY, ONLY_SHOWN)
 
 

@@ -42,7 +42,7 @@ def near_rule(policy: Policy, endpoint: Endpoint, name: bytes) -> str:
                 rule = grant.rule
                 if rule.text.startswith("*."):
                     return (
-                        f"the star of {rule.text} ({rule.file}:{rule.line}) stands for one label, "
+                        f"the star in {rule.text} ({rule.file}:{rule.line}) matches only one label; "
                         f"*{rule.text} would match any depth"
                     )
         parent = parent[parent[0] + 1 :]

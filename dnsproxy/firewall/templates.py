@@ -36,20 +36,19 @@ _ESTABLISHED = "ct state established,related accept"
 _FAMILIES = {4: "ip", 6: "ip6"}
 
 _FORWARD = """\
-Egress by name on a routed host: where an endpoint may connect to is what it was allowed to ask for.
+Egress by name on a router: an endpoint may connect only to the addresses of its allowed names.
 
-Governs what is forwarded from the endpoints' addresses; everybody else's traffic passes untouched, and so
-does what comes in from outside. DNS to this host itself is input and not affected; DNS to anybody else,
-and DNS over TLS (853), is refused like everything that nobody learned. An accept here is not the last word:
-chains of other tables still see the packet.
+These rules filter what is forwarded from the endpoints' addresses. They do not affect other clients, inbound
+connections, or DNS to this host. DNS to other servers, and DNS over TLS (853), are refused like any other
+address that is not in a set. Chains of other tables can still drop a packet that is accepted here.
 
-Established connections pass first: an address that leaves a set closes nothing that is open."""
+Established connections are accepted first, so they continue when their address leaves a set."""
 
 _OUTPUT = """\
-Egress by name for this host itself: where its programs may connect to is what they were allowed to ask for.
+Egress by name for this host: its programs may connect only to the addresses of their allowed names.
 
-Connections to this host are not affected, nor are the replies on them: an SSH session stays. Rules for what
-the host needs without a name (DHCP, NTP, a mirror by address) have their place below."""
+Connections to this host are not affected, nor are their replies, so an SSH session continues. Add rules
+below for what the host needs without a name, such as DHCP, NTP or a mirror by address."""
 
 _REDIRECT = """\
 All DNS of the endpoints and of this host comes to the proxy, whichever server it was sent to.
@@ -61,11 +60,11 @@ filter has to let that port in."""
 
 _ONCE_MORE = """\
 Made by `dnsproxy template {name}`. Load it with `nft -f FILE` (at boot: include it in /etc/nftables.conf),
-before or after the daemon starts, and make and load it again when Endpoint documents change or a policy
+before or after the daemon starts. Generate and load it again when Endpoint documents change or a policy
 selects other endpoints. Loading replaces these chains and keeps the sets as they are."""
 
 _HOST_NEEDS = """\
-# Here is the place for what the host needs without a name:
+# Add rules here for what the host needs without a name:
 #   udp sport 68 udp dport 67 accept             DHCP
 #   udp sport 546 udp dport 547 accept           DHCP for IPv6
 #   ip daddr 192.0.2.123 udp dport 123 accept    NTP from a server given by address

@@ -324,7 +324,7 @@ def _add_unit(
         combined.replaced.add(path)
     elif installation.has(path) and present != text:
         combined.notes.append(
-            f"/{path} differs from the default and was not changed; use --root FOLDER to write a copy to "
+            f"/{path} differs from the default and was not changed; use --root DIRECTORY to write a copy to "
             "compare"
         )
         return

@@ -33,7 +33,7 @@ def write_new(
             if path not in missing and path not in private and decode(path.read_bytes(), "replace") != text:
                 if path not in replaced:
                     raise DnsproxyError(
-                        f"{path} already exists, so nothing was written; use --root FOLDER to write a "
+                        f"{path} already exists, so nothing was written; use --root DIRECTORY to write a "
                         "copy to compare"
                     )
                 changed.append(path)
@@ -52,7 +52,9 @@ def write_new(
                 undo.callback(_replace, path, former)
             undo.pop_all()
     except PermissionError as error:
-        raise RightsError(f"{error.filename}: permission denied; run as root, or use --root FOLDER") from None
+        raise RightsError(
+            f"{error.filename}: permission denied; run as root, or use --root DIRECTORY"
+        ) from None
     except OSError as error:
         raise DnsproxyError(f"{error.filename or path}: {error.strerror}; nothing was written") from None
     finally:

@@ -244,7 +244,7 @@ class Rulebook:
         self._section, self._loaded = section, loaded
         self._contributions[files.NAME] = files.contribution(loaded)
         self._hand_over(loaded.policy)
-        log.info("policy in force", **self.summary())
+        log.info("policy applied", **self.summary())
         self.note()
 
     def beside_others(self, loaded: Loaded) -> Loaded:

@@ -330,7 +330,7 @@ async def test_a_reload_tells_what_is_not_in_force(tmp_path):
     async with asking(world, tmp_path) as call:
         async with call.session.post("http://d/v1/reload") as answer:
             assert answer.headers["Dnsproxy-Warning"] == (
-                "a policy file is left out, and restricts nobody; the rules of default/ci cannot be loaded"
+                "a policy file is left out, so it does not apply; the rules of default/ci cannot be loaded"
             )
         manager.problem, manager.in_force = "no memory", refused
         status, body = await call("POST", "/v1/reload")

@@ -86,8 +86,8 @@ def test_what_is_only_shown_and_fails_is_not_called_shown(world):
     ("enforces", "problem", "rules", "meaning"),
     [
         (True, None, None, "your firewall rules decide"),
-        (True, None, 0, "your firewall rules decide, and none names the sets: nothing is blocked but names"),
-        (True, None, 1, "your firewall rules decide; 1 rule names the sets"),
+        (True, None, 0, "your firewall rules decide, and none uses the sets: only names are blocked"),
+        (True, None, 1, "your firewall rules decide; 1 rule uses the sets"),
         (True, "no right", None, "no right"),
         (False, None, None, MEANINGS["shown, not enforced"]),
     ],

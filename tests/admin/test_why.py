@@ -241,7 +241,7 @@ async def test_without_a_rule_that_names_the_sets_only_names_are_blocked(world, 
     monkeypatch.setattr(world.sets, "count_rules", count_rules)
     for target in (ADDRESS, f"{ADDRESS}:8443"):
         found = await why(world.state, target, CI)
-        reason = "no firewall rule names the sets, so only names are blocked"
+        reason = "no firewall rule uses the sets, so only names are blocked"
         assert (found.answer, found.fine) == (f"nothing here blocks {ADDRESS} for default/ci: {reason}", True)
     assert not (await why(world.state, "denied.test", CI)).fine
 

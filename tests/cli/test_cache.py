@@ -61,7 +61,7 @@ def test_clean_shows_what_will_go_and_asks(dnsproxy, daemon, monkeypatch, answer
     daemon.says("DELETE /v1/lookups?matchpattern=%2A.test", {"pairs": 2})
     found, out, err = dnsproxy("cache", "clean", "-p", "*.test")
     assert (found, err.strip()) == (code, "dnsproxy: this command was cancelled" if code else "")
-    assert "Forget it? (--force does not ask)" in out
+    assert "Forget it? (--force skips this question)" in out
     assert "default/ci   lookup   a.test." in out
     assert ("forgotten: 2 pairs of name and address" in out) == (code == 0)
     assert len(daemon.asked) == (2 if code == 0 else 1)

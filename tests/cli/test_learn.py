@@ -76,7 +76,7 @@ def test_apply_writes_the_printed_policy_and_reloads_and_a_second_call_has_nothi
     path = folder / "policies.d" / "learned_build_ci-runner.yaml"
     assert (code, err) == (0, "")
     assert path.read_text() in out
-    assert out.endswith(f"# {path} is in force.\n")
+    assert out.endswith(f"# {path} is in effect.\n")
     assert daemon.asked[-1] == "POST /v1/reload"
     before = path.read_text()
     code, out, _ = learn("--apply")

@@ -134,7 +134,7 @@ def test_it_serves_over_both_transports_and_shows_its_sets(daemon):
 def test_a_changed_policy_is_in_force_without_a_word(daemon):
     assert daemon.ask("new.demo.test").rcode() == dns.rcode.NXDOMAIN
     daemon.policy.write_text(POLICY.replace("www.demo.test:443", "new.demo.test:443"))
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
     assert daemon.ask("www.demo.test").rcode() == dns.rcode.NXDOMAIN
 
@@ -142,7 +142,7 @@ def test_a_changed_policy_is_in_force_without_a_word(daemon):
 def test_a_cut_file_does_not_free_an_added_endpoint(daemon):
     second = POLICY.split("---")[1].replace("me}", "ci}")
     daemon.policy.write_text(f"{POLICY}---{second}")
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     added = run("endpoints", "add", "ci", "127.0.0.9", "--label", "app=ci", "-c", daemon.config)
     assert added.returncode == 0, added.stderr
     daemon.policy.write_text(POLICY)
@@ -164,7 +164,7 @@ def test_a_folder_swapped_by_symlinks_as_kubelet_does_it(tmp_path):
             if number == 1:
                 daemon.policy.unlink()
                 daemon.policy.symlink_to("..data/policy.yaml")
-                daemon.said("policy in force")
+                daemon.said("policy applied")
         wait_for(lambda: daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR, "the new version")
         assert daemon.ask("www.demo.test").rcode() == dns.rcode.NXDOMAIN
 
@@ -258,7 +258,7 @@ def test_a_file_that_lacks_an_address_of_a_restricted_client_does_not_free_it(da
     file, spec = daemon.policy.with_name("box.yaml"), "spec:\n  addresses:\n  - 192.0.2.1\n  - 192.0.2.2"
     whole = FREE_AND_RESTRICTED.replace("spec: {ADDRESS}", spec)
     file.write_text(whole)
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     file.write_text(whole.rstrip().rpartition("\n")[0])
     assert "box.yaml: no longer restricts default/box" in daemon.said("reload failed")["faults"]
 
@@ -267,16 +267,16 @@ def test_a_file_that_lacks_an_address_of_a_restricted_client_does_not_free_it(da
 def test_a_file_that_lacks_the_endpoint_of_a_restricted_client_does_not_free_it(daemon, address):
     file = daemon.policy.with_name("box.yaml")
     file.write_text(FREE_AND_RESTRICTED.replace("ADDRESS", address))
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     file.write_text(FREE_AND_RESTRICTED.rpartition("---")[0])
     assert "box.yaml: no longer restricts default/box" in daemon.said("reload failed")["faults"]
 
 
 def test_a_policy_that_goes_with_its_file_is_gone(daemon):
     daemon.policy.with_name("box.yaml").write_text(ANOTHER)
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     daemon.policy.unlink()
-    daemon.said("policy in force", 2)
+    daemon.said("policy applied", 2)
     assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
 
 
@@ -323,7 +323,7 @@ def test_a_reload_is_all_or_nothing_over_settings_policies_and_upstreams(daemon)
     assert len(daemon.said("statistics")["faults"]) == 1
     daemon.write(policy=changed)
     daemon.tell(signal.SIGHUP)
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     assert daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR
     daemon.tell(signal.SIGUSR1)
     assert daemon.said("statistics", 2)["faults"] == []
@@ -335,7 +335,7 @@ def test_a_folder_named_by_a_reload_is_followed(daemon):
     (other / "policy.yaml").write_text(POLICY)
     daemon.write(policy={"directory": "others", "private": ["192.0.2.0/24"]})
     daemon.tell(signal.SIGHUP)
-    daemon.said("policy in force")
+    daemon.said("policy applied")
     (other / "policy.yaml").write_text(POLICY.replace("www.demo.test:443", "new.demo.test:443"))
     wait_for(lambda: daemon.ask("new.demo.test").rcode() == dns.rcode.NOERROR, "the new folder's change")
 

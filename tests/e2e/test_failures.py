@@ -151,7 +151,7 @@ def test_what_the_user_put_into_a_set_stays(place):
     place.start()
     ask(place, "n1.open.test")
     (place.policies / "policy.yaml").write_text(NAMED_SET.replace("*.open.test", "*.closed.test"))
-    place.await_log("policy in force")
+    place.await_log("policy applied")
 
     def listed():
         return place.router.run("nft", "list", "set", "inet", "fw4", "small").stdout
