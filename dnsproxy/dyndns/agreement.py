@@ -125,6 +125,12 @@ def is_witness(source: str) -> bool:
     return source.startswith(("gateway", "fritzbox", "igd", "interface:"))
 
 
+def _shown(source: str) -> str:
+    """Return the name of a source for people. The query of a URL is left out, since it may hold a token."""
+    has_query = source.startswith(("http:", "https:")) and "?" in source
+    return source.partition("?")[0] + "?..." if has_query else source
+
+
 # --- many answers
 
 
@@ -186,7 +192,8 @@ class Poll:
         if agreed is not None and agreed != self._wanted.known and self.cgnat:
             return Unavailable(Why.DISAGREE, self._elsewhere(agreed))
         if agreed is not None:
-            return Known(agreed, tuple(sorted(self._votes()[agreed], key=self._sources.index)))
+            agreeing = sorted(self._votes()[agreed], key=self._sources.index)
+            return Known(agreed, tuple(map(_shown, agreeing)))
         return None if self._asked or self._waiting else self._unavailable()
 
     @property
@@ -267,7 +274,10 @@ class Poll:
         )
 
     def _no_quorum(self) -> str:
-        said = (f"{', '.join(sources)}: {to_text(address)}" for address, sources in self._votes().items())
+        said = (
+            f"{', '.join(map(_shown, sources))}: {to_text(address)}"
+            for address, sources in self._votes().items()
+        )
         rest = [*said, *self._rejections(), *self._failures()]
         return (
             f"{self._quorum} sources must agree on a change of the {FAMILIES[self._length]} address: "
@@ -275,10 +285,12 @@ class Poll:
         )
 
     def _rejections(self) -> list[str]:
-        return [f"{source}: {to_text(each)}, {_why_not(each)}" for source, each in self._rejected.items()]
+        return [
+            f"{_shown(source)}: {to_text(each)}, {_why_not(each)}" for source, each in self._rejected.items()
+        ]
 
     def _failures(self) -> list[str]:
-        return [f"{source}: {reason}" for source, reason in self._faults.items()]
+        return [f"{_shown(source)}: {reason}" for source, reason in self._faults.items()]
 
     def _listed(self, parts: Iterable[str]) -> str:
         return "; ".join(parts) or "no sources are available"
@@ -309,7 +321,9 @@ class Standing:
         """Learn from a finished poll. A source that was right is not behind any more."""
         outcome = poll.outcome
         right = outcome.sources if isinstance(outcome, Known) else ()
-        kept = {source: time for source, time in self._until.items() if time > now and source not in right}
+        kept = {
+            source: time for source, time in self._until.items() if time > now and _shown(source) not in right
+        }
         self._until = kept | dict.fromkeys(poll.behind, now + BEHIND)
 
 

@@ -356,3 +356,13 @@ def test_nobody_is_lost_and_what_is_over_is_forgotten(rounds, order):
 def test_a_family_that_is_not_managed_is_something_else_than_one_without_an_address():
     assert found(None) == NotManaged()
     assert isinstance(found(Poll(4, Wanted(), [], 2)), Unavailable)
+
+
+@pytest.mark.parametrize("answer", [A, B, PRIVATE, Fault("returned HTTP 500")])
+def test_no_outcome_shows_the_query_of_a_url_because_it_may_be_a_token(answer):
+    first, second = "https://ip.example/ip?token=secret1", "https://ip.example/ip?token=secret2"
+    asked, rounds = poll({first: A, second: answer})
+    assert rounds == [(first, second)]
+    assert isinstance(asked.outcome, Known) is (answer == A)
+    assert "https://ip.example/ip?..." in repr(asked.outcome)
+    assert "secret" not in repr(asked.outcome)
