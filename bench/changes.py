@@ -199,9 +199,9 @@ def main() -> None:
     print()
     for entries in ENTRIES:
         try:
-            print(f"- With {entries:,} entries `ADDRESS:PORT`, a packet takes {packet_cost(entries):.1f} us.")
+            print(f"- With {entries:,} entries `ADDRESS:PORT`, a packet takes {packet_cost(entries):.1f} µs.")
         except (DnsproxyError, OSError) as error:
-            raise SystemExit(f"{entries:,} entries ADDRESS:PORT are not in force: {error}") from None
+            raise SystemExit(f"{entries:,} entries ADDRESS:PORT were not applied: {error}") from None
 
 
 if __name__ == "__main__":

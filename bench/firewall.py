@@ -85,7 +85,7 @@ def main() -> None:
         raise SystemExit("needs root, for a network namespace of its own")
     for words in ("link set lo up", "link add br0 type bridge", "link set br0 up"):
         subprocess.run(["ip", *words.split()], check=True)
-    print("| endpoints | computed, ms | all in force, ms | read back, ms |")
+    print("| endpoints | computed, ms | all applied, ms | read back, ms |")
     print("|---|---|---|---|")
     for count in map(int, sys.argv[1:]) if sys.argv[1:] else SIZES:
         row = asyncio.run(in_process(count))

@@ -97,7 +97,7 @@ def main() -> None:
                 costs[case].append((daemon.cpu() - before) / int(answered[1]) * 1e6)
         medians = list(map(statistics.median, costs.values()))
         for case, median in zip(CASES, medians, strict=True):
-            print(f"{case:32} {median:5.1f} us  {median / medians[0]:.2f}")
+            print(f"{case:32} {median:5.1f} µs  {median / medians[0]:.2f}")
 
 
 if __name__ == "__main__":

@@ -199,11 +199,11 @@ def _real_traffic(results: Results) -> list[str]:
             ours, theirs = (_spread(loads.get(label), expected) for label in labels)
             ratio = _ratio(results, scenario, *labels, limit=0)
             rows.append([title, ours, peer, theirs, f"{ratio.value:.2f}" if ratio else ""])
-    return page.table(["cached names, CPU us per query", "dnsproxy", "beside", "its cost", "ratio"], rows)
+    return page.table(["cached names, CPU µs per query", "dnsproxy", "beside", "its cost", "ratio"], rows)
 
 
 def _known(results: Results) -> list[str]:
-    costs = ["known names, CPU us per query", "1,000 names", "20,000 names", "over TCP"]
+    costs = ["known names, CPU µs per query", "1,000 names", "20,000 names", "over TCP"]
     head = [*costs, "p50 ms added", "p99 ms added", "MB idle", "MB at 20,000 names"]
     rows = []
     for one in FORWARDERS:
@@ -219,7 +219,7 @@ def _known(results: Results) -> list[str]:
 
 
 def _with_sets(results: Results) -> list[str]:
-    head = ["new addresses in nftables sets, CPU us per query", "first-seen names", "rotating addresses",
+    head = ["new addresses in nftables sets, CPU µs per query", "first-seen names", "rotating addresses",
             "an answer leaves after"]  # fmt: skip
     rows = [
         [one.title, *(_spread(results.loads.get(scenario, {}).get(one.name)) for scenario in "bc"), one.sets]
@@ -256,8 +256,8 @@ def _ours(results: Results) -> list[str]:
         line = (
             f"A restart leaves {gap:.2f} s without answers, and takes {cpu:.2f} s of CPU until the first one."
         )
-        return [*page.table(["dnsproxy", "", "CPU us per query", "to the first"], rows), line, ""]
-    return page.table(["dnsproxy", "", "CPU us per query", "to the first"], rows)
+        return [*page.table(["dnsproxy", "", "CPU µs per query", "to the first"], rows), line, ""]
+    return page.table(["dnsproxy", "", "CPU µs per query", "to the first"], rows)
 
 
 def _in_flight(results: Results) -> list[str]:

@@ -40,9 +40,9 @@ def main() -> int:
         return 1
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # where nft, nsd and most others are
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # so that everything is removed
-    whole = options.scenario == _ALL and not options.only
-    chosen = options.parts or (_PARTS if whole and not options.quick else ["queries"])
-    document = options.write if whole else None
+    whole = options.scenario == _ALL and not (options.only or options.quick or options.parts)
+    chosen = options.parts or (_PARTS if whole else ["queries"])
+    document = options.write if whole else None  # it has the figures of one run
     try:
         code = _measure_queries(options, document) if "queries" in chosen else 0
         failed = parts.measure((name for name in chosen if name != "queries"), document)

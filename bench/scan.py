@@ -89,7 +89,7 @@ def main() -> None:
         events = (lab.directory / "events.jsonl").read_text().count('"type":"connection"')
         quiet, busy = (statistics.median(found[scanning]) for scanning in (False, True))
         print(
-            f"A query takes {quiet:.1f} us, and {busy:.1f} us during a scan. The scans made {events} events."
+            f"A query takes {quiet:.1f} µs, and {busy:.1f} µs during a scan. The scans made {events} events."
         )
 
 

@@ -141,7 +141,7 @@ def note(bench: Bench, scenario: str, entry: Entry, load: Load) -> None:
     bench.results.loads.setdefault(scenario, {}).setdefault(entry.label, []).append(load)
     failed = load.failed(entry.expected)
     faults = f", {failed} of {load.sent} not answered as expected: {load.codes}" if failed else ""
-    bench.say(f"{scenario:9} {entry.label:24} {load.cost:7.1f} us {load.rate:9,.0f}/s{faults}")
+    bench.say(f"{scenario:9} {entry.label:24} {load.cost:7.1f} µs {load.rate:9,.0f}/s{faults}")
 
 
 def known(bench: Bench) -> None:
@@ -172,7 +172,7 @@ def on_a_node(bench: Bench) -> None:
         for program in programs * bench.rounds:
             load = nodes[program].ask(bench.seconds)
             bench.results.loads.setdefault("n", {}).setdefault(f"{program}, cached", []).append(load)
-            bench.say(f"n         {program:24} {load.cost:7.1f} us {load.rate:9,.0f}/s")
+            bench.say(f"n         {program:24} {load.cost:7.1f} µs {load.rate:9,.0f}/s")
 
 
 def fresh(bench: Bench) -> None:

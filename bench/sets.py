@@ -121,7 +121,7 @@ def encoding() -> None:
     for _ in range(50):
         dict(messages.read_elements(body))
     read = time.perf_counter() - begin
-    notes.append(f"encoding {made / 50 * 1e3:.1f} us an element, reading {read / 50 * 1e3:.1f} us")
+    notes.append(f"encoding {made / 50 * 1e3:.1f} µs an element, reading {read / 50 * 1e3:.1f} µs")
 
 
 notes: list[str] = []
@@ -131,7 +131,7 @@ def main() -> None:
     """Run everything, print a table and some sentences."""
     if ctypes.CDLL(None).unshare(0x40000000):
         raise SystemExit("needs root: a network namespace of its own")
-    print("| way | elements a transaction | us p50 | us p99 | elements/s |\n|---|---|---|---|---|")
+    print("| way | elements a transaction | µs p50 | µs p99 | elements/s |\n|---|---|---|---|---|")
     for name, factory in LOOPS.items():
         with asyncio.Runner(loop_factory=factory) as runner:
             runner.run(ours(name))

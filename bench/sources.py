@@ -33,7 +33,7 @@ async def _main() -> None:
     async with app.running(config.read(SETTINGS, "settings"), [source]) as proxy:
         started, cpu = time.monotonic(), time.process_time()
         await proxy.rules.publish(source.name, Contribution(endpoints, policies))
-        print(f"in force after {time.monotonic() - started:.2f} s, {time.process_time() - cpu:.2f} s of CPU")
+        print(f"applied after {time.monotonic() - started:.2f} s, {time.process_time() - cpu:.2f} s of CPU")
 
 
 if __name__ == "__main__":

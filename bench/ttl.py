@@ -40,4 +40,4 @@ def query_cost(ttl: int) -> float:
 
 if __name__ == "__main__":
     for seconds in TTLS:
-        print(f"- A cached query with a TTL of {seconds:,} s takes {query_cost(seconds):.1f} us.", flush=True)
+        print(f"- A cached query with a TTL of {seconds:,} s takes {query_cost(seconds):.1f} µs.", flush=True)
