@@ -85,13 +85,23 @@ def _without_stray_space(entry: object) -> object:
     return entry
 
 
-class Resolve(CamelModel):
+class _Entry(CamelModel):
+    """What the entries of `resolve`, `allow` and `deny` have in common."""
+
+    name: Name | None = None
+    pattern: NamePattern | None = None
+
+    @property
+    def names(self) -> Pattern | None:
+        """The pattern, from `name` or `pattern`; None for an address."""
+        return self.name or self.pattern
+
+
+class Resolve(_Entry):
     """A name that endpoints may query."""
 
     subjects: ClassVar[tuple[str, ...]] = ("name", "pattern")
 
-    name: Name | None = None
-    pattern: NamePattern | None = None
     cnames: bool = False
 
     @model_validator(mode="before")
@@ -125,11 +135,6 @@ class Resolve(CamelModel):
         if self.names is not None and (wrong := no_name(self.names.written)) is not None:
             raise ValueError(wrong)
         return self
-
-    @property
-    def names(self) -> Pattern | None:
-        """The pattern, from `name` or `pattern`; None for an address."""
-        return self.name or self.pattern
 
     @property
     def text(self) -> str:
@@ -181,11 +186,9 @@ class Allow(Resolve):
         return {key: subject, "ports": [ports]} if ports else {key: subject}
 
 
-class Deny(CamelModel):
+class Deny(_Entry):
     """A name that endpoints may not query, or a network that they may not connect to."""
 
-    name: Name | None = None
-    pattern: NamePattern | None = None
     address: Prefix | None = None
     ports: list[NativePorts] | None = None
 
@@ -218,11 +221,6 @@ class Deny(CamelModel):
         if self.ports == []:
             raise FaultError("an empty list would deny nothing: omit it to deny every port", "ports")
         return self
-
-    @property
-    def names(self) -> Pattern | None:
-        """The pattern, from `name` or `pattern`; None for an address."""
-        return self.name or self.pattern
 
     @property
     def text(self) -> str:
