@@ -116,15 +116,16 @@ class _Policies:
         self._passed: dict[str, dict[Connection, _Judge]] = {}
         self._count = 0
         self._reviewed = plan.policy, plan.policy.timed
+        self._reviewed_endpoints = plan.force.endpoints
         # Clients connect to a name many times at once. This is emptied at each tick.
-        self._allowed: set[tuple[str, Flow, Check, bytes | None]] = set()
+        self._allowed: set[tuple[Endpoint, Flow, Check, bytes | None]] = set()
 
     def _has_changed(self) -> bool:
         policy = self.plan.policy
         return self._reviewed[0] is not policy or self._reviewed[1] is not policy.timed
 
     def judge(self, endpoint: Endpoint, flow: Flow, check: Check, name: bytes | None) -> Judgement:
-        question = endpoint.key, flow, check, name
+        question = endpoint, flow, check, name
         if question in self._allowed and not self._has_changed():
             return _ALLOWED
         grants_of = partial(self.learned_grants, endpoint.key)
@@ -174,11 +175,15 @@ class _Policies:
         self._reviewed = self.plan.policy, self.plan.policy.timed
         self._allowed.clear()
         self._passed = {key: passed for key, passed in self._passed.items() if passed}
+        # An endpoint can get other labels, and so other rules, while the policy stays the same.
+        former, present = self._reviewed_endpoints.claims, self.plan.force.endpoints.claims
+        self._reviewed_endpoints = self.plan.force.endpoints
+        changed = {key for key in self._passed if has_changed or former.get(key) is not present.get(key)}
         judges = chain.from_iterable(passed.values() for passed in self._passed.values())
-        due = [judge for judge in judges if has_changed or judge.look_at <= now]
+        due = [judge for judge in judges if judge.key in changed or judge.look_at <= now]
         for number, judge in enumerate(due, 1):
             if self._passed[judge.key].get(judge.connection) is judge:
-                self._review(judge, now, has_changed=has_changed)
+                self._review(judge, now, has_changed=judge.key in changed)
             if number % STEP == 0:
                 await asyncio.sleep(0)
 

@@ -16,7 +16,7 @@ import needs
 import pytest
 from firewall_world import control_group
 from patience import PATIENCE, wait_for
-from sites import open_connection, site
+from sites import ENDPOINTS, open_connection, site
 from tls_hello import server_hello
 from two_sites import (
     BAD,
@@ -480,6 +480,35 @@ def test_an_allowed_name_needs_a_lookup_and_its_revocation_ends_only_its_connect
         assert not goes_on(revoked, BAD, request(BAD))
         kept.sendall(request(GOOD))
         assert answers(kept, GOOD)
+
+
+def test_a_connection_ends_when_its_endpoint_loses_the_label_for_its_name(changing):
+    place = changing
+    spec = {"endpointSelector": {"matchLabels": {"role": "more"}}, "allow": [f"{BAD}:443/TLS"]}
+    more = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "more"}, "spec": spec}
+
+    def endpoints(*words):
+        place.dnsproxy("endpoints", *words, "--config", str(place.config))
+
+    def declare(text):
+        (place.directory / "draft").write_text(text)
+        (place.directory / "draft").replace(place.policies / "endpoints.yaml")
+        place.admin("POST", "/v1/reload")
+
+    # An endpoint from the API can get other labels while the policies stay the same, as a pod can.
+    _, other = ENDPOINTS.split("---")
+    declare(f"{other}---\n{json.dumps(more)}")
+    endpoints("add", "client", CLIENT, "--label", "app=test", "--label", "role=more")
+    try:
+        for name in GOOD, BAD:
+            dig(place.client, name)
+        with secure(place, BAD) as revoked:
+            with reported(place, server_name=f"{BAD}.", reason="no rule allows this name on this port"):
+                endpoints("add", "client", CLIENT, "--label", "app=test")
+            assert not goes_on(revoked, BAD, request(BAD))
+    finally:
+        endpoints("remove", "client")
+        declare(ENDPOINTS)
 
 
 def test_all_names_of_an_address_still_count_after_a_restart(changing):
