@@ -10,8 +10,8 @@ from dnsproxy.explain.judge import rule_place
 from dnsproxy.rules.denials import denial_of
 from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.peers import address_spans
+from dnsproxy.rules.ports import by_protocol
 from dnsproxy.rules.selection import Selection
-from dnsproxy.rules.statements import covered
 from dnsproxy.util import spans
 from dnsproxy.wire import names
 
@@ -74,16 +74,18 @@ def inside_pattern(policy: Policy, endpoint: Endpoint, pattern: Pattern) -> Iter
 def _examples(pattern: Pattern) -> list[bytes]:
     """Return wire names that stand for all names of a pattern."""
     labels = [_ANY_TEXT.join(pieces) for pieces in pattern.labels]
-    depths = (1, 2) if pattern.deep or pattern.everything else (0,)
+    # No list of `*.`, `*.*.` and so on is expected to reach the last depth, so only `**.` matches there.
+    depths = (1, 2, 3, 20) if pattern.deep or pattern.everything else (0,)
     return [names.from_labels([_ANY_TEXT] * depth + labels) for depth in depths]
 
 
 def _of_network(selection: Selection, network: Network, ports: tuple[PortRange, ...]) -> str:
     wanted = address_spans([(network, ())], network.version)
+    wanted_ports = by_protocol(ports).items()
     for merged in selection.connections.enforced.denied:
-        has_ports = all(
-            covered(merged.ports, protocol, first) and covered(merged.ports, protocol, last)
-            for protocol, first, last in ports
+        closed = by_protocol(merged.ports)
+        has_ports = not any(
+            spans.subtract(numbers, closed.get(protocol, ())) for protocol, numbers in wanted_ports
         )
         for denial in (merged.parts or (merged,)) if has_ports else ():
             if denial.peers.anyone or not spans.subtract(wanted, denial.peers.addresses(network.version)):

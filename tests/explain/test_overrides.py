@@ -39,6 +39,19 @@ def test_an_entry_has_a_note_if_nothing_is_left_of_it(allow, deny, is_covered):
         assert all("spec.deny[0]" in message for _, message in found)
 
 
+@pytest.mark.parametrize(
+    ("allow", "deny", "is_covered"),
+    [
+        ("10.2.9.1:80-443", [{"address": "10.2.0.0/16", "ports": [80, 443]}], False),
+        ("10.2.9.1:80-443", [{"address": "10.2.0.0/16", "ports": ["1-99", "100-500"]}], True),
+        ("**.example.com", ["*.example.com", "*.*.example.com"], False),
+        ("**.example.com", ["*.example.com", "**.*.example.com"], True),
+    ],
+)
+def test_denials_of_both_ends_leave_what_is_between_or_below(allow, deny, is_covered):
+    assert bool(notes(policy("app", allow=[allow], deny=deny))) == is_covered
+
+
 def test_an_exception_for_one_endpoint_has_no_note():
     shared = policy("all", allow=["www.example.com"])
     assert notes(ENDPOINTS + shared + policy("app", "app", deny=["www.example.com"])) == []
