@@ -126,17 +126,15 @@ def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Ite
 
 
 def _denial(state: State, view: View, refusal: SeenName | SeenConnection) -> str:
-    """Return the denial that covers a name or an address, or ""."""
+    """Return the denial that covers a name, or the address or all names of a connection, or ""."""
     plan = state.plan
     if view.endpoint.key not in plan.places:  # it has gone during the listing
         return ""
     if isinstance(refusal, SeenName):
-        if not view.denied_names:
-            return ""
-        verdict = state.exchange.denied_targets.verdict(view, refusal.name)
-        if verdict.by_deny and verdict.rule:
-            return rule_place(verdict.rule)
-        return overrides.of_name(plan.policy, view.endpoint, refusal.name)
+        return _name_denial(state, view, refusal.name)
+    subjects = (refusal.server_name,) if refusal.server_name else refusal.names
+    if subjects and all(_name_denial(state, view, name) for name in subjects):
+        return _name_denial(state, view, subjects[0])
     connections = plan.policy.connections(view.endpoint)
     if not connections.denied:
         return ""
@@ -145,6 +143,15 @@ def _denial(state: State, view: View, refusal: SeenName | SeenConnection) -> str
         connections, Flow(original, state.backend(original), plan.force.is_local(refusal.address))
     )
     return rule_place(decision.rule) if decision.rule and not decision.allowed else ""
+
+
+def _name_denial(state: State, view: View, name: bytes) -> str:
+    if not view.denied_names:
+        return ""
+    verdict = state.exchange.denied_targets.verdict(view, name)
+    if verdict.by_deny and verdict.rule:
+        return rule_place(verdict.rule)
+    return overrides.of_name(state.plan.policy, view.endpoint, name)
 
 
 def _is_allowed(state: State, view: View, refusal: SeenName | SeenConnection) -> bool:

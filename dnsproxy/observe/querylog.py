@@ -72,6 +72,7 @@ READER = 8 * 1024 * 1024  # octets of events that wait for one live reader
 PERIOD = 0.1  # seconds between two visits of the writer
 LAST_LINES = 1.0  # seconds that a stop waits for the last lines to be written
 
+_BY_DENY = ',"by_deny":true'
 _TYPES: dict[int, str] = dict(QTYPE.forward)
 _RCODES: dict[int, str] = dict(RCODE.forward)
 _PROTOCOLS = {1: "icmp", 58: "ipv6-icmp", **PROTOCOLS}
@@ -245,7 +246,8 @@ def _request(event: RequestEvent) -> str:
     if verdict is None:
         return ',"verdict":"denied","reason":"unknown client","rule":null'
     rule = "null" if verdict.rule is None else _rule(verdict.rule)
-    return f',"verdict":"{event.outcome}","reason":{quoted(verdict.reason)},"rule":{rule}'
+    denial = _BY_DENY if getattr(verdict, "by_deny", False) else ""  # a caller's own verdict may lack it
+    return f',"verdict":"{event.outcome}","reason":{quoted(verdict.reason)},"rule":{rule}{denial}'
 
 
 def _response(event: ResponseEvent) -> str:
@@ -265,6 +267,8 @@ def _connection(event: ConnectionEvent, ahead: float) -> str:
     shown = ""
     if event.server_name is not None:
         shown = f',"server_name":{_name(event.server_name) if event.server_name else "null"}'
+    if event.by_deny:
+        shown += _BY_DENY
     return (
         f'{{"ts":"{times.to_text(event.at + ahead)}","type":"connection","endpoint":{quoted(event.endpoint)}'
         f',"client":{_address(event.client)},"protocol":"{_PROTOCOLS.get(event.protocol, event.protocol)}"'

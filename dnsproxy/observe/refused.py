@@ -16,10 +16,11 @@ from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.observe.checks import CheckNumbers
 from dnsproxy.proxy.events import ConnectionEvent
 from dnsproxy.proxy.seen import NAMES as KNOWN
-from dnsproxy.rules.compiled import Destination, Flow, only_records
+from dnsproxy.rules.compiled import Destination, Flow, decide, only_records
+from dnsproxy.rules.peers import Connections
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.nftables.nflog import Refused
@@ -88,6 +89,7 @@ class RefusedConnections:
         self._recent[sender] += 1
         if self._recent[sender] <= self._rate:
             reason = reason or REASONS.get(sender, NOT_ALLOWED)
+            subjects = [server_name] if server_name else [name for name, _ in known[:NAMES]]
             self._events.append(
                 ConnectionEvent(
                     now,
@@ -100,6 +102,7 @@ class RefusedConnections:
                     reason,
                     known[:NAMES],
                     server_name,
+                    by_deny=endpoint is not None and self._is_denied(endpoint, packet, subjects),
                 )
             )
 
@@ -108,11 +111,23 @@ class RefusedConnections:
         connections = self._plan.force.policy.connections(endpoint)
         if not connections.despite_audit:
             return connections.audited
-        flow = Flow(Destination(packet.target, (packet.protocol, packet.port)))
+        return only_records(connections, self._flow(packet))
+
+    def _is_denied(self, endpoint: Endpoint, packet: Refused, names: Sequence[bytes]) -> bool:
+        """Tell whether a denial covers a connection or all of its names, so that no grant would help."""
+        policy = self._plan.force.policy
+        if names and all(policy.view(endpoint).verdict(name).by_deny for name in names):
+            return True
+        denied = policy.connections(endpoint).denied
+        return bool(denied) and not decide(Connections(denied=denied), self._flow(packet)).allowed
+
+    def _flow(self, packet: Refused) -> Flow:
+        original = Destination(packet.target, (packet.protocol, packet.port))
+        final = None
         if packet.translated:
             address, port = packet.translated
-            flow = flow._replace(translated=Destination(address, (packet.protocol, port)))
-        return only_records(connections, flow)
+            final = Destination(address, (packet.protocol, port))
+        return Flow(original, final, self._plan.force.is_local((final or original).address))
 
     def _endpoint(self, sender: str) -> Endpoint | None:
         """Return the endpoint that a report names; None if there is none, or none any more."""
@@ -126,13 +141,18 @@ class RefusedConnections:
         return self._found.get(sender)
 
     def _names(self, key: str, address: bytes) -> tuple[tuple[bytes, float], ...]:
-        """Return some names that an endpoint has, or had, for an address, with the ends of their leases."""
+        """Return some names that an endpoint has, or had, for an address, with the ends of their leases.
+
+        The name that was looked up last comes first, because the connection is most likely for that one.
+        """
         cache = self._plan.caches.endpoints.get(key)
         if cache is None:
             return ()
-        leases = [(name, cache.lookup(name, address)) for name in islice(cache.holders(address), KNOWN)]
+        holders = islice(cache.holders(address), KNOWN)
+        leases = [(name, lookup) for name in holders if (lookup := cache.lookup(name, address))]
         if leases:
-            return tuple((name, lookup.expiry) for name, lookup in leases if lookup is not None)
+            leases.sort(key=lambda lease: -lease[1].looked_up)
+            return tuple((name, lookup.expiry) for name, lookup in leases)
         zombies = self._plan.caches.zombies[key]
         if (zombie := zombies.of(address)) is not None:
             return tuple((name, zombie.pending_at) for name in islice(zombie.names, KNOWN))

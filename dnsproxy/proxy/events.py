@@ -83,9 +83,8 @@ class ConnectionEvent(NamedTuple):
     audited: bool  # it passed, because the endpoint is in audit mode
     reason: str
     names: tuple[tuple[bytes, float], ...]
-    server_name: bytes | None = (
-        None  # the TLS name or HTTP host that a check has refused; empty if none was shown
-    )
+    server_name: bytes | None = None  # the TLS name or HTTP host that a check has refused; empty: none shown
+    by_deny: bool = False  # a denial covers its address or its names, whatever allows them
 
     @property
     def outcome(self) -> str:

@@ -97,6 +97,33 @@ def test_a_refused_server_name_has_its_own_line_and_is_allowed_with_the_check(ga
         assert page.context.faults == []
 
 
+def test_what_a_rule_denies_has_no_button_to_allow_it(gateway):
+    denying = POLICY.replace("443/TCP", "443/TLS") + f'  deny: [ads.open.test, "{WWW}:22"]\n'
+    (gateway.policies / "policy.yaml").write_text(denying)
+    gateway.admin("POST", "/v1/reload")
+
+    def buttons(target):
+        line = refusal(page, re.compile(f"^{re.escape(target)}(?!:)"))
+        line.wait_for()
+        return line.get_by_role("button").all_text_contents()
+
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        assert [ask(gateway.client, f"{host}.open.test") for host in ("www", "ads")] == [[WWW], []]
+        for port in 22, 25:
+            with pytest.raises(OSError):
+                open_connection(gateway.client, WWW, port)
+        with open_connection(gateway.client, WWW, timeout=PATIENCE) as sock:
+            sock.sendall(hello("ads.open.test"))
+            with pytest.raises(ConnectionResetError):
+                sock.recv(1)
+        for _ in "from the events", "from the list":
+            for denied in "ads.open.test", "ads.open.test:443", "www.open.test:22":
+                assert buttons(denied) == ["Why?"]
+            assert buttons("www.open.test:25") == ["Why?", "Allow 10 min", "Make a rule"]
+            page.reload()
+
+
 def test_a_name_beyond_the_budget_has_a_line_until_a_grant_makes_it_free(gateway):
     limited = POLICY.replace("{name: test}", '{name: test, annotations: {dnsproxy/dns-budget: "512"}}')
     (gateway.policies / "policy.yaml").write_text(limited)

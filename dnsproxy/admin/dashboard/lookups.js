@@ -65,6 +65,8 @@ const asLookup = (asker, name, time) => ({asker, lookup: name && plain(name), at
 const PROTOCOLS = {1: "icmp", 58: "ipv6-icmp"};
 // The server name that a check has refused, "" if there was none. Events have the first key, lists the second.
 const shownBy = row => "server_name" in row ? row.server_name ?? "" : row["server-name"];
+// No grant or entry overrides a denial. Events have the first key, lists the second.
+const isDenied = row => Boolean(row.by_deny || row["denied-by"]);
 const targetOf = row => {
   const {address, protocol, port} = row, shown = shownBy(row);
   const host = shown ? plain(shown) : address.includes(":") && port ? `[${address}]` : address;
@@ -115,8 +117,8 @@ function showRefusals({force} = {}) {
   show("refused", found.slice(0, LINES).map(([each, variants]) => ({
     key: each.key, target: plain(question(each).target), about: each.target,
     count: `${each.count > 1 ? `${each.count.toLocaleString()} ${each.name ? "queries" : "attempts"} · ` : ""}${ago(each.last)}`,
-    reason: [askerOf(each), reasonOf(each), each.verdict === "audited" && "audit mode: it passed", alsoAsked(variants)].filter(Boolean).join(" · "),
-    data: {stranger: !each.endpoint, nameless: !nameOf(each)},
+    reason: [askerOf(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", each.verdict === "audited" && "audit mode: it passed", alsoAsked(variants)].filter(Boolean).join(" · "),
+    data: {stranger: !each.endpoint, nameless: !nameOf(each), denied: isDenied(each)},
   })));
 }
 
