@@ -166,7 +166,8 @@ def _denial(state: State, grant: TimedGrant, endpoint: Endpoint, found: list[byt
     connections = policy.connections(endpoint).enforced
     if not connections.denied:
         return ""
-    ports = [(6, grant.port), (17, grant.port)] if grant.port else [None]
+    protocols = (6,) if grant.check else (6, 17)  # TCP and UDP
+    ports = [(protocol, grant.port) for protocol in protocols] if grant.port else [None]
     denials = [judge.denial(connections, found, port) for port in ports]
     return denials[0] if all(denials) else ""
 

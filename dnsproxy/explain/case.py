@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
@@ -37,6 +37,7 @@ from dnsproxy.explain.refusals import (
     refusal_text,
     refusals_of,
     same_port,
+    shared_address_lines,
     target_of,
 )
 from dnsproxy.firewall.elements import VERSIONS, Element, key_text, name_in
@@ -278,12 +279,14 @@ class Case:
         if private and not self._address:  # they were stripped from the answer, so no flow was judged
             decided = replace(decided, barred=judge.denial(connections, private, self._likely_port()))
         trouble, free = await _enforcement(state, endpoint)
+        is_audited = plan.policy.connections(endpoint).refuses_nothing
+        unloaded = "" if is_audited else state.manager.governor.closed.get(endpoint.key, "")
         return replace(
             decided,
-            free=decided.free or free,
+            free=decided.free or ("" if unloaded else free),  # a closed endpoint reaches nothing
             trouble=trouble,
             link=self._link(),
-            unloaded=state.manager.governor.closed.get(endpoint.key, ""),
+            unloaded=unloaded,
             failing=self._failing(),
             written=not self._address or any(self._elements(self._address)),
             obstacle=next((obstacle for obstacle in self._obstacles if obstacle.certain), None),
@@ -435,7 +438,7 @@ class Case:
         """Return a name that leads, or led, to an address, if possible one that opens it; b"" if none does.
 
         An address can have very many names. The elements say which of them has opened it, so these come
-        first.
+        first. If no name opens a port that was refused, the client's last lookup before the attempt counts.
         """
         place, plan = self._place, self._state.plan
         departed, unlearned = place.zombies.departed.get(address), plan.unlearned.get((place.key, address))
@@ -447,9 +450,12 @@ class Case:
             *(unlearned[1:] if unlearned else ()),
         ]
         grants = place.view.grants
-        opening = (name for name in known if grants(name).grants and plan.permits(grants(name), address))
+        opening = [name for name in known if grants(name).grants and plan.permits(grants(name), address)]
+        tried = self._last_attempt(())
+        port = self._target.port or (port_of(self._state, tried) if tried else None)
+        on_that_port = (name for name in opening if any(grant.opens(port) for grant in grants(name).grants))
         allowed = (name for name in known if place.view.verdict(name).allowed)
-        return next(opening, b"") or next(allowed, b"") or (*known, b"")[0]
+        return next(chain(on_that_port, tried.names if tried else (), opening, allowed, known), b"")
 
     def _last_attempt(self, found: Container[bytes]) -> SeenConnection | None:
         """Return the last refused connection to the target, or to one of the addresses found for it."""
@@ -535,6 +541,7 @@ class Case:
         for each in islice(self._elements(self._address) if self._address else (), SHOWN):
             yield f"element  {key_text(each.key)} in {each.spec.name}, for {each.name}"
         yield from refusal_lines(state, place.key, self._target._replace(name=self._name))
+        yield from shared_address_lines(self._tried, self._name)
         for fault in dict.fromkeys(state.faults().values()):  # the rule that is missing may be in this file
             yield f"error    not applied: {fault}"
         for server in state.servers():

@@ -78,6 +78,13 @@ def refusal_lines(state: Daemon, key: str, target: Target | None) -> Iterator[st
         yield f"refused  {told}, {times} {relative(state.clock() - each.last)}"
 
 
+def shared_address_lines(attempt: SeenConnection | None, name: bytes) -> Iterator[str]:
+    """Yield a line if a refused connection may have been for another name. Only a check sees the name."""
+    others = [plain(other) for other in attempt.names if other != name] if attempt else []
+    if others:
+        yield f"shared   the connection may have been for another name there: {', '.join(others[:SHOWN])}"
+
+
 def refusal_text(state: Daemon, refusal: Refusal) -> str:
     """Return what was refused, in words."""
     if isinstance(refusal, SeenName):

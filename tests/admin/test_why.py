@@ -10,10 +10,14 @@ import dns.rrset
 import pytest
 from admin_world import CI, HOST, POLICY, WEB, World
 
+from dnsproxy import DnsproxyError
+from dnsproxy.admin import grants
 from dnsproxy.admin.why import why
 from dnsproxy.cache import zombies
 from dnsproxy.explain import probe
 from dnsproxy.namemanager.plan import UNLEARNED
+from dnsproxy.nftables.nflog import Refused
+from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.servers import Channel
 from dnsproxy.wire import addresses, names
 
@@ -101,6 +105,61 @@ async def test_an_address_that_is_gone_says_when_and_why(world, cause):
     )
     answer = (await why(world.state, ADDRESS, CI)).answer
     assert answer.startswith(f"{ADDRESS}, an old address of {WWW}, was closed to default/ci 10 min ago, ")
+
+
+@pytest.mark.parametrize("last", ["a.corp.example", WWW, "b.example.com"])
+async def test_a_refused_connection_is_told_by_the_name_that_was_looked_up_last(world, last):
+    others = sorted({"a.corp.example", WWW, "b.example.com"} - {last})
+    for name in *others, last:
+        world.now += 1
+        world.learn(CI, name, ADDRESS)
+    packet = Refused("default.ci", b"", addresses.from_text("10.1.0.5"), PACKED, 6, 8080)
+    RefusedConnections(world.plan, world.exchange.seen).add(packet, world.now)
+    world.now += 1
+    world.learn(CI, others[0], ADDRESS)
+    found = await why(world.state, "ci")
+    assert (last in found.answer, found.entry) == (True, f'"{last}:8080/TCP"')
+    (shared,) = of(found.evidence, "shared")
+    assert all(name in shared for name in others)
+
+
+async def test_an_open_port_is_told_by_the_name_that_opens_it(world):
+    for name in WWW, GIT:
+        world.learn(CI, name, ADDRESS)
+    refuse(world, CI, ADDRESS, 22, WWW)
+    assert f"{ADDRESS} ({GIT})" in (await why(world.state, f"{ADDRESS}:22", CI)).answer
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_closed"),
+    [
+        ("mode: audit, allow: [a.test]", "deny: [10.9.0.0/16]", True),
+        ("deny: [10.8.0.0/16]", "deny: [10.9.0.0/16]", True),
+        ("mode: audit, allow: [a.test]", "mode: audit, deny: [10.9.0.0/16]", False),
+    ],
+)
+async def test_an_endpoint_whose_enforced_deny_cannot_be_loaded_is_closed(first, second, is_closed):
+    head = "---\napiVersion: dnsproxy/v1\nkind: EgressPolicy\n"
+    policies = (
+        f"{head}metadata: {{name: p{number}}}\nspec: {{endpointSelector: {{}}, {spec}}}\n"
+        for number, spec in enumerate((first, second))
+    )
+    world = World(POLICY.partition("---")[0] + "".join(policies))
+    world.manager.ready.set()
+    world.plan.governs = lambda endpoint: endpoint.key == CI
+    world.manager.governor.closed = {CI: "the kernel refused a rule"}
+    answer = (await why(world.state, f"{ADDRESS}:443", CI)).answer
+    assert (answer == f"{CI} is closed because the kernel refused a rule") == is_closed
+
+
+async def test_a_grant_with_a_check_is_refused_if_the_tcp_port_of_its_addresses_is_denied():
+    world = World(POLICY.replace("  resolve:", f'  deny: ["{ADDRESS}:443/TCP"]\n  resolve:'))
+    world.plan.governs = lambda _: True
+    Upstream(world, new_test=[("new.test", "A", ADDRESS)])
+    async with world.writing():
+        with pytest.raises(DnsproxyError, match=r"cannot allow new\.test.*spec\.deny\[0\]"):
+            await grants.add(world.state, CI, "new.test", 443, 60, "me", "TLS")
+    assert list(world.grants) == []
 
 
 async def test_a_private_address_that_was_answered_is_explained(world):
