@@ -650,7 +650,10 @@ def resolv_conf(
             line = f"nameserver {address}".strip()
             notes.append(Problem(file, number, 1, "", f"ignored: {line!r} has no usable address"))
         elif is_listener(server, listen, local):
-            notes.append(Problem(file, number, 1, "", f"ignored: {server} is this proxy itself"))
+            message = f"ignored: {server} is this proxy itself"
+            if address == "127.0.0.53":
+                message += "; if systemd-resolved is running there, put only single addresses in `listen`"
+            notes.append(Problem(file, number, 1, "", message))
         elif server not in servers:
             servers.append(server)
     return servers, notes

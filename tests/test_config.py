@@ -434,6 +434,12 @@ def test_a_resolv_conf_that_leaves_nobody_to_ask_is_an_error_with_what_was_left_
     ]
 
 
+def test_a_listener_on_all_addresses_is_named_as_the_reason_to_leave_out_systemd_resolved():
+    config = settings('listen: ["0.0.0.0:53"]\n')
+    with pytest.raises(DocumentError, match=r"systemd-resolved .* single addresses in `listen`"):
+        upstreams_of(config, "nameserver 127.0.0.53\n", "resolv.conf", LOCAL)
+
+
 def test_after_a_reload_a_fault_has_its_place_in_the_new_text():
     old = settings("upstream:\n  resolv_conf: resolv.conf\n")
     new = settings("# a new line\nupstream:\n  resolv_conf: resolv.conf\n")

@@ -10,7 +10,7 @@ import pwd
 import socket
 import struct
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
@@ -234,10 +234,11 @@ async def _resync(call: Call) -> ResyncedRow:
 
 @dataclass
 class ReloadedRow(Row):
-    """A reload that was done."""
+    """A reload that was done. `needs-restart` lists the changed settings that only a restart applies."""
 
     reloaded: Literal[True]
     faults: list[str]
+    needs_restart: list[str] = field(default_factory=list)
 
 
 async def _reload(call: Call) -> ReloadedRow:
@@ -250,7 +251,8 @@ async def _reload(call: Call) -> ReloadedRow:
             await call.state.manager.in_force()
     except (DnsproxyError, OSError) as error:
         raise ApiError(409, f"the files were read, but the firewall is not updated yet: {error}") from None
-    return ReloadedRow(reloaded=True, faults=[])
+    needs_restart = call.state.needs_restart() if isinstance(call.state, State) else []
+    return ReloadedRow(reloaded=True, faults=[], needs_restart=needs_restart)
 
 
 async def _pass(call: Call) -> ConntrackRow:

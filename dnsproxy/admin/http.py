@@ -21,7 +21,7 @@ from aiohttp import web
 from pydantic import ValidationError
 
 from dnsproxy.admin.state import Row, State
-from dnsproxy.explain.causes import read_client
+from dnsproxy.explain.causes import no_such_endpoint, read_client
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -72,7 +72,7 @@ def find_endpoint(state: State, text: str) -> Endpoint:
     """Return the endpoint with this name or address; ApiError if there is none."""
     found = read_client(state.endpoints(), text)
     if found is None or isinstance(found, str):
-        raise ApiError(404, f"unknown endpoint {text!r}: see `dnsproxy endpoints list`")
+        raise ApiError(404, no_such_endpoint(state.endpoints(), text))
     return found
 
 

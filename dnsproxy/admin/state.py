@@ -84,6 +84,7 @@ class Files(Protocol):
     config: Config
     loaded: Loaded
     faults: dict[str, str]
+    needs_restart: list[str]
     succeeded: bool
     ended_at: float
 
@@ -140,6 +141,7 @@ class State:
         self.clock, self.wall = time.monotonic, time.time
         self.source_problems: Callable[[], Iterable[str]] = tuple
         self.left_out: Callable[[], list[str]] = list
+        self.needs_restart: Callable[[], list[str]] = list
         self.refused_packets: Mapping[str, int] = {}
         self.checks = CheckNumbers()
         self.surroundings = Surroundings()
@@ -169,6 +171,7 @@ class State:
         self.source_problems = rules.problems
         self.backend, self.name_of = rules.backend, daemon.refused.name_of
         self.left_out = lambda: [problem.file for problem in files.loaded.missing]
+        self.needs_restart = lambda: files.needs_restart
         self.reload = files.now
         self.take_names = daemon.exchange.take_names
         self.device_names = DeviceNames(files.config.admin.leases, files.config.upstream.mark)

@@ -107,13 +107,14 @@ class Admin:
         match error:
             case FileNotFoundError() | ConnectionRefusedError() | NotADirectoryError():
                 return NetworkError(
-                    f"no daemon is listening at {self.path}: start it (`dnsproxy run`), or name its socket "
+                    f"no daemon is listening at {self.path}: start it (`systemctl start dnsproxy`, or "
+                    "`dnsproxy run` without a service), or name its socket "
                     "(--socket, $DNSPROXY_SOCKET, or its settings with --config)"
                 )
             case PermissionError():
                 return RightsError(
-                    f"permission denied on {self.path} for user {os.geteuid()}: run as root, or join the "
-                    f"group that `ls -l {self.path}` shows"
+                    f"permission denied on {self.path} for user {os.geteuid()}: run this command as root, "
+                    "or as the user of the daemon"
                 )
             case ConnectionResetError() | BrokenPipeError():
                 return NetworkError(f"the daemon at {self.path} stopped before it responded: try again")

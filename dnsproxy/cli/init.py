@@ -208,7 +208,7 @@ def _users(servers: dict[int, str]) -> list[str | int]:
         with suppress(OSError):  # it has ended
             status = Path(f"/proc/{pid}/status").read_text()
             user = int(status.partition("\nUid:")[2].split()[1])
-            if user and name != "systemd-resolve":
+            if user and name != "systemd-resolved":
                 try:
                     users.append(pwd.getpwuid(user).pw_name)
                 except KeyError:

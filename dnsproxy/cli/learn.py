@@ -53,9 +53,10 @@ def learn(
     refused = [Observation.from_row(row) for row in rows if row["verdict"] != "audited"]
     if not audited:
         raise DnsproxyError(
-            f"{endpoint} did nothing in audit mode that its policy does not allow: give it a policy with "
-            "`mode: audit` and `allow: []`, let it work, and try again. For a container, set the label "
-            f"{containers.MODE}=audit"
+            f"nothing to learn for {endpoint}: it has done nothing in audit mode that is not allowed "
+            "already. If it is in audit mode, restart it so that it looks its names up again, let it work, "
+            "and try again. If not, first give it a policy with `mode: audit` and `allow: []`, or give a "
+            f"container the label {containers.MODE}=audit"
         )
     settings = inputs.settings(config)
     who = _endpoint(admin, settings, rows[0]["endpoint-id"])

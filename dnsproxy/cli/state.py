@@ -108,8 +108,12 @@ def reload(admin: Admin) -> None:
     Waits until they are in effect. If a file has an error, it keeps the previous configuration and exits
     with 3. It exits with 1 if the kernel rejects the new rules.
     """
-    admin.post("/v1/reload")
-    print("reloaded: the settings and policies are in effect")
+    if settings := admin.post("/v1/reload").get("needs-restart"):
+        print(
+            f"reloaded: the policies are in effect, but these settings need a restart: {', '.join(settings)}"
+        )
+    else:
+        print("reloaded: the settings and policies are in effect")
 
 
 # -- endpoints

@@ -73,7 +73,10 @@ def _show(found: Row) -> None:
 
 def _without_daemon(error: NetworkError, target: str, endpoint: str | None, config: Path) -> Row:
     """Return that the daemon does not run, with all that the files can tell about the target."""
-    evidence = [f"daemon   {error}"]
+    evidence = [
+        "rules    its firewall rules, if any, stay in effect; `dnsproxy firewall off` removes them",
+        f"daemon   {error}",
+    ]
     if target:
         try:
             evidence.append(f"files    {_judged(target, endpoint, config)['answer']}")

@@ -303,7 +303,10 @@ class Proxy:
             await self.keeper.close()
         if self._writer is not None:
             await asyncio.to_thread(self._writer.stop)
-        log.info("stopped; the sets stay as they are")
+        if self.manager.governor.firewall is None:
+            log.info("stopped; the sets stay as they are")
+        else:
+            log.info("stopped; the firewall rules stay in effect until `dnsproxy firewall off` removes them")
 
     async def abort(self) -> None:
         """Close what a failed or cancelled `run` has left open. Nothing is stored, as after a crash."""

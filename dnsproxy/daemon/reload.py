@@ -74,6 +74,7 @@ class Reloader:
         self.config = config
         self.faults: dict[str, str] = {}  # in files that are not in force, by what was read
         self.problems: list[Problem] = []  # of the last one that failed
+        self.needs_restart: list[str] = []  # settings that differed from the running ones when last read
         self.succeeded = True  # the last one
         self.ended_at = monotonic()  # the last one; the first was the start
         self._path = path
@@ -190,8 +191,9 @@ class Reloader:
         for note in wanted.notes:
             log.warning("a setting has no effect", note=str(note))
         merged = _merged(self.config, wanted)
-        if later := _differing(merged, wanted):
-            log.warning("these settings take effect at the next start", settings=later)
+        self.needs_restart = _differing(merged, wanted)
+        if self.needs_restart:
+            log.warning("these settings take effect at the next start", settings=self.needs_restart)
         return merged
 
 

@@ -149,7 +149,8 @@ def holders(port: int, *, stream: bool) -> dict[int, str]:
     found = {}
     for process in Path("/proc").glob("[0-9]*"):
         if inodes and _has(process, inodes):
-            found[int(process.name)] = _line(process / "comm")
+            command = _line(process / "comm")  # the kernel keeps only 15 characters
+            found[int(process.name)] = "systemd-resolved" if command == "systemd-resolve" else command
     return found
 
 

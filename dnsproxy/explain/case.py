@@ -137,7 +137,7 @@ class Case:
         grant = None
         # A grant opens no address inside the cluster.
         if isinstance(finding, MissingRule) and not self._is_service(finding.proposal.subject):
-            grant = finding.proposal.as_grant(endpoint.key)
+            grant = finding.proposal.as_grant(endpoint.key, is_pod=endpoint.is_pod)
         evidence = [
             *(f"error    {text}" for text in state.source_problems() if text.startswith(f"{endpoint.key}: ")),
             *([f"for now  {grant}"] if grant else []),

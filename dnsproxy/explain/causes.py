@@ -26,7 +26,7 @@ from dnsproxy.explain.judge import rule_place
 from dnsproxy.explain.proposal import USUAL_PORT, Proposal, has_number, propose
 from dnsproxy.firewall.elements import port_text, ports_text
 from dnsproxy.proxy.budget import USED_UP
-from dnsproxy.rules import icmp
+from dnsproxy.rules import containers, icmp
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.entries import SCHEMES, to_ascii
 from dnsproxy.rules.fields import PROTOCOLS, Check
@@ -45,6 +45,7 @@ __getattr__ = moved_names(__name__, "explain.released", "NO_POLICY", "for_label"
 Port: TypeAlias = tuple[int, int]  # (protocol, port)
 
 _parts = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
+_in_cluster = re.compile(r".+\.([a-z0-9][a-z0-9-]*)\.svc\..+").fullmatch
 _portless = re.compile(r"(.+):protocol-(\d{1,3})").fullmatch
 
 
@@ -100,6 +101,23 @@ def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
         return None
 
 
+def namesakes(table: EndpointTable, text: str) -> list[str]:
+    """Return the keys of the endpoints with this name, in all namespaces."""
+    return [each.key for each in table.endpoints if each.name == text]
+
+
+def no_such_endpoint(table: EndpointTable, text: str) -> str:
+    """Return the error for a text that names no endpoint, or more than one."""
+    if keys := namesakes(table, text):
+        return f"ambiguous endpoint {text!r}: choose one of {', '.join(keys)}"
+    message = f"unknown endpoint {text!r}: see `dnsproxy endpoints list`"
+    if text.startswith(f"{containers.SOURCE}/"):
+        message += (
+            ". A container that has stopped is known only if it has a dnsproxy label, until it is removed"
+        )
+    return message
+
+
 def opening_rules(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[str]:
     """Yield the rules that open the addresses of a name, as evidence."""
     for grant in policy.view(endpoint).grants(name).grants:
@@ -134,6 +152,7 @@ class MissingRule(Finding):
         return finding
 
 
+DOCKER_HOST: Final = "host.docker.internal"
 RESOLVER: Final = "dnsproxy doctor --netns CLIENT   # which DNS server does it ask?"
 AFTER: Final[dict[Reason, str]] = {
     "idle": "after its lease expired",
@@ -194,6 +213,18 @@ def _other_namespace(facts: Facts) -> Finding | None:
     )
 
 
+def _name_of_docker_host(facts: Facts) -> Finding | None:
+    # With the option, the name is in the container's /etc/hosts, and the question is about its address.
+    fails = facts.denied or (facts.reply is not None and facts.reply.code == "NXDOMAIN")
+    if not (fails and facts.home is homes.Home.LABEL and facts.name == DOCKER_HOST):
+        return None
+    return Finding(
+        f"{facts.client} cannot resolve {facts.name}: Docker on Linux knows that name only with an option",
+        f"--add-host {facts.name}:host-gateway   # or `extra_hosts`; "
+        f"then add {facts.name}:PORT to {containers.PLACE}",
+    )
+
+
 def _denied(facts: Facts) -> Finding | None:
     if not facts.denied:
         return None
@@ -233,6 +264,18 @@ def new_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator
 def _dig_name(name: str) -> str:
     """Return a name as an argument of dig or delv, which have options that begin with `-`, `+` or `@`."""
     return f"-q {shlex.quote(name)}" if name.startswith(("-", "+", "@")) else shlex.quote(name)
+
+
+def _no_such_service(facts: Facts) -> Finding | None:
+    if facts.home is not homes.Home.CLUSTER or facts.reply is None or facts.reply.code != "NXDOMAIN":
+        return None
+    service = _in_cluster(facts.name)
+    if service is None or facts.reply.cnames:  # the target of an `externalName` is an ordinary name
+        return None
+    return Finding(
+        f"{facts.name} does not exist: the cluster's DNS returns NXDOMAIN",
+        f"kubectl get services,endpointslices --namespace {service[1]}   # is there such a Service?",
+    )
 
 
 def _no_such_name(facts: Facts) -> Finding | None:
@@ -503,8 +546,10 @@ CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
     _rules_not_loaded,
     _same_link,
     _other_namespace,
+    _name_of_docker_host,
     _denied,
     _full_set,
+    _no_such_service,
     _no_such_name,
     _wrong_signature,
     _over_budget,

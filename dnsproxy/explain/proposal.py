@@ -87,7 +87,7 @@ class Proposal:
         """Return the value for `exec --allow`; None if only a policy file can say this."""
         return self._short_form().lower() if self.is_short else None
 
-    def as_grant(self, endpoint: str) -> str | None:
+    def as_grant(self, endpoint: str, *, is_pod: bool = False) -> str | None:
         """Return the command that allows the same temporarily; None if a grant cannot."""
         if self.is_address or not self.is_short:
             return None
@@ -96,6 +96,9 @@ class Proposal:
         subject = f"{self.subject}:{number}" if protocol in ("TCP", "UDP") else self.subject
         if protocol in Check.__members__:
             subject = self._short_form()
+        if is_pod:  # the daemon runs on its node, where the user has no shell
+            separator = ["--"] if subject.startswith("-") else []
+            return shlex.join(["kubectl", "dnsproxy", endpoint, "allow", *separator, subject])
         if subject.startswith("-"):
             return shlex.join(["dnsproxy", "allow", "-e", endpoint, "--", subject])
         return shlex.join(["dnsproxy", "allow", subject, "-e", endpoint])

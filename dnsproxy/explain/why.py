@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.explain.case import Case, addresses_of, caveat_of
@@ -11,6 +12,8 @@ from dnsproxy.explain.causes import (
     Finding,
     Target,
     explain,
+    namesakes,
+    no_such_endpoint,
     read_client,
     read_target,
 )
@@ -36,6 +39,8 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.queries import Client
     from dnsproxy.rules.endpoints import Endpoint
 
+_is_key = re.compile(r"[\w-]+/[\w.-]+").fullmatch
+
 
 class Explanation(NamedTuple):
     """A finding with its evidence, a line each."""
@@ -53,13 +58,14 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
     if isinstance(who, str):
         return _explained(explain(Facts(client=who, known=False)))
     if client and who is None:
-        raise ValueError(f"unknown endpoint {client!r}: see `dnsproxy endpoints list`")
+        raise ValueError(no_such_endpoint(state.endpoints(), client))
     if text and who is None:
-        return await _search(state, read_target(text))
+        return await _for_any_client(state, text)
     if text and client and who is not None:
         target = read_target(text)
         if home_of(who) is Home.CLUSTER and target.name and not text.endswith("."):
             target = target._replace(name=full_name(target.name, who.namespace, state.cluster_domain()))
+            target = _as_service(state, who, target)
         return _explained(*await Case(state, state.plan.places[who.key], target).explain())
     last = await _last_refusal(state, who)
     stranger = next(_strangers(state), None) if who is None else None
@@ -72,6 +78,31 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
         return _explained((caveat_of(state, who) if who else None) or nothing)
     finding, evidence = await Case(state, *last).explain()
     return _explained(finding, dict.fromkeys([*evidence, *refusal_lines(state, last[0].key, None)]))
+
+
+async def _for_any_client(state: Daemon, text: str) -> Explanation:
+    """Explain a text that names no single endpoint. The user may have meant one, though."""
+    if namesakes(state.endpoints(), text) or _is_key(text):
+        raise ValueError(no_such_endpoint(state.endpoints(), text))
+    found = await _search(state, read_target(text))
+    if "." not in text and ":" not in text:
+        note = f"no endpoint is called {text}, so this is about the DNS name; see `dnsproxy endpoints list`"
+        found.evidence.insert(0, f"note     {note}")
+    return found
+
+
+def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
+    """Return the full name of the Service that a pod means by `db` or `db.shop`, or else the same target.
+
+    In a policy, `db.shop` is a public name. The pod's resolver tries the Service first, and the record of
+    refusals has such a name only if the Service exists.
+    """
+    if home_of(who) is not Home.CLUSTER or not target.name:
+        return target
+    short, suffix = plain(target.name), f"svc.{state.cluster_domain()}"
+    services = f"{short}.{who.namespace}.{suffix}", f"{short}.{suffix}"
+    refused = {plain(each.name): each.name for each in state.exchange.seen.names(who.key)}
+    return next((target._replace(name=refused[name]) for name in services if name in refused), target)
 
 
 def _explained(finding: Finding, evidence: Iterable[str] = ()) -> Explanation:
@@ -122,7 +153,7 @@ async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Tar
     if not last:
         return None
     refusal, place = max(last, key=lambda each: each[0].last)
-    return place, target_of(state, refusal)
+    return place, _as_service(state, place.view.endpoint, target_of(state, refusal))
 
 
 async def _search(state: Daemon, target: Target) -> Explanation:

@@ -129,8 +129,8 @@ def docker(
         f"the service joins the group of {engine.title()}'s socket, which is equivalent to root access"
     )
     setup.examples += [
-        f"{engine} run --name job {dns_option}--label audit-egress=true IMAGE",
-        "dnsproxy learn docker/job   # while it runs",
+        f"{engine} run --name job {dns_option}--label dnsproxy.mode=audit IMAGE",
+        "dnsproxy learn docker/job   # prints the label that allows what it did",
     ]
     return setup
 

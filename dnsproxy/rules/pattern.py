@@ -188,6 +188,7 @@ _STAR_ADVICE = (
 _ADVICE = (
     ("[](){}|^$+?\\", _STAR_ADVICE),
     (":/@#", "write only the host name here, without a port, path or user name"),
-    (",;", "write one name per entry"),
+    (",", "write one name per entry"),
+    (";", "write one name per entry; in a label, separate entries with commas"),
     (" \t\r\n", "remove the whitespace"),
 )

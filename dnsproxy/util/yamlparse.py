@@ -305,6 +305,8 @@ def _hint(error: yaml.MarkedYAMLError, line: str) -> str:
         return ": remove the lines of the Markdown fence (```)"
     if "start any token" in (error.problem or ""):
         return ": indent with spaces, not tabs"
+    if line.startswith("- ") and (error.context or "").startswith("while parsing a block"):
+        return ": indent this entry like the others in its list"
     if "alias" not in (error.context or ""):
         return ""
     hint = ": YAML reads a leading * as an alias; write the value in quotes"

@@ -310,7 +310,10 @@ async def test_the_status_is_shown_also_while_the_kernel_does_not_answer(tmp_pat
 async def test_a_reload_answers_with_the_faults_or_with_success(tmp_path):
     world = World()
     async with asking(world, tmp_path) as call:
-        assert await call("POST", "/v1/reload") == (200, {"reloaded": True, "faults": []})
+        assert await call("POST", "/v1/reload") == (
+            200,
+            {"reloaded": True, "faults": [], "needs-restart": []},
+        )
         world.faults = {"policies": "p.yaml:1:1: no"}
         status, body = await call("POST", "/v1/reload")
     assert (status, body["faults"]) == (422, ["p.yaml:1:1: no"])

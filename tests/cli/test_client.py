@@ -89,7 +89,7 @@ def test_where_nobody_listens_it_says_how_to_find_or_start_one(tmp_path):
         assert raised.value.exit_code == 4
 
 
-def test_without_rights_it_says_whose_group_to_join(monkeypatch, tmp_path):
+def test_without_rights_it_says_who_may_ask(monkeypatch, tmp_path):
     def refused(*_):
         raise PermissionError(13, "Permission denied")
 

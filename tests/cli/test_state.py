@@ -43,6 +43,9 @@ VERIFIED = {
 def test_reload_says_what_is_in_force_or_what_is_faulty(dnsproxy, daemon):
     daemon.says("POST /v1/reload", {"reloaded": True, "faults": []})
     assert dnsproxy("reload")[:2] == (0, "reloaded: the settings and policies are in effect\n")
+    daemon.says("POST /v1/reload", {"reloaded": True, "faults": [], "needs-restart": ["listen", "log.level"]})
+    partly = "reloaded: the policies are in effect, but these settings need a restart: listen, log.level\n"
+    assert dnsproxy("reload")[:2] == (0, partly)
     daemon.says("POST /v1/reload", {"error": "nothing is changed", "faults": ["a:1:2: x"]}, status=422)
     assert dnsproxy("reload") == (3, "", "dnsproxy: nothing is changed:\na:1:2: x\n")
 

@@ -292,6 +292,13 @@ def test_hangup_reads_the_settings_again_and_says_what_needs_a_restart(daemon):
     assert daemon.ask("www.demo.test").rcode() == dns.rcode.NOERROR
 
 
+def test_a_reload_names_the_settings_that_need_a_restart(daemon):
+    for changes, expected in ({"limits": {"queries": 7}}, ["limits.queries"]), ({}, []):
+        daemon.write(**changes)
+        _, answer = ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")
+        assert answer["needs-restart"] == expected
+
+
 def test_hangup_changes_how_names_are_denied_and_what_may_be_learned(daemon):
     assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
     daemon.write(policy={"directory": "policies", "deny": "refused", "strip_private": True})

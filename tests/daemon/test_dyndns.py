@@ -36,7 +36,10 @@ def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
     wait_for(lambda: ask_admin(path, "GET", "/v1/domains")[1], "the record")  # raises if it does not listen
     process.send_signal(signal.SIGHUP)
     wait_for(lambda: "documents loaded" in (tmp_path / "log").read_text(), "the documents")
-    assert ask_admin(path, "POST", "/v1/reload") == (200, {"reloaded": True, "faults": []})
+    assert ask_admin(path, "POST", "/v1/reload") == (
+        200,
+        {"reloaded": True, "faults": [], "needs-restart": []},
+    )
     status, ready = ask_admin(path, "GET", "/readyz")
     assert (status, ready["status"]) == (200, "ok")
     assert "NO_SUCH_SECRET is not set" in ready["notes"][0]

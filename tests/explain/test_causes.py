@@ -18,6 +18,7 @@ from dnsproxy.explain.causes import (
     read_target,
 )
 from dnsproxy.explain.facts import Shortage
+from dnsproxy.explain.homes import Home
 from dnsproxy.explain.surroundings import Obstacle
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules.checks import Check
@@ -54,6 +55,14 @@ CASES = {
     "_full_set": (
         {**OPEN, "failing": "set inet x is full (size 1): declare it larger", "reply": Reply("SERVFAIL")},
         "api.example.com is closed to default/ci: set inet x is full (size 1)",
+    ),
+    "_name_of_docker_host": (
+        {"name": "host.docker.internal", "home": Home.LABEL, "reply": Reply("NXDOMAIN")},
+        "default/ci cannot resolve host.docker.internal",
+    ),
+    "_no_such_service": (
+        {**OPEN, "name": "db.shop.svc.cluster.local", "home": Home.CLUSTER, "reply": Reply("NXDOMAIN")},
+        "db.shop.svc.cluster.local does not exist: the cluster's DNS",
     ),
     "_no_such_name": ({**OPEN, "reply": Reply("NXDOMAIN")}, "api.example.com does not exist"),
     "_wrong_signature": (
@@ -349,3 +358,17 @@ def test_a_name_stays_a_name_in_a_command(facts, command):
 def test_a_port_that_is_guessed_is_called_a_guess(facts):
     assert "443 is a guess" in explain(Facts(client="default/ci", **OPEN | facts)).advice
     assert "guess" not in explain(Facts(client="default/ci", port=HTTPS, **OPEN | facts)).advice
+
+
+def test_a_missing_service_is_not_blamed_on_the_upstream_server():
+    facts = Facts(client="a/b", name="db.shop.svc.cluster.local", home=Home.CLUSTER, reply=Reply("NXDOMAIN"))
+    assert explain(facts)[:2] == (
+        "db.shop.svc.cluster.local does not exist: the cluster's DNS returns NXDOMAIN",
+        "kubectl get services,endpointslices --namespace shop   # is there such a Service?",
+    )
+
+
+@pytest.mark.parametrize("cause", [{"denied": "no rule allows this name"}, {"reply": Reply("NXDOMAIN")}])
+def test_a_container_that_asks_for_the_name_of_its_host_lacks_an_option(cause):
+    finding = explain(Facts(client="docker/app", name="host.docker.internal", home=Home.LABEL, **cause))
+    assert finding.advice.startswith("--add-host host.docker.internal:host-gateway   # ")

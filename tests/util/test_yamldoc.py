@@ -91,6 +91,11 @@ def test_a_tab_is_explained():
     assert "spaces, not tabs" in problems(parse, "a:\n\t- b\n", "f")[0]
 
 
+def test_an_entry_that_was_pasted_without_its_indentation_is_explained():
+    (found,) = problems(parse, "spec:\n  allow:\n  - a\n- b\n", "f")
+    assert found.endswith("indent this entry like the others in its list")
+
+
 def test_the_deepest_nesting_is_accepted():
     assert parse("[" * MAX_DEPTH + "]" * MAX_DEPTH, "f")
 
