@@ -185,14 +185,11 @@ class Known(NamedTuple):
     octets: bytes
     left: float  # seconds; below 1, the answer is stale
     due: bool  # it should be refreshed now
-    until_due: float = 0.0  # seconds
 
-    def ready_reply(self) -> tuple[float, int]:
-        """Return for how many seconds a reply may be repeated unchanged, which may be 0, and its TTL."""
-        if self.left >= LAST:
-            life = life_of(self.left)
-            return life, int(self.left - life)
-        return max(0.0, min(self.left % 1, self.until_due)), int(self.left)
+
+def _refresh_at(ttl: float) -> float:
+    """Return how many seconds before its end an answer is due for a refresh."""
+    return max(ttl / 10, min(LAST, ttl / 4))
 
 
 class _Share:
@@ -235,8 +232,17 @@ class Answers:
         left = came + ttl - now if came > self._outdated_at else min(came + ttl, self._outdated_at) - now
         if left < 1 and (left + self._stale <= 0 or not self._stale):
             return None
-        until_due = left - max(ttl / 10, min(LAST, ttl / 4))
-        return Known(entry[_ENTRY.size :], left, until_due < 0 and key not in self._refreshed, until_due)
+        is_late = left < LAST or left < ttl / 10  # spares most queries the call
+        due = is_late and left < _refresh_at(ttl) and key not in self._refreshed
+        return Known(entry[_ENTRY.size :], left, due)
+
+    def ready_reply(self, key: bytes, left: float) -> tuple[float, int]:
+        """Return for how many seconds a fresh answer may be repeated unchanged (maybe 0), and its TTL."""
+        if left >= LAST:
+            life = life_of(left)
+            return life, int(left - life)
+        _, ttl, _ = _ENTRY.unpack_from(self._entries[key])
+        return max(0.0, min(left % 1, left - _refresh_at(ttl))), int(left)
 
     def keep(self, query: Asked, answer: bytes, now: float) -> None:
         """Keep a server's answer to a query, if a cache may keep it and these servers still count.

@@ -507,7 +507,9 @@ class Exchange:
             and query.owner == query.name  # allowed by itself
             and len(wire) - end in (0, OPT)
         )
-        life, ttl = known.ready_reply() if repeats else (0.0, STALE_TTL if stale else int(left))
+        life, ttl = 0.0, STALE_TTL if stale else int(left)
+        if repeats:
+            life, ttl = self.answers.ready_reply(query.key, left)
         recalled = message.recalled(known.octets, wire, end, stale=stale)
         if query.rebuilt:
             recalled = message.for_sender(recalled, wire, end)
