@@ -54,7 +54,7 @@ async def test_the_advice_for_an_address_is_the_service_that_leads_there(world, 
 @pytest.mark.parametrize(("target", "offered"), [("web.shop.svc:80", False), ("evil.example.net:80", True)])
 async def test_no_grant_is_offered_for_a_service_since_it_would_be_refused(world, target, offered):
     evidence = (await why(world.state, target, CI)).evidence
-    assert any("dnsproxy allow" in line for line in evidence) is offered
+    assert any(line.startswith("for now") for line in evidence) is offered
 
 
 async def test_the_advice_is_never_to_move_the_policy_of_another_tenant():
