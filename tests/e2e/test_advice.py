@@ -625,7 +625,10 @@ def has_seen_twin(who, verdict):
 
 def allow_for_now(who, use):
     (line,) = (line for line in who.why(use)["evidence"] if line.startswith("for now"))
-    _, command, *arguments = shlex.split(line.removeprefix("for now"))
+    program, command, *arguments = shlex.split(line.removeprefix("for now"))
+    if program == "kubectl":  # do what the plugin does in the agent
+        pod, command, *target = arguments
+        arguments = ["--endpoint", pod, *target]
     who.gateway.dnsproxy(command, "--config", who.gateway.config, *arguments)
 
 
