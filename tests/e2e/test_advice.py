@@ -271,7 +271,7 @@ class Pod(Device):
         super().reset(mode)
 
     def save(self):
-        groups = Groups()
+        groups = Groups(opens_node_backends=False)
         nodes, networks = groups.of(Nodes()), groups.of(Part.NETWORKS)
         networks.members = frozenset([(ip_network(OTHER_POD), ())])
         nodes.members = frozenset([from_text(NODE)])

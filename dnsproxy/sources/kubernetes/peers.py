@@ -69,7 +69,7 @@ class Groups:
     With `opens_node_backends`, an allowed Service may lead to a node, as it does for `hostNetwork` pods.
     """
 
-    def __init__(self, *, opens_node_backends: bool = False) -> None:
+    def __init__(self, *, opens_node_backends: bool = True) -> None:
         self.opens_node_backends = opens_node_backends
         self._groups: WeakValueDictionary[Selection, Group] = WeakValueDictionary()
         self.selections: WeakKeyDictionary[Group, Selection] = WeakKeyDictionary()
