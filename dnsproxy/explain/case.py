@@ -25,6 +25,7 @@ from dnsproxy.explain.facts import (
     freedom,
     policy_facts,
 )
+from dnsproxy.explain.homes import Home
 from dnsproxy.explain.proposal import Blocked, NoProposal, Proposal, propose
 from dnsproxy.explain.refusals import (
     RECENT,
@@ -138,8 +139,13 @@ class Case:
         # A grant opens no address inside the cluster.
         if isinstance(finding, MissingRule) and not self._is_service(finding.proposal.subject):
             grant = finding.proposal.as_grant(endpoint.key, is_pod=endpoint.is_pod)
+        errors = [text for text in state.source_problems() if text.startswith(f"{endpoint.key}: ")]
+        if errors and isinstance(finding, MissingRule) and facts.home is Home.LABEL:
+            # The label may have the entry already, and allows nothing while it has an error.
+            advice = "# first fix the error in its labels, shown below, and recreate the container"
+            finding = Finding(finding.answer, advice)
         evidence = [
-            *(f"error    {text}" for text in state.source_problems() if text.startswith(f"{endpoint.key}: ")),
+            *(f"error    {text}" for text in errors),
             *([f"for now  {grant}"] if grant else []),
             *new_policy(finding, state.plan.policy, endpoint),
             *self._evidence(),

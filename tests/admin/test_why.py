@@ -437,3 +437,13 @@ async def test_a_wrong_client_is_told(world):
 async def test_an_error_of_the_endpoints_source_is_evidence(world):
     world.state.source_problems = lambda: [f"{CI}: unknown label", f"{CI}2: unknown label"]
     assert of((await why(world.state, "evil.test", CI)).evidence, "error") == [f"{CI}: unknown label"]
+
+
+async def test_a_container_is_told_to_fix_its_labels_before_it_adds_an_entry():
+    world = World(POLICY.replace("labels: {app: ci}", "labels: {app: ci, dnsproxy.policy: one}"))
+    world.manager.ready.set()
+    assert "add it to the label" in (await why(world.state, "evil.test", CI)).advice
+    world.state.source_problems = lambda: [f"{CI}: unknown label"]
+    found = await why(world.state, "evil.test", CI)
+    assert found.advice == "# first fix the error in its labels, shown below, and recreate the container"
+    assert of(found.evidence, "error") == [f"{CI}: unknown label"]
