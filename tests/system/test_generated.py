@@ -22,6 +22,14 @@ def test_the_chart_refuses_a_misspelt_value_and_has_an_audit_switch():
     assert "enforcement: audit" in run(*render, "audit=true").stdout
 
 
+def test_the_chart_refuses_a_tag_in_the_repository_but_not_a_port_or_a_digest():
+    require("helm")
+    render = "helm", "template", TREE / "config/helm/dnsproxy", "--set"
+    assert "move it to image.tag" in run(*render, "image.repository=example.test/proxy:1", check=False).stderr
+    for repository in ("example.test:5000/proxy", "example.test/proxy:1@sha256"):
+        assert f'"{repository}:ab"' in run(*render, f"image.repository={repository},image.tag=ab").stdout
+
+
 def test_the_workflow_is_valid():
     require("actionlint")
     assert run("actionlint", TREE / ".github/workflows/test.yaml").stdout == ""

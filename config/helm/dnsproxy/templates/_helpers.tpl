@@ -19,6 +19,10 @@ labels:
 {{- end }}
 
 {{- define "dnsproxy.image" -}}
+{{- /* A colon before the last slash is a port. After `@sha256`, the tag is the digest. */ -}}
+{{- if regexMatch ":[^/@]*$" .Values.image.repository }}
+{{- fail (printf "image.repository %q must not contain a tag: move it to image.tag" .Values.image.repository) }}
+{{- end -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
