@@ -178,6 +178,7 @@ class Flights:
         assert flight is not None
         # In a loop, each retry comes back too. With deadlines of their own, these would never let it end.
         query.deadline = max(waiting.deadline for waiting in flight.queries)
+        query.key = b""  # A stale answer to it would come back as the server's, and be cached as a fresh one.
         return self._join(flight, query)
 
     def _join(self, flight: Flight, query: Query) -> Action:

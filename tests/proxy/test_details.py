@@ -7,7 +7,7 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
-from exchange_world import WWW, World
+from exchange_world import CI, WWW, Sent, World
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.linux.suspend import SleepMeter
@@ -77,6 +77,24 @@ def test_a_dead_name_with_a_stale_answer_is_retried_with_back_off():
     world = known()
     assert seconds_with_a_question(world, 200.0) == [0, 1, 2, 4, 8, 15, 28, 53, 78, 103]
     assert all(reply.answer for reply in world.replies())
+
+
+def test_a_stale_answer_does_not_come_back_through_a_loop_as_a_fresh_one():
+    world = known()
+    world.ask(NAME, now=200.0)
+    channel, sent = world.log[-1]
+    loop = Sent()
+    world.act(world.exchange.query(sent.to_wire(), CI, loop, "loop", 200.0, stream=False))
+    world.ask(NAME, now=200.5)  # This client keeps the flight alive after the first has left.
+    world.tick(201.9)
+    [(reply, _)] = loop
+    world.act(world.exchange.answer(channel, reply, 201.9))
+    world.tick(202.4)
+    world.acknowledge()
+    assert [bool(reply.answer) for reply in world.replies()] == [True] * 3
+    assert "own queries come back" in world.exchange.problem
+    world.ask(NAME, now=203.0)
+    assert (world.exchange.counts["hits"], world.exchange.counts["stale"]) == (0, 3)
 
 
 def test_a_blank_answer_does_not_erase_the_stale_one():
