@@ -205,6 +205,12 @@ class Poll:
         return self._length == 4 and (differ or bool(self._carriers()))
 
     @property
+    def right(self) -> frozenset[str]:
+        """The sources that agreed on the outcome, under their whole names."""
+        outcome = self.outcome
+        return frozenset(self._votes()[outcome.address] if isinstance(outcome, Known) else ())
+
+    @property
     def behind(self) -> frozenset[str]:
         """The sources that failed, or had another address than the quorum."""
         outcome = self.outcome
@@ -319,11 +325,8 @@ class Standing:
 
     def settle(self, poll: Poll, now: float) -> None:
         """Learn from a finished poll. A source that was right is not behind any more."""
-        outcome = poll.outcome
-        right = outcome.sources if isinstance(outcome, Known) else ()
-        kept = {
-            source: time for source, time in self._until.items() if time > now and _shown(source) not in right
-        }
+        right = poll.right
+        kept = {source: time for source, time in self._until.items() if time > now and source not in right}
         self._until = kept | dict.fromkeys(poll.behind, now + BEHIND)
 
 

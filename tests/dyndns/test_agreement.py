@@ -335,6 +335,14 @@ def test_who_is_right_again_is_behind_no_longer():
     assert standing.order("abc", 10.0) == ("a", "b", "c")
 
 
+def test_a_source_stays_behind_if_one_that_differs_only_in_the_query_is_right():
+    broken, working = "https://ip.example/?line=1", "https://ip.example/?line=2"
+    standing = Standing()
+    standing.settle(poll({broken: Fault("down"), working: A, "c": A})[0], now=0.0)
+    standing.settle(poll({working: A, "c": A})[0], now=10.0)
+    assert standing.order([broken, working, "c"], 20.0) == (working, "c", broken)
+
+
 def test_the_longest_behind_is_asked_before_the_others():
     standing = Standing()
     standing.settle(poll({"b": Fault("down")})[0], now=0.0)
