@@ -84,9 +84,10 @@ class Agenda:
         """Have a repair made after the rest, and after the pause if the last one failed."""
         self._repair_at = min(self._repair_at, max(self._rested_at, self._retry_at))
 
-    def repair_for_failing_set(self) -> None:
-        """Have a repair made soon, unless repairs are already being repeated for a failing set."""
-        if not self._incomplete:
+    def repair_failing_sets(self, *, any_new: bool) -> None:
+        """Have a repair made soon, unless repairs are already being repeated for the same sets."""
+        if any_new or not self._incomplete:
+            self._incomplete = 0
             self.repair_soon()
 
     def repair_begins(self, now: float) -> None:

@@ -172,13 +172,14 @@ class Reconciler:
         plan = self._plan
         later = plan.kernel.pending - plan.kernel.fit  # the new sets of rules that came meanwhile
         own = [spec for spec in self._sets_of(worklist.endpoints) if spec not in later]
+        failed_before = set(self._writer.failing)
         for spec in own:  # a set that was full may have room under the new rules
             self._writer.failing.pop(spec, None)
             self._writer.crowded.discard(spec)
         await self._check_and_revoke([*own, *worklist.sets])
         await self._apply(plan.additions(worklist.endpoints, TRANSACTION))
-        if not self._writer.failing.keys() <= self._writer.crowded:  # revoked elements may still be there
-            self._agenda.repair_for_failing_set()
+        if failing := self._writer.failing.keys() - self._writer.crowded:  # they may keep revoked elements
+            self._agenda.repair_failing_sets(any_new=not failing <= failed_before)
         for spec in worklist.sets:
             if spec.ours and spec not in plan.kernel.required and not plan.kernel.size(spec):
                 self._writer.forget(spec)

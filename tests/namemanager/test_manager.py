@@ -283,6 +283,20 @@ async def test_a_revocation_that_the_kernel_refuses_is_repeated_with_growing_pau
         assert writer.manager.repairs < 15
 
 
+async def test_a_refused_revocation_does_not_wait_for_the_long_pauses_of_another_set():
+    sets = FakeSets()  # without the user's set
+    async with Writer(POLICY, sets).running() as writer:
+        writer.ask("a.example.com", ONE)
+        await asyncio.sleep(100)
+        sets.trouble = lambda deletes, adds: SetError(Cause.OTHER, "out of memory")
+        writer.swap(POLICY.replace("*.example.com", "*.example.net"))
+        await asyncio.sleep(1)
+        assert set(sets.kernel[PORT4]) == keys(ONE)
+        sets.trouble = lambda deletes, adds: None
+        await asyncio.sleep(2)
+        assert sets.kernel[PORT4] == {}
+
+
 async def test_sets_that_misfit_at_the_start_leave_the_others_working():
     error = SetError(Cause.MISMATCH, f"set {PORT4} has type ipv4_addr")
     sets = sets_with_hub(unfit={PORT4: error})
