@@ -73,6 +73,8 @@ class Host:
 
 
 def fetch(*hosts):
-    """Return a script that prints a word for each web server: ok, refused, denied (its name), or silent."""
-    words = "*refused*) echo refused;; *'bad address'*) echo denied;; ok) echo ok;; *) echo silent"
-    return "; ".join(f"case $(timeout 30 wget -qO- http://{host} 2>&1) in {words}; esac" for host in hosts)
+    """Return a script that prints a word for each web server: ok, refused, denied (its name) or the error."""
+    words = "*refused*) echo refused;; *'bad address'*) echo denied;; ok) echo ok;; *) echo failed:$out"
+    return "; ".join(
+        f"out=$(timeout 30 wget -qO- http://{host} 2>&1); case $out in {words}; esac" for host in hosts
+    )

@@ -134,6 +134,8 @@ def test_an_address_that_the_engine_reports_late_is_asked_for_again(host):
 def test_a_label_opens_a_port_of_the_host_and_names_of_the_hosts_file(host):
     host.box.sh("for port in 8001 8002; do busybox httpd -p $port -h /run/www; done")
     host.serve("web", "--publish=8003:80", NET)
+    # Docker's proxy accepts a connection and closes it again as long as it cannot reach the server.
+    wait_for(lambda: host.box.succeeds("curl", "-fsm5", "127.0.0.1:8003"), "the published port", 60)
     name, options = "host.containers.internal", [NET, f"--add-host=fixed.corp:{BAD}"]
     if host.kind == "docker":
         name = "host.docker.internal"
