@@ -67,6 +67,9 @@ policy:
   strip_private: false
   # Ports with Cilium's serverNames stay `closed`. With `check`, they are open for those TLS names.
   server_names: closed
+  # Whether a client may ask for the CNAME targets of an allowed name, unless its entry has
+  # `cnames: false`. systemd-resolved and Unbound do that.
+  follow_cnames: false
 
 cache:
   # How many answers are cached, for all clients together. With 0, every query is forwarded.
@@ -83,6 +86,9 @@ cache:
   addresses_per_name: 1000
   # This limits the memory that one client can fill.
   names_per_endpoint: 100000
+  # Whether an address stays open for as long as its name still has it, until a week after its last
+  # lookup or use. Programs such as nginx resolve a name only once.
+  renew: false
 
 zombies:
   # How many expired addresses of one client may stay open because a connection uses them. With 0,

@@ -280,6 +280,7 @@ class PolicySection(yamldoc.Model):
     private: list[Range] = Field(default=[])
     strip_private: bool = False
     server_names: Literal["closed", "check"] = "closed"
+    follow_cnames: bool = False
 
 
 class CacheSection(yamldoc.Model):
@@ -291,6 +292,7 @@ class CacheSection(yamldoc.Model):
     maximum_ttl: Annotated[int, Field(ge=1, le=2_147_483_647)] = 604_800
     addresses_per_name: Annotated[int, Field(ge=0)] = 1000
     names_per_endpoint: Count = 100_000
+    renew: bool = False
 
     @model_validator(mode="after")
     def _in_order(self) -> Self:

@@ -231,6 +231,13 @@ class Zombies(Journaled):
                     self._note(address)
             yield
 
+    def note_use(self, address: bytes, at: float) -> None:
+        """Let the grace of an address run from the time at which a connection to it was opened."""
+        zombie = self._zombies.get(address)
+        if zombie is not None and zombie.alive_at < at:
+            zombie.alive_at = at
+            self._note(address)
+
     def disregard(self, serial: int) -> None:
         """Let only passes after this one prove that a connection is over."""
         for zombie in self:
