@@ -59,7 +59,8 @@ class Gateway:
                 "enforcement": "audit" if options.learn else "always",
             },
             "firewall": {"inside": [INSIDE], "log_rate": 1000},
-            "cache": {"answers": 1000, "names_per_endpoint": ENTRIES},
+            "cache": {"answers": 1000, "names_per_endpoint": ENTRIES, "renew": True},
+            "zombies": {"grace": 7200},
         }
 
     def run(self, command: Command) -> int:
