@@ -1,6 +1,10 @@
 # Every setting of dnsproxy, with its default and the reason for it. An empty file has the same effect.
 # docs/configuration.md explains the settings; `dnsproxy check --config FILE` finds errors.
 
+# The release whose recommended values replace the defaults in this file. For a new installation, write
+# "0.4.0". Without it, an upgrade changes nothing that your policies open or close.
+defaults: null
+
 # Loopback only, so that no network is served by accident.
 listen: ["127.0.0.1:53", "[::1]:53"]
 

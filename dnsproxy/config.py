@@ -8,12 +8,14 @@ Nothing here opens a file.
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, Self, TypeVar
 
 from pydantic import Field, PlainValidator, PrivateAttr, field_validator, model_validator
 
+from dnsproxy.defaults import checked_version, filled_in, includes
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.util import resolver_file, yamldoc
 from dnsproxy.util.yamldoc import FaultError
@@ -443,6 +445,7 @@ class LogSection(yamldoc.Model):
 class Config(yamldoc.Model):
     """All settings."""
 
+    defaults: Annotated[str, PlainValidator(checked_version)] | None = None
     listen: list[Listener] = Field(
         default_factory=lambda: [SocketAddress("127.0.0.1", DNS_PORT), SocketAddress("::1", DNS_PORT)],
         examples=['["127.0.0.1:53"]'],
@@ -468,6 +471,11 @@ class Config(yamldoc.Model):
 
     _document: yamldoc.Document | None = PrivateAttr(default=None)
     _notes: list[Problem] = PrivateAttr(default_factory=list)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_defaults(cls, values: object) -> object:
+        return filled_in(values) if isinstance(values, dict) else values
 
     @field_validator("listen")
     @classmethod
@@ -500,10 +508,22 @@ class Config(yamldoc.Model):
         """Whether endpoints and policies come from a cluster or an engine, too."""
         return self.kubernetes is not None or self.docker is not None
 
+    def has_defaults(self, version: str) -> bool:
+        """Tell whether `defaults` is `version` or a later one. This chooses behaviour that has no setting."""
+        return includes(self.defaults, version)
+
     @property
     def notes(self) -> list[Problem]:
         """Notes on settings that have no effect."""
         return self._notes
+
+    def with_defaults(self, version: str | None) -> Config:
+        """Return the settings that the same file would give with another value of `defaults`."""
+        if version == self.defaults:
+            return self
+        document = self._document or yamldoc.Document("", {})
+        changed = replace(document, value=document.value | {"defaults": version})
+        return with_paths_from(yamldoc.check(changed, Config), Path(document.file).parent).placed_as(self)
 
     def placed_as(self, other: Config) -> Config:
         """Take over the text of `other`, so that `problem` returns places in it. Return these settings."""

@@ -190,7 +190,8 @@ class Reloader:
         settings.check_loops(wanted, self._upstream.local)
         for note in wanted.notes:
             log.warning("a setting has no effect", note=str(note))
-        merged = _merged(self.config, wanted)
+        # New `defaults` wait for a restart as a whole, also their values for settings that a reload applies.
+        merged = _merged(self.config, wanted.with_defaults(self.config.defaults)).placed_as(wanted)
         self.needs_restart = _differing(merged, wanted)
         if self.needs_restart:
             log.warning("these settings take effect at the next start", settings=self.needs_restart)
@@ -212,7 +213,7 @@ def _merged(running: Config, wanted: Config) -> Config:
         )
         for section, keys in READ_AGAIN.items()
     }
-    return running.model_copy(update=changes).placed_as(wanted)
+    return running.model_copy(update=changes)
 
 
 def _differing(one: Config, other: Config) -> list[str]:

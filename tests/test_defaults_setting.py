@@ -1,0 +1,103 @@
+"""The setting `defaults`: what each version sets, what wins, and which values are refused."""
+
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from dnsproxy.config import read
+from dnsproxy.defaults import BY_VERSION
+from dnsproxy.errors import DocumentError
+
+FILE = "/etc/dnsproxy/dnsproxy.yaml"
+OF_0_3 = {"policy.server_names": "check"}
+OF_0_3_IN_A_CLUSTER = OF_0_3 | {
+    "firewall.transparent": True,
+    "kubernetes.node_backends": "deny",
+    "kubernetes.port_53": "policy",
+}
+OF_0_4 = {"policy.follow_cnames": True, "cache.renew": True, "zombies.grace": 7200}
+
+
+def changed_by(version, text=""):
+    """Return the settings that get another value when `defaults` is added to the text."""
+    before, after = read(text, FILE), read(f'defaults: "{version}"\n{text}', FILE)
+    changes = {}
+    for section, values in after.model_dump().items():
+        if isinstance(values, dict):
+            former = before.model_dump()[section]
+            changes |= {f"{section}.{key}": value for key, value in values.items() if value != former[key]}
+    return changes
+
+
+@pytest.mark.parametrize(
+    ("version", "text", "expected"),
+    [
+        ("0.2.0", "", {}),
+        ("0.2.0", "kubernetes: {}", {}),
+        ("0.3.0", "", OF_0_3),
+        ("0.3.0", "kubernetes: {}", OF_0_3_IN_A_CLUSTER),
+        ("0.4.0", "", OF_0_3 | OF_0_4),
+        ("0.4.0", "firewall: {inside: [br0]}\ndocker: {}\nkubernetes: null", OF_0_3 | OF_0_4),
+        ("0.4.0", "kubernetes: {}", OF_0_3_IN_A_CLUSTER | OF_0_4),
+    ],
+)
+def test_a_version_sets_its_values_and_those_of_earlier_versions(version, text, expected):
+    assert changed_by(version, text) == expected
+
+
+def test_defaults_do_not_make_a_node_agent():
+    assert read('defaults: "0.4.0"', FILE).kubernetes is None
+
+
+def test_an_explicit_setting_wins_even_if_it_has_the_old_default():
+    text = "policy: {follow_cnames: false}\nzombies: {grace: 0}\nkubernetes: {port_53: proxy}"
+    kept = {"policy.follow_cnames", "zombies.grace", "kubernetes.port_53"}
+    assert changed_by("0.4.0", text).keys() == (OF_0_3_IN_A_CLUSTER | OF_0_4).keys() - kept
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", [False, False, False]),
+        ("defaults: null", [False, False, False]),
+        ('defaults: "0.3.0"', [True, False, False]),
+        ("defaults: 0.4.0", [True, True, False]),
+    ],
+)
+def test_has_defaults_compares_versions_by_their_numbers(text, expected):
+    config = read(text, FILE)
+    assert [config.has_defaults(version) for version in ("0.3.0", "0.4.0", "0.10.0")] == expected
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ("0.4", 'invalid version 0.4: expected three numbers in quotes, such as "0.4.0"'),
+        ("latest", "invalid version 'latest': expected three numbers in quotes, such as \"0.4.0\""),
+        ("[0.4.0]", "invalid version ['0.4.0']: expected three numbers in quotes, such as \"0.4.0\""),
+        ('"0.10.0"', 'version 0.10.0 is newer than this dnsproxy (0.4.0): upgrade it, or write "0.4.0"'),
+        ('"0.3.1"', 'unknown version 0.3.1: expected one of "0.2.0", "0.3.0", "0.4.0"'),
+    ],
+)
+def test_a_bad_version_is_refused_at_its_place(value, message):
+    with pytest.raises(DocumentError) as caught:
+        read(f"defaults: {value}", FILE)
+    assert str(caught.value) == f"{FILE}:1:11: defaults: {message}"
+
+
+def test_a_malformed_section_gets_the_same_error_with_defaults():
+    with pytest.raises(DocumentError, match="2:9: policy: expected a mapping, found a list"):
+        read('defaults: "0.4.0"\npolicy: []', FILE)
+
+
+def test_the_manual_lists_what_each_version_sets():
+    manual = (Path(__file__).parent.parent / "docs" / "configuration.md").read_text()
+    documented = {}
+    for version, row in re.findall(r'^\| `"([0-9.]+)"` \| (.*) \|$', manual, re.MULTILINE):
+        documented[version] = yaml.safe_load("\n".join(re.findall(r"`([\w.]+: \w+)`", row))) or {}
+    assert documented == {
+        version: {f"{each.section}.{each.key}": each.value for each in added}
+        for version, added in BY_VERSION.items()
+    }
