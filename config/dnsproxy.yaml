@@ -1,9 +1,9 @@
-# Every setting of dnsproxy, with its default and the reason for it. An empty file has the same effect.
+# Every setting of dnsproxy, with its default and the reason for it. Only `defaults` differs from an empty file.
 # docs/configuration.md explains the settings; `dnsproxy check --config FILE` finds errors.
 
-# The release whose recommended values replace the defaults in this file. For a new installation, write
-# "0.4.0". Without it, an upgrade changes nothing that your policies open or close.
-defaults: null
+# The release whose recommended values apply. With null, the settings that are commented out below have the
+# values that they show. They are commented out because a setting that you write wins over `defaults`.
+defaults: "0.4.0"
 
 # Loopback only, so that no network is served by accident.
 listen: ["127.0.0.1:53", "[::1]:53"]
@@ -70,10 +70,10 @@ policy:
   # Whether all private addresses that stay closed are removed from answers. Those of this host always are.
   strip_private: false
   # Ports with Cilium's serverNames stay `closed`. With `check`, they are open for those TLS names.
-  server_names: closed
+  # server_names: closed
   # Whether a client may ask for the CNAME targets of an allowed name, unless its entry has
   # `cnames: false`. systemd-resolved and Unbound do that.
-  follow_cnames: false
+  # follow_cnames: false
 
 cache:
   # How many answers are cached, for all clients together. With 0, every query is forwarded.
@@ -92,14 +92,14 @@ cache:
   names_per_endpoint: 100000
   # Whether an address stays open for as long as its name still has it, until a week after its last
   # lookup or use. Programs such as nginx resolve a name only once.
-  renew: false
+  # renew: false
 
 zombies:
   # How many expired addresses of one client may stay open because a connection uses them. With 0,
   # such connections can break.
   per_endpoint: 10000
   # Seconds that an address stays open after its last connection.
-  grace: 0
+  # grace: 0
 
 sets:
   # `nft` changes the firewall, and does not start if it cannot. `show` only prints the changes.
@@ -129,7 +129,7 @@ firewall:
   # How many refused packets per second are logged for each endpoint. Further ones are still refused.
   log_rate: 5
   # Whether the queries of clients reach the proxy without NAT. Use this in a cluster with NetworkPolicies.
-  transparent: false
+  # transparent: false
 
 # With {}, the pods of this node are endpoints, and policies come from the API server: docs/kubernetes.md.
 kubernetes: null

@@ -25,6 +25,7 @@ from dnsproxy.config import (
     socket_address,
     upstreams_of,
 )
+from dnsproxy.defaults import LATEST
 from dnsproxy.errors import DocumentError
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import ServerAddress
@@ -69,9 +70,11 @@ def flattened(values: dict, before: str = "") -> set[str]:
 
 
 def test_the_sample_file_has_every_key_and_its_default():
-    sample = read(SAMPLE.read_text(), FILE)
-    assert sample.model_dump() == settings("listen: ['127.0.0.1:53', '[::1]:53']").model_dump()
-    assert flattened(yaml.safe_load(SAMPLE.read_text())) == set(keys(Config))
+    text = SAMPLE.read_text()
+    assert read(text, FILE).model_dump() == settings(f'defaults: "{LATEST}"').model_dump()
+    uncommented = re.sub(r"(?m)^  # (\w+: \w+)$", r"  \1", text)
+    assert read(uncommented, FILE).model_dump() == settings("").model_dump() | {"defaults": LATEST}
+    assert flattened(yaml.safe_load(uncommented)) == set(keys(Config))
 
 
 def test_every_key_of_the_sample_says_why():

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from dnsproxy.config import read
-from dnsproxy.defaults import BY_VERSION
+from dnsproxy.defaults import BY_VERSION, LATEST
 from dnsproxy.errors import DocumentError
 
 FILE = "/etc/dnsproxy/dnsproxy.yaml"
@@ -101,3 +101,14 @@ def test_the_manual_lists_what_each_version_sets():
         version: {f"{each.section}.{each.key}": each.value for each in added}
         for version, added in BY_VERSION.items()
     }
+
+
+def test_the_version_that_a_new_installation_of_the_chart_names_is_known():
+    chart = yaml.safe_load((Path(__file__).parent.parent / "config/helm/dnsproxy/Chart.yaml").read_text())
+    assert chart["appVersion"] == LATEST
+
+
+def test_other_defaults_for_the_same_file_keep_its_settings_and_paths():
+    text = "policy: {directory: rules, follow_cnames: true}\ncache: {answers: 5}"
+    older = read(f'defaults: "0.4.0"\n{text}', FILE).with_defaults(None)
+    assert older.model_dump() == read(text, FILE).model_dump()

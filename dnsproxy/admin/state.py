@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol, Typ
 
 from pydantic import WithJsonSchema
 
+from dnsproxy.config import Config
 from dnsproxy.explain.reach import reach
 from dnsproxy.explain.surroundings import Surroundings, query_port
 from dnsproxy.linux import host, interfaces
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.cache.gc import Collector
-    from dnsproxy.config import Config
     from dnsproxy.dyndns.service import Domains
     from dnsproxy.dyndns.sync import Sync
     from dnsproxy.namemanager.manager import NameManager
@@ -144,6 +144,7 @@ class State:
         self.needs_restart: Callable[[], list[str]] = list
         self.refused_packets: Mapping[str, int] = {}
         self.checks = CheckNumbers()
+        self.settings = Config()  # as at the start, so only for those that need a restart
         self.surroundings = Surroundings()
         self.history: list[Row] = []  # history.py fills it
         self.totals = Totals()
@@ -172,7 +173,7 @@ class State:
         self.backend, self.name_of = rules.backend, daemon.refused.name_of
         self.left_out = lambda: [problem.file for problem in files.loaded.missing]
         self.needs_restart = lambda: files.needs_restart
-        self.reload = files.now
+        self.reload, self.settings = files.now, files.config
         self.take_names = daemon.exchange.take_names
         self.device_names = DeviceNames(files.config.admin.leases, files.config.upstream.mark)
         self.routes = lambda: files.config.upstream.routes

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from dnsproxy.doctor import probes
 from dnsproxy.doctor.settings import checked_settings
 from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.explain import newer_defaults
 from dnsproxy.explain.daemon import ONLY_SHOWN, SOUND
 from dnsproxy.firewall import capacity
 from dnsproxy.install import service
@@ -97,6 +98,14 @@ def settings(case: Case) -> Iterator[Finding]:
 
 def _fault(problem: Problem) -> Finding:
     return Finding(FAIL, str(problem), "fix the errors, and run `dnsproxy check`")
+
+
+def defaults(case: Case) -> Iterator[Finding]:
+    """Tell what newer defaults would bring. Older ones are a valid choice, so this is no warning."""
+    if case.settings is None or not (gains := newer_defaults.gains(case.settings)):
+        return
+    message = f"with {newer_defaults.LINE}, {'; '.join(gains)}"
+    yield Finding(OK, message, "to get that, put this line in the settings, and restart dnsproxy")
 
 
 def daemon(case: Case) -> Iterator[Finding]:
@@ -499,6 +508,7 @@ def sandbox(_: Case) -> Iterator[Finding]:
 
 CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "settings": settings,
+    "defaults": defaults,
     "daemon": daemon,
     "firewall": firewall,
     "routing": routing,

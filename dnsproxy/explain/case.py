@@ -12,7 +12,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain import detours, judge, query_limits, server_names
+from dnsproxy.explain import detours, judge, newer_defaults, query_limits, server_names
 from dnsproxy.explain.asking import ask_as
 from dnsproxy.explain.causes import Finding, MissingRule, Target, explain, new_policy, on_port, opening_rules
 from dnsproxy.explain.daemon import NOT_VERIFIED, SETS_ONLY, SOUND, sets_status
@@ -304,6 +304,7 @@ class Case:
             asked=bool(self._before) or bool(self._tried and self._name in self._tried.names),
             showed_no_name=self._tried is not None and self._tried.server_name == b"",
             silent=_claims(self._endpoint) if self._silent else "",
+            renewal=newer_defaults.advice(self._state.settings, "cache.renew"),
         )
         gone = self._place.zombies.departed.get(self._address)
         if gone and self._address not in self._before and (self._tried or self._target.address):

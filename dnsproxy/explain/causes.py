@@ -154,6 +154,7 @@ class MissingRule(Finding):
 
 DOCKER_HOST: Final = "host.docker.internal"
 RESOLVER: Final = "dnsproxy doctor --netns CLIENT   # which DNS server does it ask?"
+LEASE_ENDED: Final = "idle", "unobserved", "off"
 AFTER: Final[dict[Reason, str]] = {
     "idle": "after its lease expired",
     "unobserved": "after its lease expired",
@@ -437,6 +438,8 @@ def _old_address(facts: Facts) -> Finding | None:
         f"{facts.address}, an old address of {facts.name}, was closed to {facts.client} {facts.closed}, "
         f"{AFTER[facts.reason]}"
     )
+    if facts.renewal and facts.reason in LEASE_ENDED:
+        return Finding(answer, f"{facts.renewal}. For now, restart the app")
     return Finding(
         answer, "# restart the app, so that it asks for the name again, or raise cache.minimum_ttl"
     )

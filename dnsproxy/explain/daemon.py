@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
 
+    from dnsproxy.config import Config
     from dnsproxy.explain.surroundings import Surroundings
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.namemanager.plan import Plan
@@ -31,6 +32,7 @@ class Daemon(Protocol):
     exchange: Exchange
     surroundings: Surroundings
     sets: Sets
+    settings: Config
     probed: dict[str, set[bytes]]
     clock: Callable[[], float]
     endpoints: Callable[[], EndpointTable]

@@ -118,6 +118,7 @@ class HistoryFacts:
     asked: bool = True  # the client has asked for the name lately
     closed: str = ""  # how long ago the address was closed
     reason: Reason = "idle"  # why it was closed
+    renewal: str = ""  # the advice that turns `cache.renew` on, if it is off
     silent: str = ""  # the addresses of the endpoint, if nothing has come from them
     showed_no_name: bool = False  # a check has refused a connection to the address for that
 

@@ -45,6 +45,9 @@ RELEASED_UNITS: Final = (
     "b517876fada56d086b71eb98051ed6bb79475e93701b86b67f8684ee5c792aa5",  # 0.2.0, dnsproxy.service
     "8c033e0d026c9b908e703a5bc69563bfef284b025b1712703ae11a9e7297e481",  # 0.2.0, dnsproxy-boot.service
     "c37397f93c27fb23b95c5dc6924e8f163f25e43ee36baa71e380aa4d2ef32aea",  # 0.2.0, dnsproxy-dyndns.service
+    "e901255150d36e017b1bfb746b3814bba7bd9bc128f770a5df6940c9b7095096",  # 0.3.0, dnsproxy.service
+    "30646879d2a5cd14b0b1bb284f8c87862c8daaf60d1953fba68766c12e5fa9ed",  # 0.3.0, dnsproxy-boot.service
+    "f5ef9d004fd8537ad7b42db4d18a3ec6fa99b5fe61dbdd216dbd025d01847e40",  # 0.3.0, dnsproxy-dyndns.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"
@@ -151,6 +154,8 @@ def _combined_value(path: KeyPath, setup: Setup, installation: Installation) -> 
     """Return the value that a setting of the set-up gets in the installation; None to leave it alone."""
     proposed = yamledit.lookup(yamledit.values(setup.files[SETTINGS]), path)
     present = yamledit.lookup(yamledit.values(installation.text), path)
+    if path == ("defaults",):  # They would change what the uses that exist already do.
+        return None
     if path == SERVERS and proposed:
         return _servers(setup, installation) or None
     if path == ("listen",) and path in setup.required:

@@ -12,6 +12,7 @@ from string import Template
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.config import socket_address
+from dnsproxy.defaults import LATEST
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.settings import HOST_INTERFACE
 from dnsproxy.install.engines import PODMAN_SOCKET, bridges
@@ -157,7 +158,7 @@ def dyndns(program: Sequence[str], fqdn: str | None) -> Setup:
     """Keep a DynDNS record, without the proxy. Without a name, the record is an example and switched off."""
     record = {"fqdn": json.dumps(fqdn or "www.example.de"), "enabled": json.dumps(bool(fqdn))}
     files = {
-        SETTINGS: _text("dyndns.yaml"),
+        SETTINGS: _fill("dyndns.yaml", defaults=LATEST),
         RECORD: _fill("domain.yaml", **record),
         PASSWORD: "",
         DYNDNS_UNIT: _unit("dnsproxy-dyndns.service", program),
@@ -183,7 +184,9 @@ def _proxy(
     servers = upstream or [server for server in machine.resolvers if f"{server}:53" not in listen]
     if not (servers or machine.has_upstream):
         raise ChoiceError("/etc/resolv.conf lists no usable DNS server: specify one with --upstream")
-    shared = _fill("proxy.yaml", listen=json.dumps(listen), servers=json.dumps(list(upstream)))
+    shared = _fill(
+        "proxy.yaml", defaults=LATEST, listen=json.dumps(listen), servers=json.dumps(list(upstream))
+    )
     files = {
         SETTINGS: shared + _fill(f"{use}.yaml", **values),
         FIRST_POLICY: _text(f"{use}-policy.yaml"),

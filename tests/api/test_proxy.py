@@ -240,3 +240,11 @@ def test_the_program_keeps_its_output_its_signals_and_its_service_manager(settin
         assert "dnsproxy: ready listen=" in done.stderr
         with pytest.raises(BlockingIOError):
             systemd.recv(100)
+
+
+async def test_settings_in_a_mapping_may_have_defaults(settings):
+    async with serve(settings | {"defaults": "0.4.0"}, endpoints=[JOB]) as proxy:
+        assert await allowed(proxy) == ["one"]
+    with pytest.raises(DocumentError, match=r"defaults: invalid version 0\.4"):
+        async with serve(settings | {"defaults": 0.4}):
+            pass

@@ -299,6 +299,13 @@ def test_a_reload_names_the_settings_that_need_a_restart(daemon):
         assert answer["needs-restart"] == expected
 
 
+def test_other_defaults_wait_for_a_restart_with_all_their_values(daemon):
+    daemon.write(defaults="0.4.0")
+    _, answer = ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")
+    waiting = ["defaults", "policy.server_names", "policy.follow_cnames", "cache.renew", "zombies.grace"]
+    assert (answer["reloaded"], answer["needs-restart"]) == (True, waiting)
+
+
 def test_hangup_changes_how_names_are_denied_and_what_may_be_learned(daemon):
     assert daemon.ask("other.demo.test").rcode() == dns.rcode.NXDOMAIN
     daemon.write(policy={"directory": "policies", "deny": "refused", "strip_private": True})

@@ -69,11 +69,24 @@ def test_all_uses_end_in_one_service_in_any_order(run, tmp_path, order):
 
 
 @pytest.mark.parametrize("first", RELEASED)
-def test_it_adds_to_the_files_of_the_last_release(run, tmp_path, first):
-    write(tmp_path, RELEASED[first])
+@pytest.mark.parametrize("release", ["c437d6b", "3185caf"])
+def test_it_adds_to_the_files_of_a_release_and_keeps_their_defaults(run, tmp_path, release, first):
+    write(tmp_path, json.loads((TREE / "tests/releases" / release / "init.json").read_text())[first])
     for use in USES:
         assert "Next" in run(use)
     assert_has_all_uses(tmp_path)
+    assert inputs.settings(tmp_path / SETTINGS).defaults is None
+
+
+@pytest.mark.parametrize("use", USES)
+def test_the_first_init_writes_the_defaults_and_a_further_one_leaves_them(run, tmp_path, use):
+    run(use)
+    file = tmp_path / SETTINGS
+    assert (inputs.settings(file).defaults, inputs.settings(file).cache.renew) == ("0.4.0", True)
+    file.write_text(file.read_text().replace('"0.4.0"', '"0.3.0"'))
+    for further in USES:
+        assert "Next" in run(further)
+    assert inputs.settings(file).defaults == "0.3.0"
 
 
 def test_edits_comments_modes_and_links_stay(run, tmp_path):

@@ -14,9 +14,9 @@ RELEASE = Path(__file__).parents[1] / "releases" / "c437d6b"
 TAG = "0.2.0"
 
 
-def released_chart(folder):
-    """Unpack the chart into a folder, and return its path."""
-    run("tar", "-xf", RELEASE / "chart.tar.xz", "-C", folder)
+def released_chart(folder, commit=RELEASE.name):
+    """Unpack the chart of a release into a folder, and return its path."""
+    run("tar", "-xf", RELEASE.with_name(commit) / "chart.tar.xz", "-C", folder)
     return folder / "config/helm/dnsproxy"
 
 

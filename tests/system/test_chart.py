@@ -89,7 +89,7 @@ def follow_guide(cluster, heading):
     """Run the first commands below a heading of the guide, with the test's image and settings."""
     section = (TREE / "docs/helm.md").read_text().partition(f"# {heading}\n")[2]
     commands = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
-    values = yaml.safe_dump(VALUES | {"agent": VALUES["agent"] | {"defaults": "0.3.0"}})
+    values = yaml.safe_dump(VALUES | {"agent": VALUES["agent"] | {"defaults": "0.4.0"}})
     cluster.box.write("/run/guide/values.yaml", values)
     script = f"cd /run/guide; ln -sfn {shlex.quote(str(TREE / 'config'))} config; set -o pipefail\n{commands}"
     cluster.box.sh(script, timeout=400)

@@ -8,6 +8,8 @@ from system.cluster import Cluster
 from system.pods import TREE
 from system.released import released_chart
 
+from dnsproxy import config
+
 CHART = TREE / "config/helm/dnsproxy"
 DOMAINS, GROUPS = "domains.dyndns.contrib.strato.com", "ciliumcidrgroups.cilium.io"
 MANAGED = "--skip-crds", "--set=manageCRDs=true"
@@ -38,26 +40,43 @@ def of_another_program(name):
     return definition
 
 
-def transparent(configmap):
-    return yaml.safe_load(configmap["data"]["dnsproxy.yaml"]).get("firewall", {}).get("transparent")
+def new_defaults(configmap):
+    """Return whether the agent has a default of 0.3.0, and whether it has one of 0.4.0."""
+    settings = config.read(configmap["data"]["dnsproxy.yaml"], "dnsproxy.yaml")
+    return settings.firewall.transparent, settings.cache.renew
+
+
+def installed(cluster, release, *options, chart=CHART):
+    cluster.helm("upgrade", "--install", release, chart, *options)
+    return cluster.get("configmap", f"{release}-agent")
 
 
 def test_only_a_new_installation_has_the_new_defaults_and_it_keeps_them(cluster, tmp_path):
     def after(release, *options, chart=CHART):
-        cluster.helm("upgrade", "--install", release, chart, *options)
-        return transparent(cluster.get("configmap", f"{release}-agent"))
+        return new_defaults(installed(cluster, release, *options, chart=chart))
 
-    assert after("old", chart=released_chart(tmp_path)) is None
-    assert [after("old", "--reuse-values"), after("old")] == [None, None]
-    assert after("old", "--set=agent.defaults=0.3.0") is True
-    assert [after("new"), after("new"), after("new", "--reuse-values")] == [True, True, True]
-    assert after("new", "--set=agent.settings.firewall.transparent=false") is False
+    assert after("old", chart=released_chart(tmp_path)) == (False, False)
+    assert after("old", "--reuse-values") == after("old") == (False, False)
+    assert after("old", "--set=agent.defaults=0.3.0") == (True, False)
+    assert after("old", "--set=agent.defaults=0.4.0") == (True, True)
+    assert after("new") == after("new") == after("new", "--reuse-values") == (True, True)
+    assert after("new", "--set=agent.settings.firewall.transparent=false") == (False, True)
 
 
-@pytest.mark.parametrize(("options", "expected"), [((), None), (("--set=agent.defaults=0.3.0",), True)])
-def test_a_rendering_has_the_defaults_that_its_values_name(server, options, expected):
-    documents = yaml.safe_load_all(server.helm("template", CHART, *options))
-    assert [transparent(document) for document in documents if document["kind"] == "ConfigMap"] == [expected]
+def test_an_installation_or_an_image_of_0_3_0_gets_the_settings_of_that_chart(cluster, tmp_path):
+    released = installed(cluster, "old", chart=released_chart(tmp_path, "3185caf"))
+    upgraded = installed(cluster, "old", "--reuse-values"), installed(cluster, "old")
+    for configmap in (*upgraded, installed(cluster, "pinned", "--set=image.tag=0.3.0")):
+        assert configmap["data"] == released["data"]
+        assert configmap["metadata"]["annotations"]["dnsproxy/defaults"] == "0.3.0"
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"), [("", (False, False)), ("0.3.0", (True, False)), ("0.4.0", (True, True))]
+)
+def test_a_rendering_has_the_defaults_that_its_values_name(server, version, expected):
+    documents = yaml.safe_load_all(server.helm("template", CHART, f"--set=agent.defaults={version}"))
+    assert [new_defaults(document) for document in documents if document["kind"] == "ConfigMap"] == [expected]
 
 
 @pytest.mark.parametrize(

@@ -1,3 +1,6 @@
 # The records are in policies.d. After a change here: systemctl restart dnsproxy-dyndns
+
+# The values that this release recommends. An upgrade does not change them.
+defaults: "$defaults"
 log:
   format: text

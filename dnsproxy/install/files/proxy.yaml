@@ -1,5 +1,7 @@
 # After a change: dnsproxy check && systemctl restart dnsproxy
 
+# The values that this release recommends. An upgrade does not change them.
+defaults: "$defaults"
 listen: $listen
 upstream:
   # If this is empty, the servers in /etc/resolv.conf are used.

@@ -1,18 +1,3 @@
-{{/*
-The agent's settings that a new installation has, by the version that brought them. An upgrade does not get
-them, because they change what existing policies do. `agent.settings` overrides each of them.
-*/}}
-{{- define "dnsproxy.defaultsByVersion" -}}
-0.3.0:
-  firewall:
-    transparent: true
-  kubernetes:
-    node_backends: deny
-    port_53: policy
-  policy:
-    server_names: check
-{{- end }}
-
 {{/* The version whose defaults this installation has. The agent's ConfigMap remembers it. */}}
 {{- define "dnsproxy.defaultsVersion" -}}
 {{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-agent") }}
@@ -20,22 +5,28 @@ them, because they change what existing policies do. `agent.settings` overrides 
 {{- .Values.agent.defaults }}
 {{- else if $installed }}
 {{- dig "metadata" "annotations" "dnsproxy/defaults" "0.2.0" $installed }}
-{{- else if include "dnsproxy.seesCluster" . }}
-{{- .Chart.AppVersion }}
-{{- else }}
+{{- else if not (include "dnsproxy.seesCluster" .) }}
 {{- /* `helm template` renders an upgrade exactly like a new installation, so it has to be told. */ -}}
 0.2.0
+{{- else if regexMatch "^v?0\\.[23]\\." (toString .Values.image.tag) }}
+{{- /* An image before 0.4.0 would refuse the setting `defaults`. */ -}}
+0.3.0
+{{- else }}
+{{- .Chart.AppVersion }}
 {{- end }}
 {{- end }}
 
-{{/* The settings of that version and of all versions before it. */}}
+{{/*
+The agent's settings that select these defaults. `agent.settings` overrides them. The agent has the values of
+each version (dnsproxy/defaults.py), but those of 0.3.0 are written out, so that its image can still read them.
+*/}}
 {{- define "dnsproxy.defaultSettings" -}}
-{{- $installed := include "dnsproxy.defaultsVersion" . }}
-{{- $settings := dict }}
-{{- range $version, $added := include "dnsproxy.defaultsByVersion" . | fromYaml }}
-{{- if semverCompare (print ">=" $version) $installed }}
-{{- $settings = mergeOverwrite $settings $added }}
+{{- $version := include "dnsproxy.defaultsVersion" . }}
+{{- if semverCompare ">=0.4.0" $version }}
+defaults: {{ quote $version }}
+{{- else if semverCompare ">=0.3.0" $version }}
+firewall: {transparent: true}
+kubernetes: {node_backends: deny, port_53: policy}
+policy: {server_names: check}
 {{- end }}
-{{- end }}
-{{- toYaml $settings }}
 {{- end }}

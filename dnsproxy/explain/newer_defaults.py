@@ -1,0 +1,59 @@
+"""What an installation would gain from the latest `defaults`, in words for `doctor` and `why`."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy import defaults
+
+if TYPE_CHECKING:
+    from dnsproxy.config import Config
+    from dnsproxy.defaults import Recommendation
+
+LINE: Final = f'defaults: "{defaults.LATEST}"'
+GAINS: Final = {
+    "firewall.transparent": "queries pass a NetworkPolicy that allows only the cluster's DNS",
+    "kubernetes.node_backends": "a Service's name opens no backend on a node",
+    "kubernetes.port_53": "a rule for port 53 without names lets a pod reach that server",
+    "policy.server_names": "ports with Cilium's serverNames are open for those names",
+    "policy.follow_cnames": "a client may look up the CNAME targets of an allowed name",
+    "cache.renew": "an address stays open while its name still has it",
+    "zombies.grace": "an address stays open for two hours after its last use",
+}
+
+
+def gains(settings: Config) -> list[str]:
+    """Return what the latest defaults would change. They leave the settings that the user has written."""
+    found = []
+    for setting, recommendation in _not_followed(settings).items():
+        if not _is_written(settings, recommendation):
+            found.append(GAINS[setting])
+    return found
+
+
+def advice(settings: Config, setting: str) -> str:
+    """Return the line that gives a setting such as `cache.renew` its recommended value; "" if it has it."""
+    recommendation = _not_followed(settings).get(setting)
+    if recommendation is None:
+        return ""
+    line, place = LINE, "in the settings"
+    if _is_written(settings, recommendation):  # That would win over `defaults`.
+        line = f"{recommendation.key}: {json.dumps(recommendation.value)}"
+        place = f"under `{recommendation.section}` in the settings"
+    return f"{line}   # {place}; after a restart of dnsproxy, {GAINS[setting]}"
+
+
+def _not_followed(settings: Config) -> dict[str, Recommendation]:
+    """Return the latest recommendations from which the settings differ, by the name of the setting."""
+    latest = defaults.recommendations(defaults.LATEST, kubernetes=settings.kubernetes is not None)
+    differing = {}
+    for recommendation in latest:
+        section, key, value, _ = recommendation
+        if getattr(getattr(settings, section), key) != value:
+            differing[f"{section}.{key}"] = recommendation
+    return differing
+
+
+def _is_written(settings: Config, recommendation: Recommendation) -> bool:
+    return recommendation.key in getattr(settings, recommendation.section).model_fields_set

@@ -1,0 +1,59 @@
+"""What `doctor` and `why` tell an installation without the latest defaults."""
+
+from pathlib import Path
+
+import pytest
+from admin_world import CI, World
+
+from dnsproxy.admin.why import why
+from dnsproxy.cache.zombies import Departed
+from dnsproxy.config import read
+from dnsproxy.doctor import checks
+from dnsproxy.wire import addresses, names
+
+ADDRESS = "93.184.216.34"
+
+
+def doctor(text):
+    case = checks.Case(Path("dnsproxy.yaml"), admin=None, settings=read(text, "dnsproxy.yaml"))
+    return list(checks.CHECKS["defaults"](case))
+
+
+@pytest.mark.parametrize(
+    ("text", "gains"),
+    [
+        ("", ["serverNames", "CNAME", "still has it", "last use"]),
+        ('defaults: "0.3.0"', ["CNAME", "still has it", "last use"]),
+        ("policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}", ["still has it"]),
+        ("kubernetes: {}", ["NetworkPolicy", "backend", "port 53", "serverNames", "CNAME", "has it", "use"]),
+    ],
+)
+def test_doctor_lists_the_gains_without_a_warning(text, gains):
+    (finding,) = doctor(text)
+    assert (finding.result, finding.message.partition(",")[0]) == ("ok", 'with defaults: "0.4.0"')
+    for word, gain in zip(gains, finding.message.split("; "), strict=True):
+        assert word in gain
+
+
+@pytest.mark.parametrize("more", ["", "cache: {renew: false}", "kubernetes: {}"])
+def test_doctor_is_silent_with_the_latest_defaults(more):
+    assert doctor(f'defaults: "0.4.0"\n{more}') == []
+
+
+@pytest.mark.parametrize(
+    ("text", "cause", "advice"),
+    [
+        ("", "idle", 'defaults: "0.4.0"   # in the settings; after a restart of dnsproxy, an address stays'),
+        ("cache: {renew: false}", "idle", "renew: true   # under `cache` in the settings"),
+        ('defaults: "0.4.0"', "idle", "# restart the app"),
+        ("", "forced", "# restart the app"),
+        ("", "limit", "# restart the app"),
+    ],
+)
+async def test_why_advises_renewal_only_where_it_would_have_helped(text, cause, advice):
+    world = World()
+    world.state.settings = read(text, "dnsproxy.yaml")
+    gone = Departed(world.now - 600, (names.from_text("www.example.com"),), cause)
+    world.caches.zombies[CI].departed[addresses.from_text(ADDRESS)] = gone
+    async with world.writing():
+        assert (await why(world.state, ADDRESS, CI)).advice.startswith(advice)
