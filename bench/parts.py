@@ -20,6 +20,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "changes": ("10", "1000"),
     "stalls": (),
     "firewall": (),
+    "notes": (),
     "reload": (),
     "checks": (),
     "exec": (),

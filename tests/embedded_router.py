@@ -78,13 +78,14 @@ class Router:
         self.tenant = endpoint("tenant", TENANT, "fd00::5")
         self.published = Contribution()
         self.proxy = None
+        self.settings = dict(SETTINGS)
 
     def daemon(self):
         """Run a daemon with the bystander, and with what was published last."""
         bystander = Contribution(
             (endpoint("bystander", BYSTANDER),), allowing("www.test:443", who="bystander")
         )
-        settings = config.read(json.dumps(SETTINGS), str(self.directory / "dnsproxy.yaml"))
+        settings = config.read(json.dumps(self.settings), str(self.directory / "dnsproxy.yaml"))
         return app.running(settings, [FixedSource("test", self.published), FixedSource("other", bystander)])
 
     def run(self, scenario):
@@ -100,9 +101,9 @@ class Router:
         self.published = Contribution(endpoints, tuple(policies), peers=peers)
         await self.proxy.rules.publish("test", self.published)
 
-    async def resolve(self, name, source=TENANT):
+    async def resolve(self, name, source=TENANT, rdtype="A"):
         def query():
-            return dns.query.udp(dns.message.make_query(name, "A"), "10.0.0.1", PATIENCE, source=source)
+            return dns.query.udp(dns.message.make_query(name, rdtype), "10.0.0.1", PATIENCE, source=source)
 
         return outcome(await asyncio.to_thread(self.client.call, query))
 

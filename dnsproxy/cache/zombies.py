@@ -117,6 +117,7 @@ class Passes:
     monotonic seconds. `observing` is False if the table cannot be read; zombies then live for a fixed time.
 
     `prompt` says that a pass is made soon if one is asked for. `wanted` is the serial that a limit waits for.
+    `reads_notes` says that a pass also learns of the connections that have ended since the previous one.
     """
 
     def __init__(self) -> None:
@@ -128,6 +129,7 @@ class Passes:
         self.observing = True
         self.prompt = False
         self.wanted = 0
+        self.reads_notes = False
 
     def ask(self) -> bool:
         """Ask for a pass that begins from now on. Tell whether it will be made soon."""
@@ -371,6 +373,8 @@ class Zombies(Journaled):
             return "off"
         if not passes.observing:
             return "unobserved" if idle >= self._unobserved else None
+        if passes.reads_notes:  # only the next pass can tell of a use since the last one
+            idle = passes.started_at - _last_sign(zombie)
         proven = passes.previous > zombie.since and zombie.marked < passes.completed
         return "idle" if proven and idle >= self._grace else None
 

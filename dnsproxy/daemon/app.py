@@ -216,7 +216,8 @@ class Proxy:
             config, self.plan, manager, rules.force, rules.ask_machine, upstream.current
         )
         self._sockets = build.make_upstreams(config, upstream.current, self.exchange)
-        self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints)
+        self._plane = cast("Plane | None", firewall)
+        self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints, config, self._plane)
         self.keeper = build.make_keeper(store, self.plan, self.exchange) if store else None
         self.rules.serve(self.exchange, self.manager, self.keeper)
         storage = SharedStorage(self.keeper) if self.keeper else None
@@ -239,7 +240,6 @@ class Proxy:
             if isinstance(source, ClosureObserver):
                 source.observe_closed(lambda: manager.governor.closed)
         self._companions = Companions()
-        self._plane = cast("Plane | None", firewall)
         self.arrivals = self._plane.arrivals if self._plane else Arrivals()
         for source in sources:
             if isinstance(source, DnsUser):

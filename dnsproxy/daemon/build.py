@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.gc import Collector
     from dnsproxy.config import Config
+    from dnsproxy.daemon.firewall import Plane
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.writer import Sets
     from dnsproxy.nftables.sets import NftSets
@@ -208,9 +209,22 @@ def make_manager(
     return NameManager(plan, sets, collector, waiting=waiting, firewall=firewall)
 
 
-def make_tracker(caches: Caches, endpoints: Callable[[], EndpointTable]) -> Tracker:
-    """Return what looks for the connections of zombies."""
-    return Tracker(conntrack.read, caches, endpoints)
+def counts_every_use(config: Config) -> bool:
+    """Tell whether a zombie's grace runs from its last connection, however short that was."""
+    return config.cache.renew or config.has_defaults("0.4.0")
+
+
+def make_tracker(
+    caches: Caches,
+    endpoints: Callable[[], EndpointTable],
+    config: Config | None = None,
+    plane: Plane | None = None,
+) -> Tracker:
+    """Return what looks for the connections of zombies. Only our own firewall, `plane`, notes their use."""
+    if config is None or not counts_every_use(config):
+        return Tracker(conntrack.read, caches, endpoints)
+    last_uses = plane.last_uses if plane else None
+    return Tracker(conntrack.read, caches, endpoints, grace=config.zombies.grace, last_uses=last_uses)
 
 
 def make_exchange(

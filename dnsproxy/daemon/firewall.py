@@ -175,6 +175,10 @@ class Plane:
         chains, keys = await self._kept.read(LINKED.values())
         return FormerFirewall(managed.CHAIN in chains, frozenset(address for address, _ in keys))
 
+    async def last_uses(self, endpoint_key: str, addresses: Collection[bytes]) -> Mapping[bytes, float]:
+        """Return the seconds since an endpoint last connected to each of these addresses that has a note."""
+        return await self._kept.last_uses(endpoint_key, addresses)
+
     async def rehearse(self, force: InForce) -> None:
         """Do the slow work of the first `enforce` while another instance still keeps the firewall."""
         with suppress(DnsproxyError, OSError):  # `enforce` reports it
@@ -340,6 +344,7 @@ def settings_of(config: Config, cgroup: str | None = None, own: OwnPorts | None 
         resolver_users=resolvconf.resolver_users(config),
         log_rate=config.firewall.log_rate,
         table=config.sets.table,
+        notes_use=build.counts_every_use(config),
     )
 
 

@@ -2,11 +2,14 @@
 
 A name in a rule may contain `{}`: the endpoint's name stands there. So all endpoints share the same few
 rules, and a chain is no more than a reference to them.
+In the same way, TAG at the start of a key stands for the endpoint's `tag`.
 """
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
+from hashlib import blake2b
 from itertools import zip_longest
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
@@ -17,6 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from dnsproxy.rules.peers import SetKind
+
+TAG = "{tag}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,12 +90,17 @@ class Counter:
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """At most so many packets a second go on to the next statement."""
+    """At most so many packets a second go on to the next statement; with `over`, only the others do.
+
+    Without a `burst`, the packets of one second may come at once.
+    """
 
     rate: int
+    burst: int = 0
+    over: bool = False
 
     def __str__(self) -> str:
-        return f"limit rate {self.rate}/second burst {self.rate} packets"
+        return f"limit rate {'over ' * self.over}{self.rate}/second burst {self.burst or self.rate} packets"
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,9 +260,22 @@ class Chain(NamedTuple):
     kinds: tuple[SetKind, ...] = ()
 
 
+def tag(endpoint: str) -> tuple[bytes, bytes]:
+    """Return the two words that stand for an endpoint in a key. For nft, each has the type of a mark."""
+    digest = blake2b(endpoint.encode(), digest_size=8).digest()
+    return digest[:4], digest[4:]
+
+
+def _tag_text(endpoint: str) -> str:
+    # nft cannot load a lookup that begins with a constant. So the packet's mark is turned into one.
+    words = (f"0x{int.from_bytes(word, sys.byteorder):08x}" for word in tag(endpoint))
+    return " . ".join(f"meta mark & {word} | {word}" for word in words)
+
+
 def rule_text(rule: Rule, endpoint: str = "") -> str:
     """Return a rule as nft writes it. The kernel cuts a long prefix, so that has an end of its own."""
-    return " ".join(map(str, rule)).replace('"{}"', f'"{comment(endpoint)}"').replace("{}", endpoint)
+    text = " ".join(map(str, rule)).replace(TAG, _tag_text(endpoint))
+    return text.replace('"{}"', f'"{comment(endpoint)}"').replace("{}", endpoint)
 
 
 def chain_text(name: str, chain: Chain) -> list[str]:

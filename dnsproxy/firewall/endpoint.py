@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import TooLargeError
+from dnsproxy.firewall import usage
 from dnsproxy.firewall.chains import ACCEPT, Chain, Limit, Log, Lookup, Match, Verdict
 from dnsproxy.firewall.checks import hand_over
 from dnsproxy.firewall.compaction import Compact, compact
@@ -67,6 +68,7 @@ class Program:
     name the one in use, which differs if it is among the `aliases`.
 
     With `ipvs`, conntrack does not tell which connections are translated, so all of them are taken for such.
+    With `notes_use`, a packet for a learned address gets its verdict in one of the `noting_chains`.
     """
 
     def __init__(
@@ -76,7 +78,9 @@ class Program:
         aliases: Mapping[str, str] = MappingProxyType({}),
         *,
         ipvs: bool = False,
+        notes_use: bool = False,
     ) -> None:
+        self._notes_use = notes_use
         self._translated = _FROM_CLIENT if ipvs else BEHIND_DNAT
         self.sets: dict[str, Mapping[Key, str]] = {}
         self.groups: dict[str, str] = {}
@@ -119,15 +123,25 @@ class Program:
 
     def rules(self, kinds: tuple[SetKind, ...], endpoint: str = "") -> tuple[Rule, ...]:
         """Return the rules of the chain of an endpoint that has these kinds of sets."""
-        learned, checked = _learned_rules(
-            tuple(self._learned), kinds, self._protocols, self._translated, self._check
-        )
+        learned, checked = self._learned_rules(kinds)
         unchecked = *self._denying.rules(endpoint), *learned, *self._allowing.rules("")
         return *unchecked, *checked, *self._checking.rules(""), *self._default
 
     def parts(self, endpoint: str) -> dict[str, Chain]:
         """Return the chains that those rules jump to. Denials report the endpoint, so they are not shared."""
         return self._denying.parts(endpoint) | self._allowing.parts("") | self._checking.parts("")
+
+    def noting_chains(self, kinds: tuple[SetKind, ...], endpoint: str) -> dict[str, Chain]:
+        """Return the chains that note the use of the addresses in these kinds of sets."""
+        if not self._notes_use:
+            return {}
+        learned, checked = self._learned_rules(kinds)
+        versions = frozenset(kind.version for kind in kinds)
+        return usage.chains((*learned, *checked), endpoint, versions, self._check)
+
+    def _learned_rules(self, kinds: tuple[SetKind, ...]) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
+        accept, check = (usage.THEN_ACCEPT, usage.THEN_CHECK) if self._notes_use else (ACCEPT, self._check)
+        return _learned_rules(tuple(self._learned), kinds, self._protocols, self._translated, accept, check)
 
     def _matches(self, entry: Compact) -> Iterator[Rule]:
         """Yield the ways in which a packet can match a clause."""
@@ -245,9 +259,10 @@ def _learned_rules(
     kinds: tuple[SetKind, ...],
     protocols: frozenset[int],
     translated: Rule,
+    accept: Verdict,
     check: Verdict,
 ) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
-    """Return the rules that accept what is in the endpoint's own sets, and those that `check` it first."""
+    """Return the rules that `accept` what is in the endpoint's own sets, and those that `check` it first."""
     accepting: list[Rule] = []
     checking: list[Rule] = []
     for side, version, without in learned:
@@ -263,7 +278,7 @@ def _learned_rules(
             else:
                 in_set = Lookup((_address(version, side),), name)
                 lookups = [(*port, in_set) for port in (_not_web(side) if kind.checked else [()])]
-            accepting += ((*guard, *lookup, *without, ACCEPT) for lookup in lookups)
+            accepting += ((*guard, *lookup, *without, accept) for lookup in lookups)
     return tuple(accepting), tuple(checking)
 
 

@@ -77,6 +77,12 @@ _NAT_SERVER_SECONDS = 30 * 86_400
 # The kernel counts here how many packets each client sends to the queue (checks.py).
 CHECK_RATES = {version: f"dnsproxy/check-rate{version}" for version in VERSIONS}
 
+# The kernel notes here which endpoint has connected to which learned address (usage.py). A note outlasts many
+# passes of the Tracker, and a long stop of the daemon. The rules limit each endpoint, so the size need not.
+USED = {version: f"dnsproxy/used{version}" for version in VERSIONS}
+USED_SECONDS = 7200
+_USED_SIZE = 1 << 30
+
 # The first address of a range and the one after it, which is b"" at the end of all addresses; or a whole
 # key and b"".
 Key: TypeAlias = tuple[bytes, bytes]
@@ -96,11 +102,15 @@ class Shape(NamedTuple):
     seconds: int = DYNAMIC_SECONDS
 
 
-_OF_QUERIES = {
+_LONG_LIVED = {
     **dict.fromkeys(WAYS, Shape(("ifname", "inet_proto", "inet_service"), dynamic=True, seconds=WAY_SECONDS)),
     **{
         name: Shape((f"ipv{version}_addr",), dynamic=True, seconds=_NAT_SERVER_SECONDS)
         for version, name in NAT_SERVERS.items()
+    },
+    **{
+        name: Shape(("mark", "mark", f"ipv{version}_addr"), dynamic=True, seconds=USED_SECONDS)
+        for version, name in USED.items()
     },
 }
 
@@ -124,8 +134,8 @@ def shape(name: str) -> Shape:
     if name in ORIGINALS:
         value = port if name in ORIGINAL_PORTS.values() else address
         return Shape((port, port), (value,), dynamic=True)
-    if name in _OF_QUERIES:
-        return _OF_QUERIES[name]
+    if name in _LONG_LIVED:
+        return _LONG_LIVED[name]
     if name in CHECK_RATES.values():
         return Shape((address,), dynamic=True)
     if name in BINDINGS.values():
@@ -142,6 +152,11 @@ def shape(name: str) -> Shape:
         return Shape((address, port))
     single = name in _NEIGHBOUR_SETS or name in LINKED.values() or name.startswith(_ADDRESS_GROUP)
     return Shape((address,), interval=not single)
+
+
+def dynamic_size(name: str) -> int:
+    """Return how many elements the rules may put into a dynamic set."""
+    return _USED_SIZE if name in USED.values() else DYNAMIC_SIZE
 
 
 def group_set(group: Group, version: int) -> str:
@@ -262,7 +277,7 @@ def map_text(name: str, elements: Mapping[Key, str]) -> Sequence[str]:
     if types.interval:
         lines.append("flags interval")
     if types.dynamic:
-        lines += [f"size {DYNAMIC_SIZE}", "flags dynamic,timeout", f"timeout {types.seconds}s"]
+        lines += [f"size {dynamic_size(name)}", "flags dynamic,timeout", f"timeout {types.seconds}s"]
     if elements:
         texts = (
             key_text(name, key) + (f" : goto {chain}" if chain else "") for key, chain in elements.items()

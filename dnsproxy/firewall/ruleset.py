@@ -42,6 +42,7 @@ from dnsproxy.firewall.maps import (
     MAPS,
     NAT_SERVERS,
     ORIGINALS,
+    USED,
     WAYS,
     Key,
     NamedSets,
@@ -170,7 +171,14 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     groups = _groups(force, former)
     aliases = _aliases(groups)
     known = former.shares if former.grants is grants and aliases == _aliases(former.groups) else {}
-    maker = ShareMaker(force.policy, settings.log_rate, aliases, former.shares, ipvs=settings.ipvs)
+    maker = ShareMaker(
+        force.policy,
+        settings.log_rate,
+        aliases,
+        former.shares,
+        ipvs=settings.ipvs,
+        notes_use=settings.notes_use,
+    )
     shares = {endpoint: known.get(endpoint) or maker.share(endpoint) for endpoint in endpoints}
     dns = intercept.DnsChains(force, former.dns)
     routes = {
@@ -182,6 +190,8 @@ def wanted(force: InForce, settings: Settings, former: Firewall | None = None) -
     maps |= {name: {} for name in (*ORIGINALS, *WAYS)} | neighbour_sets((), {})
     if settings.transparent_ports:
         maps |= {name: {} for name in NAT_SERVERS.values()}
+    if settings.notes_use:
+        maps |= {name: {} for name in USED.values()}
     groups_in_use: set[str] = set()
     for share in shares.values():
         chains[share.name] = share.chain

@@ -50,6 +50,7 @@ class Settings:
     ipvs: bool = False  # kube-proxy translates the Services of the managed interfaces with IPVS
     # How the kernel queues checked packets: "" if it cannot, and "relay" if `exec` reads them instead.
     queue: Literal["nft", "xtables", "relay", ""] = "nft"
+    notes_use: bool = False  # the kernel notes new connections to learned addresses (usage.py)
 
     @property
     def redirect_ports(self) -> list[int]:

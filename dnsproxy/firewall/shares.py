@@ -75,7 +75,7 @@ def chain_name(endpoint: Endpoint) -> str:
 
 
 class ShareMaker:
-    """Makes the shares for one policy from the `former` ones. `aliases` and `ipvs` are for `Program`."""
+    """Makes the shares for one policy from the `former` ones. The other arguments are for `Program`."""
 
     def __init__(
         self,
@@ -85,7 +85,9 @@ class ShareMaker:
         former: Mapping[Endpoint, Share],
         *,
         ipvs: bool = False,
+        notes_use: bool = False,
     ) -> None:
+        self._notes_use = notes_use
         self._ipvs = ipvs
         self._policy = policy
         self._log_rate = log_rate
@@ -116,7 +118,7 @@ class ShareMaker:
         else:
             chain = Chain(program.rules(kinds, label), label, kinds=kinds)
             has_grants = any(kind.until for kind in kinds)
-            parts = program.parts(label)
+            parts = program.parts(label) | program.noting_chains(kinds, label)
             has_checks = any(checks.is_used(each.rules) for each in (chain, *parts.values()))
             share = share._replace(
                 chain=chain, opened=program.sets, parts=parts, has_grants=has_grants, has_checks=has_checks
@@ -134,9 +136,12 @@ class ShareMaker:
         if example and self._has_current_sets(example):
             return example.program, example.problem
         try:
-            return Program(connections, self._log_rate, self._aliases, ipvs=self._ipvs), ""
+            program = Program(
+                connections, self._log_rate, self._aliases, ipvs=self._ipvs, notes_use=self._notes_use
+            )
         except TooLargeError as error:
             return None, str(error)
+        return program, ""
 
 
 def _senders(endpoint: Endpoint, chain: str) -> tuple[list[tuple[str, Key]], list[tuple[str, Owned]]]:

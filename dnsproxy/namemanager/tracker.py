@@ -12,6 +12,13 @@ share, below a twentieth it grows by half. Cilium's interval lies between 10 sec
 between half a minute and five minutes, so that no idle address stays for half a day. The rest between two
 passes is at least ten times as long as the last pass. So a huge table costs at most a tenth of our time.
 
+*Short connections* begin and end between two passes. Where the firewall notes them (firewall/usage.py), a
+pass asks for the notes of the zombies that have no connection now, and their grace runs from the last use.
+
+*Lasting zombies.* With a long grace or with renewal, idle zombies are the normal state, and their share says
+nothing. The interval is then a tenth of the grace, within the same bounds. It is the longest one while all
+zombies are *settled*: proven idle and past their grace, so that something else keeps them.
+
 *Early passes.* If a limit is about to evict addresses that no pass has looked for, the next pass comes after
 this rest, however long the interval is.
 """
@@ -22,23 +29,27 @@ import asyncio
 import time
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import structlog
 
 from dnsproxy.errors import DnsproxyError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Mapping
 
     from dnsproxy.cache.caches import Caches
     from dnsproxy.rules.endpoints import EndpointTable
+
+    LastUses: TypeAlias = Callable[[str, Collection[bytes]], Awaitable[Mapping[bytes, float]]]
 
 POLL: Final = 1.0  # seconds between two looks for the first zombie, and for a limit that waits
 COUNTED: Final = 1000  # zombies per turn of the loop
 MANY_IDLE, FEW_IDLE = 0.25, 0.05  # shares of zombies without a connection
 FASTEST, SLOWER = 0.9, 1.5  # the interval shrinks by at most this share, and grows by this factor
 PASS_RESTS: Final = 10  # the rest between two passes, in times of the last pass
+PASSES_IN_GRACE: Final = 10
+NOTES: Final = 100  # addresses whose notes are read at once; a change of the firewall may wait for that
 
 _FAMILIES = {4: "IPv4", 16: "IPv6"}
 
@@ -64,6 +75,8 @@ class Tracker:
     `read` passes over the table. It gets a function that returns the endpoint's key of an address, which may
     be called in any thread, and raises DnsproxyError or OSError. `endpoints` returns the present endpoints.
     `shortest` and `longest` bound the seconds between two passes. `clock` is the clock of the caches.
+    `grace` is that of the zombies, and is given if they are lasting ones. `last_uses` gets an endpoint's key
+    and addresses, returns the seconds since the last use of those that have a note, and raises like `read`.
 
     `failures` counts the passes that did not complete. `seconds` and `entries` belong to the last table that
     was read. `idle` is the share of zombies without a connection in the last completed pass. `problem` is the
@@ -79,6 +92,8 @@ class Tracker:
         shortest: float = 30.0,  # an idle address goes after two passes: after a minute ...
         longest: float = 300.0,  # ... or after ten, while few addresses turn out idle
         clock: Callable[[], float] = time.monotonic,
+        grace: float | None = None,
+        last_uses: LastUses | None = None,
     ) -> None:
         self.failures = self.entries = 0
         self.seconds = self.idle = 0.0
@@ -92,6 +107,13 @@ class Tracker:
         self._interval = shortest
         self._rested_at = -inf  # no pass before it
         self._one_at_a_time = asyncio.Lock()
+        self._grace = grace
+        self._last_uses = last_uses
+        self._passes.reads_notes = last_uses is not None
+        self._settled_turns: int | None = None  # `_turns` at the last pass, if all zombies were settled then
+        if grace is not None:
+            self._interval = min(max(shortest, grace / PASSES_IN_GRACE), longest)
+            self._bounds = (self._interval, longest)
 
     async def run(self) -> None:
         """Make passes. The first one is at once, so that missing rights are logged at the start."""
@@ -111,8 +133,14 @@ class Tracker:
                 return self._failed(str(error))
             self.seconds, self.entries = self._clock() - started, reading.entries
             zombies, seen, octets = await self._mark(serial, started, reading.live)
+            try:
+                await self._read_notes(serial)
+            except (DnsproxyError, OSError) as error:
+                return self._failed(str(error))
             if problem := _problem(reading, octets):
                 return self._failed(problem)
+            turns = self._turns()
+            self._settled_turns = turns if await self._are_settled(serial, started) else None
             for key in _with_new_addresses(table, self._endpoints()) & self._caches.zombies.keys():
                 self._caches.zombies[key].disregard(serial)
             return self._completed(serial, started, (zombies - seen) / zombies if zombies else 0.0)
@@ -124,6 +152,12 @@ class Tracker:
             return POLL
         if self._passes.next_at is None:
             return 0.0
+        if self._settled_turns not in (
+            None,
+            self._turns(),
+        ):  # a new zombie does not wait for the long interval
+            self._settled_turns, self._interval = None, self._bounds[0]
+            self._passes.next_at = max(self._passes.started_at + self._interval, self._rested_at)
         early = self._passes.wanted > self._passes.begun
         return min(POLL, (self._rested_at if early else self._passes.next_at) - self._clock())
 
@@ -143,9 +177,41 @@ class Tracker:
                     await asyncio.sleep(0)
         return total, seen, octets
 
+    async def _read_notes(self, serial: int) -> None:
+        """Tell the zombies in which this pass has seen no connection when they were last used."""
+        if self._last_uses is None:
+            return
+        for key, zombies in list(self._caches.zombies.items()):
+            unseen = [zombie.address for zombie in zombies if zombie.marked < serial]
+            for first in range(0, len(unseen), NOTES):
+                ages = await self._last_uses(key, unseen[first : first + NOTES])
+                now = self._clock()
+                for address, age in ages.items():
+                    zombies.note_use(address, now - age)
+
+    async def _are_settled(self, serial: int, started: float) -> bool:
+        """Tell whether the zombies are lasting ones, and none waits for a pass after the running one."""
+        if self._grace is None:
+            return False
+        for zombies in list(self._caches.zombies.values()):
+            for zombie in zombies:
+                is_proven = self._passes.completed > zombie.since and zombie.marked < serial
+                if not is_proven or started - max(zombie.alive_at, zombie.pending_at) < self._grace:
+                    return False
+            await asyncio.sleep(0)
+        return True
+
+    def _turns(self) -> int:
+        """Return a number that changes whenever a zombie is put up."""
+        return sum(zombies.turns for zombies in self._caches.zombies.values())
+
     def _completed(self, serial: int, started: float, idle: float) -> bool:
         self.idle = idle
-        self._interval = adapted(self._interval, idle, *self._bounds)
+        shortest, longest = self._bounds
+        if self._grace is None:
+            self._interval = adapted(self._interval, idle, shortest, longest)
+        else:
+            self._interval = shortest if self._settled_turns is None else longest
         self._passes.complete(serial, started, self._next_at())
         self._passes.observing = True
         if self.problem is not None:

@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import struct
 import sys
-from functools import lru_cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.errors import KernelError
 from dnsproxy.firewall.chains import (
     IPV6_SENDER,
+    TAG,
     Counter,
     Limit,
     Log,
@@ -34,6 +35,7 @@ from dnsproxy.firewall.chains import (
     Update,
     Verdict,
     Zone,
+    tag,
 )
 from dnsproxy.firewall.elements import comment
 from dnsproxy.linux.netlink import attributes, nested
@@ -52,6 +54,7 @@ _WITH_ADDRESS, _WITH_PORT = "NF_NAT_RANGE_MAP_IPS", "NF_NAT_RANGE_PROTO_SPECIFIE
 # Only in that second way does it leave a UDP checksum of 0 alone, which means that the sender made none.
 _TRANSPORT = ("NFT_PAYLOAD_L4CSUM_PSEUDOHDR",)
 _CHECKSUMS = {"ip": (10, _TRANSPORT), "ip6": (0, _TRANSPORT), "udp": (0, _TRANSPORT), "tcp": (16, ())}
+_TAG_WORD = b"\xaa" * 4
 _PACKED: dict[str, bytes] = {}
 _VERDICTS = {"drop": 0, "accept": 1, "jump": -3, "goto": -4, "return": -5}
 _REJECTS = {
@@ -155,12 +158,28 @@ FIELDS = {
 def packed(rules: tuple[Rule, ...], endpoint: str) -> list[bytes]:
     """Return the expressions of each rule; `endpoint` is the name that `{}` stands for."""
     letters = declarations.stand_in(endpoint)
+    any_tag = _packed_tag()
+    before, between, after = any_tag.split(_TAG_WORD)
+    first, second = tag(endpoint)
+    own_tag = before + first + between + second + after
     return [
-        sample.replace(letters.encode(), endpoint.encode()).replace(
-            comment(letters).encode(), comment(endpoint).encode()
-        )
+        sample.replace(letters.encode(), endpoint.encode())
+        .replace(comment(letters).encode(), comment(endpoint).encode())
+        .replace(any_tag, own_tag)
         for sample in _samples(rules, letters)
     ]
+
+
+@cache
+def _packed_tag() -> bytes:
+    return b"".join(map(_packed_expression, _load_tag()))
+
+
+def _load_tag() -> Iterator[Tree]:
+    """Yield the expressions that fill the first two words of a key with a stand-in for the endpoint's tag."""
+    for register in (_register(0), _register(1)):
+        yield expression("meta", {"key": 3, "dreg": register})
+        yield _bits(bytes(4), _TAG_WORD, register)
 
 
 @lru_cache(1024)
@@ -191,7 +210,7 @@ def _program(rule: Rule, endpoint: str) -> Iterator[Tree]:
         if fields == ("meta protocol",):  # in a table of the family "bridge", this tells the family
             known |= {_IP, _IP6}
         for name in statement.fields if isinstance(statement, Lookup) else fields:
-            for needed in field(name).needs:
+            for needed in () if name == TAG else field(name).needs:
                 if needed not in known:
                     known.add(needed)
                     yield from _compared(Match(*needed))
@@ -208,8 +227,8 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:  # noqa: 
             yield from _rewritten(statement)
         case Counter():
             yield expression("counter", {})  # without numbers, so that any count is the same rule
-        case Limit(rate):
-            yield expression("limit", {"rate": rate, "unit": 1, "burst": rate, "type": 0, "flags": 0})
+        case Limit():
+            yield _limited(statement)
         case Log(prefix, group, octets):
             text = prefix.replace("{}", comment(endpoint))
             yield expression("log", {"prefix": text, "group": group, "snaplen": octets})
@@ -228,7 +247,7 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:  # noqa: 
         case Mark():
             yield from _marked(statement)
         case Verdict(word, chain):
-            yield _ending(word, chain)
+            yield _ending(word, chain.replace("{}", endpoint))
 
 
 def _ending(word: str, chain: str) -> Tree:
@@ -245,6 +264,10 @@ def _with_set(statement: Lookup | Update, endpoint: str) -> Iterator[Tree]:
         statement.fields if isinstance(statement, Lookup) else filter(None, (*statement.key, statement.value))
     ):
         registers.append(_register(words))
+        if name == TAG:
+            yield from _load_tag()
+            words += 2
+            continue
         if constant := _constant(name):
             yield expression("immediate", {"dreg": registers[-1], "data": value_of(constant)})
             words += -(-len(constant) // 4)
@@ -264,12 +287,17 @@ def _with_set(statement: Lookup | Update, endpoint: str) -> Iterator[Tree]:
     )
 
 
-def _metered(meter: Meter) -> Iterator[Tree]:
-    limit = {"rate": meter.rate, "unit": 1, "burst": meter.burst, "type": 0, "flags": 1}  # 1: over
-    yield _load(field(meter.field), 1)
-    yield expression(
-        "dynset", {"sreg_key": 1, "op": 1, "set_name": meter.name, "expr": expression("limit", limit)}
+def _limited(limit: Limit) -> Tree:
+    burst = limit.burst or limit.rate
+    return expression(
+        "limit", {"rate": limit.rate, "unit": 1, "burst": burst, "type": 0, "flags": int(limit.over)}
     )
+
+
+def _metered(meter: Meter) -> Iterator[Tree]:
+    limit = _limited(Limit(meter.rate, meter.burst, over=True))
+    yield _load(field(meter.field), 1)
+    yield expression("dynset", {"sreg_key": 1, "op": 1, "set_name": meter.name, "expr": limit})
 
 
 def _queued(queue: Queue) -> Tree:

@@ -21,7 +21,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.firewall.elements import comment
-from dnsproxy.firewall.maps import DYNAMIC_SIZE, Key, Shape, shape
+from dnsproxy.firewall.maps import Key, Shape, dynamic_size, shape
 from dnsproxy.linux.netlink import CREATE, DUMP, Request, attribute
 from dnsproxy.nftables import declarations, expressions
 from dnsproxy.nftables.messages import (
@@ -62,6 +62,7 @@ _MAP_KEYS = {
     "ipv6_addr": (8, 16),
     "inet_proto": (12, 1),
     "inet_service": (13, 2),
+    "mark": (19, 4),
     "iface_index": (20, 4),
     "ifname": (41, 16),
     "verdict": (0xFFFFFF00, 16),
@@ -147,6 +148,13 @@ def get_element(spec: SetSpec, key: bytes) -> Request:
     """Return the request for one element of a set."""
     (request,) = _lists(GET_ELEMENTS, 0, spec, [_stencil(len(key))[0] + key])
     return request
+
+
+def get_each_element(table: TableId, name: str, keys: Iterable[bytes]) -> list[Request]:
+    """Return a request for each key. The kernel would end a request for several at the first missing one."""
+    where, family = place(table[1], name), FAMILIES[table[0]]
+    elements = (attribute(ELEMENT_LIST, _stencil(len(key))[0] + key) for key in keys)
+    return [Request(GET_ELEMENTS, 0, family, where + each) for each in elements]
 
 
 def add_elements(spec: SetSpec, elements: Iterable[Element], *, timeout: int | None) -> list[Request]:
@@ -251,7 +259,8 @@ def delete_table(table: TableId) -> Request:
 
 def new_map(table: TableId, name: str, size: int = 0) -> Request:
     """Return the request that creates a map or a set of the ruleset, for at most `size` elements if given."""
-    body = declarations.patched(_new_map, name, table, shape(name), size)
+    types = shape(name)
+    body = declarations.patched(_new_map, name, table, types, dynamic_size(name) if types.dynamic else size)
     return _about(f"map {name} of table", table, NEW_SET, body, name)
 
 
@@ -273,8 +282,7 @@ def _new_map(name: str, table: TableId, types: Shape, size: int) -> bytes:
         attributes.append(("NFTA_SET_USERDATA", [("NFTNL_UDATA_SET_KEYBYTEORDER", _ORDER.pack(1))]))
     if types.dynamic:
         attributes.append(("NFTA_SET_TIMEOUT", types.seconds * 1000))
-        attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_SIZE", DYNAMIC_SIZE)]}))
-    elif size:
+    if size:
         attributes.append(("NFTA_SET_DESC", {"attrs": [("NFTA_SET_DESC_SIZE", size)]}))
     return declarations.packed(declarations.Set, attributes)
 

@@ -18,11 +18,11 @@ from itertools import chain as chained
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from dnsproxy.errors import FirewallError, RightsError, SetError
-from dnsproxy.firewall import ruleset
+from dnsproxy.firewall import ruleset, usage
 from dnsproxy.firewall.chains import Chain, Hook
 from dnsproxy.firewall.common import COUNTED
 from dnsproxy.firewall.elements import SetSpec
-from dnsproxy.firewall.maps import MAPS, Key, NamedSets, is_fixed, shape
+from dnsproxy.firewall.maps import MAPS, USED, USED_SECONDS, Key, NamedSets, is_fixed, shape
 from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.nftables import expressions, messages, packing
@@ -36,6 +36,7 @@ from dnsproxy.nftables.messages import (
     GET_SETS,
     GET_TABLES,
 )
+from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.peers import TIMED, SetKind
 
 if TYPE_CHECKING:
@@ -155,6 +156,10 @@ class NftFirewall:
     async def remaining(self, name: str) -> dict[bytes, float]:
         """Return the keys of a set with timeouts, each with the seconds until it expires."""
         return await self._sets.aside(self._main.remaining, name)
+
+    async def last_uses(self, endpoint_key: str, addresses: Collection[bytes]) -> dict[bytes, float]:
+        """Return the seconds since an endpoint last connected to each of these addresses that has a note."""
+        return await self._sets.aside(self._main.last_uses, endpoint_key, addresses)
 
     async def takes(self, rule: Rule) -> bool:
         """Tell whether the kernel accepts a rule. It is deleted again in the same transaction."""
@@ -289,6 +294,16 @@ class _Table:
     def remaining(self, name: str) -> dict[bytes, float]:
         """Return the keys of a set, each with the seconds until it expires."""
         return self._list_aside(GET_ELEMENTS, _read_expiration, name)
+
+    def last_uses(self, endpoint_key: str, addresses: Collection[bytes]) -> dict[bytes, float]:
+        """Ask for single notes. The time for a list of all would depend on what other endpoints do."""
+        keys = usage.note_keys(endpoint_key, addresses)
+        requests = []
+        for version, name in USED.items():
+            of_family = (key for address, key in keys.items() if version_of(address) == version)
+            requests += packing.get_each_element(self.id, name, of_family)
+        remaining = self._sets.lister.find(requests, _read_expiration)
+        return {address: USED_SECONDS - remaining[key] for address, key in keys.items() if key in remaining}
 
     def remove(self) -> bool:
         """Delete the table with our firewall; a table with sets only stays. Tell whether it was deleted."""

@@ -51,7 +51,11 @@ class World:
     def __init__(self, **settings):
         self.clock = asyncio.get_running_loop().time
         self.caches = Caches(
-            minimum_ttl=60, addresses_per_name=0, names_per_endpoint=100_000, zombies_per_endpoint=50_000
+            minimum_ttl=60,
+            addresses_per_name=0,
+            names_per_endpoint=100_000,
+            zombies_per_endpoint=50_000,
+            grace=settings.get("grace", 0),
         )
         for key in (CI, WEB):
             self.caches.of(key)
@@ -386,3 +390,73 @@ async def test_a_pass_that_is_given_up_completes_nothing_and_the_next_one_works(
     assert world.passes.completed == 0
     assert await world.tracker.pass_now()
     assert world.passes.completed == world.passes.begun == 2
+
+
+# --- Notes of use, and zombies that last ---
+
+
+class Notes:
+    """The kernel's notes: when each pair of endpoint and address was last used."""
+
+    def __init__(self):
+        self.used, self.failure = {}, None
+
+    async def __call__(self, key, addresses):
+        if self.failure:
+            raise self.failure
+        now = asyncio.get_running_loop().time()
+        return {each: now - self.used[key, each] for each in addresses if (key, each) in self.used}
+
+
+def remaining(world, key=CI):
+    list(world.caches.zombies[key].collect(world.clock(), world.caches.of(key)))
+    return {zombie.address for zombie in world.caches.zombies[key]}
+
+
+async def test_the_grace_runs_from_a_use_just_before_its_end():
+    notes = Notes()
+    world = World(grace=7200, last_uses=notes)
+    async with world.running():
+        await asyncio.sleep(100)
+        world.put_up(ONE, TWO)
+        world.put_up(ONE, key=WEB)
+        await asyncio.sleep(7199)
+        await world.tracker.pass_now()
+        await asyncio.sleep(0.5)
+        notes.used[CI, ONE] = world.clock()
+        await asyncio.sleep(10)
+        assert ONE in remaining(world)
+        await asyncio.sleep(7180)
+        assert (remaining(world), remaining(world, WEB)) == ({ONE}, set())
+        await asyncio.sleep(320)
+        assert remaining(world) == set()
+
+
+async def test_a_pass_that_cannot_read_the_notes_proves_nothing():
+    notes = Notes()
+    notes.failure = KernelError("no buffer")
+    world = World(grace=0, last_uses=notes)
+    world.put_up(ONE)
+    assert [await world.tracker.pass_now() for _ in range(3)] == [False] * 3
+    assert remaining(world) == {ONE}
+
+
+@pytest.mark.parametrize("grace", [0, 7200])
+async def test_zombies_that_last_need_a_pass_only_every_five_minutes(grace):
+    world = World(grace=grace)
+    world.put_up(ONE, TWO)
+    async with world.running():
+        await asyncio.sleep(100)
+        start = world.clock()
+        await asyncio.sleep(3 * 3600)
+    assert len(world.since(start)) == 36
+
+
+async def test_a_new_zombie_with_a_short_grace_does_not_wait_for_the_long_interval():
+    world = World(grace=5, last_uses=Notes())
+    world.put_up(ONE)
+    async with world.running():
+        await asyncio.sleep(400)
+        world.put_up(TWO)
+        await asyncio.sleep(62)
+        assert TWO not in remaining(world)
