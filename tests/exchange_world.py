@@ -71,8 +71,8 @@ class Line:
 class World(Core):
     """One exchange with two upstream servers of two sockets and a stream each."""
 
-    def __init__(self, servers=2, documents=DOCUMENTS, *, strip=False, **settings):
-        super().__init__(documents, strip=strip)
+    def __init__(self, servers=2, documents=DOCUMENTS, *, strip=False, bounds=None, **settings):
+        super().__init__(documents, strip=strip, **bounds or {})
         self.client, self.waiting, self.events = Sent(), Held(), []
         self.servers = [Server(f"198.51.100.{number + 1}") for number in range(servers)]
         self.log, self.probes = [], []

@@ -1,7 +1,7 @@
 """Names that endpoints may ask for, because an answer that they were given leads there.
 
-Some clients follow a CNAME by themselves and ask for its target. A rule can allow that (`cnames`). The target
-is then judged as the name that led to it, for as long as the answer lives.
+Some clients follow a CNAME by themselves and ask for its target. proxy/links.py says what they may do while
+the answer lives.
 
 Clients that validate DNSSEC need the keys of the zones above each name of the chain. An `Aliases` of its own
 has these zones.
@@ -9,13 +9,15 @@ has these zones.
 
 from __future__ import annotations
 
-from itertools import chain, islice
+from collections import Counter
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 ZONES: Final = 64  # that one answer can open
+ADDRESSES: Final = 16  # that are remembered for one target
 
 
 class Alias(NamedTuple):
@@ -27,50 +29,128 @@ class Alias(NamedTuple):
     owner: bytes  # the name that led to the target
 
 
-class Aliases:
-    """The aliases of all endpoints, `most` at once. Then the endpoint with the most loses its oldest ones."""
+class _Target:
+    """The aliases of one target by their owners, and the expiry of its addresses. The oldest come first."""
 
-    def __init__(self, most: int = 10_000) -> None:
+    __slots__ = ("addresses", "aliases")
+
+    def __init__(self) -> None:
+        self.aliases: dict[bytes, Alias] = {}
+        self.addresses: dict[bytes, float] = {}
+
+
+class Aliases:
+    """The aliases of all endpoints, `most` at once. Then the endpoint with the most loses its oldest ones.
+
+    Each target keeps the aliases of its newest `owners`.
+    """
+
+    def __init__(self, most: int = 10_000, *, owners: int = 1) -> None:
         self._most = most
+        self._most_owners = owners
         self._count = 0
-        self._endpoints: dict[str, dict[bytes, Alias]] = {}
+        self._counts: Counter[str] = Counter()
+        self._endpoints: dict[str, dict[bytes, _Target]] = {}
 
     def __iter__(self) -> Iterator[Alias]:
-        return iter(list(chain.from_iterable(each.values() for each in self._endpoints.values())))
+        for targets in list(self._endpoints.values()):
+            for target in list(targets.values()):
+                yield from list(target.aliases.values())
+
+    def _target(self, endpoint: str, target: bytes) -> _Target | None:
+        targets = self._endpoints.get(endpoint)
+        return None if targets is None else targets.get(target)
 
     def find(self, endpoint: str, target: bytes, now: float) -> Alias | None:
-        """Return the alias of a name that an endpoint asks for, if there is one."""
-        alias = self._endpoints.get(endpoint, {}).get(target)
-        return alias if alias is not None and now < alias.expiry else None
+        """Return the newest alias of a name that an endpoint asks for, if there is one."""
+        targets = self._endpoints.get(endpoint)
+        if targets is None or target not in targets:
+            return None
+        for alias in reversed(targets[target].aliases.values()):
+            if now < alias.expiry:
+                return alias
+        return None
+
+    def is_linked(self, endpoint: str, target: bytes, owner: bytes, now: float) -> bool:
+        """Tell whether a target has an alias with this owner."""
+        known = self._target(endpoint, target)
+        return known is not None and owner in known.aliases and now < known.aliases[owner].expiry
+
+    def owners(self, endpoint: str, targets: Iterable[bytes], now: float) -> list[bytes]:
+        """Return the names that lead to some targets, also through other names. The nearest come first."""
+        known = self._endpoints.get(endpoint, {})
+        found: dict[bytes, None] = {}
+        waiting = list(targets)
+        for name in waiting:
+            if name not in known:
+                continue
+            for alias in reversed(known[name].aliases.values()):
+                if now < alias.expiry and alias.owner not in found:
+                    found[alias.owner] = None
+                    waiting.append(alias.owner)
+            if len(found) >= self._most_owners:
+                break
+        return list(found)
 
     def add(self, alias: Alias) -> None:
         """Remember an alias in place of an earlier one."""
-        theirs = self._endpoints.setdefault(alias.endpoint, {})
-        self._count += theirs.pop(alias.target, None) is None
-        theirs[alias.target] = alias
-        if self._count > self._most:
-            largest = max(self._endpoints, key=lambda endpoint: len(self._endpoints[endpoint]))
-            aliases = self._endpoints[largest]
-            oldest = list(islice(aliases, 1 + len(aliases) // 100))  # a few at once, as the search takes time
-            for target in oldest:
-                del aliases[target]
-            self._count -= len(oldest)
-            if not aliases:
-                del self._endpoints[largest]
+        targets = self._endpoints.setdefault(alias.endpoint, {})
+        target = targets.pop(alias.target) if alias.target in targets else _Target()
+        targets[alias.target] = target
+        is_new = target.aliases.pop(alias.owner, None) is None
+        target.aliases[alias.owner] = alias
+        if len(target.aliases) > self._most_owners:
+            del target.aliases[next(iter(target.aliases))]
+        elif is_new:
+            self._count += 1
+            self._counts[alias.endpoint] += 1
+            if self._count > self._most:
+                self._make_room()
+
+    def _make_room(self) -> None:
+        largest = max(self._counts, key=self._counts.__getitem__)
+        targets = self._endpoints[largest]
+        for name in list(islice(targets, 1 + len(targets) // 100)):  # a few at once, as the search takes time
+            dropped = len(targets.pop(name).aliases)
+            self._count -= dropped
+            self._counts[largest] -= dropped
+        if not targets:
+            self.forget(largest)
+
+    def note_addresses(self, endpoint: str, target: bytes, addresses: Iterable[bytes], expiry: float) -> None:
+        """Remember the addresses that an endpoint has got for a name, if that is a target."""
+        known = self._target(endpoint, target)
+        if known is None:
+            return
+        for address in addresses:
+            known.addresses[address] = max(expiry, known.addresses.pop(address, expiry))
+        while len(known.addresses) > ADDRESSES:
+            del known.addresses[next(iter(known.addresses))]
+
+    def addresses(self, endpoint: str, target: bytes) -> list[tuple[float, bytes]]:
+        """Return the last addresses of a target, each behind its expiry."""
+        known = self._target(endpoint, target)
+        return [] if known is None else [(expiry, address) for address, expiry in known.addresses.items()]
 
     def forget(self, endpoint: str) -> None:
         """Drop the aliases of an endpoint that was removed."""
-        self._count -= len(self._endpoints.pop(endpoint, ()))
+        self._endpoints.pop(endpoint, None)
+        self._count -= self._counts.pop(endpoint, 0)
 
     def age(self, seconds: float) -> None:
         """Let all aliases end earlier."""
-        for alias in self:
-            self.add(alias._replace(expiry=alias.expiry - seconds))
+        for targets in self._endpoints.values():
+            for target in targets.values():
+                for owner, alias in target.aliases.items():
+                    target.aliases[owner] = alias._replace(expiry=alias.expiry - seconds)
+                for address in target.addresses:
+                    target.addresses[address] -= seconds
 
     def restore(self, aliases: Iterable[tuple[str, bytes, float, bytes]]) -> None:
         """Take over the aliases of an earlier process. Those learned since then are newer and stay."""
         for alias in map(Alias._make, aliases):
-            if alias.target not in self._endpoints.get(alias.endpoint, ()):
+            known = self._target(alias.endpoint, alias.target) or _Target()
+            if alias.owner not in known.aliases and len(known.aliases) < self._most_owners:
                 self.add(alias)
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.cache.leases import Lookup, records
 from dnsproxy.cache.lookups import LookupCache
+from dnsproxy.cache.renewals import Renewals
 from dnsproxy.cache.zombies import CHUNK, Passes, Zombies
 
 ADDRESSES: Final = 42_000  # of one endpoint, zombies included; a set has room for 8,000 that are leaving
@@ -28,7 +29,8 @@ class Caches:
     """The caches by `Endpoint.key`. The operator decides how many endpoints there are, so they need no bound.
 
     `grace` and `unobserved` are seconds, see `Zombies`. With `zombies_per_endpoint` 0 a pair goes with its
-    lease. `chunk` is the number of names that a step handles before it may pause.
+    lease. `chunk` is the number of names that a step handles before it may pause. With `renew`, idle
+    zombies stay while their names have them.
     """
 
     def __init__(
@@ -42,7 +44,9 @@ class Caches:
         unobserved: float = 3600.0,  # as long as the shortest lease
         chunk: int = CHUNK,
         addresses_per_endpoint: int = ADDRESSES,
+        renew: bool = False,
     ) -> None:
+        self._renew = renew
         self.endpoints: dict[str, LookupCache] = {}
         self.zombies: dict[str, Zombies] = {}
         self.passes = Passes()
@@ -61,6 +65,8 @@ class Caches:
         if cache is None:
             cache = self.endpoints[key] = LookupCache(*self._bounds, max_addresses=self._addresses)
             self.zombies[key] = Zombies(*self._lives)
+            if self._renew:
+                self.zombies[key].renewals = Renewals()
         return cache
 
     def has(self, key: str, name: bytes, address: bytes) -> bool:

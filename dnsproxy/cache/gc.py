@@ -89,7 +89,10 @@ class Collector:
         for step in self._leaving(cache):
             for name, address in step.removed:
                 if not cache.holds(name, address):
-                    zombies.add(name, address, self._now)
+                    zombies.add(name, address, self._now, forced=(name, address) in cache.forced)
+            cache.forced.difference_update(step.removed)
+            if not cache.departures:  # a full queue drops pairs without a report
+                cache.forced.clear()
             self._count(step)
             cache.zombies = len(zombies)
             yield 1 + 2 * step.spent

@@ -178,6 +178,7 @@ class LookupCache(Journaled):
         self.pairs = 0
         self.zombies = 0
         self.departures = Departures()
+        self.forced: set[Pair] = set()  # those departures that `force` has caused; the collector empties it
         self.extended: set[bytes] = set()
         self._last = Lookup(0.0, 0.0, 0)
         self._limit = addresses_per_name or UNLIMITED
@@ -334,6 +335,7 @@ class LookupCache(Journaled):
             return 0
         old = [address for address, lookup in entry.items() if lookup.looked_up < before]
         self.departures.add(self._remove(entry, old))  # without a bound: packets cannot cause this
+        self.forced.update((name, address) for address in old)
         if not entry.addresses:
             del entry.bucket[entry.name]
             self._discard(entry)

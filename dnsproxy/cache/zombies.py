@@ -16,6 +16,8 @@ clients come back.
 same answer gave. So a zombie stays while any of its names has a zombie that the last pass saw. That is one
 step and no chain: a sibling of a sibling is a stranger.
 
+*Renewal.* With `cache.renew`, an idle zombie keeps the names that still have its address (renewals.py).
+
 *Limits.* One name keeps at most `per_name` zombies, one endpoint at most `maximum`. An address that no whole
 pass has looked for may still have a connection. So the limit asks for a pass, and the next round evicts. If
 the zombies are `overfull`, nothing waits, because packets can fill this.
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Container, Generator, Iterable, Iterator
 
     from dnsproxy.cache.lookups import LookupCache
+    from dnsproxy.cache.renewals import Renewals
 
 CHUNK: Final = 250  # names or addresses that are handled without a pause, in well under a millisecond
 NAMES: Final = 16  # pairs kept for each zombie of the maximum, on average
@@ -178,6 +181,7 @@ class Zombies(Journaled):
     ) -> None:
         super().__init__(4 * maximum + OVERSHOOT)
         self.passes = passes
+        self.renewals: Renewals | None = None  # with `cache.renew`
         self.pairs = 0
         self.alive = 0
         self.turns = 0
@@ -195,9 +199,16 @@ class Zombies(Journaled):
 
     # Putting up
 
-    def add(self, name: bytes, address: bytes, now: float) -> None:
-        """Put a pair up. It is alive as of now, and only passes that begin later can prove otherwise."""
+    def add(self, name: bytes, address: bytes, now: float, *, forced: bool = False) -> None:
+        """Put a pair up. It is alive as of now, and only passes that begin later can prove otherwise.
+
+        One that was `forced` out of the cache is not renewed.
+        """
         self._put_up(address, (name,), now, now)
+        if self.renewals is not None:
+            self.renewals.forget(name, address)
+            if forced:
+                self.renewals.end(name, address)
 
     def load(self, records: Iterable[ZombieRecord]) -> None:
         """Put stored zombies up with their times. Two passes from now on decide about them."""
@@ -297,6 +308,16 @@ class Zombies(Journaled):
             if zombie.pending_at <= now and (connections or not self.passes.may_use(zombie)):
                 for piece in _cut(zombie.names, self._chunk):
                     yield sum(self.forget(name, zombie.address, now) for name in piece if matches(name))
+            elif self.renewals is not None:
+                for piece in _cut(zombie.names, self._chunk):
+                    for name in filter(matches, piece):
+                        self.end_renewal(name, zombie.address)
+                    yield 0
+
+    def end_renewal(self, name: bytes, address: bytes) -> None:
+        """Let a pair go as soon as no connection uses it, without grace."""
+        if self.renewals is not None and self.holds(name, address):
+            self.renewals.end(name, address)
 
     # A round
 
@@ -361,11 +382,33 @@ class Zombies(Journaled):
                         break
                     yield [], len(piece)
                 else:
-                    yield from self._give_up(zombie, cause, now, partial(self._verdict, zombie, now))
+                    if self.renewals is None or cause == "off":
+                        yield from self._give_up(zombie, cause, now, partial(self._verdict, zombie, now))
+                    else:
+                        yield from self._bury_unrenewed(zombie, cause, self.renewals, now)
+            if self.renewals is not None and self.renewals.ended(zombie.address):
+                yield from self._bury_ended(zombie, self.renewals, now)
             if at % self._chunk == 0:
                 yield [], self._chunk
 
-    def _verdict(self, zombie: Zombie, now: float) -> Reason | None:
+    def _bury_unrenewed(self, zombie: Zombie, cause: Reason, renewals: Renewals, now: float) -> Work:
+        """Give up the names of an idle zombie that are not renewed."""
+        for piece in _cut(zombie.names, self._chunk):
+            if self._verdict(zombie, now) is None:  # it has come alive since the last step
+                return
+            lost = [
+                name for name in piece if not renewals.keeps(name, zombie.address, _last_sign(zombie), now)
+            ]
+            yield self._give_names_up(zombie, lost, now, cause) if lost else [], len(piece)
+
+    def _bury_ended(self, zombie: Zombie, renewals: Renewals, now: float) -> Work:
+        """Give up the names that were forced out, unless a connection may use their address."""
+        for piece in _cut(renewals.ended(zombie.address), self._chunk):
+            if self._verdict(zombie, now, with_grace=False) is None:
+                return
+            yield self._give_names_up(zombie, piece, now, "forced"), len(piece)
+
+    def _verdict(self, zombie: Zombie, now: float, *, with_grace: bool = True) -> Reason | None:
         """Return why a connection counts as over, or None while it may live."""
         passes = self.passes
         idle = now - _last_sign(zombie)
@@ -376,7 +419,7 @@ class Zombies(Journaled):
         if passes.reads_notes:  # only the next pass can tell of a use since the last one
             idle = passes.started_at - _last_sign(zombie)
         proven = passes.previous > zombie.since and zombie.marked < passes.completed
-        return "idle" if proven and idle >= self._grace else None
+        return "idle" if proven and (idle >= self._grace or not with_grace) else None
 
     # Limits
 
@@ -476,6 +519,8 @@ class Zombies(Journaled):
         del zombie.names[name]
         self._by_name.unlink(name, zombie.address)
         self.pairs -= 1
+        if self.renewals is not None:
+            self.renewals.forget(name, zombie.address)
         if not zombie.names:
             del self._zombies[zombie.address]
         self._note(zombie.address)

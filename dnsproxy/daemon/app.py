@@ -32,6 +32,7 @@ from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.listening import Listening, awaited_addresses
 from dnsproxy.daemon.reload import Reloader
+from dnsproxy.daemon.renewal import keep_renewing
 from dnsproxy.daemon.sources import configured
 from dnsproxy.daemon.tasks import REFUSALS as REFUSALS  # noqa: PLC0414 - a released name
 from dnsproxy.daemon.tasks import Companions
@@ -418,6 +419,8 @@ class Proxy:
             if former is not None:
                 start("former", partial(self._succession.outlive, former))
                 self._administer_again()
+        if self._config.cache.renew:
+            start("renewal", partial(keep_renewing, self._config, self.plan, self.exchange, self.keeper))
         if interval is not None:
             start("warm-up", WarmUp(self.exchange, lambda: targets(self.rules.force), interval).run)
 
@@ -444,6 +447,7 @@ class Proxy:
         for _ in journal.restore(state, self.plan.caches, offset, now):
             await asyncio.sleep(0)
         self.exchange.aliases.restore(journal.aliases(state, offset, now))
+        self.exchange.clients.used_servers.restore(state.memo)
         self.exchange.seen.restore(state.memo, offset, now)
         self.plan.kernel.restore(journal.claims(state), journal.sets(state))
         ours = {(spec.family, spec.table) for spec in journal.sets(state) if spec.ours}

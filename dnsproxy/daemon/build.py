@@ -188,6 +188,7 @@ def make_caches(config: Config) -> Caches:
         names_per_endpoint=config.cache.names_per_endpoint,
         zombies_per_endpoint=config.zombies.per_endpoint,
         grace=config.zombies.grace,
+        renew=config.cache.renew,
     )
 
 

@@ -372,6 +372,18 @@ class Plan:
             return ()
         return self._open(place, learners, addresses, ttl, now)
 
+    def observe_for(
+        self,
+        view: View,
+        learners: Sequence[tuple[Grants, bytes]],
+        addresses: tuple[bytes, ...],
+        ttl: int,
+        now: float,
+    ) -> tuple[Element, ...]:
+        """Learn the same addresses for several names, each with its grants. Return as `observe` does."""
+        place = self.places.get(view.endpoint.key)
+        return () if place is None else self._open(place, learners, addresses, ttl, now)
+
     def _open(
         self,
         place: Place,

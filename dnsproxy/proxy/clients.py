@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.proxy.activity import CLIENTS, Activity
 from dnsproxy.proxy.budget import Budgets
 from dnsproxy.proxy.queries import Client
+from dnsproxy.proxy.used_servers import UsedServers
 from dnsproxy.rules.destinations import Destination, destination, goes_direct, named_servers, passes
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 from dnsproxy.rules.policy import Policy
@@ -37,6 +38,7 @@ class Clients:
         self.heard: set[str] = set()  # the endpoints that have asked since the start
         self.activity: dict[bytes, Activity] = {}  # by address; it outlives the rules
         self.budgets = Budgets()
+        self.used_servers = UsedServers()
         # Tells whether an address in the network of an endpoint may be that of a container that is not known.
         self.is_newcomer: Callable[[bytes], bool] = lambda _: False
         self._servers: dict[bytes, set[bytes]] = {}  # that each address has asked
@@ -48,7 +50,9 @@ class Clients:
     def enforce(self, force: InForce) -> None:
         """Find all endpoints anew, by other rules."""
         self._force = force
-        self.heard.intersection_update(endpoint.key for endpoint in force.endpoints.endpoints)
+        keys = {endpoint.key for endpoint in force.endpoints.endpoints}
+        self.heard.intersection_update(keys)
+        self.used_servers.keep_only(keys)
         self._clear()
 
     def _clear(self) -> None:
@@ -89,6 +93,16 @@ class Clients:
             servers = [*filter(None, servers)] or servers or sorted(force.dns_servers)
         return destination(force, endpoint, servers[0] if servers else b"", "UDP")
 
+    def used_destinations(self, endpoint: Endpoint) -> list[Destination]:
+        """Return where the lookups of an endpoint that open addresses go under the rules in force."""
+        found: dict[bytes, Destination] = {}
+        servers = self.used_servers.of(endpoint.key) or [self.usual_destination(endpoint).server]
+        for server in servers:
+            place = destination(self._force, endpoint, server, "UDP")
+            if not goes_direct(self._force, endpoint, place.server):
+                found.setdefault(place.server, place)
+        return list(found.values())
+
     def find(self, source: bytes, *, stream: bool, server: bytes = b"") -> Client:
         """Return the client with a packed address that asks `server`, or the proxy."""
         return self.known[stream].get(source + server) or self.meet(source, stream=stream, server=server)
@@ -121,6 +135,9 @@ class Clients:
                 force, endpoint, server, protocol
             )
             client.chose_server = goes_direct(force, endpoint, client.server)
+            client.picked_server = not client.trusted and client.server not in named_servers(force, endpoint)
+            if not client.chose_server:
+                self.used_servers.add(endpoint.key, client.server)
             client.places = self._flights.places(endpoint.key)
             if client.view.limits is not None:
                 client.limited, client.audited = True, force.policy.selection(endpoint).audited

@@ -306,7 +306,7 @@ class Exchange:
         if self._events is not None:
             self._record(client, name, message.qtype(wire, end), verdict, now)
         if not verdict.allowed:
-            self.seen.query(view.endpoint.key, name, verdict, now)
+            self.seen.query(view.endpoint.key, owner, verdict, now)
             if not verdict.audited:
                 counts["denied"] += 1
                 self._notice_loop(wire, end)
@@ -367,10 +367,8 @@ class Exchange:
         if qtype in message.TRANSFERS:
             return name, NO_TRANSFER
         may_be_alias = not (verdict.allowed or verdict.by_deny)
-        if may_be_alias and (alias := self.aliases.find(view.endpoint.key, name, now)) is not None:
-            theirs = view.verdict(alias.owner)
-            if theirs.cnames:
-                return alias.owner, theirs
+        if may_be_alias and (owned := self._learner.links.owner_of(view, name, now)) is not None:
+            return owned
         if not verdict.allowed and qtype in message.ZONE_TYPES and self._has_keys(view, name, now):
             return name, ZONE
         return name, verdict
@@ -543,7 +541,7 @@ class Exchange:
         cache = Client(
             b"", False, self._force, query.client.view, query.client.places, trusted=query.client.trusted
         )
-        ours = replace(query, client=cache, deadline=now + patience)
+        ours = replace(query, client=cache, sink=EACH, peer=(), deadline=now + patience)
         action = self.flights.ask(ours, now)
         self.counts["refreshes"] += action is not LATER
         if query.payer is not None:
@@ -629,8 +627,8 @@ class Exchange:
 
     def _release(self, query: Query, answer: Answer, now: float) -> Action:
         """Give an answer to a query, or hold it until the kernel has all its addresses."""
-        if not query.client.source:  # the cache has asked
-            return LATER
+        if not query.client.source:  # the cache or a renewal has asked, and nothing is learned
+            return query.sink, answer.wire, query.peer
         is_denied = query.client.force is not self._force and not self._judge_again(query)
         if is_denied or self._leads_to_denied(query, answer, now):
             denial = self._denial(query.client, query.wire, query.end)
@@ -639,7 +637,13 @@ class Exchange:
         elements = self._learner.learn(query, answer, now)
         wire = message.readdressed(answer.wire, query.wire, query.end)
         checks_tls = query.verdict.grants.checks_tls or self.checks_all_tls
-        if answer.doubtful or query.rebuilt or checks_tls or len(wire) > message.SMALLEST:
+        if (
+            answer.doubtful
+            or query.rebuilt
+            or checks_tls
+            or query.other_grants
+            or len(wire) > message.SMALLEST
+        ):
             wire = self._reply(query, answer)
         if elements:
             self.counts["held"] += 1
@@ -668,6 +672,10 @@ class Exchange:
         lookups = self._plan.caches.endpoints.get(view.endpoint.key)
         if lookups is not None and not lookups.pressing and lookups.force(query.name, now):
             query.client.packets.clear()
+        zombies = self._plan.caches.zombies.get(view.endpoint.key)
+        if zombies is not None and zombies.renewals is not None:
+            for address in zombies.addresses(query.name):
+                zombies.end_renewal(query.name, address)
         return True
 
     def _judge_again(self, query: Query) -> bool:
@@ -687,13 +695,14 @@ class Exchange:
 
     def _reply(self, query: Query, answer: Answer) -> bytes:
         """Return an answer for one client: stripped, under its ID, no larger than it takes."""
-        wire = answer.wire
+        wire, all_grants = answer.wire, (query.verdict.grants, *query.other_grants)
         if answer.doubtful and not query.client.is_daemon:
-            permits, grants = self._plan.permits, query.verdict.grants
-            removed = {address for address in answer.doubtful if not permits(grants, address)}
+            removed = set(answer.doubtful)
+            for grants in all_grants:
+                removed = {address for address in removed if not self._plan.permits(grants, address)}
             if removed:
                 wire = message.strip(wire, query.end, lambda address: address not in removed)
-        checks_tls = query.verdict.grants.checks_tls or self.checks_all_tls
+        checks_tls = self.checks_all_tls or any(grants.checks_tls for grants in all_grants)
         if checks_tls and message.qtype(query.wire, query.end) == message.HTTPS:
             wire = message.without_ech(wire, query.end)  # the check would see the provider's name instead
         if query.rebuilt:
@@ -767,8 +776,8 @@ class Exchange:
             and not (query.server or query.client.stream or self._is_outage(query))
         ):
             self.answers.failures.add(query.key, TIMED_OUT[1][1], now)  # the server works, the name is dead
-        if not query.client.source:  # the cache has asked
-            return LATER
+        if not query.client.source:  # the cache or a renewal has asked
+            return query.sink, b"", query.peer
         if known is not None and (action := self._give(query, known, now)) is not None:
             return action
         self.counts["failures"] += trouble is not CROWDED

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dnsproxy.cache.aliases import Alias, Aliases, zones_above
+from dnsproxy.proxy.links import Links
 from dnsproxy.proxy.queries import fills_shared_sets
 from dnsproxy.wire import message
 from dnsproxy.wire.message import NOERROR, WITH_TARGETS
@@ -20,7 +21,8 @@ class Learner:
     """Teaches the plan, and keeps the aliases, each for `alias_ttl` seconds at least."""
 
     def __init__(self, plan: Plan, alias_ttl: int) -> None:
-        self.aliases = Aliases()
+        self.links = Links(plan, alias_ttl)
+        self.aliases = self.links.aliases
         self.zones = Aliases()  # whose keys may be asked for
         self._plan = plan
         self._alias_ttl = alias_ttl
@@ -31,36 +33,35 @@ class Learner:
         assert view is not None
         if query.client.is_daemon or query.client.chose_server:
             return ()
-        if answer.cnames:
+        key, cnames = view.endpoint.key, answer.cnames
+        if cnames and message.dnssec_ok(query.wire, query.end):  # the client may validate DNSSEC
             expiry = now + max(answer.chain_ttl, self._alias_ttl)
-            if verdict.cnames:
-                for target in answer.cnames:
-                    self.aliases.add(Alias(view.endpoint.key, target, expiry, query.owner))
-            if message.dnssec_ok(query.wire, query.end):  # the client may validate DNSSEC
-                for zone in zones_above(answer.cnames):
-                    self.zones.add(Alias(view.endpoint.key, zone, expiry, query.owner))
-        additional = (
-            self._learn_targets(view, query, answer, now) if query.wire[query.end - 3] in WITH_TARGETS else ()
-        )
-        if not answer.addresses:
-            return additional
-        cnames = answer.cnames
-        if cnames and query.server and not query.client.trusted:
-            cnames = tuple(target for target in cnames if not fills_shared_sets(view.verdict(target)))
-        return additional + self._plan.observe(
-            view, verdict.grants, query.owner, answer.addresses, ttl, now, cnames
-        )
+            for zone in zones_above(cnames):
+                self.zones.add(Alias(key, zone, expiry, query.owner))
+        elements: tuple[Element, ...] = ()
+        if answer.addresses:
+            if cnames and query.server and not query.client.trusted:
+                cnames = tuple(target for target in cnames if not fills_shared_sets(view.verdict(target)))
+            elements = self._plan.observe(
+                view, verdict.grants, query.owner, answer.addresses, ttl, now, cnames
+            )
+        if answer.cnames or self.aliases.find(key, query.name, now) is not None:
+            elements += self.links.learn_chain(view, query, answer, now)
+        if query.wire[query.end - 3] in WITH_TARGETS:
+            elements += self._learn_targets(view, query, answer, now)
+        return elements
 
     def _learn_targets(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
         """Teach the plan the additional addresses of targets, as if the client had asked for these names."""
         elements: tuple[Element, ...] = ()
-        for target, ttls in target_addresses(query, answer).items():
+        additional = target_addresses(query, answer)
+        for target, ttls in additional.items():
             verdict = view.verdict(target)
             if verdict.allowed and query.server == query.client.server_for(verdict):
                 elements += self._plan.observe(
                     view, verdict.grants, target, tuple(ttls), max(ttls.values()), now
                 )
-        return elements
+        return elements + self.links.learn_services(view, query, answer, additional, now)
 
     def forget(self, endpoint: str) -> None:
         """Drop the aliases and zones of an endpoint that was removed."""

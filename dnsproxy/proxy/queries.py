@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.activity import Activity
     from dnsproxy.proxy.budget import Bucket
     from dnsproxy.proxy.servers import Server
-    from dnsproxy.rules.policy import Verdict, View
+    from dnsproxy.rules.policy import Grants, Verdict, View
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.wire.actions import Sink
 
@@ -48,6 +48,7 @@ class Client:
     denials: dict[bytes, Denial] = field(default_factory=dict)  # by the canonical form of the query
     is_daemon: bool = False  # the daemon itself or its hook: it gets whole answers, which open nothing
     chose_server: bool = False  # nobody has vouched for its server, so the answers open nothing
+    picked_server: bool = False  # neither the operator nor a policy has named its server: no links come of it
     # For the daemon's lookups at systemd-resolved. The names that the host may look up go on to there,
     # because it knows more servers than the proxy, such as those of a VPN.
     host_view: View | None = None
@@ -83,6 +84,7 @@ class Query:
     server: bytes = b""  # that it is forwarded to, packed; empty: the configured ones
     rebuilt: bytes = b""  # what is forwarded in place of `wire`, if its client is limited
     payer: Bucket | None = None  # pays if it is forwarded
+    other_grants: tuple[Grants, ...] = ()  # of the further names for which the addresses of its answer count
 
     @property
     def endpoint_key(self) -> str:

@@ -141,6 +141,11 @@ class Resolve(_Entry):
         """The name as it is written."""
         return "" if self.names is None else self.names.written
 
+    @property
+    def explicit_cnames(self) -> bool | None:
+        """The value of `cnames`, or None if the entry does not have that key."""
+        return self.cnames if "cnames" in self.model_fields_set else None
+
 
 class Allow(Resolve):
     """A name that endpoints may query and connect to afterwards, or a network that they may connect to."""

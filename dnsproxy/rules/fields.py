@@ -250,6 +250,11 @@ class PolicyMetadata(Metadata):
         return (self.annotations or {}).get(CNAME_ANNOTATION) == "true"
 
     @property
+    def explicit_cnames(self) -> bool | None:
+        """Return the value of the annotation for CNAME targets, or None without it."""
+        return self.cname_targets if CNAME_ANNOTATION in (self.annotations or {}) else None
+
+    @property
     def check_names(self) -> bool:
         """Tell whether ports 443 and 80 of this policy's names count as `443/TLS` and `80/HTTP`."""
         return (self.annotations or {}).get(CHECK_ANNOTATION) == "true"

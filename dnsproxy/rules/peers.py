@@ -35,6 +35,7 @@ class Rule:
     line: int
     cnames: bool
     column: int = 0
+    no_cnames: bool = False  # it has an explicit `cnames: false`
 
     @property
     def place(self) -> str:

@@ -92,7 +92,8 @@ class Verdict:
     """The decision about a query for a name, with the rule behind it (if any) and the grants of the name.
 
     With `audited`, the query is answered although the policy does not allow it. With `by_deny`, the rule is
-    an entry of `deny`, to which there is no exception.
+    an entry of `deny`, to which there is no exception. With `no_cnames`, the name's entries say
+    `cnames: false`, which overrides the settings.
     """
 
     allowed: bool
@@ -102,6 +103,7 @@ class Verdict:
     cnames: bool
     audited: bool = False
     by_deny: bool = False
+    no_cnames: bool = False
 
 
 class BoundedMemo:
@@ -265,7 +267,10 @@ class _Scope:
             reason = reason if rules else self._everything.reason
             rules.append(self._everything.everything)
         if rules:
-            return Verdict(True, rules[0], reason, grants, any(rule.cnames for rule in rules))
+            cnames = any(rule.cnames for rule in rules)
+            all_rules = chain(rules, (grant.rule for grant in grants.grants))
+            no_cnames = not cnames and any(rule.no_cnames for rule in all_rules)
+            return Verdict(True, rules[0], reason, grants, cnames, no_cnames=no_cnames)
         audited = audited and not self._allowed
         return Verdict(self._allowed, None, self._reason, grants, cnames=False, audited=audited)
 
@@ -329,7 +334,7 @@ class _TimedScope:
         lasting = verdict.grants
         grants = Grants((*lasting.grants, *timed), lasting.cnames, checks_tls=lasting.checks_tls)
         if verdict.allowed:
-            return replace(verdict, grants=grants, cnames=True)
+            return replace(verdict, grants=grants, cnames=True, no_cnames=False)
         return Verdict(True, timed[0].rule, "a grant allows this name temporarily", grants, cnames=True)
 
     def spells_out(self, pattern: Pattern) -> bool:

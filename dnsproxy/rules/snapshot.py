@@ -70,6 +70,7 @@ class InForce:
     gaps: tuple[str, ...] = ()  # why packets of an endpoint with a policy can go around the firewall
     hosts: Hosts = field(default_factory=dict)
     ipvs: bool = False  # kube-proxy runs in IPVS mode on this host
+    follow_cnames: bool = False  # the setting of that name
 
     def shapes_answers_like(self, other: InForce) -> bool:
         """Tell whether an endpoint that has the same policy under both values gets the same answers."""

@@ -232,14 +232,16 @@ class _PolicyReader:
     notes: list[Problem]
     server_names: bool = field(default=False, kw_only=True)
 
-    def rules(self, path: Path, entries: Iterable[tuple[str, bool]]) -> list[Rule]:
-        """Return a rule for each entry (text, cnames) of a list. The list itself is looked up once."""
+    def rules(self, path: Path, entries: Iterable[tuple[str, bool | None]]) -> list[Rule]:
+        """Return a rule for each entry of a list: its text, and `cnames` if it has that key."""
         title, listed = self.source.title, self.source.document.part(*path)
         start, file = path_text(listed.at), listed.file
         found = []
         for place, (text, cnames) in enumerate(entries):
             line, column = listed.where((place,))
-            found.append(Rule(title, f"{start}[{place}]", text, file, line, cnames, column))
+            found.append(
+                Rule(title, f"{start}[{place}]", text, file, line, bool(cnames), column, cnames is False)
+            )
         return found
 
     def note(self, path: Path, message: str) -> None:
@@ -261,7 +263,7 @@ def native_statement(source: Object, policy: EgressPolicy) -> Statement:
     )
     statement.query_limits = policy.metadata.query_limits
     if spec.deny:
-        rules = reader.rules(("spec", "deny"), ((denied.text, False) for denied in spec.deny))
+        rules = reader.rules(("spec", "deny"), ((denied.text, None) for denied in spec.deny))
         for denied, rule in zip(spec.deny, rules, strict=True):
             _close(statement, denied, rule)
     if spec.only_denies:
@@ -271,7 +273,7 @@ def native_statement(source: Object, policy: EgressPolicy) -> Statement:
     for key, entries in (("allow", spec.allow), ("resolve", spec.resolve)):
         if not entries:
             continue
-        rules = reader.rules(("spec", key), ((each.text, each.cnames) for each in entries))
+        rules = reader.rules(("spec", key), ((each.text, each.explicit_cnames) for each in entries))
         for entry, rule in zip(entries, rules, strict=True):
             if isinstance(entry, Allow):
                 _open(statement, entry, rule)
@@ -336,9 +338,11 @@ class CiliumReader(_PolicyReader):
 
     def everything(self, path: Path) -> Rule:
         """Return a rule at `path` that allows every name."""
-        title, cnames = self.source.title, self.source.model.metadata.cname_targets
+        title, cnames = self.source.title, self.source.model.metadata.explicit_cnames
         found = self.source.document.problem(path, "")
-        return Rule(title, found.path, "*", found.file, found.line, cnames, found.column)
+        return Rule(
+            title, found.path, "*", found.file, found.line, bool(cnames), found.column, cnames is False
+        )
 
     def peers(self, path: Path, rule: EgressPeers) -> Peers:
         """Return the peers of a rule."""
@@ -361,7 +365,7 @@ class CiliumReader(_PolicyReader):
 
     def listed(self, path: Path, entries: list[DnsRule]) -> list[tuple[Pattern, Rule]]:
         """Return the pattern and the rule of each entry of a list of names."""
-        cnames = self.source.model.metadata.cname_targets
+        cnames = self.source.model.metadata.explicit_cnames
         rules = self.rules(path, ((each.names.written, cnames) for each in entries))
         return [(each.names, rule) for each, rule in zip(entries, rules, strict=True)]
 

@@ -297,6 +297,7 @@ class Rulebook:
             tuple(section.private),
             dns=self._dns,
             ipvs=self._ipvs,
+            follow_cnames=section.follow_cnames,
             interfaces=tuple(self._interfaces(policy)),
             peers=self._peers(),
             gaps=(

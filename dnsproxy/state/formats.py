@@ -19,6 +19,7 @@ VERSIONS: Final = {
     "history": 1,
     "preload": 1,
     "seen": 1,
+    "servers": 1,
     "source/docker": 1,
     "source/kubernetes": 1,
 }

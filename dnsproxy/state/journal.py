@@ -204,15 +204,21 @@ class Journal:
             seen.add(each)
             if each not in former:
                 row = row_of(each)
-                changes.rows[row[: KEY_COLUMNS[table]]] = [row]
+                changes.rows[_key(table, row)] = [row]
             if count % ROWS == 0:
                 yield
         for each in former - seen:
-            changes.rows.setdefault(row_of(each)[: KEY_COLUMNS[table]], [])
+            changes.rows.setdefault(_key(table, row_of(each)), [])
         changes.former, self._taken[table] = former, seen
 
 
 # Caches to rows
+
+
+def _key(table: str, row: Row) -> Row:
+    """Return what identifies a row of a table that is compared. A target has an alias for each owner."""
+    key = row[: KEY_COLUMNS[table]]
+    return (*key, row[-1]) if table == "aliases" else key
 
 
 def _changed(watched: LookupCache | Zombies, *, anew: bool, extended: bool) -> Iterator[bytes]:

@@ -38,6 +38,7 @@ from __future__ import annotations
 import struct
 from contextlib import suppress
 from functools import lru_cache
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from dnsproxy.errors import FormError
@@ -97,6 +98,7 @@ _SIZES = {_A: 4, _AAAA: 16}
 _LINKS = (_CNAME, _DNAME)
 _SERVICES = (64 << 16 | _IN, 65 << 16 | _IN)  # SVCB and HTTPS
 WITH_TARGETS: Final = {15: 2, 33: 6, 64: 2, 65: 2}  # MX, SRV, SVCB, HTTPS: octets before the target
+_SERVICE_TYPES: Final = (33, 64, 65)  # A mail server is addressed by its own name, so MX is not among them.
 _MANDATORY = 0  # the SvcParamKey that lists others
 _ECH = 5  # the SvcParamKey of the keys for Encrypted Client Hello
 _HINTS = {4: 4, 6: 16}  # SvcParamKey ipv4hint, ipv6hint: octets of one address
@@ -470,6 +472,21 @@ def target_addresses(wire: bytes, end: int) -> dict[bytes, dict[bytes, int]]:
             elif owner in found and (size := int.from_bytes(wire[at - 2 : at])) == _SIZES.get(kind):
                 found[owner][unmapped(wire[at : at + size])] = max(ttl, 0)
     return {target: addresses for target, addresses in found.items() if addresses}
+
+
+def service_targets(wire: bytes, end: int) -> dict[bytes, int]:
+    """Return the other hosts to which the SRV, SVCB and HTTPS records of an answer lead, with their TTLs."""
+    found: dict[bytes, int] = {}
+    asked, names = qtype(wire, end), dict[int, bytes]()
+    if wire[3] & 15 != NOERROR or asked not in _SERVICE_TYPES:
+        return found
+    with suppress(FormError, IndexError):
+        for _, at, kind, ttl in islice(_records(wire, end), int.from_bytes(wire[6:8])):
+            if kind == asked << 16 | _IN and len(found) < MAX_TARGETS:
+                target = _read_name(wire, at + WITH_TARGETS[asked], names)[0]
+                if target != ROOT:
+                    found[target] = max(ttl, 0)
+    return found
 
 
 def _target(wire: bytes, at: int, length: int, names: _Names) -> bytes:

@@ -1,0 +1,91 @@
+"""Idle zombies that stay because their name still has them (`cache.renew`).
+
+Some programs resolve a name once, and connect days later. A lookup would open the address for them, so it is
+no privilege to keep it. When a pair of name and address is about to be given up, its name becomes *due*, and
+proxy/renewer.py asks for it again. The pair stays until the answer is there, and then for as long as the
+answers have the address, but at most LIFE seconds after its last lookup or use.
+
+Nothing here is stored. After a restart, the zombies are loaded with their times, and each is asked for anew.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Container, Iterable
+
+LIFE: Final = 7 * 86_400.0
+PATIENCE: Final = 86_400.0  # seconds for which a pair stays while no server tells whether it is still right
+
+
+class Question(NamedTuple):
+    """A wire name, and the length of the addresses to ask for: 4 or 16."""
+
+    name: bytes
+    size: int
+
+
+@dataclass(slots=True)
+class _Knowledge:
+    """What the last questions have told about one pair. Times are monotonic seconds."""
+
+    due_at: float = -inf
+    lost_at: float = -inf  # when an answer lacked the address
+    unanswered_since: float = inf
+
+
+class Renewals:
+    """The renewals of one endpoint. `due` has the questions to ask, the oldest first."""
+
+    def __init__(self) -> None:
+        self.due: dict[Question, None] = {}
+        self._known: dict[tuple[bytes, bytes], _Knowledge] = {}
+        self._ended: dict[bytes, set[bytes]] = {}  # names by address
+
+    def keeps(self, name: bytes, address: bytes, last_sign: float, now: float) -> bool:
+        """Tell whether an idle pair stays, and make its name due if it is time to ask again."""
+        if now - last_sign >= LIFE or name in self.ended(address):
+            return False
+        known = self._known.get((name, address)) or _Knowledge()
+        # A loss that is older than the last lookup or use says nothing about today.
+        if known.lost_at >= last_sign:
+            return False
+        if known.due_at <= now:
+            self.due[Question(name, len(address))] = None
+        return True
+
+    def answered(
+        self, name: bytes, addresses: Iterable[bytes], answer: Container[bytes], now: float, due_at: float
+    ) -> None:
+        """Note which of the idle `addresses` of a name an answer has, and when to ask for these again."""
+        for address in addresses:
+            known = _Knowledge(due_at=due_at) if address in answer else _Knowledge(lost_at=now)
+            self._known[name, address] = known
+
+    def unanswered(self, name: bytes, addresses: Iterable[bytes], now: float, due_at: float) -> None:
+        """Note that a question has had no answer. An outage must not close what programs need after it."""
+        for address in addresses:
+            known = self._known.setdefault((name, address), _Knowledge())
+            known.due_at = due_at
+            known.unanswered_since = min(known.unanswered_since, now)
+            if now - known.unanswered_since >= PATIENCE:
+                known.lost_at = now
+
+    def end(self, name: bytes, address: bytes) -> None:
+        """Let a pair go without grace or renewal: it was forced out. Only a new lookup undoes that."""
+        self._ended.setdefault(address, set()).add(name)
+
+    def ended(self, address: bytes) -> Collection[bytes]:
+        """Return the names of an address that were forced out."""
+        return self._ended.get(address, ())
+
+    def forget(self, name: bytes, address: bytes) -> None:
+        """Drop all that is known about a pair, which has a new lease or is gone."""
+        self._known.pop((name, address), None)
+        if (ended := self._ended.get(address)) is not None:
+            ended.discard(name)
+            if not ended:
+                del self._ended[address]

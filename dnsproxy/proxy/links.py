@@ -1,0 +1,202 @@
+"""Clients that follow an alias themselves.
+
+A resolver keeps each record of a chain for its own TTL. So it asks for a CNAME target alone, or takes the
+target's addresses from the answer for another name, while the program still connects to the first name.
+Programs treat the target of an SRV or HTTPS record in the same way.
+
+A *link* records that an endpoint's own answer has led from a name, its *owner*, to a target. While it lasts:
+
+- all addresses that the endpoint gets for the target count for the owner, with the owner's ports and checks;
+- the endpoint may ask for the target, if the owner has `cnames: true` or `policy.follow_cnames` is set.
+
+The target itself gains nothing, so it is no accepted server name. docs/design/lifetimes.md has the reasons.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, pairwise
+from math import ceil
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.cache.aliases import Alias, Aliases
+from dnsproxy.proxy.queries import fills_shared_sets
+from dnsproxy.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dnsproxy.firewall.elements import Element
+    from dnsproxy.namemanager.plan import Plan
+    from dnsproxy.proxy.queries import Answer, Query
+    from dnsproxy.rules.policy import Grants, Verdict, View
+
+LINKS: Final = 50_000  # of all endpoints together
+OWNERS: Final = 64  # of one target, the newest
+SHARED_ADDRESSES: Final = 64  # of one answer that count for the other owners of its names
+
+
+class Links:
+    """The links of all endpoints. Each lasts for the longest TTL of its chain, or `shortest_life` seconds."""
+
+    def __init__(self, plan: Plan, shortest_life: int) -> None:
+        self.aliases = Aliases(LINKS, owners=OWNERS)
+        self._plan = plan
+        self._shortest_life = shortest_life
+
+    def owner_of(self, view: View, target: bytes, now: float) -> tuple[bytes, Verdict] | None:
+        """Return the name in whose place a query for a target is judged, with its verdict.
+
+        An allowed owner comes first. Else the audited name at the start of the chain is taken, because that
+        is the one that `learn` has to write.
+        """
+        key, follows_by_default = view.endpoint.key, self._plan.force.follow_cnames
+        audited = None
+        for owner in self.aliases.owners(key, (target,), now):
+            verdict = view.verdict(owner)
+            if verdict.cnames or (follows_by_default and verdict.allowed and not verdict.no_cnames):
+                return owner, verdict
+            if follows_by_default and _is_linkable(verdict) and self.aliases.find(key, owner, now) is None:
+                audited = audited or (owner, verdict)
+        # A name that is refused outright must not get an answer through an owner that is only audited.
+        return audited if view.verdict(target).audited else None
+
+    def learn_chain(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
+        """Link the CNAME targets of an answer, and give its addresses to the other owners of its names.
+
+        Return the elements that the answer has to wait for.
+        """
+        elements: tuple[Element, ...] = ()
+        if answer.cnames and (query.verdict.cnames or not query.client.picked_server):
+            expiry = now + max(answer.chain_ttl, self._shortest_life)
+            elements = self._link(view, query.owner, query.verdict, answer.cnames, expiry, now)
+            if query.client.trusted:
+                # The client can come to a later name from any earlier one, also from another first name.
+                for owner, target in pairwise((query.name, *answer.cnames)):
+                    if owner != query.owner:
+                        self.aliases.add(Alias(view.endpoint.key, target, expiry, owner))
+        chain = (query.name, *answer.cnames)
+        others = self._owners(view, query, chain, query.verdict.grants, now)
+        others.pop(query.owner, None)
+        query.other_grants = tuple(others.values())
+        return elements + self._share(view, query, chain[-1], others, answer.addresses, answer.ttl or 0, now)
+
+    def learn_services(
+        self, view: View, query: Query, answer: Answer, additional: dict[bytes, dict[bytes, int]], now: float
+    ) -> tuple[Element, ...]:
+        """Link the allowed targets of SRV, SVCB and HTTPS records to the host that has the service.
+
+        `additional` has the addresses that came with the targets, with their TTLs. Return as `learn_chain`.
+        """
+        host = _without_service_labels(query.owner)
+        verdict = view.verdict(host)
+        if query.client.picked_server or not _is_linkable(verdict):
+            return ()
+        elements: tuple[Element, ...] = ()
+        for target, ttl in message.service_targets(answer.wire, query.end).items():
+            target_verdict = view.verdict(target)
+            if not target_verdict.allowed:
+                continue
+            expiry = now + max(ttl, answer.chain_ttl, self._shortest_life)
+            elements += self._link(view, host, verdict, (target,), expiry, now)
+            if ttls := additional.get(target):
+                owners = self._owners(view, query, (target,), target_verdict.grants, now)
+                elements += self._share(view, query, target, owners, tuple(ttls), max(ttls.values()), now)
+        return elements
+
+    def _link(
+        self, view: View, owner: bytes, verdict: Verdict, targets: Sequence[bytes], expiry: float, now: float
+    ) -> tuple[Element, ...]:
+        """Link targets to an owner. The client may still have earlier addresses of a new one in its cache."""
+        key = view.endpoint.key
+        new_targets = []
+        for target in targets:
+            if target != owner:
+                if not self.aliases.is_linked(key, target, owner, now):
+                    new_targets.append(target)
+                self.aliases.add(Alias(key, target, expiry, owner))
+        # Nobody knows any longer which server gave those addresses, so it has to be one that was named.
+        is_vouched = not (self._plan.force.dns.any_server or fills_shared_sets(verdict))
+        if not (new_targets and verdict.grants.grants and is_vouched and _is_linkable(verdict)):
+            return ()
+        earlier = self._earlier_addresses(key, new_targets, now)
+        missing = tuple(islice(earlier, SHARED_ADDRESSES))
+        if not _has_checks(verdict.grants):
+            missing = tuple(
+                address for address in missing if not self._is_open(view, verdict.grants, address)
+            )
+        if not missing:
+            return ()
+        ttl = ceil(max(earlier.values()) - now)
+        return self._plan.observe(view, verdict.grants, owner, missing, ttl, now)
+
+    def _earlier_addresses(self, key: str, targets: Sequence[bytes], now: float) -> dict[bytes, float]:
+        """Return the addresses that an endpoint has for some targets, with their expiry, the latest first."""
+        found: list[tuple[float, bytes]] = []
+        cache = self._plan.caches.endpoints.get(key)
+        for target in targets:
+            found += self.aliases.addresses(key, target)
+            for record in cache.records_of(target) if cache is not None else ():
+                found += ((record.lookup.expiry, address) for address in record.addresses)
+        latest: dict[bytes, float] = {}
+        for expiry, address in sorted(found, reverse=True):
+            if expiry > now:
+                latest.setdefault(address, expiry)
+        return latest
+
+    def _is_open(self, view: View, grants: Grants, address: bytes) -> bool:
+        """Tell whether a name with the same grants has an address. Only the first few names are looked at."""
+        cache = self._plan.caches.endpoints.get(view.endpoint.key)
+        holders = () if cache is None else cache.holders(address)
+        return any(view.grants(holder) is grants for holder in islice(holders, 4))
+
+    def _owners(
+        self, view: View, query: Query, targets: Sequence[bytes], learned: Grants, now: float
+    ) -> dict[bytes, Grants]:
+        """Return the owners of some targets that gain by addresses which a name has with `learned` grants."""
+        # Thousands of names under one wildcard can share a target. They open the same elements, so only a
+        # check of the server name needs each of them to have the address.
+        needless = None if _has_checks(learned) else learned
+        found = {}
+        for owner in self.aliases.owners(view.endpoint.key, targets, now):
+            verdict = view.verdict(owner)
+            if verdict.grants is needless or not verdict.grants.grants or not _is_linkable(verdict):
+                continue
+            if query.server == query.client.server_for(verdict):
+                found[owner] = verdict.grants
+        return found
+
+    def _share(
+        self,
+        view: View,
+        query: Query,
+        target: bytes,
+        owners: dict[bytes, Grants],
+        addresses: tuple[bytes, ...],
+        ttl: int,
+        now: float,
+    ) -> tuple[Element, ...]:
+        """Give the addresses of a target to some owners, and keep them for those that come later."""
+        addresses = addresses[:SHARED_ADDRESSES]
+        if addresses and query.client.trusted:
+            expiry = now + max(ttl, self._shortest_life)
+            self.aliases.note_addresses(view.endpoint.key, target, addresses, expiry)
+        if not (addresses and owners):
+            return ()
+        learners = [(grants, owner) for owner, grants in owners.items()]
+        return self._plan.observe_for(view, learners, addresses, ttl, now)
+
+
+def _is_linkable(verdict: Verdict) -> bool:
+    """Tell whether a name gets an answer, and its entry does not have `cnames: false`."""
+    return (verdict.allowed or verdict.audited) and not verdict.no_cnames
+
+
+def _has_checks(grants: Grants) -> bool:
+    return any(grant.check is not None for grant in grants.grants)
+
+
+def _without_service_labels(name: bytes) -> bytes:
+    """Return `deb.example.com` for `_http._tcp.deb.example.com`, as wire names."""
+    while name[1:2] == b"_":
+        name = name[1 + name[0] :]
+    return name

@@ -1,0 +1,91 @@
+"""The exchange between a client that asks by name and an upstream server that answers from a zone."""
+
+from dataclasses import replace
+
+import dns.message
+import dns.rcode
+import dns.rrset
+from exchange_world import CI, World
+
+from dnsproxy.cache.answers import Answers
+from dnsproxy.firewall.elements import address_of
+from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.wire import addresses, names
+
+DOCUMENTS = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: ci, labels: {app: ci}}
+spec: {addresses: [192.0.2.10]}
+---
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: other, labels: {app: ci}}
+spec: {addresses: [192.0.2.20]}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: ci}
+spec:
+  endpointSelector: {matchLabels: {app: ci}}
+"""
+FIRST, SECOND, THIRD = "93.184.216.1", "93.184.216.2", "93.184.216.3"
+
+
+class Resolver(World):
+    """A client that asks for one link at a time. `zone` has the upstream's records, as in a zone file."""
+
+    def __init__(self, spec, *, follow=True, dns=None, **settings):
+        self._follow, self._dns = follow, dns or DnsSettings()
+        super().__init__(1, DOCUMENTS + spec, answers=Answers(100), **settings)
+        self.zone, self.additional = {}, []
+        self.flights.named.connect = lambda server: server.udp.append(self.channel(server, stream=False))
+
+    def rules(self, documents):
+        force = replace(super().rules(documents), follow_cnames=self._follow, dns=self._dns)
+        force.policy.limit_queries(self._dns.limits)
+        return force
+
+    def look_up(self, name, qtype="A", source=CI, server=b""):
+        """Return the response code and the addresses that the client gets."""
+        wire, asked = dns.message.make_query(name, qtype).to_wire(), len(self.log)
+        ready, _, _ = self.exchange.ready([(wire, source + server, "peer")], self.now)
+        self.client.extend((reply, "peer") for reply in ready)
+        if not ready:
+            self.act(
+                self.exchange.query(wire, source, self.client, "peer", self.now, stream=False, server=server)
+            )
+        for channel, query in self.log[asked:]:
+            self.answer_from_zone(channel, query)
+        self.acknowledge()
+        reply = self.replies()[-1]
+        found = [item.address for rrset in reply.answer if rrset.rdtype == 1 for item in rrset]
+        return dns.rcode.to_text(reply.rcode()), found
+
+    def answer_from_zone(self, channel, query):
+        response, (question,) = dns.message.make_response(query), query.question
+        name = question.name.to_text(omit_final_dot=True).lower()
+        while name in self.zone:
+            kind, data = self.zone[name].split(maxsplit=1)
+            if kind in ("CNAME", question.rdtype.name):
+                response.answer.append(dns.rrset.from_text(f"{name}.", 60, "IN", kind, data))
+            name = data.removesuffix(".") if kind == "CNAME" else None
+        if not response.answer:
+            response.authority = [dns.rrset.from_text("test.", 60, "IN", "SOA", "ns. admin. 1 60 60 60 60")]
+        response.additional = [dns.rrset.from_text(*record) for record in self.additional]
+        self.act(self.exchange.answer(channel, response.to_wire(), self.now))
+
+    def ports(self, address, who="ci"):
+        """Return the TCP ports that are open at an address."""
+        own = self.plan.places[f"default/{who}"].sets.values()
+        keys = (key for spec, content in self.wanted().items() if spec in own for key in content)
+        packed = addresses.from_text(address)
+        return {int.from_bytes(key[8:10]) for key in keys if address_of(key) == packed}
+
+    def accepts(self, server_name, address):
+        """Tell whether a check would accept this server name at an address."""
+        grants = self.plan.grants_of("default/ci", addresses.from_text(address), names.from_text(server_name))
+        return bool(list(grants))
+
+    def refused(self):
+        return [names.to_text(entry.name) for entry in self.exchange.seen.names("default/ci")]
