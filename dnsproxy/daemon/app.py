@@ -45,7 +45,8 @@ from dnsproxy.linux.systemd import notify, reassure_watchdog
 from dnsproxy.observe.checks import CHECKS
 from dnsproxy.observe.losses import Arrivals
 from dnsproxy.observe.refused import RefusedConnections
-from dnsproxy.proxy.warmup import WarmUp, look_up, targets
+from dnsproxy.proxy.first_answers import FirstAnswers
+from dnsproxy.proxy.warmup import WarmUp, targets
 from dnsproxy.sources.files import load_documents, no_documents, watched
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import ClosureObserver, DnsUser, FirewallHeir, Observer, ServiceNamer
@@ -69,6 +70,8 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.writer import Sets
     from dnsproxy.nftables.sets import NftSets
     from dnsproxy.proxy.servers import Routes, Server
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.policy import Policy
     from dnsproxy.sources.files import Loaded
     from dnsproxy.sources.source import Source
     from dnsproxy.state.store import Store
@@ -221,12 +224,14 @@ class Proxy:
         self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints, config, self._plane)
         self.keeper = build.make_keeper(store, self.plan, self.exchange) if store else None
         self.rules.serve(self.exchange, self.manager, self.keeper)
+        self._first_answers = FirstAnswers(self.exchange, self.plan)
+        self.rules.after_change = self._first_answers.learn
         storage = SharedStorage(self.keeper) if self.keeper else None
         self.domains = Domains(lambda: make_sync(config, storage))
         self.domains.update(loaded.records)
         self.reloader = Reloader(
             config, path, loaded, upstream, self._enforce, self._ask, rules.beside_others, self._applied,
-            tells_systemd=self._standalone,
+            tells_systemd=self._standalone, prepare=self._prepare if config.has_defaults("0.4.0") else None,
         )  # fmt: skip
         self.refused = RefusedConnections(self.plan, self.exchange.seen, config.firewall.log_rate)
         self._writer, self.events = build.make_events(config, self.exchange, self.refused, rules.grants)
@@ -244,7 +249,7 @@ class Proxy:
         self.arrivals = self._plane.arrivals if self._plane else Arrivals()
         for source in sources:
             if isinstance(source, DnsUser):
-                source.use_dns(partial(look_up, self.exchange), self.arrivals.by_interface)
+                source.use_dns(self._first_answers.look_up, self.arrivals.by_interface)
         self._exclusive_tasks = (
             self._plane.companions(rules, self.plan, manager, self.refused, self._listeners.take_reported)
             if self._plane
@@ -579,6 +584,10 @@ class Proxy:
     def _enforce(self, section: PolicySection, loaded: Loaded) -> None:
         self.rules.change(section, loaded)
         self.domains.update(loaded.records)
+
+    async def _prepare(self, endpoints: EndpointTable, policy: Policy) -> None:
+        if self._answering:  # before that, no server can be asked
+            await self._first_answers.prepare(endpoints, policy)
 
     async def _applied(self) -> None:
         if self._answering:  # before that, the start itself puts the rules in force

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from dnsproxy.daemon.build import UpstreamSource
     from dnsproxy.errors import Problem
     from dnsproxy.proxy.servers import Routes
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.policy import Policy
     from dnsproxy.sources.files import Loaded
 
 READ_AGAIN = {
@@ -56,7 +58,8 @@ class Reloader:
 
     `enforce` and `ask` put a policy and upstream servers into force; they must not fail. `beside_others`
     adds the endpoints and policies of the other sources to those of files. `path` None: no settings file.
-    `applied` returns when the kernel has the policy, and a reload ends only then.
+    `applied` returns when the kernel has the policy, and a reload ends only then. `prepare` gets the
+    endpoints and policies of all sources just before they come into force.
     """
 
     def __init__(
@@ -71,6 +74,7 @@ class Reloader:
         applied: Callable[[], Awaitable[None]] | None = None,
         *,
         tells_systemd: bool = True,
+        prepare: Callable[[EndpointTable, Policy], Awaitable[None]] | None = None,
     ) -> None:
         self.config = config
         self.faults: dict[str, str] = {}  # in files that are not in force, by what was read
@@ -85,6 +89,7 @@ class Reloader:
         self._ask = ask
         self._beside_others = beside_others
         self._applied = applied
+        self._prepare = prepare
         self._tells_systemd = tells_systemd
         self._due: set[str] = set()  # settings (with all they name), policies, upstreams
         self._told = asyncio.Event()
@@ -150,6 +155,9 @@ class Reloader:
         except DocumentError as error:
             self._keep(kind, error)
             return
+        if self._prepare is not None and loaded is not None and loaded is not self.loaded:
+            coming = self._beside_others(loaded)
+            await self._prepare(coming.endpoints, coming.policy)
         self.faults = {} if kind == "settings" else {k: v for k, v in self.faults.items() if k != kind}
         self.succeeded = True
         self.config = config

@@ -653,6 +653,18 @@ class Exchange:
             self.report(query, wire, answer, "", now)
         return query.sink, wire, query.peer
 
+    def learn(self, query: Query, wire: bytes, now: float) -> None:
+        """Learn an earlier answer for a query that is allowed now. Nobody waits for its elements."""
+        view = query.client.view
+        assert view is not None
+        try:
+            answer = self._reader.read(wire, query, "cache", stream=True)
+        except FormError:
+            return
+        verdict = self.denied_targets.judge(view, query.name, query.verdict, answer.cnames)
+        if verdict is None or verdict.audited:
+            self._learner.learn(query, answer, now)
+
     def _leads_to_denied(self, query: Query, answer: Answer, now: float) -> bool:
         """Judge the CNAME targets of an answer by `deny`, and tell whether the query is refused for one."""
         view, before = query.client.view, query.verdict

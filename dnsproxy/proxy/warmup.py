@@ -11,11 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
-from functools import cache
 from ipaddress import ip_network
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.wire.message import SIZE, TRUNCATED
 
@@ -28,7 +26,6 @@ if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
 PACE: Final = 0.02  # seconds between two queries at least
-AT_ONCE: Final = 32  # queries of `look_up`
 TYPES: Final = (1, 28)  # A, AAAA
 TRIES: Final = 256  # addresses of a prefix that are tried as the endpoint's, where others claim parts of it
 
@@ -75,41 +72,6 @@ class WarmUp:
         if action is not None:
             sink, reply, to = action
             sink.send(reply, to)
-
-
-async def look_up(exchange: Exchange, lookups: Iterable[tuple[Endpoint, bytes]], seconds: float) -> None:
-    """Look up wire names for endpoints with single addresses, at their usual servers, for so long at most."""
-    loop = asyncio.get_running_loop()
-    questions = ((endpoint, name, qtype) for endpoint, name in lookups for qtype in TYPES)
-    usual_destination = cache(exchange.clients.usual_destination)
-
-    async def ask_some() -> None:
-        for endpoint, name, qtype in questions:
-            source, server = endpoint.single_addresses[0], usual_destination(endpoint).server
-            for stream in (False, True):
-                reply, wire = _Reply(loop.create_future()), query(0, name, qtype)
-                action = exchange.query(wire, source, reply, None, loop.time(), stream=stream, server=server)
-                if action is not None:
-                    sink, message, peer = action
-                    sink.send(message, peer)
-                if not (await reply.wire)[2] & TRUNCATED:
-                    break
-            await asyncio.sleep(0)  # an answer from the cache does not give way to other tasks
-
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds), asyncio.TaskGroup() as tasks:
-            for _ in range(AT_ONCE):
-                tasks.create_task(ask_some())
-
-
-class _Reply(NamedTuple):
-    """The sink for the reply to one query."""
-
-    wire: asyncio.Future[bytes]
-
-    def send(self, wire: bytes, _peer: object) -> None:
-        if not self.wire.done():
-            self.wire.set_result(wire)
 
 
 def query(ident: int, name: bytes, qtype: int) -> bytes:

@@ -91,7 +91,8 @@ class ProxyEnforcer:
 class Rulebook:
     """The value in force, and everything that can change it. `local` are this host's packed addresses.
 
-    `complete` is set when each source has restored or published something.
+    `complete` is set when each source has restored or published something. `after_change` is called as soon
+    as other rules are in force, before the kernel gets them.
     """
 
     def __init__(
@@ -110,6 +111,7 @@ class Rulebook:
         )
         self.complete = asyncio.Event()
         self.neighbours_changed = asyncio.Event()
+        self.after_change: Callable[[], None] = lambda: None
         self._section = section
         self._loaded = loaded
         self._local, self._ipvs = _without_services(local, ipvs.service_addresses())
@@ -328,6 +330,7 @@ class Rulebook:
         self.force = force
         if self._enforcer is not None:
             self._enforcer.apply(force)
+        self.after_change()
 
     def _hand_over(self, compiled: Policy | None = None) -> None:
         former, self._outdated = self.force, False

@@ -84,7 +84,8 @@ class ClosureObserver(Protocol):
         """Take the function that returns the keys of these endpoints, each with the reason."""
 
 
-# Looks up wire names for endpoints, which learn the answers. It returns after some seconds at the latest.
+# Looks up wire names for endpoints, which learn the answers when their rules change next. It returns after
+# some seconds at the latest.
 LookUp: TypeAlias = "Callable[[Iterable[tuple[Endpoint, bytes]], float], Coroutine[object, object, None]]"
 
 

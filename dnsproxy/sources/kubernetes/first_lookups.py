@@ -2,6 +2,7 @@
 
 The pod has asked for these names while nobody was watching. Without their addresses, the policy would cut the
 connections that it allows. During the lookups the policy waits, as one does for its peers (interim.py).
+proxy/first_answers.py keeps the answers until the policy is in force.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import asyncio
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.wire import names
+from dnsproxy.proxy.first_answers import LONGEST_WAIT, MOST_LOOKUPS, exact_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -20,9 +21,7 @@ if TYPE_CHECKING:
     from dnsproxy.sources.kubernetes.policies import Policy
     from dnsproxy.sources.source import LookUp
 
-LONGEST_WAIT: Final = 3.0  # seconds
 REST: Final = 60.0  # seconds until the same pod can wait again
-MOST_LOOKUPS: Final = 2_000  # for one policy
 
 
 class FirstLookups:
@@ -83,6 +82,5 @@ def _is_restricted(pod: Endpoint, assignment: Assignment) -> bool:
 
 def _lookups(policy: Policy, pods: list[Endpoint]) -> Iterator[tuple[str, bytes]]:
     for pod in pods:
-        patterns = (pattern for statement in policy.statements_for(pod) for pattern, _ in statement.grants)
-        for text in dict.fromkeys(pattern.text for pattern in patterns if "*" not in pattern.text):
-            yield pod.key, names.from_text(text)
+        for name in exact_names(policy.statements_for(pod)):
+            yield pod.key, name

@@ -2,6 +2,7 @@
 
 import pytest
 from system.box import wait_for
+from system.cluster import SITES
 from system.pods import BAD, GOOD, NODES, Traffic, ask_agent, expect, pod, policy, to
 
 PLUGINS = {"n1": "/usr/lib/cni/bridge", "n2": "/usr/lib/cni/ptp"}
@@ -91,3 +92,16 @@ def test_the_first_policy_of_a_running_pod_keeps_its_connections_to_exact_names(
         assert "lookup" not in traffic.errors()  # it waits for more echoes on that connection
     finally:
         traffic.stop()
+
+
+def test_the_first_policy_of_a_running_pod_opens_the_private_address_of_a_name(cluster):
+    address = SITES["intranet.example"][0]
+    cluster.apply(pod("quiet-n1", "n1", "quiet"), pod("quiet-n2", "n2", "quiet"))
+    try:
+        cluster.wait_until_ready("pod/quiet-n1", "pod/quiet-n2")
+        cluster.apply(policy("quiet", 'allow: ["intranet.example:80"]', "EgressPolicy"))
+        expect(cluster, "", "bad:80", app="quiet")
+        for node in NODES:  # The pods have never looked the name up.
+            assert "ok" in cluster.kubectl("exec", f"quiet-{node}", "--", "wget", "-qO-", address)
+    finally:
+        cluster.kubectl("delete", "pods", "-l", "app=quiet")
