@@ -221,7 +221,8 @@ class Proxy:
         )
         self._sockets = build.make_upstreams(config, upstream.current, self.exchange)
         self._plane = cast("Plane | None", firewall)
-        self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints, config, self._plane)
+        last_uses = self._plane.last_uses if self._plane else None
+        self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints, config, last_uses)
         self.keeper = build.make_keeper(store, self.plan, self.exchange) if store else None
         self.rules.serve(self.exchange, self.manager, self.keeper)
         self._first_answers = FirstAnswers(self.exchange, self.plan)

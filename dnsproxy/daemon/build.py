@@ -46,8 +46,8 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.gc import Collector
     from dnsproxy.config import Config
-    from dnsproxy.daemon.firewall import Plane
     from dnsproxy.namemanager.governor import FirewallBackend
+    from dnsproxy.namemanager.tracker import LastUses
     from dnsproxy.namemanager.writer import Sets
     from dnsproxy.nftables.sets import NftSets
     from dnsproxy.proxy.events import Events
@@ -219,12 +219,11 @@ def make_tracker(
     caches: Caches,
     endpoints: Callable[[], EndpointTable],
     config: Config | None = None,
-    plane: Plane | None = None,
+    last_uses: LastUses | None = None,
 ) -> Tracker:
-    """Return what looks for the connections of zombies. Only our own firewall, `plane`, notes their use."""
+    """Return what looks for the connections of zombies. Only our own firewall has `last_uses`."""
     if config is None or not counts_every_use(config):
         return Tracker(conntrack.read, caches, endpoints)
-    last_uses = plane.last_uses if plane else None
     return Tracker(conntrack.read, caches, endpoints, grace=config.zombies.grace, last_uses=last_uses)
 
 
