@@ -54,6 +54,7 @@ from dnsproxy.admin.status import (
     sets_status,
     status,
 )
+from dnsproxy.admin.variants import VariantRow, needless_variants
 from dnsproxy.admin.why import WhyRow, why
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.explain.causes import read_target
@@ -538,6 +539,9 @@ OPERATIONS: Final = (
               lambda call: zombies(call.state, call.endpoint), list[ZombieRow], OfEndpoint, fails=(404,)),
     Operation("GET", "/v1/seen", "List the names and connections that were refused recently",
               _seen, list[SeenNameRow | SeenConnectionRow], OfSeen, fails=(404,)),
+    Operation("GET", "/v1/seen/variants", "List the refused names that only a search list has made",
+              lambda call: needless_variants(call.state, call.endpoint), list[VariantRow], OfEndpoint,
+              fails=(404,)),
     Operation("GET", "/v1/why", "Explain whether a client can reach a target, and why", _why, WhyRow, OfWhy,
               fails=(404,)),
     Operation("GET", "/v1/why/{address}", "The names, leases and elements of an address", _address,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from itertools import chain
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
-from dnsproxy.explain import overrides, query_limits, server_names
+from dnsproxy.explain import overrides, query_limits, server_names, variants
 from dnsproxy.explain.judge import rule_place
 from dnsproxy.explain.refusals import port_of
 from dnsproxy.firewall.elements import PROTOCOLS
@@ -37,10 +38,10 @@ class CauseRow(Row):
 
 
 class _DeniableRow(Row):
-    """A row that has the keys `denied-by`, `server-name` and `checks` only where they apply."""
+    """A row that has its optional keys, such as `denied-by`, only where they apply."""
 
     def __post_init__(self) -> None:
-        for key in "denied_by", "server_name", "checks":
+        for key in "denied_by", "server_name", "checks", "wanted_name":
             if vars(self).get(key, "") is None:
                 del vars(self)[key]  # the attribute falls back to the default of the class
 
@@ -49,7 +50,8 @@ class _DeniableRow(Row):
 class SeenNameRow(_DeniableRow):
     """A name that an endpoint asked for; `audited`: it was answered. `rule` null: no rule is about it.
 
-    `denied-by` is the denial that would override an entry for it, by the present policy.
+    `denied-by` is the denial that would override an entry for it, by the present policy. `wanted-name` is the
+    name that the program wanted, if the search list of its resolver seems to have made this one.
     """
 
     type: Literal["name"]
@@ -62,6 +64,7 @@ class SeenNameRow(_DeniableRow):
     reason: str
     rule: CauseRow | None
     denied_by: str | None = None
+    wanted_name: str | None = None
 
 
 @dataclass
@@ -103,6 +106,7 @@ def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Ite
     endpoint = state.endpoints().claims.get(key) if any(groups) else None
     view = state.exchange.clients.usual_destination(endpoint).view if endpoint else None
     checked = server_names.checks_by_port(state.plan.policy, endpoint) if endpoint else {}
+    wanted = cache(partial(variants.wanted_names, state, key))  # Many listings have no row that needs it.
     for refusals in groups:
         listed = 0
         for refusal in refusals:
@@ -114,7 +118,11 @@ def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Ite
             listed += 1
             denial = (_denial(state, view, refusal) if view else "") or None
             if isinstance(refusal, SeenName):
-                yield 2 * TEXT_COST, [replace(_name(state, key, refusal), denied_by=denial)]
+                origin = names.to_text(wanted()[refusal.name]) if refusal.name in wanted() else None
+                yield (
+                    2 * TEXT_COST,
+                    [replace(_name(state, key, refusal), denied_by=denial, wanted_name=origin)],
+                )
             else:
                 name, port = (
                     names.to_text(refusal.names[0]) if refusal.names else "",

@@ -64,7 +64,12 @@ def learn(
         raise click.UsageError(
             "the policy of a pod belongs in the cluster: pass the output to `kubectl apply`"
         )
-    learned = learn_rules(settings, who, audited, refused, wildcards)
+    variants = {}
+    if any("wanted-name" in row for row in rows):
+        variants = {
+            row["name"]: row["wanted-name"] for row in admin.get("/v1/seen/variants", endpoint=who.key)
+        }
+    learned = learn_rules(settings, who, audited, refused, wildcards, variants)
     if unknown := set(wildcards) - learned.agreed:
         proposed = ", ".join(learned.possible) or "there are none"
         message = f"{min(unknown)} is not among the proposed patterns: {proposed}"
@@ -96,4 +101,4 @@ def _endpoint(admin: Admin, settings: Config, key: str) -> Endpoint:
         return found
     namespace, _, name = key.partition("/")
     row = admin.get("/v1/endpoints", namespace, name)
-    return Endpoint(namespace, name, row["labels"], (), source=row.get("source", "api"))
+    return Endpoint(namespace, name, row["labels"], (), source=row.get("source", "api"), deny=row.get("deny"))

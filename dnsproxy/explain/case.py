@@ -26,7 +26,7 @@ from dnsproxy.explain.facts import (
     policy_facts,
 )
 from dnsproxy.explain.homes import Home
-from dnsproxy.explain.proposal import Blocked, NoProposal, Proposal, propose
+from dnsproxy.explain.proposal import Blocked, NoProposal, Proposal, is_reverse, propose
 from dnsproxy.explain.refusals import (
     RECENT,
     SHOWN,
@@ -36,11 +36,11 @@ from dnsproxy.explain.refusals import (
     port_of,
     refusal_lines,
     refusal_text,
-    refusals_of,
     same_port,
     shared_address_lines,
     target_of,
 )
+from dnsproxy.explain.variants import variant_lines, wanted_refusals
 from dnsproxy.firewall.elements import VERSIONS, Element, key_text, name_in
 from dnsproxy.observe.checks import CHECKS
 from dnsproxy.proxy.seen import SeenConnection
@@ -51,7 +51,7 @@ from dnsproxy.rules.destinations import is_selected
 from dnsproxy.rules.host_names import NAMES_OF_HOST, has_names_of_host
 from dnsproxy.rules.policy import Grants
 from dnsproxy.util.times import relative
-from dnsproxy.wire import addresses
+from dnsproxy.wire import addresses, search_list
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Sequence
@@ -391,7 +391,7 @@ class Case:
             evidence.append(f"beside   {saved.problem}")
         if not (finding.fine and self._target.name):
             return finding, evidence
-        for refusal in refusals_of(state, self._endpoint.key)[:SHOWN]:  # a redirect's target, a fixed address
+        for refusal in wanted_refusals(state, self._endpoint.key)[:SHOWN]:  # such as a redirect's target
             if refusal.last >= state.clock() - JUST and self._is_suspect(refusal):
                 other, _ = await Case(state, self._place, target_of(state, refusal)).explain()
                 if not other.fine:
@@ -410,7 +410,7 @@ class Case:
             return not is_about(refusal, self._target)
         verdict = self._view.verdict(refusal.name)
         # A resolver also tries the name with each domain of its search list, and asks for reverse names.
-        harmless = refusal.name.startswith(self._name[:-1]) or refusal.name.endswith(b"\4arpa\0")
+        harmless = search_list.may_be_variant(refusal.name, self._name) or is_reverse(plain(refusal.name))
         return not (verdict.allowed or verdict.audited or harmless)
 
     def _link(self) -> str:
@@ -525,6 +525,7 @@ class Case:
             alias = f" as {', '.join(map(plain, self._reply.cnames))}" if self._reply.cnames else ""
             reason = f" ({self._reply.reason})" if self._reply.reason else ""
             yield f"answer   {_listed(self._reply.addresses) or self._reply.code}{alias}{reason}"
+        yield from variant_lines(state, place.key, self._target.name)
         yield from query_limits.budget_lines(state, self._view)
         if self._name and self._server:
             yield f"server   it asks {addresses.to_text(self._server)}, so the rules for that server apply"

@@ -23,7 +23,7 @@ from dnsproxy.explain.facts import Reply as Reply  # noqa: PLC0414
 from dnsproxy.explain.facts import decision_facts, policy_facts
 from dnsproxy.explain.facts import freedom as freedom  # noqa: PLC0414
 from dnsproxy.explain.judge import rule_place
-from dnsproxy.explain.proposal import USUAL_PORT, Proposal, has_number, propose
+from dnsproxy.explain.proposal import USUAL_PORT, Proposal, has_number, is_only_looked_up, is_reverse, propose
 from dnsproxy.firewall.elements import port_text, ports_text
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules import containers, icmp
@@ -360,6 +360,15 @@ def _denied_alias(facts: Facts) -> Finding | None:
     return _missing_rule(answer, facts)
 
 
+def _only_looked_up(facts: Facts) -> Finding | None:
+    if facts.address or facts.private or not is_only_looked_up(facts.name):
+        return None
+    if facts.port and not is_reverse(facts.name):  # The user knows that it is a host.
+        return None
+    answer = f"{facts.client} may look up {facts.name}, which is not the name of a host"
+    return Finding(answer, f"dig {_dig_name(facts.name)} ANY   # which records does it have?", fine=True)
+
+
 def _barred(facts: Facts) -> Finding | None:
     if not facts.barred:
         return None
@@ -557,6 +566,7 @@ CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
     _wrong_signature,
     _over_budget,
     _no_answer,
+    _only_looked_up,
     _barred,
     _guarded_backend,
     _no_name,

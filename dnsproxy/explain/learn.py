@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from dnsproxy._moved import moved_names
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import homes, judge, overrides
-from dnsproxy.explain.proposal import Blocked, NoProposal, Proposal, propose
+from dnsproxy.explain.proposal import Blocked, NoProposal, Proposal, is_only_looked_up, propose
 from dnsproxy.rules.checks import admits
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.fields import PROTOCOLS, Check
@@ -155,10 +155,11 @@ def needs(
             address = from_text(seen.address)
             if seen.names and not (is_public(address) or inside(address, tuple(permitted))):
                 private[subject].add(seen.address)
-    return [
-        Need(each, tuple(sorted(ports[each])) if ports_known else None, times, tuple(sorted(private[each])))
-        for each, times in counts.items()
-    ]
+    found = []
+    for subject, times in counts.items():
+        needed = tuple(sorted(ports[subject])) if ports_known or is_only_looked_up(subject) else None
+        found.append(Need(subject, needed, times, tuple(sorted(private[subject]))))
+    return found
 
 
 # -- from needs to lines ----------------------------------------------------------------------------------

@@ -46,8 +46,17 @@ def learn_rules(
     audited: Sequence[Observation],
     refused: Sequence[Observation] = (),
     wildcards: Collection[str] = (),
+    variants: Mapping[str, str] | None = None,
 ) -> LearnedRules:
-    """Return rules that allow what passed in audit mode. What was `refused` is only reported."""
+    """Return rules that allow what passed in audit mode. What was `refused` is only reported.
+
+    `variants` are names that only a search list has made, each with the name that the program wanted.
+    """
+    is_truncated = len(audited) + len(refused) >= ENTRIES
+    variants = variants or {}
+    searched = [seen for seen in audited if seen.subjects[0] in variants]
+    audited = [seen for seen in audited if seen.subjects[0] not in variants]
+    refused = [seen for seen in refused if seen.subjects[0] not in variants]
     home, path = homes.home_of(endpoint), homes.place(settings.policy.directory, endpoint)
     texts = dict(inputs.policies(settings))
     if home is not Home.FILE:
@@ -64,6 +73,12 @@ def learn_rules(
     allowable, denied = learn.without_denied(audited, policy, endpoint)
     wanted = needs(allowable)
     lines, reasons = learn.lines_for(wanted, policy, endpoint, wildcards)
+    if (endpoint.deny or settings.policy.deny) == "refused":
+        # After REFUSED, most resolvers would not go on to the name that the program wants.
+        for need in learn.needs(learn.without_denied(searched, policy, endpoint)[0]):
+            is_of_use = variants[need.subject] not in reasons and not learn.doubts([need])
+            if is_of_use and not learn.allows(policy, endpoint, need):
+                lines[need.subject, need.ports] = [need]
     document = label = ""
     if lines:
         entries = learn.entries(lines)
@@ -84,7 +99,7 @@ def learn_rules(
         warnings.append("Only the entries of deny are enforced yet: its other policies are in audit mode.")
     elif selection.audited:
         warnings.append("Nothing is refused yet: all its policies, or policy.enforcement, are in audit mode.")
-    if len(audited) + len(refused) >= ENTRIES:
+    if is_truncated:
         warnings.append(
             f"Only the last {ENTRIES:,} names and connections are remembered: earlier ones may be missing."
         )

@@ -134,6 +134,8 @@ def propose(blocked: Blocked) -> Proposal | NoProposal:
 
 def _ports(blocked: Blocked, *, by_name: bool) -> tuple[tuple[str, ...] | None, str]:
     """Return the ports of an entry, and a remark if they are not just those that were blocked."""
+    if by_name and _needs_no_port(blocked):
+        return (), "this name is only looked up, so it needs no port"
     if blocked.port_is_unknown and by_name:
         usual = _checked_ports(blocked, (PROTOCOLS["TCP"], int(USUAL_PORT)))
         return usual or (USUAL_PORT,), f"port {USUAL_PORT} is a guess"
@@ -154,6 +156,13 @@ def _ports(blocked: Blocked, *, by_name: bool) -> tuple[tuple[str, ...] | None, 
     ), "QUIC cannot be checked, so clients fall back to TCP" if has_quic else ""
 
 
+def _needs_no_port(blocked: Blocked) -> bool:
+    if blocked.port_is_unknown:
+        return is_only_looked_up(blocked.name)
+    # Otherwise a port that was seen or given counts, since a few hosts do have an underscore in their names.
+    return bool(blocked.ports) and is_reverse(blocked.name)
+
+
 def _checked_ports(blocked: Blocked, port: Port) -> tuple[str, ...]:
     return tuple(f"{port[1]}/{check.value}" for check in checks_to_keep(blocked.checked, blocked.name, port))
 
@@ -161,3 +170,16 @@ def _checked_ports(blocked: Blocked, port: Port) -> tuple[str, ...]:
 def has_number(port: Port) -> bool:
     """Tell whether an entry can name a port. A ping, for example, passes only where every port is open."""
     return port[0] in PROTOCOLS.values()
+
+
+def is_reverse(name: str) -> bool:
+    """Tell whether a name, with or without its final dot, is that of a reverse lookup."""
+    return f".{name}".removesuffix(".").endswith((".in-addr.arpa", ".ip6.arpa"))
+
+
+def is_only_looked_up(name: str) -> bool:
+    """Tell whether a name holds records about something else, so that nobody connects to it.
+
+    These are reverse names, and those with a label such as `_tcp`, `_dmarc` or `_domainkey` (RFC 8552).
+    """
+    return is_reverse(name) or "._" in f".{name}"

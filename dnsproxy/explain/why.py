@@ -27,6 +27,7 @@ from dnsproxy.explain.refusals import (
     refusals_of,
     target_of,
 )
+from dnsproxy.explain.variants import wanted_refusals
 from dnsproxy.explain.workloads import full_name
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses
@@ -69,7 +70,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
         return _explained(*await Case(state, state.plan.places[who.key], target).explain())
     last = await _last_refusal(state, who)
     stranger = next(_strangers(state), None) if who is None else None
-    if stranger and (last is None or stranger.refused[0] > refusals_of(state, last[0].key)[0].last):
+    if stranger and (last is None or stranger.refused[0] > wanted_refusals(state, last[0].key)[0].last):
         told = f"refused  {plain(stranger.refused[1])}, {relative(state.clock() - stranger.refused[0])}"
         return _explained(explain(Facts(client=addresses.to_text(stranger.source), known=False)), [told])
     if last is None:
@@ -148,7 +149,7 @@ async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Tar
     last = [
         (refusals[0], place)
         async for place in _places(state)
-        if who in (None, place.view.endpoint) and (refusals := refusals_of(state, place.key))
+        if who in (None, place.view.endpoint) and (refusals := wanted_refusals(state, place.key))
     ]
     if not last:
         return None

@@ -11,11 +11,11 @@ from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import TYPE_CHECKING, Any
 
 from dnsproxy.explain import judge
-from dnsproxy.explain.proposal import Blocked, Proposal, propose
+from dnsproxy.explain.proposal import Blocked, Proposal, is_reverse, propose
 from dnsproxy.sandbox.addresses import GATEWAY
 from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.record import HTTPS, WRONG_NAMES, Refusal, host_of_service
-from dnsproxy.wire import addresses, names
+from dnsproxy.wire import addresses, names, search_list
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
@@ -206,14 +206,12 @@ class Report:
     def _is_incidental(self, name: bytes) -> bool:
         # apt asks for `_http._tcp.HOST` first, and without an answer it connects to the host itself.
         host = host_of_service(name)
-        return (host is not None and host in self._reached_names) or self._is_by_product(_text(name))
+        return (host is not None and host in self._reached_names) or self._is_by_product(name)
 
-    def _is_by_product(self, name: str) -> bool:
+    def _is_by_product(self, name: bytes) -> bool:
         """Tell whether the resolver has tried this name only beside the one that the user means."""
-        if "." not in name:
-            return any(self._was_asked(f"{name}.{domain}") for domain in self._search)
-        is_reverse = name.endswith((".in-addr.arpa", ".ip6.arpa"))
-        return is_reverse or any("." in stem and self._was_asked(stem) for stem in self._stems(name))
+        search = search_list.domains(self._search)
+        return is_reverse(_text(name)) or bool(search_list.wanted_name(name, self._record.lookups, search))
 
     def _was_missing(self, name: str) -> bool:
         return any(each in self._missing for each in (name, *self._stems(name)))
@@ -221,12 +219,6 @@ class Report:
     def _stems(self, name: str) -> set[str]:
         """Return what remains of a name without a search domain at its end."""
         return {name.removesuffix(f".{domain}") for domain in self._search} - {name}
-
-    def _was_asked(self, name: str) -> bool:
-        try:
-            return names.from_text(name) in self._record.lookups
-        except ValueError:
-            return False
 
     def _name_entry(self, name: bytes) -> str | None:
         if self._names_proxy(name):

@@ -95,6 +95,9 @@ async def test_every_answer_has_its_type(operation, tmp_path):
             await call("PUT", "/v1/endpoints/default/added", **ADDED)
         if "/clients" in operation.path:
             await call("PUT", "/v1/endpoints/default/wide", addresses="10.9.0.0/16")
+        if "/variants" in operation.path:
+            world.ask("denied.example.org")
+            world.ask("denied.example.org.lan")
         if "/grants" in operation.path:
             await call("POST", "/v1/grants", **GRANT)
         status, body = await call(operation.method, target(operation), **given)

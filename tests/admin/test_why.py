@@ -12,9 +12,10 @@ from admin_world import CI, HOST, POLICY, WEB, World
 
 from dnsproxy import DnsproxyError
 from dnsproxy.admin import grants
-from dnsproxy.admin.why import why
+from dnsproxy.admin.why import Case, why
 from dnsproxy.cache import zombies
 from dnsproxy.explain import probe
+from dnsproxy.explain.causes import Target
 from dnsproxy.namemanager.plan import UNLEARNED
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import RefusedConnections
@@ -447,3 +448,51 @@ async def test_a_container_is_told_to_fix_its_labels_before_it_adds_an_entry():
     found = await why(world.state, "evil.test", CI)
     assert found.advice == "# first fix the error in its labels, shown below, and recreate the container"
     assert of(found.evidence, "error") == [f"{CI}: unknown label"]
+
+
+# -- search lists, and names that are only looked up
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "4.3.2.1.in-addr.arpa",
+        "1.0.8.b.d.0.1.0.0.2.ip6.arpa",
+        "_http._tcp.a.example",
+        "s._domainkey.a.example",
+    ],
+)
+async def test_a_name_that_is_only_looked_up_is_proposed_without_a_port(world, name):
+    world.ask(name)
+    entry = f'{{name: "{name}", ports: []}}'
+    assert (await why(world.state, "ci")).entry == entry
+    case = Case(world.state, world.plan.places[CI], Target(names.from_text(name)))
+    assert (await case.entry()).as_entry() == (await case.proposal()).as_entry() == entry
+
+
+async def test_a_given_port_counts_for_a_name_with_an_underscore_but_not_for_a_reverse_name(world):
+    assert (await why(world.state, "_a.example.org:22", CI)).entry == '"_a.example.org:22/TCP"'
+    assert (await why(world.state, "1.10.in-addr.arpa:22", CI)).entry.endswith("ports: []}")
+
+
+async def test_a_variant_of_an_answered_name_hides_no_earlier_refusal(world):
+    world.ask("denied.example.org")
+    world.now += 10
+    world.ask(f"{WWW}.lan")
+    world.learn(CI, WWW, ADDRESS)
+    assert (await why(world.state, "ci")).entry == '"denied.example.org:443"'
+    (line,) = of((await why(world.state, f"{WWW}.lan", CI)).evidence, "search")
+    assert WWW in line
+
+
+async def test_a_variant_is_the_refusal_if_the_allowed_name_has_just_brought_no_address(world):
+    world.ask(f"{WWW}.lan")
+    assert (await why(world.state, "ci")).entry == f'"{WWW}.lan:443"'
+    world.now += 4000  # By now, a lease would have ended.
+    assert (await why(world.state, "ci")).answer.startswith("nothing was refused")
+
+
+async def test_a_short_name_is_proposed_with_its_first_domain_even_if_all_times_are_equal(world):
+    for name in "nas.lan", "nas.corp.test", "nas":
+        world.ask(name)
+    assert (await why(world.state, "ci")).entry == '"nas.lan:443"'

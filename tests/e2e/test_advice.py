@@ -49,6 +49,11 @@ ads A 198.51.100.31\ncloaked CNAME ads\nlisted A 198.51.102.1
 node A {NODE}\npod A {OTHER_POD}""",
     "shut.test": """www A 198.51.100.11\nssh A 198.51.100.12\n-x A 198.51.100.13\ncdn A 198.51.100.14
 eu.ads A 198.51.100.32\nlookup A 198.51.100.15\ninside A 203.0.113.2\ntwin A 198.51.100.1""",
+    "search.test": "* A 198.51.100.41",
+    "corp.test": "wiki.eu A 198.51.100.42\nnas A 198.51.100.43",
+    "lan": "",
+    "eu": "",
+    "100.51.198.in-addr.arpa": "41 PTR www.search.test.",
 }
 ALLOW = ["*.open.test:443/TCP", "{name: lookup.shut.test, ports: []}"]
 POLICY = """apiVersion: dnsproxy/v1
@@ -652,3 +657,65 @@ def test_a_server_name_is_learned_with_its_check(who, shows):
     wait_for(lambda: shows(TWIN.host) and has_seen_twin(who, "audited"), "the report of the check")
     (line,) = (line for line in who.command("learn", who.key).splitlines() if TWIN.host in line)
     assert f"{TWIN.target}/TLS" in line
+
+
+# -- programs that resolve through the C library, with a search list
+
+
+def resolves(who, name, ndots=1, search="lan corp.test"):
+    """Return the first word of what getent finds for a name or an address, or "" if it finds nothing."""
+    who.machine.resolver("10.1.0.1")
+    database = "hosts" if name[0].isdigit() else "ahosts"
+    options = f"LOCALDOMAIN={search}", f"RES_OPTIONS=ndots:{ndots}"
+    return who.machine.run("env", *options, "getent", database, name, check=False).stdout.partition(" ")[0]
+
+
+def last_refusal(who):
+    return who.gateway.admin("GET", f"/v1/why?target={who.key}")
+
+
+@pytest.mark.parametrize("ndots", [1, 5])
+def test_why_client_proposes_the_name_without_its_search_domain(who, ndots):
+    name = f"why-{ndots}.search.test"
+    who.reset("enforce")
+    assert not resolves(who, name, ndots)
+    rows = {row.get("name"): row for row in who.gateway.admin("GET", f"/v1/seen?endpoint={who.key}")}
+    marks = [rows[f"{name}.{domain}"].get("wanted-name") for domain in ("", "lan.", "corp.test.")]
+    assert marks == [None, f"{name}.", f"{name}."]
+    explained = last_refusal(who)
+    assert explained["entry"] == f'"{name}:443"'
+    assert who.gateway.admin("GET", "/v1/why")["entry"] == explained["entry"]
+    who.paste(explained["advice"])
+    assert resolves(who, name, ndots) == "198.51.100.41"
+    assert last_refusal(who)["answer"].startswith(f"{who.key} may connect to {name}")
+
+
+def test_why_client_proposes_a_short_name_with_its_first_search_domain(who):
+    who.reset("enforce")
+    assert not resolves(who, "nas", search="corp.test lan")
+    who.paste(last_refusal(who)["advice"])
+    assert resolves(who, "nas", search="corp.test lan") == "198.51.100.43"
+
+
+def test_a_reverse_lookup_is_proposed_without_a_port(who):
+    who.reset("enforce")
+    assert not resolves(who, "198.51.100.41")
+    explained = last_refusal(who)
+    assert explained["entry"] == '{name: "41.100.51.198.in-addr.arpa", ports: []}'
+    who.paste(explained["advice"])
+    assert resolves(who, "198.51.100.41")
+    assert (last_refusal(who)["fine"], last_refusal(who)["entry"]) == (True, None)
+
+
+@pytest.mark.parametrize("ndots", [1, 5])
+def test_under_its_learned_policy_a_program_with_a_search_list_finds_the_same(who, ndots):
+    existing, missing = f"learn-{ndots}.search.test", f"missing-{ndots}.shut.test"
+    # `wiki.eu` looks like a full name, but only its variant exists, and no connection shows that.
+    expected = {existing: "198.51.100.41", missing: "", "wiki.eu": "198.51.100.42", "nas": "198.51.100.43"}
+    who.reset("audit")
+    assert {name: resolves(who, name, ndots) for name in expected} == expected
+    printed = who.command("learn", who.key)
+    assert (printed.count(existing), printed.count(missing)) == (1, 1), printed
+    who.learn()
+    assert {name: resolves(who, name, ndots) for name in expected} == expected
+    assert not resolves(who, "forbidden.search.test", ndots)

@@ -73,3 +73,17 @@ def test_a_job_in_audit_mode_gets_a_policy_under_which_it_passes_and_nothing_els
     for found, port in ((FOREIGN, 443), (address(gateway, "git.example.com"), 80)):
         with pytest.raises(OSError):
             open_connection(gateway.client, found, port)
+
+
+def test_the_variants_of_a_search_list_are_learned_where_their_refusal_would_end_the_search(gateway):
+    def found(name):
+        options = "LOCALDOMAIN=example.com", "RES_OPTIONS=ndots:5"
+        return gateway.client.run("env", *options, "getent", "ahosts", name, check=False).stdout.split()[:1]
+
+    gateway.config.write_text(gateway.config.read_text().replace("policy:\n", "policy:\n  deny: refused\n"))
+    gateway.start()
+    gateway.client.resolver("10.1.0.1")
+    assert found("git.example.com") == ["198.51.100.1"]
+    learned = gateway.dnsproxy("learn", "client", "--apply", "--config", gateway.config).stdout
+    assert '{name: "git.example.com.example.com", ports: []}' in learned
+    assert (found("git.example.com"), found("www.example.com")) == (["198.51.100.1"], [])

@@ -326,6 +326,18 @@ def test_one_lookup_is_one_line_and_the_totals_survive_a_take_over_and_a_restart
         assert page.context.faults == []
 
 
+def test_the_list_of_refusals_groups_the_variants_that_the_daemon_has_marked(gateway):
+    # The page alone would take the last name for one of its own, since www.open.test was answered.
+    for name in "ads.shut.test.corp.example", "ads.shut.test", "www.open.test.corp.example":
+        assert ask(gateway.client, name) == []
+    assert ask(gateway.client, "www.open.test") == [WWW]
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        refusal(page, "also as ads.shut.test.corp.example").wait_for()
+        assert page.locator("#refused .name").all_text_contents() == ["ads.shut.test"]
+        assert page.context.faults == []
+
+
 @pytest.mark.deep
 def test_late_answers_and_double_clicks_do_no_harm(gateway):
     for name in "www.shut.test", "more.shut.test":

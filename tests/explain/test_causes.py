@@ -130,6 +130,10 @@ CASES = {
         {**OPEN, "port": OTHER},
         "api.example.com is closed to default/ci on port 8443/tcp: its rule opens 443/tcp only",
     ),
+    "_only_looked_up": (
+        {"name": "_dmarc.example.com"},
+        "default/ci may look up _dmarc.example.com, which is not the name of a host",
+    ),
     "_old_address": (
         {**OPEN, "closed": "3 min ago", "reason": "limit"},
         "192.0.2.1, an old address of api.example.com, was closed to default/ci 3 min ago, to make room",
@@ -169,7 +173,7 @@ CASES = {
     ),
     "_is_open": (OPEN, "default/ci may connect to api.example.com on 443/tcp"),
 }
-FINE = {"_never_seen", "_same_link", "_unrestricted", "_not_asked", "_is_open"}
+FINE = {"_only_looked_up", "_never_seen", "_same_link", "_unrestricted", "_not_asked", "_is_open"}
 
 
 @pytest.mark.parametrize("cause", CAUSES, ids=lambda each: each.__name__)

@@ -342,3 +342,11 @@ def test_a_file_that_cannot_be_written_is_named(tmp_path):
 def test_a_missing_policy_folder_is_made(tmp_path):
     write(path := tmp_path / "policies.d" / "learned.yaml", "text")
     assert (path.read_text(), path.parent.stat().st_mode & 0o777) == ("text", 0o755)
+
+
+def test_where_ports_are_unknown_a_name_that_is_only_looked_up_still_gets_none(job):
+    expected = {"a.example.org.": None, "_dmarc.example.org.": (), "4.3.2.1.in-addr.arpa.": ()}
+    for name in expected:
+        job.ask(name)
+    found = needs(rows(seen(job.state, CI)), ports_known=False)
+    assert {need.subject: need.ports for need in found} == expected

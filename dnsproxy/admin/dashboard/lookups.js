@@ -2,8 +2,8 @@
 
 // -- one line for each lookup -------------------------------------------------------------------------------
 
-// A resolver appends the domains of its search list to a name, before or after it asks for the name itself. We do not
-// know a client's list, so a variant is recognised by its form and its time.
+// A resolver appends the domains of its search list to a name, before or after it asks for the name itself. The daemon's
+// list of refusals marks such variants with `wanted-name`. In live events, they are recognised by their form and time.
 
 const VARIANT = 5_000;  // milliseconds between a name and its variants
 const LOCAL_DOMAIN = /(^|\.)(lan|local|localdomain|home|corp|internal|home\.arpa|fritz\.box)$/;
@@ -99,9 +99,17 @@ function refusedLines() {
     if (!cameAgain) refusals.delete(key);
   }
   const answered = passing.filter(line => !line.refused).map(line => ({...line, asker: line.endpoint}));
+  const marked = new Map(), unmarked = [];
+  for (const each of [...refusals.values()].reverse()) {
+    if (!each["wanted-name"]) unmarked.push(each);
+    else {
+      const key = `${each.endpoint} ${plain(each["wanted-name"])}`;
+      marked.set(key, [each, ...marked.get(key) ?? []]);
+    }
+  }
   const lines = [];
-  for (const [origin, variants] of groupVariants([...[...refusals.values()].reverse(), ...settled, ...answered])) {
-    if (refusals.get(origin.key) === origin) lines.push(leadOf(origin, variants));
+  for (const [origin, variants] of groupVariants([...unmarked, ...settled, ...answered])) {
+    if (refusals.get(origin.key) === origin) lines.push(leadOf(origin, [...marked.get(origin.key) ?? [], ...variants]));
     else for (const variant of variants) refusals.delete(variant.key);
   }
   return lines;

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -14,7 +15,7 @@ from dnsproxy.sources.kubernetes import objects
 from dnsproxy.sources.kubernetes.conditions import REPORTERS, outcome_of, ranked
 from dnsproxy.sources.kubernetes.policies import SOURCE
 from dnsproxy.util import resolver_file
-from dnsproxy.wire import names
+from dnsproxy.wire import names, search_list
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping
@@ -178,7 +179,8 @@ class SearchList:
     def __init__(self, cluster: Cluster, resolv_conf: str) -> None:
         self._cluster = cluster
         self._domain = f".{cluster.settings.domain}."
-        self._of_node = [f".{domain}." for domain in resolver_file.parse(resolv_conf).search]
+        self._wire_domain = names.from_text(cluster.settings.domain)
+        self._of_node = search_list.domains(resolver_file.parse(resolv_conf).search)
 
     def made(self, name: bytes, asked: Container[bytes]) -> bool:
         """Tell whether the search list has made a wire name. `asked` are the pod's other refused names."""
@@ -190,12 +192,16 @@ class SearchList:
                 case labels:
                     return labels[-1] != "pod"
         # The node's domains come after the cluster's, so the same short name was tried there before.
-        shorts = (text.removesuffix(domain) for domain in self._of_node if text.endswith(domain))
-        return any("." in short and _wire(short + self._domain) in asked for short in shorts)
+        tried = _AskedInCluster(asked, self._wire_domain)
+        return bool(search_list.wanted_name(name, tried, self._of_node))
 
 
-def _wire(text: str) -> bytes:
-    try:
-        return names.from_text(text)
-    except ValueError:
-        return b""
+@dataclass(frozen=True)
+class _AskedInCluster:
+    """Has the names that a pod has tried with the cluster's domain. The name itself may be an allowed one."""
+
+    asked: Container[bytes]
+    domain: bytes
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, bytes) and search_list.joined(name, self.domain) in self.asked
