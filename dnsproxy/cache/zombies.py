@@ -190,7 +190,7 @@ class Zombies(Journaled):
         self.departed: OrderedDict[bytes, Departed] = OrderedDict()
         self._maximum = maximum
         self._per_name = per_name
-        self._grace = grace
+        self.grace = grace
         self._unobserved = unobserved
         self._chunk = chunk
         self._zombies: dict[bytes, Zombie] = {}
@@ -419,7 +419,7 @@ class Zombies(Journaled):
         if passes.reads_notes:  # only the next pass can tell of a use since the last one
             idle = passes.started_at - _last_sign(zombie)
         proven = passes.previous > zombie.since and zombie.marked < passes.completed
-        return "idle" if proven and (idle >= self._grace or not with_grace) else None
+        return "idle" if proven and (idle >= self.grace or not with_grace) else None
 
     # Limits
 

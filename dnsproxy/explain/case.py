@@ -56,6 +56,7 @@ from dnsproxy.wire import addresses, search_list
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Sequence
 
+    from dnsproxy.cache.zombies import Zombie, Zombies
     from dnsproxy.explain.causes import Reply
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.surroundings import Obstacle
@@ -91,6 +92,19 @@ def caveat_of(state: Daemon, endpoint: Endpoint) -> Finding | None:
     if caveat is None or not (caveat.shared or is_selected(state.plan.force, endpoint)):
         return None
     return Finding(f"{endpoint.key} {caveat.problem}", f"# {caveat.fix}")
+
+
+def _why_kept(zombies: Zombies, zombie: Zombie) -> str:
+    """Return why an address stays open after its lease."""
+    passes, renewals = zombies.passes, zombies.renewals
+    seen = passes.seen(zombie) if passes.observing else "unobserved"
+    if seen == "live":
+        return KEPT[seen]
+    if renewals is not None and any(name not in renewals.ended(zombie.address) for name in zombie.names):
+        return "it stays while it is used, and for a week after that if its name still has it"
+    if renewals is None and zombies.grace and seen != "unobserved":
+        return f"it stays for {zombies.grace:g} s after its last connection"
+    return KEPT[seen]
 
 
 class Case:
@@ -503,8 +517,8 @@ class Case:
         asked = {
             each.name for each in self._state.exchange.seen.names(view.endpoint.key) if each.last >= since
         }
-        if self._reply is None or view.verdict(self._name).cnames:  # its rule allows the targets by now
-            return ""
+        if self._reply is None or self._state.exchange.links.may_follow(view.verdict(self._name)):
+            return ""  # the targets are allowed by now
         targets = asked.intersection(self._reply.cnames)
         return next((plain(each) for each in targets if not view.verdict(each).allowed), "")
 
@@ -541,8 +555,7 @@ class Case:
                 passed = state.clock() - lookup.expiry
                 yield f"lease    {_listed(found)}, {'ended' if passed > 0 else 'ends'} {relative(passed)}"
         if (zombie := place.zombies.of(self._address)) is not None:
-            passes = place.zombies.passes
-            used = KEPT[passes.seen(zombie) if passes.observing else "unobserved"]
+            used = _why_kept(place.zombies, zombie)
             ended = relative(state.clock() - zombie.pending_at)
             yield f"kept     {addresses.to_text(self._address)}, its lease ended {ended}: {used}"
         # A denied name has no address, and the elements of other names say nothing about it.

@@ -190,6 +190,7 @@ class Exchange:
         self.packets = plan.packets
         self.clients = Clients(force, flights, self.packets, clients)
         self._learner = Learner(plan, alias_ttl)
+        self.links = self._learner.links
         self.aliases = self._learner.aliases
         self.seen = Seen()
         self.denied_targets = DeniedTargets()
@@ -367,7 +368,7 @@ class Exchange:
         if qtype in message.TRANSFERS:
             return name, NO_TRANSFER
         may_be_alias = not (verdict.allowed or verdict.by_deny)
-        if may_be_alias and (owned := self._learner.links.owner_of(view, name, now)) is not None:
+        if may_be_alias and (owned := self.links.owner_of(view, name, now)) is not None:
             return owned
         if not verdict.allowed and qtype in message.ZONE_TYPES and self._has_keys(view, name, now):
             return name, ZONE

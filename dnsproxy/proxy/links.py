@@ -43,6 +43,11 @@ class Links:
         self._plan = plan
         self._shortest_life = shortest_life
 
+    def may_follow(self, verdict: Verdict) -> bool:
+        """Tell whether a client may ask for the CNAME targets of a name with this verdict."""
+        by_default = self._plan.force.follow_cnames and verdict.allowed and not verdict.no_cnames
+        return verdict.cnames or by_default
+
     def owner_of(self, view: View, target: bytes, now: float) -> tuple[bytes, Verdict] | None:
         """Return the name in whose place a query for a target is judged, with its verdict.
 
@@ -53,12 +58,20 @@ class Links:
         audited = None
         for owner in self.aliases.owners(key, (target,), now):
             verdict = view.verdict(owner)
-            if verdict.cnames or (follows_by_default and verdict.allowed and not verdict.no_cnames):
+            if self.may_follow(verdict):
                 return owner, verdict
             if follows_by_default and _is_linkable(verdict) and self.aliases.find(key, owner, now) is None:
                 audited = audited or (owner, verdict)
         # A name that is refused outright must not get an answer through an owner that is only audited.
         return audited if view.verdict(target).audited else None
+
+    def wanted_name(self, view: View, name: bytes, now: float) -> bytes:
+        """Return the name that a program wanted when its resolver was denied `name`, which may be a target."""
+        verdict = view.verdict(name)
+        if verdict.allowed or verdict.by_deny:
+            return name
+        owners = self.aliases.owners(view.endpoint.key, (name,), now)
+        return next((owner for owner in owners if view.verdict(owner).allowed), name)
 
     def learn_chain(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
         """Link the CNAME targets of an answer, and give its addresses to the other owners of its names.

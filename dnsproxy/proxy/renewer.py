@@ -46,7 +46,7 @@ class _Attempt:
 
 
 class Renewer:
-    """Asks `at_once` questions at most. A name is due again after its TTL, or `interval` if that is longer."""
+    """Asks at most `at_once` questions. A name is due again after its TTL, and at least `interval`."""
 
     def __init__(
         self,
