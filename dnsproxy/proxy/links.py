@@ -66,7 +66,7 @@ class Links:
         return audited if view.verdict(target).audited else None
 
     def wanted_name(self, view: View, name: bytes, now: float) -> bytes:
-        """Return the name that a program wanted when its resolver was denied `name`, which may be a target."""
+        """Return the name that a program wanted if its resolver was denied a target, or else `name`."""
         verdict = view.verdict(name)
         if verdict.allowed or verdict.by_deny:
             return name
