@@ -8,7 +8,9 @@ import dns.rrset
 from exchange_world import CI, World
 
 from dnsproxy.cache.answers import Answers
+from dnsproxy.cache.renewals import LIFE
 from dnsproxy.firewall.elements import address_of
+from dnsproxy.proxy.renewer import Renewer
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.wire import addresses, names
 
@@ -29,6 +31,8 @@ metadata: {name: ci}
 spec:
   endpointSelector: {matchLabels: {app: ci}}
 """
+HOUR, DAY = 3600, 86_400
+WWW = "  allow: [www.example.com:443]"
 FIRST, SECOND, THIRD = "93.184.216.1", "93.184.216.2", "93.184.216.3"
 
 
@@ -58,7 +62,7 @@ class Resolver(World):
         for channel, query in self.log[asked:]:
             self.answer_from_zone(channel, query)
         self.acknowledge()
-        reply = self.replies()[-1]
+        reply = dns.message.from_wire(self.client[-1][0])
         found = [item.address for rrset in reply.answer if rrset.rdtype == 1 for item in rrset]
         return dns.rcode.to_text(reply.rcode()), found
 
@@ -66,9 +70,10 @@ class Resolver(World):
         response, (question,) = dns.message.make_response(query), query.question
         name = question.name.to_text(omit_final_dot=True).lower()
         while name in self.zone:
-            kind, data = self.zone[name].split(maxsplit=1)
-            if kind in ("CNAME", question.rdtype.name):
-                response.answer.append(dns.rrset.from_text(f"{name}.", 60, "IN", kind, data))
+            for record in self.zone[name].split(", "):
+                kind, data = record.split(maxsplit=1)
+                if kind in ("CNAME", question.rdtype.name):
+                    response.answer.append(dns.rrset.from_text(f"{name}.", 60, "IN", kind, data))
             name = data.removesuffix(".") if kind == "CNAME" else None
         if not response.answer:
             response.authority = [dns.rrset.from_text("test.", 60, "IN", "SOA", "ns. admin. 1 60 60 60 60")]
@@ -89,3 +94,43 @@ class Resolver(World):
 
     def refused(self):
         return [names.to_text(entry.name) for entry in self.exchange.seen.names("default/ci")]
+
+
+class Idle(Resolver):
+    """A client that has looked a name up once. The times are those of the defaults of 0.4.0."""
+
+    def __init__(self, spec=WWW, *, renew=True, **options):
+        bounds = {"renew": renew, "grace": 2.0 * HOUR, "zombies_per_endpoint": 10_000}
+        super().__init__(spec, bounds=bounds, **options)
+        self.renewer = Renewer(
+            self.exchange, self.plan, interval=2 * HOUR, maximum_ttl=LIFE, at_once=200, clock=self.clock
+        )
+        self.zone = {"www.example.com": f"A {FIRST}"}
+        self.connected = set()
+        self.serve = self.answer_from_zone
+
+    def wait(self, seconds, step=600):
+        """Let time pass, with the daemon's passes over the connections, collections and renewals."""
+        for _ in range(round(seconds / step)):
+            self.now += step
+            serial = self.caches.passes.begin()
+            for zombies in self.caches.zombies.values():
+                list(zombies.mark(serial, self.now, set(map(addresses.from_text, self.connected))))
+            self.caches.passes.complete(serial, self.now)
+            self.collect()
+            while any(zombies.renewals and zombies.renewals.due for zombies in self.caches.zombies.values()):
+                self.renew_once()
+
+    def renew_once(self):
+        served = len(self.log)
+        self.renewer.ask_due()
+        while served < len(self.log):
+            self.serve(*self.log[served])
+            served += 1
+
+    def questions(self):
+        return [query.question[0].to_text().lower() for _, query in self.log]
+
+    def clean(self, name):
+        self.now += 1
+        list(self.caches.expire(lambda each: each == names.from_text(name), self.now))

@@ -6,59 +6,17 @@ import dns.flags
 import dns.message
 import dns.rcode
 import pytest
-from resolver_world import DOCUMENTS, FIRST, SECOND, Resolver
+from resolver_world import DAY, DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle
 
 from dnsproxy.cache.renewals import LIFE, PATIENCE
-from dnsproxy.proxy.renewer import PER_ENDPOINT, Renewer
+from dnsproxy.proxy.renewer import PER_ENDPOINT
 from dnsproxy.proxy.used_servers import MEMO
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.state import journal
-from dnsproxy.wire import addresses, names
+from dnsproxy.wire import addresses
 
-HOUR, DAY = 3600, 86_400
-WWW = "  allow: [www.example.com:443]"
 OFFICE = addresses.from_text("198.51.100.99")
-
-
-class Idle(Resolver):
-    """A client that has looked a name up once. The times are those of the defaults of 0.4.0."""
-
-    def __init__(self, spec=WWW, *, renew=True, **options):
-        bounds = {"renew": renew, "grace": 2.0 * HOUR, "zombies_per_endpoint": 10_000}
-        super().__init__(spec, bounds=bounds, **options)
-        self.renewer = Renewer(
-            self.exchange, self.plan, interval=2 * HOUR, maximum_ttl=LIFE, at_once=200, clock=self.clock
-        )
-        self.zone = {"www.example.com": f"A {FIRST}"}
-        self.connected = set()
-        self.serve = self.answer_from_zone
-
-    def wait(self, seconds, step=600):
-        """Let time pass, with the daemon's passes over the connections, collections and renewals."""
-        for _ in range(round(seconds / step)):
-            self.now += step
-            serial = self.caches.passes.begin()
-            for zombies in self.caches.zombies.values():
-                list(zombies.mark(serial, self.now, set(map(addresses.from_text, self.connected))))
-            self.caches.passes.complete(serial, self.now)
-            self.collect()
-            while any(zombies.renewals and zombies.renewals.due for zombies in self.caches.zombies.values()):
-                self.renew_once()
-
-    def renew_once(self):
-        served = len(self.log)
-        self.renewer.ask_due()
-        while served < len(self.log):
-            self.serve(*self.log[served])
-            served += 1
-
-    def questions(self):
-        return [query.question[0].to_text().lower() for _, query in self.log]
-
-    def clean(self, name):
-        self.now += 1
-        list(self.caches.expire(lambda each: each == names.from_text(name), self.now))
 
 
 def resolved_once(spec=WWW, **options):
