@@ -45,7 +45,6 @@ READ_AGAIN = {
         "deny_ttl",
         "private",
         "strip_private",
-        "follow_cnames",
     ),
     "upstream": ("servers", "routes", "resolv_conf"),
 }

@@ -522,6 +522,18 @@ class Case:
         targets = asked.intersection(self._reply.cnames)
         return next((plain(each) for each in targets if not view.verdict(each).allowed), "")
 
+    def _alias_lines(self) -> Iterator[str]:
+        """Yield the allowed name that has led to a denied target, and the setting that would allow it."""
+        if not self._name:
+            return
+        state = self._state
+        wanted = state.exchange.links.wanted_name(self._view, self._name, state.clock())
+        if wanted != self._name:
+            yield f"alias    it is the CNAME target of {plain(wanted)}, which the app probably wants"
+        is_denied = wanted != self._name or self._denied_alias()
+        if is_denied and not (state.plan.force.follow_cnames or self._view.verdict(wanted).no_cnames):
+            yield f"setting  {newer_defaults.advice(state.settings, 'policy.follow_cnames')}"
+
     def _elements(self, address: bytes) -> Iterator[Element]:
         """Yield the elements with an address in the sets of the endpoint, and in those that rules name."""
         version = 4 if len(address) == 4 else 6
@@ -539,6 +551,7 @@ class Case:
             alias = f" as {', '.join(map(plain, self._reply.cnames))}" if self._reply.cnames else ""
             reason = f" ({self._reply.reason})" if self._reply.reason else ""
             yield f"answer   {_listed(self._reply.addresses) or self._reply.code}{alias}{reason}"
+        yield from self._alias_lines()
         yield from variant_lines(state, place.key, self._target.name)
         yield from query_limits.budget_lines(state, self._view)
         if self._name and self._server:

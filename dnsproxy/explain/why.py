@@ -29,6 +29,7 @@ from dnsproxy.explain.refusals import (
 )
 from dnsproxy.explain.variants import wanted_refusals
 from dnsproxy.explain.workloads import full_name
+from dnsproxy.proxy.seen import SeenName
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses
 
@@ -154,7 +155,12 @@ async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Tar
     if not last:
         return None
     refusal, place = max(last, key=lambda each: each[0].last)
-    return place, _as_service(state, place.view.endpoint, target_of(state, refusal))
+    target = target_of(state, refusal)
+    if isinstance(refusal, SeenName):
+        target = target._replace(
+            name=state.exchange.links.wanted_name(place.view, refusal.name, state.clock())
+        )
+    return place, _as_service(state, place.view.endpoint, target)
 
 
 async def _search(state: Daemon, target: Target) -> Explanation:

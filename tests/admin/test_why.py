@@ -327,6 +327,21 @@ async def test_an_alias_that_the_client_asks_for_itself_is_the_cause(world):
     )
 
 
+async def test_the_last_refusal_names_the_allowed_name_and_not_its_cname_target(world):
+    Upstream(world, www_example_com=[(WWW, "CNAME", "cdn.test."), ("cdn.test", "A", ADDRESS)])
+    await client_asks(world, WWW)
+    world.ask("cdn.test")
+    found = await why(world.state, client=CI)
+    assert found.answer.startswith(f"{WWW} is an alias of cdn.test")
+    assert f'name: "{WWW}"' in found.advice
+    assert "cnames: true" in found.advice
+    assert of(found.evidence, "setting")[0].startswith('defaults: "0.4.0"')
+    about_target = await why(world.state, "cdn.test", CI)
+    assert of(about_target.evidence, "alias") == [
+        f"it is the CNAME target of {WWW}, which the app probably wants"
+    ]
+
+
 async def test_a_set_that_takes_no_address_is_the_cause(world):
     (spec, _), *_ = world.plan.places[CI].slots(world.view().grants(names.from_text(WWW)), 4)
     world.manager.writer.failing[spec] = "set x is full: make it larger"
