@@ -126,6 +126,8 @@ firewall:
   # Whether clients are blocked until the daemon starts. This is off, so that they stay online if the
   # daemon fails to start.
   closed_at_boot: false
+  # The longest time for which the lookups of restricted clients wait for the daemon at boot.
+  # hold_dns_at_boot: 0
   # How many refused packets per second are logged for each endpoint. Further ones are still refused.
   log_rate: 5
   # Whether the queries of clients reach the proxy without NAT. Use this in a cluster with NetworkPolicies.

@@ -380,6 +380,7 @@ class FirewallSection(yamldoc.Model):
     closed_at_boot: bool = False
     log_rate: Annotated[int, Field(ge=1, le=10_000)] = 5
     transparent: bool = False
+    hold_dns_at_boot: Annotated[float, Field(ge=0, le=3600, allow_inf_nan=False)] = 0.0
 
     _managed: bool = PrivateAttr(default=False)  # a source adds interfaces
 

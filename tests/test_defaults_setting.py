@@ -17,7 +17,12 @@ OF_0_3_IN_A_CLUSTER = OF_0_3 | {
     "kubernetes.node_backends": "deny",
     "kubernetes.port_53": "policy",
 }
-OF_0_4 = {"policy.follow_cnames": True, "cache.renew": True, "zombies.grace": 7200}
+OF_0_4 = {
+    "policy.follow_cnames": True,
+    "cache.renew": True,
+    "zombies.grace": 7200,
+    "firewall.hold_dns_at_boot": 60,
+}
 
 
 def changed_by(version, text=""):

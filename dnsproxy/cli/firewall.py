@@ -106,6 +106,25 @@ def close(config: Path, state: Path) -> None:
         raise
 
 
+@firewall.command()
+@options.config
+def hold(config: Path) -> None:
+    """Let the lookups of restricted clients wait until the daemon starts.
+
+    The unit dnsproxy-hold.service runs this before the network is up. It ends when dnsproxy.service has
+    started or failed, or after the seconds in `firewall.hold_dns_at_boot`.
+    """
+    from dnsproxy.daemon import hold as holding
+    from dnsproxy.install import service
+    from dnsproxy.linux.systemd import notify
+
+    def is_starting() -> bool:
+        return bool(service.show("dnsproxy.service").get("Job"))
+
+    print(holding.run(inputs.settings(config), is_starting))
+    notify("READY=1")  # if there was nothing to hold
+
+
 def _close(settings: Config) -> None:
     from dnsproxy.daemon import boot
     from dnsproxy.daemon import firewall as plane

@@ -382,6 +382,10 @@ class Proxy:
         if former is not None:
             former.confirm(all_sockets)
             await self._until_enforcing()
+        if self._standalone and self._plane is not None:
+            from dnsproxy.daemon import hold  # noqa: PLC0415 - it loads pyroute2
+
+            await hold.release(cast("NftSets", self.manager.writer.sets), self._config.sets.table)
         self._start_late(all_sockets, former)
         if self._standalone:
             _start_collector()

@@ -9,11 +9,11 @@ from functools import partial
 from importlib import import_module
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import structlog
 
-from dnsproxy.daemon import boot, build, logins, midstream, resolvconf, revocation
+from dnsproxy.daemon import boot, build, hold, logins, midstream, resolvconf, revocation
 from dnsproxy.daemon.arrivals import ArrivalWatch
 from dnsproxy.daemon.disguise import Disguise
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, transparent_ports
@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from dnsproxy.observe.refused import RefusedConnections
     from dnsproxy.sources.rulebook import Rulebook
 
-T = TypeVar("T")
 
 CONTROL_GROUP = Path("/proc/self/cgroup")
 SERVICE = "system.slice/dnsproxy.service"  # its control group, for people who read the rules
@@ -380,7 +379,17 @@ def remove(config: Config) -> bool:
             f"cannot remove the table {config.sets.table} while the daemon is running: stop it first"
         ) from None
     with lock:
-        return asyncio.run(_with_firewall(config, NftFirewall.remove))
+        return asyncio.run(_remove(config.sets.table))
+
+
+async def _remove(table: TableId) -> bool:
+    sets = NftSets()
+    try:
+        found = await NftFirewall(sets, table).remove()
+        await hold.release(sets, table)
+        return found
+    finally:
+        await sets.close()
 
 
 def close(config: Config) -> None:
@@ -398,17 +407,15 @@ def close_forwarding(config: Config) -> None:
 
 
 def _hold(config: Config, firewall: ruleset.Firewall) -> None:
-    async def enforce(kept: NftFirewall) -> None:
-        await kept.claim()
-        await kept.enforce(firewall)
-
     with build.lock_table(config, ()):
-        asyncio.run(_with_firewall(config, enforce))
+        asyncio.run(_enforce(firewall))
 
 
-async def _with_firewall(config: Config, use: Callable[[NftFirewall], Awaitable[T]]) -> T:
+async def _enforce(firewall: ruleset.Firewall) -> None:
     sets = NftSets()
     try:
-        return await use(NftFirewall(sets, config.sets.table))
+        kept = NftFirewall(sets, firewall.table)
+        await kept.claim()
+        await kept.enforce(firewall)
     finally:
         await sets.close()

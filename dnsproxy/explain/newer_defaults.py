@@ -20,6 +20,7 @@ GAINS: Final = {
     "policy.follow_cnames": "a client may look up the CNAME targets of an allowed name",
     "cache.renew": "an address stays open while its name still has it",
     "zombies.grace": "an address stays open for two hours after its last use",
+    "firewall.hold_dns_at_boot": "lookups during a boot wait for the daemon",
 }
 
 
@@ -52,6 +53,8 @@ def _not_followed(settings: Config) -> dict[str, Recommendation]:
         section, key, value, _ = recommendation
         if getattr(getattr(settings, section), key) != value:
             differing[f"{section}.{key}"] = recommendation
+    if not (settings.firewall.inside or settings.firewall.host):
+        differing.pop("firewall.hold_dns_at_boot", None)  # It would have no effect.
     return differing
 
 

@@ -197,7 +197,8 @@ def _proxy(
 
 def proxy_units(program: Sequence[str]) -> dict[str, str]:
     """Return the units of the proxy by their paths."""
-    return {f"{UNITS}/{name}": _unit(name, program) for name in ("dnsproxy.service", "dnsproxy-boot.service")}
+    names = "dnsproxy.service", "dnsproxy-boot.service", "dnsproxy-hold.service"
+    return {f"{UNITS}/{name}": _unit(name, program) for name in names}
 
 
 def _propose_docker_dns(setup: Setup, machine: Machine, upstream: Sequence[str]) -> list[str]:

@@ -70,13 +70,13 @@ class NftFirewall:
 
     Call `claim` before anything else writes to the table, then `enforce` with each new firewall. That also
     deletes the sets of endpoints that are gone or have no policy any more. Without `owned` the tables are
-    as on kernels before Linux 6.9: everybody can change them.
+    as on kernels before Linux 6.9: everybody can change them. Without `bridges` there is no table for them.
     """
 
-    def __init__(self, sets: NftSets, table: TableId, *, owned: bool = True) -> None:
+    def __init__(self, sets: NftSets, table: TableId, *, owned: bool = True, bridges: bool = True) -> None:
         self._sets = sets
         self.was_damaged = False  # `enforce` has found that others had changed it; the caller resets this
-        self.supports_bridges = True  # false after `claim` if the kernel lacks CONFIG_NF_TABLES_BRIDGE
+        self.supports_bridges = bridges  # false after `claim` if the kernel lacks CONFIG_NF_TABLES_BRIDGE
         self._main = _Table(sets, table, MAPS, owned=owned)
         self._bridges = _Table(sets, ("bridge", table[1]), (), owned=owned)
 
@@ -91,6 +91,8 @@ class NftFirewall:
         return await self._sets.run(self._claim_bridges) and kept
 
     def _claim_bridges(self) -> bool:
+        if not self.supports_bridges:
+            return True
         try:
             return self._bridges.claim()
         except Refusal as refusal:

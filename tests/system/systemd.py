@@ -101,7 +101,7 @@ class Machine:
     def offline(self, *command):
         return self._box.run("chroot", ROOT, *command)
 
-    def boot(self):
+    def boot(self, target="multi-user.target"):
         self._boots += 1
         links = " ".join(f"--network-veth-extra={link}:{link}" for link in self._links)
         # A cgroup2 tree of its own, so the host needs neither systemd nor version 2 controllers.
@@ -114,7 +114,7 @@ class Machine:
         self._nspawn = self._box.start("machine", "unshare", "--mount", "sh", "-ec", script)
         self._wait(lambda: self._box.succeeds("ip", "link", "show", self._links[-1]), "the links")
         self._connect()
-        self._wait(lambda: self.succeeds("systemctl", "is-active", "multi-user.target"), "the boot")
+        self._wait(lambda: self.succeeds("systemctl", "is-active", target), "the boot")
 
     def halt(self):
         self._box.stop("machine")

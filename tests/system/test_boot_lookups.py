@@ -1,0 +1,188 @@
+"""Lookups during a boot, before the daemon runs: of the host, and of devices that are up already."""
+
+import json
+
+import pytest
+from system.box import Box, wait_for
+from system.systemd import TREE, Machine
+
+DNS, GOOD = "93.184.215.53", "93.184.216.1"
+DEVICES = {"tv": "192.168.1.20", "laptop": "192.168.1.21"}  # No policy selects the laptop.
+POLICY = """
+{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: lan}, spec: {addresses: [192.168.1.0/24]}}
+---
+{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: host, labels: {restricted: "yes"}}}
+---
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: tv, labels: {restricted: "yes"}}
+spec: {addresses: [192.168.1.20]}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: restricted}
+spec: {endpointSelector: {matchLabels: {restricted: "yes"}}, allow: ["good.example:80"]}
+"""
+# A program that keeps the first address that it gets.
+RESOLVE_ONCE = "until getent ahostsv4 good.example >{0}.new; do sleep 0.1; done; mv {0}.new {0}"
+UNITS = {
+    # It starts as early as systemd-timesyncd does.
+    "early.service": f"""
+[Unit]
+DefaultDependencies=no
+[Service]
+ExecStart=sh -c '{RESOLVE_ONCE.format("/run/early")}'
+""",
+    # It gives up after one failed lookup, as HAProxy does.
+    "impatient.service": """
+[Unit]
+After=network-online.target
+[Service]
+ExecStart=sh -c 'getent ahostsv4 good.example >/run/impatient.new; mv /run/impatient.new /run/impatient'
+""",
+    "multi-user.target.d/programs.conf": "[Unit]\nWants=early.service impatient.service\n",
+}
+SLOW_START = "/etc/systemd/system/dnsproxy.service.d/slow.conf"
+
+
+class Router(Machine):
+    """A restricted host with two devices. The test decides when its daemon starts."""
+
+    def __init__(self, box):
+        super().__init__(box, ("wan", "lan"), self._plug_in)
+        box.sh(f"ip address add {GOOD} dev lo; ip link add switch up type bridge")
+        for name, address in DEVICES.items():
+            box.write(f"/etc/netns/{name}/resolv.conf", f"nameserver {DNS}\noptions timeout:1\n")
+            box.sh(f"""
+                ip netns add {name}; ip link add to-{name} up master switch type veth peer eth0 netns {name}
+                ip -n {name} link set eth0 up; ip -n {name} address add {address}/24 dev eth0
+                ip -n {name} route add default via 192.168.1.1
+            """)
+        box.write("/run/www/index.html", "ok\n")
+        box.start("web", "busybox", "httpd", "-f", "-h", "/run/www")
+        zone = "--local=/#/", f"--host-record=good.example,{GOOD},300"
+        box.start("dns", "dnsmasq", "-kRh", "--pid-file", "--conf-file=/dev/null", *zone)
+        self.network("wan", "Address=93.184.215.2/24", f"Gateway={DNS}", f"DNS={DNS}")
+        self.network("lan", "Address=192.168.1.1/24", "IPForward=yes")
+        self.write("/etc/dnsproxy/policies.d/restricted.yaml", POLICY)
+        for name, text in UNITS.items():
+            self.write(f"/etc/systemd/system/{name}", text)
+        self.write(
+            SLOW_START, "[Service]\nExecStartPre=sh -c 'until [ -e /run/proceed ]; do sleep 0.1; done'\n"
+        )
+        self.offline("systemctl", "enable", "dnsproxy", "dnsproxy-boot")
+
+    def _plug_in(self):
+        self._box.sh(f"""
+            ip link set lan up master switch; ip link set wan up; ip address add {DNS}/24 dev wan
+            ip route add 192.168.1.0/24 via 93.184.215.2
+        """)
+
+    def power_on(self, *, listen="192.168.1.1:53", **firewall):
+        """Boot without stored addresses, up to the start of the daemon. The devices are already trying."""
+        settings = {
+            "defaults": "0.4.0",
+            "listen": [listen],
+            "firewall": {"inside": ["lan"], "host": True, **firewall},
+        }
+        self.write("/etc/dnsproxy/dnsproxy.yaml", json.dumps(settings))
+        self.offline("rm", "-rf", "/var/lib/private/dnsproxy")
+        for name in DEVICES:
+            self._box.sh(f"rm -f /run/{name}; ip -n {name} neighbour flush all")
+            script = f"{RESOLVE_ONCE.format(f'/run/{name}')}; exec sleep infinity"
+            self._box.start(name, "ip", "netns", "exec", name, "sh", "-c", script)
+        self.boot(target="network-online.target")
+
+    def power_off(self):
+        print(self.journal("dnsproxy-hold"), self.journal())
+        for name in DEVICES:
+            self._box.stop(name)
+        self.halt()
+
+    def start_daemon(self):
+        self.run("touch", "/run/proceed")
+        wait_for(lambda: self.succeeds("systemctl", "is-active", "multi-user.target"), "the boot")
+        assert "ordering cycle" not in self.run("journalctl", "--boot").stdout
+
+    def address_of(self, program):
+        """Return the address that a program or device has got: "" after a failure, None while it tries."""
+        place = self._box if program in DEVICES else self
+        done = place.run("cat", f"/run/{program}", check=False)
+        return None if done.returncode else done.stdout.partition(" ")[0]
+
+    def await_lookups(self, *programs):
+        wait_for(lambda: None not in map(self.address_of, programs), f"the lookups of {programs}", 30)
+        assert {program: self.address_of(program) for program in programs} == dict.fromkeys(programs, GOOD)
+
+    def reach_the_address(self):
+        """Tell for the host and the television whether they can connect, without another lookup."""
+        connect = "timeout", "20", "bash", "-c", f": </dev/tcp/{GOOD}/80"
+        return [
+            self.program(*connect).returncode == 0,
+            self._box.succeeds("ip", "netns", "exec", "tv", *connect),
+        ]
+
+    def holds(self):
+        return "dnsproxy-hold" in self.run("nft", "list", "tables").stdout
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    with Box(tmp_path_factory.mktemp("boot-lookups") / "box") as box:
+        yield Router(box)
+
+
+@pytest.fixture
+def router(installed):
+    yield installed
+    installed.power_off()
+
+
+def test_the_daemon_sees_the_first_lookups_and_a_free_device_does_not_wait(router):
+    router.power_on()
+    router.await_lookups("laptop")
+    router.start_daemon()
+    assert not router.holds()
+    router.await_lookups("early", "impatient", "tv")
+    assert router.reach_the_address() == [True, True]
+    router.run("systemctl", "restart", "dnsproxy")
+    assert router.journal("dnsproxy-hold").count("held queries") == 1, "a restart does not wait for the unit"
+
+
+def test_a_lookup_does_not_fail_while_the_firewall_is_closed(router):
+    router.power_on(closed_at_boot=True)
+    router.start_daemon()
+    router.await_lookups("early", "impatient", "tv")
+    assert router.reach_the_address() == [True, True]
+
+
+def test_without_the_setting_the_first_lookups_are_answered_and_missed(router):
+    router.power_on(hold_dns_at_boot=0)
+    router.await_lookups("early", "impatient", "tv")
+    router.start_daemon()
+    assert router.reach_the_address() == [False, False]
+
+
+def test_lookups_work_when_the_daemon_has_failed(router):
+    router.power_on(listen="203.0.113.9:53", hold_dns_at_boot=600)
+    router.start_daemon()
+    assert not router.succeeds("systemctl", "is-active", "dnsproxy")
+    router.await_lookups("early", "tv")
+    assert not router.holds()
+
+
+def test_lookups_work_when_the_daemon_takes_too_long(router):
+    router.power_on(hold_dns_at_boot=2)
+    router.await_lookups("early", "tv")
+    wait_for(lambda: "has not started within 2 seconds" in router.journal("dnsproxy-hold"), "the message", 30)
+
+
+def test_the_units_of_the_last_release_still_boot(router):
+    written = json.loads((TREE / "tests/releases/3185caf/init.json").read_text())
+    router.offline("rm", "/etc/systemd/system/dnsproxy-hold.service")
+    for path, text in written["host"].items():
+        if path.endswith(".service"):
+            router.write(f"/{path}", text)
+    router.power_on()
+    router.start_daemon()
+    assert router.show("StatusText") == "enforcing"
