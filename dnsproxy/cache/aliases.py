@@ -17,7 +17,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 ZONES: Final = 64  # that one answer can open
-ADDRESSES: Final = 16  # that are remembered for one target
+ANSWERS: Final = 4  # whose addresses are remembered for one target
+
+_new_tuple = tuple.__new__  # half the time of a call of the class
 
 
 class Alias(NamedTuple):
@@ -30,13 +32,13 @@ class Alias(NamedTuple):
 
 
 class _Target:
-    """The aliases of one target by their owners, and the expiry of its addresses. The oldest come first."""
+    """The aliases of one target by their owners, and its last answers with their expiry, the oldest first."""
 
-    __slots__ = ("addresses", "aliases")
+    __slots__ = ("aliases", "answers")
 
     def __init__(self) -> None:
         self.aliases: dict[bytes, Alias] = {}
-        self.addresses: dict[bytes, float] = {}
+        self.answers: dict[tuple[bytes, ...], float] = {}
 
 
 class Aliases:
@@ -71,10 +73,29 @@ class Aliases:
                 return alias
         return None
 
-    def is_linked(self, endpoint: str, target: bytes, owner: bytes, now: float) -> bool:
-        """Tell whether a target has an alias with this owner."""
-        known = self._target(endpoint, target)
-        return known is not None and owner in known.aliases and now < known.aliases[owner].expiry
+    def extend(self, endpoint: str, target: bytes, owner: bytes, expiry: float, now: float) -> bool:
+        """Give an alias a new expiry. Return False, and change nothing, if it does not exist or has ended."""
+        targets = self._endpoints.get(endpoint)
+        if targets is None or target not in targets:
+            return False
+        aliases = targets[target].aliases
+        if owner not in aliases or aliases[owner].expiry <= now:
+            return False
+        # Both move to the end of their dicts, because the oldest ones make room.
+        targets[target] = targets.pop(target)
+        del aliases[owner]
+        aliases[owner] = _new_tuple(Alias, (endpoint, target, expiry, owner))
+        return True
+
+    def has_other_owners(self, endpoint: str, chain: tuple[bytes, ...]) -> bool:
+        """Tell whether a name outside of a chain leads into it. This is cheaper than `owners`."""
+        targets = self._endpoints.get(endpoint, {})
+        for name in chain:
+            if name in targets:
+                for owner in targets[name].aliases:
+                    if owner not in chain:
+                        return True
+        return False
 
     def owners(self, endpoint: str, targets: Iterable[bytes], now: float) -> list[bytes]:
         """Return the names that lead to some targets, also through other names. The nearest come first."""
@@ -117,20 +138,24 @@ class Aliases:
         if not targets:
             self.forget(largest)
 
-    def note_addresses(self, endpoint: str, target: bytes, addresses: Iterable[bytes], expiry: float) -> None:
+    def note_addresses(
+        self, endpoint: str, target: bytes, addresses: tuple[bytes, ...], expiry: float
+    ) -> None:
         """Remember the addresses that an endpoint has got for a name, if that is a target."""
         known = self._target(endpoint, target)
         if known is None:
             return
-        for address in addresses:
-            known.addresses[address] = max(expiry, known.addresses.pop(address, expiry))
-        while len(known.addresses) > ADDRESSES:
-            del known.addresses[next(iter(known.addresses))]
+        known.answers.pop(addresses, None)
+        known.answers[addresses] = expiry
+        if len(known.answers) > ANSWERS:
+            del known.answers[next(iter(known.answers))]
 
     def addresses(self, endpoint: str, target: bytes) -> list[tuple[float, bytes]]:
         """Return the last addresses of a target, each behind its expiry."""
-        known = self._target(endpoint, target)
-        return [] if known is None else [(expiry, address) for address, expiry in known.addresses.items()]
+        found = []
+        for addresses, expiry in (self._target(endpoint, target) or _Target()).answers.items():
+            found += [(expiry, address) for address in addresses]
+        return found
 
     def forget(self, endpoint: str) -> None:
         """Drop the aliases of an endpoint that was removed."""
@@ -143,8 +168,8 @@ class Aliases:
             for target in targets.values():
                 for owner, alias in target.aliases.items():
                     target.aliases[owner] = alias._replace(expiry=alias.expiry - seconds)
-                for address in target.addresses:
-                    target.addresses[address] -= seconds
+                for addresses in target.answers:
+                    target.answers[addresses] -= seconds
 
     def restore(self, aliases: Iterable[tuple[str, bytes, float, bytes]]) -> None:
         """Take over the aliases of an earlier process. Those learned since then are newer and stay."""

@@ -9,7 +9,8 @@ A *link* records that an endpoint's own answer has led from a name, its *owner*,
 - all addresses that the endpoint gets for the target count for the owner, with the owner's ports and checks;
 - the endpoint may ask for the target, if the owner has `cnames: true` or `policy.follow_cnames` is set.
 
-The target itself gains nothing, so it is no accepted server name. docs/design/lifetimes.md has the reasons.
+A target gains nothing without an entry of its own, so it is no accepted server name.
+docs/design/lifetimes.md has the reasons.
 """
 
 from __future__ import annotations
@@ -78,20 +79,29 @@ class Links:
 
         Return the elements that the answer has to wait for.
         """
+        key, chain = view.endpoint.key, (query.name, *answer.cnames)
         elements: tuple[Element, ...] = ()
         if answer.cnames and (query.verdict.cnames or not query.client.picked_server):
             expiry = now + max(answer.chain_ttl, self._shortest_life)
             elements = self._link(view, query.owner, query.verdict, answer.cnames, expiry, now)
             if query.client.trusted:
                 # The client can come to a later name from any earlier one, also from another first name.
-                for owner, target in pairwise((query.name, *answer.cnames)):
-                    if owner != query.owner:
-                        self.aliases.add(Alias(view.endpoint.key, target, expiry, owner))
-        chain = (query.name, *answer.cnames)
-        others = self._owners(view, query, chain, query.verdict.grants, now)
+                for owner, target in pairwise(chain):
+                    if owner != query.owner and not self.aliases.extend(key, target, owner, expiry, now):
+                        self.aliases.add(Alias(key, target, expiry, owner))
+        addresses, ttl = answer.addresses[:SHARED_ADDRESSES], answer.ttl or 0
+        if addresses and query.client.trusted:
+            self.aliases.note_addresses(key, chain[-1], addresses, now + max(ttl, self._shortest_life))
+        candidates = self.aliases.owners(key, chain, now) if self.aliases.has_other_owners(key, chain) else []
+        if query.client.trusted:
+            # The resolver will answer for the later names from its cache, so we never see their lookups.
+            candidates += answer.cnames if self._plan.force.follow_cnames else answer.cnames[:-1]
+        others = _gaining(view, query, candidates, query.verdict.grants)
         others.pop(query.owner, None)
+        if not others:  # nearly always
+            return elements
         query.other_grants = tuple(others.values())
-        return elements + self._share(view, query, chain[-1], others, answer.addresses, answer.ttl or 0, now)
+        return elements + self._teach(view, others, addresses, ttl, now)
 
     def learn_services(
         self, view: View, query: Query, answer: Answer, additional: dict[bytes, dict[bytes, int]], now: float
@@ -112,8 +122,9 @@ class Links:
             expiry = now + max(ttl, answer.chain_ttl, self._shortest_life)
             elements += self._link(view, host, verdict, (target,), expiry, now)
             if ttls := additional.get(target):
-                owners = self._owners(view, query, (target,), target_verdict.grants, now)
-                elements += self._share(view, query, target, owners, tuple(ttls), max(ttls.values()), now)
+                candidates = self.aliases.owners(view.endpoint.key, (target,), now)
+                owners = _gaining(view, query, candidates, target_verdict.grants)
+                elements += self._teach(view, owners, tuple(ttls)[:SHARED_ADDRESSES], max(ttls.values()), now)
         return elements
 
     def _link(
@@ -123,17 +134,17 @@ class Links:
         key = view.endpoint.key
         new_targets = []
         for target in targets:
-            if target != owner:
-                if not self.aliases.is_linked(key, target, owner, now):
-                    new_targets.append(target)
+            if target != owner and not self.aliases.extend(key, target, owner, expiry, now):
                 self.aliases.add(Alias(key, target, expiry, owner))
+                new_targets.append(target)
+        if not (new_targets and verdict.grants.grants and _is_linkable(verdict)):
+            return ()
         # Nobody knows any longer which server gave those addresses, so it has to be one that was named.
-        is_vouched = not (self._plan.force.dns.any_server or fills_shared_sets(verdict))
-        if not (new_targets and verdict.grants.grants and is_vouched and _is_linkable(verdict)):
+        if self._plan.force.dns.any_server or fills_shared_sets(verdict):
             return ()
         earlier = self._earlier_addresses(key, new_targets, now)
         missing = tuple(islice(earlier, SHARED_ADDRESSES))
-        if not _has_checks(verdict.grants):
+        if missing and not _has_checks(verdict.grants):
             missing = tuple(
                 address for address in missing if not self._is_open(view, verdict.grants, address)
             )
@@ -162,41 +173,29 @@ class Links:
         holders = () if cache is None else cache.holders(address)
         return any(view.grants(holder) is grants for holder in islice(holders, 4))
 
-    def _owners(
-        self, view: View, query: Query, targets: Sequence[bytes], learned: Grants, now: float
-    ) -> dict[bytes, Grants]:
-        """Return the owners of some targets that gain by addresses which a name has with `learned` grants."""
-        # Thousands of names under one wildcard can share a target. They open the same elements, so only a
-        # check of the server name needs each of them to have the address.
-        needless = None if _has_checks(learned) else learned
-        found = {}
-        for owner in self.aliases.owners(view.endpoint.key, targets, now):
-            verdict = view.verdict(owner)
-            if verdict.grants is needless or not verdict.grants.grants or not _is_linkable(verdict):
-                continue
-            if query.server == query.client.server_for(verdict):
-                found[owner] = verdict.grants
-        return found
-
-    def _share(
-        self,
-        view: View,
-        query: Query,
-        target: bytes,
-        owners: dict[bytes, Grants],
-        addresses: tuple[bytes, ...],
-        ttl: int,
-        now: float,
+    def _teach(
+        self, view: View, owners: dict[bytes, Grants], addresses: tuple[bytes, ...], ttl: int, now: float
     ) -> tuple[Element, ...]:
-        """Give the addresses of a target to some owners, and keep them for those that come later."""
-        addresses = addresses[:SHARED_ADDRESSES]
-        if addresses and query.client.trusted:
-            expiry = now + max(ttl, self._shortest_life)
-            self.aliases.note_addresses(view.endpoint.key, target, addresses, expiry)
         if not (addresses and owners):
             return ()
         learners = [(grants, owner) for owner, grants in owners.items()]
         return self._plan.observe_for(view, learners, addresses, ttl, now)
+
+
+def _gaining(view: View, query: Query, names: Sequence[bytes], learned: Grants) -> dict[bytes, Grants]:
+    """Return the names that gain by the addresses of an answer, which one name has `learned` already."""
+    found = {}
+    for name in names:
+        verdict = view.verdict(name)
+        if not (verdict.grants.grants and _is_linkable(verdict)):
+            continue
+        # Thousands of names under one wildcard can share a target. They open the same elements, so only a
+        # check of the server name needs each of them to have the address.
+        if verdict.grants is learned and not _has_checks(learned):
+            continue
+        if query.server == query.client.server_for(verdict):
+            found[name] = verdict.grants
+    return found
 
 
 def _is_linkable(verdict: Verdict) -> bool:

@@ -131,6 +131,13 @@ def test_an_alias_inside_a_wildcard_keeps_its_server_name(follow):
     assert not resolver.accepts("shop.example.com", SECOND)
 
 
+@pytest.mark.parametrize("follow", [False, True])
+def test_a_target_with_its_own_entry_has_the_addresses_that_the_resolver_has_cached_for_it(follow):
+    resolver = chain("  allow: [www.example.com:443, edge.cdn.test:80, node.cdn.test:22]", follow=follow)
+    resolver.look_up("www.example.com")
+    assert resolver.ports(FIRST) == ({443, 80, 22} if follow else {443, 80})
+
+
 def test_cnames_false_keeps_the_addresses_of_an_allowed_target_from_its_alias():
     spec = "  allow: [{name: www.example.com, ports: [22], cnames: false}, '*.cdn.test:443']"
     resolver = chain(spec)
