@@ -4,7 +4,8 @@
     SOAK_SEED       decides the steps; their timing differs from run to run
     SOAK_WITHOUT    steps to leave out while narrowing down a failure, such as "kill take-over"
 
-soak/scene.py has the steps, and soak/model.py says what each client must see.
+soak/scene.py has the steps, and soak/model.py says what each client must see. soak/programs.py has the
+programs that look a name up only once. Leases and the grace last for seconds.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from statistics import median
 import pytest
 from huge_policies import PORTS
 from netns import linux_from
+from patience import PATIENCE, wait_for
 from probes import long_connection, repeating, serving
 from sites import site
 from system.soak.model import CLOSED_PORT, VERSIONS, service_target
@@ -36,6 +38,7 @@ STEPS = {  # each step, and how often a round has it
     "pod": (Scene.replace_pod, 12),
     "policy": (Scene.edit_policy, 6),
     "grant": (Scene.grant_or_revoke, 6),
+    "age": (Scene.age, 5),
     "bad-policy": (Scene.bad_policy, 1),
     "700-sockets": (partial(Scene.huge_policy, name="700-sockets"), 1),
     "120-ports": (partial(Scene.huge_policy, name="120-ports"), 1),
@@ -52,15 +55,22 @@ STEPS = {  # each step, and how often a round has it
 # A new process hides a leak, and so does the free memory that the largest policy leaves behind.
 HIDING_LEAKS = {"take-over", "kill", "fresh-start", "60000-addresses"}
 LONG_RUN_SECONDS = 600  # in a shorter run, caches are still filling, and memory is not judged
+ELEMENTS_SECONDS = 300  # the same for the number of elements
 MEMORY_SHARE = 0.6  # the last part of a long run, in which one process serves
 MAX_GROWTH_MB = 2.0
+MAX_ELEMENT_GROWTH = 1.15
+ONCE_CHECKS = ("polls of a lost address", "lost addresses closed", "connections after a long sleep")
 
 
 @contextmanager
 def traffic(scene):
     """Keep all clients checking during the body; yield the futures of their threads."""
     with ExitStack() as stack:
+        stack.enter_context(scene.moving_zone.serving())
         checks = [client.check_next for client in scene.clients]
+        for programs in scene.programs:
+            programs.start()
+            checks.append(programs.poll)
         for bystander in scene.bystanders:
             checks.append(bystander.check_fresh_name)
             for version in VERSIONS:
@@ -112,6 +122,24 @@ def check_level(megabytes):
     assert last - middle <= MAX_GROWTH_MB, "the daemon's memory grows"
 
 
+def check_elements(elements):
+    """Compare the last third with the middle one; in the first, the caches fill."""
+    third = len(elements) // 3
+    first, middle, last = (median(elements[at * third : (at + 1) * third]) for at in range(3))
+    print(f"elements in the sets, by thirds: {first:,.0f}, {middle:,.0f}, {last:,.0f}")
+    assert last <= MAX_ELEMENT_GROWTH * middle, "the number of elements grows"
+
+
+def age_until_all_is_checked(scene):
+    """Go on until each kind of program has come to its check, for which a short run has no time."""
+
+    def all_is_checked():
+        scene.age()
+        return all(scene.programs[0].client.counts[outcome] for outcome in ONCE_CHECKS)
+
+    wait_for(all_is_checked, "the programs that look a name up once", 3 * PATIENCE)
+
+
 def soak(scene, taken):
     scene.daemon.start()
     megabytes = []
@@ -123,8 +151,14 @@ def soak(scene, taken):
             take(schedule(SECONDS * (1 - MEMORY_SHARE), WITHOUT))
             take(["small-policies", "kill"])
             megabytes = take(schedule(SECONDS * MEMORY_SHARE, WITHOUT | HIDING_LEAKS))
+        elements = list(scene.elements)
+        age_until_all_is_checked(scene)
     scene.note("the comparison with a fresh start")
     print(f"ruleset: {compare_with_fresh_start(scene):,} objects, the same as after a fresh start")
+    if SECONDS >= ELEMENTS_SECONDS and "age" not in WITHOUT:
+        check_elements(elements)
+    else:
+        print(f"elements: not judged in less than {ELEMENTS_SECONDS} s, or without the step age")
     if megabytes:
         check_level(megabytes)
     else:

@@ -37,7 +37,7 @@ class Client:
     def check_all(self, targets=TARGETS):
         """Check every target. Connections come first, since a query gives the daemon time to catch up."""
         for target in targets:
-            self._check_connection(target, self._since_answer.get(target))
+            self.check_connection(target, self._since_answer.get(target))
         for target in targets:
             if target.name:
                 self.check(target)
@@ -63,7 +63,7 @@ class Client:
             since_answer = since_query
             if target in TARGETS:
                 self._since_answer[target] = since_query
-        self._check_connection(target, since_answer)
+        self.check_connection(target, since_answer)
 
     def check_answer(self, target):
         """Judge the answer for a target's name, and tell whether it has the address."""
@@ -81,7 +81,8 @@ class Client:
         self.counts[outcome] += 1
         return answer == target.address
 
-    def _check_connection(self, target, since_answer):
+    def check_connection(self, target, since_answer):
+        """Judge a connection, and tell whether it has passed."""
         accesses, has_rules = self.access.watch(), self._daemon.has_rules.watch()
         try:
             passed = connects(self.machine.namespace, target.address, target.port)
@@ -96,3 +97,4 @@ class Client:
             must_pass = deciding is not None and all(access.allows(target) for access in deciding())
             assert not must_pass, f"{self.machine.name} was refused at {target} under {accesses()}"
         self.counts["connections passed" if passed else "connections refused"] += 1
+        return passed

@@ -8,19 +8,20 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from patience import PATIENCE, wait_for
-from system.soak.model import Timeline
+from system.soak.model import GRACE, LEASE, MOVING_SERVER, MOVING_ZONE, Timeline
 from system.soak.network import INSIDE
 
 from dnsproxy.cli.client import Admin, WrongError
 from dnsproxy.errors import DnsproxyError
 
 SETTINGS = {
+    "defaults": "0.4.0",
     "listen": ["0.0.0.0:53", "[::]:53"],
     "firewall": {"inside": INSIDE},
-    "upstream": {"attempt": 1.0},
+    "upstream": {"attempt": 1.0, "routes": {MOVING_ZONE: ["{}:{}".format(*MOVING_SERVER)]}},
     # New names reach these limits within a minute or two. What grows after that is a leak.
-    "cache": {"answers": 500, "names_per_endpoint": 300},
-    "zombies": {"per_endpoint": 200},
+    "cache": {"answers": 500, "names_per_endpoint": 300, "minimum_ttl": LEASE},
+    "zombies": {"per_endpoint": 200, "grace": GRACE},
 }
 
 
@@ -79,6 +80,14 @@ class Daemon:
                     raise
             repeated = True
             time.sleep(0.02)
+
+    def age(self):
+        """Have the daemon do now what it does once a minute: read the connections, and collect."""
+        self.call("post", "/v1/conntrack/pass")
+        self.call("delete", "/v1/lookups", matchpattern="nobody.invalid")
+
+    def elements(self):
+        return self.call("get", "/v1/status")["sets"]["applied"]
 
     def megabytes(self):
         status = Path(f"/proc/{self._site.proxy.pid}/status").read_text()

@@ -12,6 +12,10 @@ COLOURS = ("red", "green", "blue")  # the services that policies gain and lose
 SERVICES = (*COLOURS, "granted", "forbidden", "long")
 LONG_PORT, CLOSED_PORT = 22, 80
 FRESH_ADDRESSES = 750
+LEASE, GRACE = 5, 12  # seconds
+PROGRAMS = ("sleeper", "poller", "mover")  # see programs.py
+MOVING_ZONE, MOVING_SERVER = "mover.red.test", ("192.0.2.53", 5353)
+MOVED_TO = {4: "198.51.100.99", 6: "2001:db8:1::99"}  # no program ever gets these
 
 
 class Target(NamedTuple):
@@ -48,10 +52,16 @@ def fresh_target(label, number, version):
     return Target(_address(256 + number, version), 443, f"{label}.n{number}.fresh.test")
 
 
+def once_target(program, version, label="www"):
+    """Return the name of a program that looks it up only once."""
+    return Target(_address(50 + PROGRAMS.index(program), version), 443, f"{label}.{program}.red.test")
+
+
 NAMED = [service_target(service, version) for service in SERVICES for version in VERSIONS]
 RECORDS = NAMED + [
     fresh_target("*", number, version) for number in range(FRESH_ADDRESSES) for version in VERSIONS
 ]
+RECORDS += [once_target(program, version) for program in PROGRAMS for version in VERSIONS]
 TARGETS = [
     *(target for target in NAMED if target.service != "long"),
     *(Target(service_target("red", version).address, CLOSED_PORT) for version in VERSIONS),

@@ -16,6 +16,7 @@ from system.soak.clients import Client
 from system.soak.daemon import Daemon
 from system.soak.model import BYSTANDER, COLOURS, TARGETS, Access
 from system.soak.network import Machine, add_bridge, start_upstream
+from system.soak.programs import MovingZone, Programs
 
 from dnsproxy.cli.client import FaultsError
 
@@ -44,8 +45,15 @@ class Scene:
         self.bystanders = [television, client("server", BYSTANDER, bridged=False)]
         self.tenants = [*self._laptops, client("runner", Access(COLOURS), bridged=False)]
         self.pods = [client("pod0", bridged=True), client("pod1", bridged=False)]
-        self.clients = [*self.bystanders, *self.tenants, *self.pods, self._visitor]
-        for owner in self.bystanders + self.tenants:
+        # The bystanders' endless names would push idle addresses out of their caches.
+        appliance = client("box", Access(COLOURS), bridged=False)
+        self.clients = [*self.bystanders, appliance, *self.tenants, *self.pods, self._visitor]
+        self.moving_zone = MovingZone(site)
+        self.programs = [
+            Programs(owner, self.moving_zone) for owner in (appliance, *self.tenants, *self.pods)
+        ]
+        self.elements = []  # their number after each `age`
+        for owner in (*self.bystanders, appliance, *self.tenants):
             self._write(owner, owner.access.value.entries())
         for colour in COLOURS:
             write_policy(site, colour, Access((colour,)).entries())
@@ -56,6 +64,29 @@ class Scene:
     def check_everybody(self):
         for client in self.clients:
             client.check_all()
+
+    def age(self):
+        """Let all end that may end. Lost addresses that nobody uses must close, and the others must work."""
+        idle = [programs for programs in self.programs if programs.mover_is_idle]
+
+        def lost_addresses_have_left():
+            self.daemon.age()
+            return not any(self._has_element(each.client, each.mover.target) for each in idle)
+
+        self.daemon.age()
+        self.daemon.age()
+        wait_for(lost_addresses_have_left, "idle addresses that their names have lost to leave the sets")
+        self.elements.append(self.daemon.elements())
+        for programs in idle:
+            programs.check_that_the_lost_address_is_closed()
+        for programs in self.programs:
+            programs.wake_sleeper()
+            programs.start()
+
+    def _has_element(self, client, target):
+        """Look into the kernel's set. A connection would count as a use of the address."""
+        name = f"ep.default.{client.endpoint}.port{target.version}"
+        return f"{target.address} . " in self.site.router.run("nft", "list set inet dnsproxy", name).stdout
 
     def edit_policy(self):
         services = self.random.sample(COLOURS, self.random.randint(0, len(COLOURS)))
@@ -163,6 +194,8 @@ class Scene:
                 )
                 assert off.returncode == 0, off.stderr
                 self.daemon.start()
+        for programs in self.programs:  # the kernel's notes of their last polls have gone with the table
+            programs.poll(pause=0)
         self.check_everybody()
 
     def _small_change(self):
