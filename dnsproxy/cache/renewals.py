@@ -45,14 +45,17 @@ class Renewals:
         self._known: dict[tuple[bytes, bytes], _Knowledge] = {}
         self._ended: dict[bytes, set[bytes]] = {}  # names by address
 
-    def keeps(self, name: bytes, address: bytes, last_sign: float, now: float) -> bool:
-        """Tell whether an idle pair stays, and make its name due if it is time to ask again."""
+    def keeps(self, name: bytes, address: bytes, last_sign: float, idle_at: float, now: float) -> bool:
+        """Tell whether an idle pair stays, and make its name due if it is time to ask again.
+
+        `last_sign` is its last lookup or use, and `idle_at` the last time at which it had no connection.
+        """
         if now - last_sign >= LIFE or name in self.ended(address):
             return False
         known = self._known.get((name, address)) or _Knowledge()
         # A loss that is older than the last lookup or use says nothing about today.
         if known.lost_at >= last_sign:
-            return False
+            return idle_at < known.lost_at  # A connection may have begun while the question was asked.
         if known.due_at <= now:
             self.due[Question(name, len(address))] = None
         return True

@@ -396,9 +396,9 @@ class Zombies(Journaled):
         for piece in _cut(zombie.names, self._chunk):
             if self._verdict(zombie, now) is None:  # it has come alive since the last step
                 return
-            lost = [
-                name for name in piece if not renewals.keeps(name, zombie.address, _last_sign(zombie), now)
-            ]
+            address, last_sign = zombie.address, _last_sign(zombie)
+            idle_at = self.passes.started_at if self.passes.observing else now
+            lost = [name for name in piece if not renewals.keeps(name, address, last_sign, idle_at, now)]
             yield self._give_names_up(zombie, lost, now, cause) if lost else [], len(piece)
 
     def _bury_ended(self, zombie: Zombie, renewals: Renewals, now: float) -> Work:

@@ -133,10 +133,13 @@ class Tracker:
                 return self._failed(str(error))
             self.seconds, self.entries = self._clock() - started, reading.entries
             zombies, seen, octets = await self._mark(serial, started, reading.live)
+            notes_began = self._clock()
             try:
                 await self._read_notes(serial)
             except (DnsproxyError, OSError) as error:
                 return self._failed(str(error))
+            if self._last_uses is not None:
+                self.seconds += self._clock() - notes_began  # so that the rest is longer, too
             if problem := _problem(reading, octets):
                 return self._failed(problem)
             turns = self._turns()
@@ -152,10 +155,8 @@ class Tracker:
             return POLL
         if self._passes.next_at is None:
             return 0.0
-        if self._settled_turns not in (
-            None,
-            self._turns(),
-        ):  # a new zombie does not wait for the long interval
+        # A new zombie does not wait for the long interval.
+        if self._settled_turns not in (None, self._turns()):
             self._settled_turns, self._interval = None, self._bounds[0]
             self._passes.next_at = max(self._passes.started_at + self._interval, self._rested_at)
         early = self._passes.wanted > self._passes.begun

@@ -14,9 +14,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.proxy import warmup
-from dnsproxy.proxy.flights import OwnQueryError
-from dnsproxy.proxy.queries import Client, Query
+from dnsproxy.proxy import own_queries, warmup
 from dnsproxy.rules.destinations import destination, goes_direct
 from dnsproxy.wire import names
 from dnsproxy.wire.message import NOERROR, TRUNCATED
@@ -26,6 +24,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.queries import Query
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.selection import Selection
@@ -136,32 +135,23 @@ class FirstAnswers:
         if place is None:
             return None
         endpoint, name = place.view.endpoint, question.name
-        view, server, trusted, _ = destination(force, endpoint, question.server, "UDP")
-        verdict = view.verdict(name)
+        found = destination(force, endpoint, question.server, "UDP")
+        verdict, server = found.view.verdict(name), found.server
         is_answered = verdict.allowed or verdict.audited
-        is_vouched = trusted and server == question.server and not goes_direct(force, endpoint, server)
+        is_vouched = found.trusted and server == question.server and not goes_direct(force, endpoint, server)
         if not (is_answered and is_vouched):
             return None
-        # A client without an address gets the whole answer, and learns nothing from it.
-        places = self._exchange.flights.places(key)
-        client = Client(b"", stream, force, view, places, server=server)
-        wire, end = warmup.query(0, name, question.qtype), 12 + len(name) + 4
-        return Query(wire, end, name, name, verdict, client, sink, None, self._clock(), server=server)
+        flights = self._exchange.flights
+        return own_queries.make(
+            force, flights, found, name, question.qtype, sink, self._clock(), stream=stream
+        )
 
     async def _ask(self, key: str, question: _Question, *, stream: bool) -> bytes:
         """Return the answer of the server, or b"" if there is none."""
         reply = _Reply(asyncio.Future())
         query = self._query(key, question, reply, stream=stream)
-        if query is None:
+        if query is None or not own_queries.send(self._exchange.flights, query):
             return b""
-        try:
-            action = self._exchange.flights.ask(query, query.started)
-        except OwnQueryError:
-            return b""
-        if action is None:
-            return b""
-        sink, wire, peer = action
-        sink.send(wire, peer)
         return await reply.wire
 
     def _keep(self, key: str, question: _Question, answer: bytes) -> None:

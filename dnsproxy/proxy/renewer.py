@@ -1,21 +1,18 @@
 """Asks again for the names of idle addresses, to see whether they still have them (cache/renewals.py).
 
 A question is asked only if the endpoint itself would get an answer now, and at a server that the endpoint
-uses. The answer opens nothing: it only tells which addresses stay. It bypasses the caches of answers, which
-could be stale, and it is no query of the client in events, metrics and the record of refusals.
+uses. The answer opens nothing: it only tells which addresses stay.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from itertools import count, islice
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import FormError
-from dnsproxy.proxy import budget, warmup
-from dnsproxy.proxy.flights import OwnQueryError
-from dnsproxy.proxy.queries import Client, Query
+from dnsproxy.proxy import budget, own_queries
 from dnsproxy.wire import message
 from dnsproxy.wire.message import NOERROR, NXDOMAIN, TRUNCATED
 
@@ -64,7 +61,6 @@ class Renewer:
         self._maximum_ttl = maximum_ttl
         self._at_once = at_once
         self._clock = clock
-        self._idents = count()
         self._turns: deque[str] = deque()  # endpoints that have questions due
         self._waiting: set[tuple[str, Question]] = set()
 
@@ -102,39 +98,31 @@ class Renewer:
 
     def _ask(self, attempt: _Attempt) -> None:
         """Send the question to the first server that is left."""
-        view, server, trusted, _ = attempt.destinations[0]
-        name, qtype, now = attempt.question.name, QUERY_TYPES[attempt.question.size], self._clock()
-        verdict, flights = view.verdict(name), self._exchange.flights
-        payer = self._exchange.clients.budgets.bucket(view)
-        if not verdict.allowed or budget.is_free(view, name, qtype):
-            payer = None
-        # The client decides which names are renewed, so they are paid for. It keeps the lower half.
-        if payer is not None and payer.left(now) - payer.cost(name) < payer.size / 2:
-            self.send(b"", attempt)
-            return
-        client = Client(
-            b"",
-            attempt.stream,
-            self._plan.force,
-            view,
-            flights.places(attempt.endpoint),
-            server=server,
-            trusted=trusted,
+        destination, flights, budgets = (
+            attempt.destinations[0],
+            self._exchange.flights,
+            self._exchange.clients.budgets,
         )
-        wire = warmup.query(next(self._idents), name, qtype)
-        query = Query(wire, _end_of_question(name), name, name, verdict, client, self, attempt, now)
-        query.server = client.server_for(verdict)
-        try:
-            action = flights.ask(query, now)
-        except OwnQueryError:
-            action = None
-        if action is None:
+        name, qtype, now = attempt.question.name, QUERY_TYPES[attempt.question.size], self._clock()
+        query = own_queries.make(
+            self._plan.force,
+            flights,
+            destination,
+            name,
+            qtype,
+            self,
+            now,
+            stream=attempt.stream,
+            peer=attempt,
+        )
+        # The client decides which names are renewed, so they are paid for. It keeps the lower half.
+        is_free = not query.verdict.allowed or budget.is_free(destination.view, name, qtype)
+        payer = None if is_free else budgets.bucket(destination.view)
+        can_spare = payer is None or payer.left(now) - payer.cost(name) >= payer.size / 2
+        if not (can_spare and own_queries.send(flights, query)):
             self.send(b"", attempt)
-            return
-        if payer is not None:
-            self._exchange.clients.budgets.pay(payer, name, now)
-        sink, sent, peer = action
-        sink.send(sent, peer)
+        elif payer is not None:
+            budgets.pay(payer, name, now)
 
     def send(self, wire: bytes, attempt: _Attempt) -> None:
         """Take the answer of a server. An empty one means that there is none."""
@@ -171,6 +159,8 @@ class Renewer:
         zombies.renewals.unanswered(name, unknown, now, now + self._interval)
         zombies.renewals.answered(name, idle - unknown, attempt.confirmed, now, due_at)
         zombies.renewals.due.pop(attempt.question, None)
+        if not attempt.confirmed.issuperset(idle - unknown):
+            zombies.passes.ask()  # A lost address waits for one more look at the connections.
 
     def _idle_addresses(self, key: str, question: Question) -> set[bytes]:
         zombies = self._plan.caches.zombies.get(key)
@@ -185,15 +175,11 @@ def _is_renewed(verdict: Verdict) -> bool:
     return verdict.allowed and bool(verdict.grants.grants)
 
 
-def _end_of_question(name: bytes) -> int:
-    return 12 + len(name) + 4
-
-
 def _read(wire: bytes, view: View, name: bytes) -> tuple[frozenset[bytes], int]:
     """Return the addresses that a lookup would get, and their TTL. FormError if the answer tells nothing."""
     if not wire or wire[2] & TRUNCATED or wire[3] & 15 not in (NOERROR, NXDOMAIN):
         raise FormError("no usable answer")
-    end = _end_of_question(name)
+    end = own_queries.end_of_question(name)
     if message.is_blank(wire, end):  # Routers give these while their uplink is down.
         raise FormError("an empty answer without an SOA record")
     if wire[3] & 15 == NXDOMAIN:

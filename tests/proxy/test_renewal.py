@@ -61,6 +61,20 @@ def test_an_address_that_the_name_has_lost_closes_and_the_new_one_stays_closed()
     assert idle.questions() == []
 
 
+def test_a_connection_that_begins_while_its_address_is_asked_for_is_not_cut():
+    idle = resolved_once()
+    idle.zone["www.example.com"] = f"A {SECOND}"
+    idle.serve = lambda *_: None
+    while not idle.log:
+        idle.wait(600)
+    idle.now += 1
+    idle.answer_from_zone(*idle.log[-1])
+    idle.connected = {FIRST}
+    idle.collect()
+    idle.wait(HOUR)
+    assert idle.ports(FIRST) == {443}
+
+
 def test_an_address_in_use_stays_although_its_name_has_lost_it():
     idle = resolved_once()
     idle.zone["www.example.com"] = f"A {SECOND}"
