@@ -33,6 +33,13 @@ spec:
 """
 HOUR, DAY = 3600, 86_400
 WWW = "  allow: [www.example.com:443]"
+AUDITED_DENIAL = """
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: trial}
+spec: {endpointSelector: {}, mode: audit, deny: [www.example.com]}
+"""
 FIRST, SECOND, THIRD = "93.184.216.1", "93.184.216.2", "93.184.216.3"
 
 
@@ -42,7 +49,7 @@ class Resolver(World):
     def __init__(self, spec, *, follow=True, dns=None, **settings):
         self._follow, self._dns = follow, dns or DnsSettings()
         super().__init__(1, DOCUMENTS + spec, answers=Answers(100), **settings)
-        self.zone, self.additional = {}, []
+        self.zone, self.ttls, self.additional = {}, {}, []
         self.flights.named.connect = lambda server: server.udp.append(self.channel(server, stream=False))
 
     def rules(self, documents):
@@ -73,7 +80,8 @@ class Resolver(World):
             for record in self.zone[name].split(", "):
                 kind, data = record.split(maxsplit=1)
                 if kind in ("CNAME", question.rdtype.name):
-                    response.answer.append(dns.rrset.from_text(f"{name}.", 60, "IN", kind, data))
+                    ttl = self.ttls.get(name, 60)
+                    response.answer.append(dns.rrset.from_text(f"{name}.", ttl, "IN", kind, data))
             name = data.removesuffix(".") if kind == "CNAME" else None
         if not response.answer:
             response.authority = [dns.rrset.from_text("test.", 60, "IN", "SOA", "ns. admin. 1 60 60 60 60")]

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 ZONES: Final = 64  # that one answer can open
-ANSWERS: Final = 4  # whose addresses are remembered for one target
 
 _new_tuple = tuple.__new__  # half the time of a call of the class
 
@@ -31,14 +31,7 @@ class Alias(NamedTuple):
     owner: bytes  # the name that led to the target
 
 
-class _Target:
-    """The aliases of one target by their owners, and its last answers with their expiry, the oldest first."""
-
-    __slots__ = ("aliases", "answers")
-
-    def __init__(self) -> None:
-        self.aliases: dict[bytes, Alias] = {}
-        self.answers: dict[tuple[bytes, ...], float] = {}
+_ByOwner: TypeAlias = dict[bytes, Alias]  # the aliases of one target, the oldest first
 
 
 class Aliases:
@@ -52,47 +45,43 @@ class Aliases:
         self._most_owners = owners
         self._count = 0
         self._counts: Counter[str] = Counter()
-        self._endpoints: dict[str, dict[bytes, _Target]] = {}
+        self._endpoints: dict[str, dict[bytes, _ByOwner]] = {}
 
     def __iter__(self) -> Iterator[Alias]:
         for targets in list(self._endpoints.values()):
-            for target in list(targets.values()):
-                yield from list(target.aliases.values())
+            for aliases in list(targets.values()):
+                yield from list(aliases.values())
 
-    def _target(self, endpoint: str, target: bytes) -> _Target | None:
-        targets = self._endpoints.get(endpoint)
-        return None if targets is None else targets.get(target)
+    def _of(self, endpoint: str, target: bytes) -> _ByOwner:
+        return self._endpoints.get(endpoint, {}).get(target, {})
 
     def find(self, endpoint: str, target: bytes, now: float) -> Alias | None:
         """Return the newest alias of a name that an endpoint asks for, if there is one."""
         targets = self._endpoints.get(endpoint)
         if targets is None or target not in targets:
             return None
-        for alias in reversed(targets[target].aliases.values()):
+        for alias in reversed(targets[target].values()):
             if now < alias.expiry:
                 return alias
         return None
 
-    def extend(self, endpoint: str, target: bytes, owner: bytes, expiry: float, now: float) -> bool:
-        """Give an alias a new expiry. Return False, and change nothing, if it does not exist or has ended."""
-        targets = self._endpoints.get(endpoint)
-        if targets is None or target not in targets:
-            return False
-        aliases = targets[target].aliases
-        if owner not in aliases or aliases[owner].expiry <= now:
-            return False
-        # Both move to the end of their dicts, because the oldest ones make room.
-        targets[target] = targets.pop(target)
-        del aliases[owner]
-        aliases[owner] = _new_tuple(Alias, (endpoint, target, expiry, owner))
-        return True
+    def expiry(self, endpoint: str, target: bytes, owner: bytes) -> float:
+        """Return when the alias of one owner ends; minus infinity if there is none."""
+        alias = self._of(endpoint, target).get(owner)
+        return -inf if alias is None else alias.expiry
+
+    def extend(self, endpoint: str, target: bytes, owner: bytes, expiry: float) -> float:
+        """Let an alias last until `expiry` at least. Return its former expiry, as `expiry` does."""
+        former = self.expiry(endpoint, target, owner)
+        self.add(_new_tuple(Alias, (endpoint, target, max(former, expiry), owner)))
+        return former
 
     def has_other_owners(self, endpoint: str, chain: tuple[bytes, ...]) -> bool:
         """Tell whether a name outside of a chain leads into it. This is cheaper than `owners`."""
         targets = self._endpoints.get(endpoint, {})
         for name in chain:
             if name in targets:
-                for owner in targets[name].aliases:
+                for owner in targets[name]:
                     if owner not in chain:
                         return True
         return False
@@ -105,7 +94,7 @@ class Aliases:
         for name in waiting:
             if name not in known:
                 continue
-            for alias in reversed(known[name].aliases.values()):
+            for alias in reversed(known[name].values()):
                 if now < alias.expiry and alias.owner not in found:
                     found[alias.owner] = None
                     waiting.append(alias.owner)
@@ -116,12 +105,12 @@ class Aliases:
     def add(self, alias: Alias) -> None:
         """Remember an alias in place of an earlier one."""
         targets = self._endpoints.setdefault(alias.endpoint, {})
-        target = targets.pop(alias.target) if alias.target in targets else _Target()
-        targets[alias.target] = target
-        is_new = target.aliases.pop(alias.owner, None) is None
-        target.aliases[alias.owner] = alias
-        if len(target.aliases) > self._most_owners:
-            del target.aliases[next(iter(target.aliases))]
+        # Both move to the end of their dicts, because the oldest ones make room.
+        aliases = targets[alias.target] = targets.pop(alias.target, {})
+        is_new = aliases.pop(alias.owner, None) is None
+        aliases[alias.owner] = alias
+        if len(aliases) > self._most_owners:
+            del aliases[next(iter(aliases))]
         elif is_new:
             self._count += 1
             self._counts[alias.endpoint] += 1
@@ -132,30 +121,11 @@ class Aliases:
         largest = max(self._counts, key=self._counts.__getitem__)
         targets = self._endpoints[largest]
         for name in list(islice(targets, 1 + len(targets) // 100)):  # a few at once, as the search takes time
-            dropped = len(targets.pop(name).aliases)
+            dropped = len(targets.pop(name))
             self._count -= dropped
             self._counts[largest] -= dropped
         if not targets:
             self.forget(largest)
-
-    def note_addresses(
-        self, endpoint: str, target: bytes, addresses: tuple[bytes, ...], expiry: float
-    ) -> None:
-        """Remember the addresses that an endpoint has got for a name, if that is a target."""
-        known = self._target(endpoint, target)
-        if known is None:
-            return
-        known.answers.pop(addresses, None)
-        known.answers[addresses] = expiry
-        if len(known.answers) > ANSWERS:
-            del known.answers[next(iter(known.answers))]
-
-    def addresses(self, endpoint: str, target: bytes) -> list[tuple[float, bytes]]:
-        """Return the last addresses of a target, each behind its expiry."""
-        found = []
-        for addresses, expiry in (self._target(endpoint, target) or _Target()).answers.items():
-            found += [(expiry, address) for address in addresses]
-        return found
 
     def forget(self, endpoint: str) -> None:
         """Drop the aliases of an endpoint that was removed."""
@@ -165,17 +135,15 @@ class Aliases:
     def age(self, seconds: float) -> None:
         """Let all aliases end earlier."""
         for targets in self._endpoints.values():
-            for target in targets.values():
-                for owner, alias in target.aliases.items():
-                    target.aliases[owner] = alias._replace(expiry=alias.expiry - seconds)
-                for addresses in target.answers:
-                    target.answers[addresses] -= seconds
+            for aliases in targets.values():
+                for owner, alias in aliases.items():
+                    aliases[owner] = alias._replace(expiry=alias.expiry - seconds)
 
     def restore(self, aliases: Iterable[tuple[str, bytes, float, bytes]]) -> None:
         """Take over the aliases of an earlier process. Those learned since then are newer and stay."""
         for alias in map(Alias._make, aliases):
-            known = self._target(alias.endpoint, alias.target) or _Target()
-            if alias.owner not in known.aliases and len(known.aliases) < self._most_owners:
+            known = self._of(alias.endpoint, alias.target)
+            if alias.owner not in known and len(known) < self._most_owners:
                 self.add(alias)
 
 

@@ -66,11 +66,13 @@ class Learner:
     def forget(self, endpoint: str) -> None:
         """Drop the aliases and zones of an endpoint that was removed."""
         self.aliases.forget(endpoint)
+        self.links.last_answers.forget(endpoint)
         self.zones.forget(endpoint)
 
     def age(self, seconds: float, now: float) -> None:
         """Make all that was learned older."""
         self.aliases.age(seconds)
+        self.links.last_answers.age(seconds)
         self.zones.age(seconds)
         for lookups in self._plan.caches.endpoints.values():
             lookups.age(seconds, now)

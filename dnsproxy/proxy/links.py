@@ -7,7 +7,7 @@ Programs treat the target of an SRV or HTTPS record in the same way.
 A *link* records that an endpoint's own answer has led from a name, its *owner*, to a target. While it lasts:
 
 - all addresses that the endpoint gets for the target count for the owner, with the owner's ports and checks;
-- the endpoint may ask for the target, if the owner has `cnames: true` or `policy.follow_cnames` is set.
+- the endpoint may ask for a CNAME target, if the owner has `cnames: true` or `policy.follow_cnames` is set.
 
 A target gains nothing without an entry of its own, so it is no accepted server name.
 docs/design/lifetimes.md has the reasons.
@@ -19,12 +19,13 @@ from itertools import islice, pairwise
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.cache.aliases import Alias, Aliases
+from dnsproxy.cache.aliases import Aliases
+from dnsproxy.cache.last_answers import LastAnswers
 from dnsproxy.proxy.queries import fills_shared_sets
 from dnsproxy.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from dnsproxy.firewall.elements import Element
     from dnsproxy.namemanager.plan import Plan
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 LINKS: Final = 50_000  # of all endpoints together
 OWNERS: Final = 64  # of one target, the newest
 SHARED_ADDRESSES: Final = 64  # of one answer that count for the other owners of its names
+# The label in front of the owner of a service's link. No real name has it, since those are in lower case.
+SERVICE: Final = b"\x07SERVICE"
 
 
 class Links:
@@ -41,13 +44,15 @@ class Links:
 
     def __init__(self, plan: Plan, shortest_life: int) -> None:
         self.aliases = Aliases(LINKS, owners=OWNERS)
+        self.last_answers = LastAnswers()
         self._plan = plan
         self._shortest_life = shortest_life
 
     def may_follow(self, verdict: Verdict) -> bool:
         """Tell whether a client may ask for the CNAME targets of a name with this verdict."""
-        by_default = self._plan.force.follow_cnames and verdict.allowed and not verdict.no_cnames
-        return verdict.cnames or by_default
+        # A deny entry in audit mode takes nothing away from a name that another entry opens.
+        is_allowed = verdict.allowed or (verdict.by_deny and bool(verdict.grants.grants))
+        return verdict.cnames or (self._plan.force.follow_cnames and is_allowed and not verdict.no_cnames)
 
     def owner_of(self, view: View, target: bytes, now: float) -> tuple[bytes, Verdict] | None:
         """Return the name in whose place a query for a target is judged, with its verdict.
@@ -57,8 +62,7 @@ class Links:
         """
         key, follows_by_default = view.endpoint.key, self._plan.force.follow_cnames
         audited = None
-        for owner in self.aliases.owners(key, (target,), now):
-            verdict = view.verdict(owner)
+        for owner, verdict in self._owners(view, (target,), now):
             if self.may_follow(verdict):
                 return owner, verdict
             if follows_by_default and _is_linkable(verdict) and self.aliases.find(key, owner, now) is None:
@@ -71,8 +75,31 @@ class Links:
         verdict = view.verdict(name)
         if verdict.allowed or verdict.by_deny:
             return name
-        owners = self.aliases.owners(view.endpoint.key, (name,), now)
-        return next((owner for owner in owners if view.verdict(owner).allowed), name)
+        return next((owner for owner, theirs in self._owners(view, (name,), now) if theirs.allowed), name)
+
+    def _owners(
+        self, view: View, targets: Sequence[bytes], now: float, *, with_services: bool = False
+    ) -> Iterator[tuple[bytes, Verdict]]:
+        """Yield the names whose links to some targets count under the present rules, with their verdicts."""
+        key = view.endpoint.key
+        owners = self.aliases.owners(key, targets, now)
+        behind_denial: list[bytes] = []
+        if view.denied_names:
+            names = (owner for owner in owners if not owner.startswith(SERVICE))
+            denied = [name for name in names if _is_refused_by_deny(view.verdict(name))]
+            behind_denial = self.aliases.owners(key, denied, now)
+        for owner in owners:
+            name = owner.removeprefix(SERVICE)
+            if owner in behind_denial or (name != owner and not with_services):
+                continue
+            verdict = view.verdict(name)
+            # Only an owner's own links are certain to come from a server that may fill shared sets.
+            if fills_shared_sets(verdict) and not self._has_own_link(key, owner, targets, now):
+                continue
+            yield name, verdict
+
+    def _has_own_link(self, key: str, owner: bytes, targets: Sequence[bytes], now: float) -> bool:
+        return any(now < self.aliases.expiry(key, target, owner) for target in targets)
 
     def learn_chain(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
         """Link the CNAME targets of an answer, and give its addresses to the other owners of its names.
@@ -82,26 +109,44 @@ class Links:
         key, chain = view.endpoint.key, (query.name, *answer.cnames)
         elements: tuple[Element, ...] = ()
         if answer.cnames and (query.verdict.cnames or not query.client.picked_server):
-            expiry = now + max(answer.chain_ttl, self._shortest_life)
-            elements = self._link(view, query.owner, query.verdict, answer.cnames, expiry, now)
-            if query.client.trusted:
-                # The client can come to a later name from any earlier one, also from another first name.
-                for owner, target in pairwise(chain):
-                    if owner != query.owner and not self.aliases.extend(key, target, owner, expiry, now):
-                        self.aliases.add(Alias(key, target, expiry, owner))
+            elements = self._link_chain(view, query, answer, now)
         addresses, ttl = answer.addresses[:SHARED_ADDRESSES], answer.ttl or 0
-        if addresses and query.client.trusted:
-            self.aliases.note_addresses(key, chain[-1], addresses, now + max(ttl, self._shortest_life))
-        candidates = self.aliases.owners(key, chain, now) if self.aliases.has_other_owners(key, chain) else []
+        candidates: list[tuple[bytes, Verdict]] = []
+        if self.aliases.has_other_owners(key, chain):
+            candidates += self._owners(view, chain, now, with_services=True)
         if query.client.trusted:
+            if addresses:
+                self.last_answers.add(key, chain[-1], addresses, now + max(ttl, self._shortest_life))
             # The resolver will answer for the later names from its cache, so we never see their lookups.
-            candidates += answer.cnames if self._plan.force.follow_cnames else answer.cnames[:-1]
-        others = _gaining(view, query, candidates, query.verdict.grants)
+            later_names = answer.cnames if self._plan.force.follow_cnames else answer.cnames[:-1]
+            candidates += [(name, view.verdict(name)) for name in later_names]
+        others = _gaining(query, candidates, query.verdict.grants)
         others.pop(query.owner, None)
         if not others:  # nearly always
             return elements
         query.other_grants = tuple(others.values())
         return elements + self._teach(view, others, addresses, ttl, now)
+
+    def _link_chain(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
+        """Link the CNAME targets of an answer to its owner, and each to the name before it."""
+        key, expiry = view.endpoint.key, now + max(answer.chain_ttl, self._shortest_life)
+        if query.client.trusted:
+            # The client can come to a later name from any earlier one, also from another first name.
+            for name, target in pairwise((query.name, *answer.cnames)):
+                if name != query.owner:
+                    self.aliases.extend(key, target, name, expiry)
+        if query.name != query.owner and not query.verdict.cnames:
+            # Otherwise a former target could remain one for ever, by leading to ever new names.
+            expiry = min(expiry, self.aliases.expiry(key, query.name, query.owner))
+            if expiry <= now:
+                return ()
+        new_targets = []
+        for target in answer.cnames:
+            if target != query.owner:
+                former_expiry = self.aliases.extend(key, target, query.owner, expiry)
+                if former_expiry <= now:
+                    new_targets.append(target)
+        return self._inherit(view, query.owner, query.verdict, new_targets, now) if new_targets else ()
 
     def learn_services(
         self, view: View, query: Query, answer: Answer, additional: dict[bytes, dict[bytes, int]], now: float
@@ -112,37 +157,34 @@ class Links:
         """
         host = _without_service_labels(query.owner)
         verdict = view.verdict(host)
-        if query.client.picked_server or not _is_linkable(verdict):
+        is_right_server = query.server == query.client.server_for(verdict) and not query.client.picked_server
+        if not (is_right_server and _is_linkable(verdict)):
             return ()
         elements: tuple[Element, ...] = ()
         for target, ttl in message.service_targets(answer.wire, query.end).items():
             target_verdict = view.verdict(target)
-            if not target_verdict.allowed:
+            if not target_verdict.allowed or target == host:
                 continue
             expiry = now + max(ttl, answer.chain_ttl, self._shortest_life)
-            elements += self._link(view, host, verdict, (target,), expiry, now)
+            former_expiry = self.aliases.extend(view.endpoint.key, target, SERVICE + host, expiry)
+            if former_expiry <= now:
+                elements += self._inherit(view, host, verdict, (target,), now)
             if ttls := additional.get(target):
-                candidates = self.aliases.owners(view.endpoint.key, (target,), now)
-                owners = _gaining(view, query, candidates, target_verdict.grants)
+                candidates = self._owners(view, (target,), now, with_services=True)
+                owners = _gaining(query, candidates, target_verdict.grants)
                 elements += self._teach(view, owners, tuple(ttls)[:SHARED_ADDRESSES], max(ttls.values()), now)
         return elements
 
-    def _link(
-        self, view: View, owner: bytes, verdict: Verdict, targets: Sequence[bytes], expiry: float, now: float
+    def _inherit(
+        self, view: View, owner: bytes, verdict: Verdict, targets: Sequence[bytes], now: float
     ) -> tuple[Element, ...]:
-        """Link targets to an owner. The client may still have earlier addresses of a new one in its cache."""
-        key = view.endpoint.key
-        new_targets = []
-        for target in targets:
-            if target != owner and not self.aliases.extend(key, target, owner, expiry, now):
-                self.aliases.add(Alias(key, target, expiry, owner))
-                new_targets.append(target)
-        if not (new_targets and verdict.grants.grants and _is_linkable(verdict)):
+        """Give an owner the earlier addresses of its new targets, which the client may have in its cache."""
+        if not (verdict.grants.grants and _is_linkable(verdict)):
             return ()
         # Nobody knows any longer which server gave those addresses, so it has to be one that was named.
         if self._plan.force.dns.any_server or fills_shared_sets(verdict):
             return ()
-        earlier = self._earlier_addresses(key, new_targets, now)
+        earlier = self._earlier_addresses(view.endpoint.key, targets, now)
         missing = tuple(islice(earlier, SHARED_ADDRESSES))
         if missing and not _has_checks(verdict.grants):
             missing = tuple(
@@ -158,7 +200,7 @@ class Links:
         found: list[tuple[float, bytes]] = []
         cache = self._plan.caches.endpoints.get(key)
         for target in targets:
-            found += self.aliases.addresses(key, target)
+            found += self.last_answers.addresses(key, target)
             for record in cache.records_of(target) if cache is not None else ():
                 found += ((record.lookup.expiry, address) for address in record.addresses)
         latest: dict[bytes, float] = {}
@@ -182,11 +224,10 @@ class Links:
         return self._plan.observe_for(view, learners, addresses, ttl, now)
 
 
-def _gaining(view: View, query: Query, names: Sequence[bytes], learned: Grants) -> dict[bytes, Grants]:
+def _gaining(query: Query, names: Iterable[tuple[bytes, Verdict]], learned: Grants) -> dict[bytes, Grants]:
     """Return the names that gain by the addresses of an answer, which one name has `learned` already."""
     found = {}
-    for name in names:
-        verdict = view.verdict(name)
+    for name, verdict in names:
         if not (verdict.grants.grants and _is_linkable(verdict)):
             continue
         # Thousands of names under one wildcard can share a target. They open the same elements, so only a
@@ -201,6 +242,10 @@ def _gaining(view: View, query: Query, names: Sequence[bytes], learned: Grants) 
 def _is_linkable(verdict: Verdict) -> bool:
     """Tell whether a name gets an answer, and its entry does not have `cnames: false`."""
     return (verdict.allowed or verdict.audited) and not verdict.no_cnames
+
+
+def _is_refused_by_deny(verdict: Verdict) -> bool:
+    return verdict.by_deny and not verdict.audited
 
 
 def _has_checks(grants: Grants) -> bool:

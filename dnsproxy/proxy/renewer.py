@@ -170,9 +170,9 @@ class Renewer:
 
 def _is_renewed(verdict: Verdict) -> bool:
     """Tell whether a lookup would open something now, or when an audited policy is enforced."""
-    if verdict.audited:
-        return not verdict.by_deny
-    return verdict.allowed and bool(verdict.grants.grants)
+    if verdict.grants.grants:
+        return verdict.allowed or verdict.audited
+    return verdict.audited and not verdict.by_deny
 
 
 def _read(wire: bytes, view: View, name: bytes) -> tuple[frozenset[bytes], int]:

@@ -2,7 +2,7 @@
 
 import pytest
 from exchange_world import STRICT
-from resolver_world import DOCUMENTS, FIRST, SECOND, THIRD, Resolver
+from resolver_world import AUDITED_DENIAL, DAY, DOCUMENTS, FIRST, HOUR, SECOND, THIRD, WWW, Resolver
 
 from dnsproxy.proxy.links import OWNERS
 from dnsproxy.rules.query_limits import QueryLimits
@@ -67,6 +67,26 @@ def test_a_link_ends_with_its_lease_and_with_the_entry():
     assert resolver.look_up("edge.cdn.test") == ("NXDOMAIN", [])
 
 
+def test_a_later_answer_does_not_shorten_a_link():
+    resolver = chain()
+    resolver.ttls["www.example.com"] = DAY
+    resolver.look_up("www.example.com")
+    resolver.look_up("www.example.com")  # The cache gives all records the shortest TTL.
+    resolver.now += DAY - 1
+    assert resolver.look_up("edge.cdn.test") == ("NOERROR", [FIRST])
+
+
+def test_a_former_target_cannot_prolong_its_link_by_further_aliases():
+    resolver = chain()
+    resolver.look_up("www.example.com")
+    resolver.now += HOUR - 1
+    resolver.zone |= {"node.cdn.test": "CNAME next.cdn.test.", "next.cdn.test": f"A {SECOND}"}
+    resolver.look_up("node.cdn.test")
+    assert resolver.look_up("next.cdn.test") == ("NOERROR", [SECOND])
+    resolver.now += 2
+    assert resolver.look_up("next.cdn.test") == ("NXDOMAIN", [])
+
+
 @pytest.mark.parametrize(
     ("spec", "follow"),
     [
@@ -99,12 +119,31 @@ spec:
     assert resolver.look_up("edge.cdn.test") == ("NXDOMAIN", [])
 
 
-def test_a_deny_entry_wins_over_an_existing_link():
+@pytest.mark.parametrize("denied", ["www.example.com", "edge.cdn.test", "node.cdn.test"])
+def test_a_deny_entry_wins_over_an_existing_link(denied):
     resolver = chain()
     resolver.look_up("www.example.com")
-    resolver.swap(DOCUMENTS + "  allow: [www.example.com:443]\n  deny: [node.cdn.test]")
+    resolver.swap(DOCUMENTS + f"{WWW}\n  deny: [{denied}]")
     for name in ("edge.cdn.test", "node.cdn.test"):
         assert resolver.look_up(name) == ("NXDOMAIN", [])
+
+
+def test_an_allowed_target_does_not_count_for_an_alias_that_leads_there_through_a_denied_name():
+    spec = "  allow: [www.example.com:443, node.cdn.test:22]"
+    resolver = chain(spec)
+    resolver.look_up("www.example.com")
+    resolver.swap(DOCUMENTS + spec + "\n  deny: [edge.cdn.test]")
+    rotate(resolver, "node.cdn.test", SECOND)
+    resolver.look_up("node.cdn.test")
+    assert resolver.ports(SECOND) == {22}
+
+
+def test_a_deny_entry_in_audit_mode_takes_no_link_away():
+    resolver = chain(WWW + AUDITED_DENIAL)
+    resolver.look_up("www.example.com")
+    rotate(resolver, "node.cdn.test", SECOND)
+    assert resolver.look_up("node.cdn.test") == ("NOERROR", [SECOND])
+    assert resolver.ports(SECOND) == {443}
 
 
 @pytest.mark.parametrize("strip", [False, True])
@@ -238,6 +277,41 @@ def test_a_server_that_the_client_chose_creates_no_link():
     assert resolver.look_up("edge.cdn.test") == ("NXDOMAIN", [])
 
 
+TENANTS_SERVER = addresses.from_text("203.0.113.53")
+WITH_SHARED_SET = """  allow:
+  - {name: www.example.com, ports: [443], set: common}
+  - edge.cdn.test:80
+  - _http._tcp.www.example.com:80
+  - tenant.test:80
+  - 203.0.113.53:53
+"""
+
+
+@pytest.mark.parametrize("shared_name_first", [True, False])
+@pytest.mark.parametrize(
+    ("name", "kind", "data"),
+    [
+        ("edge.cdn.test", "CNAME", "tenant.test."),
+        ("_http._tcp.www.example.com", "SRV", "0 0 80 tenant.test."),
+    ],
+)
+def test_a_server_that_only_a_policy_has_named_leads_no_address_into_a_shared_set(
+    name, kind, data, shared_name_first
+):
+    resolver = chain(WITH_SHARED_SET)
+    true_zone = resolver.zone | {"tenant.test": f"A {THIRD}"}
+    lookups = [
+        (true_zone, "www.example.com", "A", b""),
+        ({name: f"{kind} {data}"}, name, kind, TENANTS_SERVER),
+    ]
+    for resolver.zone, asked, qtype, server in lookups if shared_name_first else reversed(lookups):
+        resolver.look_up(asked, qtype, server=server)
+    resolver.zone = true_zone
+    resolver.look_up("tenant.test")
+    (shared,) = [content for spec, content in resolver.wanted().items() if spec.name == "common4"]
+    assert list(map(addresses.to_text, shared)) == [FIRST]
+
+
 SERVICES = [
     ("_http._tcp.deb.example.com", "SRV", "10 1 80 mirror.cdn.test."),
     ("deb.example.com", "HTTPS", "1 mirror.cdn.test."),
@@ -270,6 +344,23 @@ def test_a_service_does_not_allow_its_target():
     resolver = with_service(*SERVICES[0], allowed="other.test", follow=True)
     resolver.look_up(*SERVICES[0][:2])
     assert resolver.look_up("mirror.cdn.test") == ("NXDOMAIN", [])
+
+
+@pytest.mark.parametrize("service", SERVICES)
+def test_the_target_of_a_service_is_denied_as_soon_as_its_entry_is_gone(service):
+    resolver = with_service(*service, follow=True)
+    resolver.look_up(*service[:2])
+    resolver.swap(DOCUMENTS + "  allow: ['**.example.com:80/HTTP']")
+    assert resolver.look_up("mirror.cdn.test") == ("NXDOMAIN", [])
+
+
+def test_the_end_of_a_chain_behind_a_service_counts_for_its_host():
+    resolver = with_service(*SERVICES[0], follow=True)
+    resolver.zone |= {"mirror.cdn.test": "CNAME node.cdn.test.", "node.cdn.test": f"A {FIRST}"}
+    resolver.look_up(*SERVICES[0][:2])
+    resolver.look_up("mirror.cdn.test", "AAAA")
+    resolver.look_up("node.cdn.test")
+    assert resolver.accepts("deb.example.com", FIRST)
 
 
 def test_a_mail_server_does_not_count_for_its_domain():

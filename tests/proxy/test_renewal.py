@@ -6,7 +6,7 @@ import dns.flags
 import dns.message
 import dns.rcode
 import pytest
-from resolver_world import DAY, DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle
+from resolver_world import AUDITED_DENIAL, DAY, DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle
 
 from dnsproxy.cache.renewals import LIFE, PATIENCE
 from dnsproxy.proxy.renewer import PER_ENDPOINT
@@ -139,6 +139,12 @@ def test_an_audited_name_is_renewed_so_that_enforcing_cuts_nothing_off():
     idle = resolved_once("  mode: audit\n  allow: []")
     idle.wait(DAY)
     idle.swap(DOCUMENTS + WWW)
+    assert idle.ports(FIRST) == {443}
+
+
+def test_a_deny_entry_in_audit_mode_ends_no_renewal():
+    idle = resolved_once(WWW + AUDITED_DENIAL)
+    idle.wait(DAY)
     assert idle.ports(FIRST) == {443}
 
 
