@@ -16,8 +16,7 @@ passes is at least ten times as long as the last pass. So a huge table costs at 
 pass asks for the notes of the zombies that have no connection now, and their grace runs from the last use.
 
 *Lasting zombies.* With a long grace or with renewal, idle zombies are the normal state, and their share says
-nothing. The interval is then a tenth of the grace, within the same bounds. It is the longest one while all
-zombies are *settled*: proven idle and past their grace, so that something else keeps them.
+nothing. The interval is then a tenth of the grace, within the same bounds.
 
 *Early passes.* If a limit is about to evict addresses that no pass has looked for, the next pass comes after
 this rest, however long the interval is.
@@ -107,13 +106,11 @@ class Tracker:
         self._interval = shortest
         self._rested_at = -inf  # no pass before it
         self._one_at_a_time = asyncio.Lock()
-        self._grace = grace
         self._last_uses = last_uses
         self._passes.reads_notes = last_uses is not None
-        self._settled_turns: int | None = None  # `_turns` at the last pass, if all zombies were settled then
         if grace is not None:
             self._interval = min(max(shortest, grace / PASSES_IN_GRACE), longest)
-            self._bounds = (self._interval, longest)
+            self._bounds = (self._interval, self._interval)
 
     async def run(self) -> None:
         """Make passes. The first one is at once, so that missing rights are logged at the start."""
@@ -142,8 +139,6 @@ class Tracker:
                 self.seconds += self._clock() - notes_began  # so that the rest is longer, too
             if problem := _problem(reading, octets):
                 return self._failed(problem)
-            turns = self._turns()
-            self._settled_turns = turns if await self._are_settled(serial, started) else None
             for key in _with_new_addresses(table, self._endpoints()) & self._caches.zombies.keys():
                 self._caches.zombies[key].disregard(serial)
             return self._completed(serial, started, (zombies - seen) / zombies if zombies else 0.0)
@@ -155,10 +150,6 @@ class Tracker:
             return POLL
         if self._passes.next_at is None:
             return 0.0
-        # A new zombie does not wait for the long interval.
-        if self._settled_turns not in (None, self._turns()):
-            self._settled_turns, self._interval = None, self._bounds[0]
-            self._passes.next_at = max(self._passes.started_at + self._interval, self._rested_at)
         early = self._passes.wanted > self._passes.begun
         return min(POLL, (self._rested_at if early else self._passes.next_at) - self._clock())
 
@@ -190,29 +181,9 @@ class Tracker:
                 for address, age in ages.items():
                     zombies.note_use(address, now - age)
 
-    async def _are_settled(self, serial: int, started: float) -> bool:
-        """Tell whether the zombies are lasting ones, and none waits for a pass after the running one."""
-        if self._grace is None:
-            return False
-        for zombies in list(self._caches.zombies.values()):
-            for zombie in zombies:
-                is_proven = self._passes.completed > zombie.since and zombie.marked < serial
-                if not is_proven or started - max(zombie.alive_at, zombie.pending_at) < self._grace:
-                    return False
-            await asyncio.sleep(0)
-        return True
-
-    def _turns(self) -> int:
-        """Return a number that changes whenever a zombie is put up."""
-        return sum(zombies.turns for zombies in self._caches.zombies.values())
-
     def _completed(self, serial: int, started: float, idle: float) -> bool:
         self.idle = idle
-        shortest, longest = self._bounds
-        if self._grace is None:
-            self._interval = adapted(self._interval, idle, shortest, longest)
-        else:
-            self._interval = shortest if self._settled_turns is None else longest
+        self._interval = adapted(self._interval, idle, *self._bounds)
         self._passes.complete(serial, started, self._next_at())
         self._passes.observing = True
         if self.problem is not None:

@@ -441,22 +441,12 @@ async def test_a_pass_that_cannot_read_the_notes_proves_nothing():
     assert remaining(world) == {ONE}
 
 
-@pytest.mark.parametrize("grace", [0, 7200])
-async def test_zombies_that_last_need_a_pass_only_every_five_minutes(grace):
+@pytest.mark.parametrize(("grace", "interval"), [(0, 30), (1000, 100), (7200, 300)])
+async def test_zombies_that_last_get_a_pass_in_each_tenth_of_their_grace(grace, interval):
     world = World(grace=grace)
     world.put_up(ONE, TWO)
     async with world.running():
-        await asyncio.sleep(100)
+        await asyncio.sleep(10)
         start = world.clock()
         await asyncio.sleep(3 * 3600)
-    assert len(world.since(start)) == 36
-
-
-async def test_a_new_zombie_with_a_short_grace_does_not_wait_for_the_long_interval():
-    world = World(grace=5, last_uses=Notes())
-    world.put_up(ONE)
-    async with world.running():
-        await asyncio.sleep(400)
-        world.put_up(TWO)
-        await asyncio.sleep(62)
-        assert TWO not in remaining(world)
+    assert len(world.since(start)) == 3 * 3600 / interval
