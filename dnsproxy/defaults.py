@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from pydantic import BaseModel
+
 from dnsproxy import __version__
 
 if TYPE_CHECKING:
@@ -86,7 +88,10 @@ def filled_in(settings: dict[str, object]) -> dict[str, object]:
     filled = dict(settings)
     for section, values in recommended.items():
         written = settings.get(section, {})
-        if isinstance(written, dict):
+        if isinstance(written, BaseModel):  # A program has passed the section as an object.
+            unset = {key: value for key, value in values.items() if key not in written.model_fields_set}
+            filled[section] = written.model_copy(update=unset)
+        elif isinstance(written, dict):
             filled[section] = values | written
     return filled
 

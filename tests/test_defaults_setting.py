@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from dnsproxy.config import read
+from dnsproxy.config import CacheSection, Config, ZombiesSection, read
 from dnsproxy.defaults import BY_VERSION, LATEST
 from dnsproxy.errors import DocumentError
 
@@ -117,3 +117,8 @@ def test_other_defaults_for_the_same_file_keep_its_settings_and_paths():
     text = "policy: {directory: rules, follow_cnames: true}\ncache: {answers: 5}"
     older = read(f'defaults: "0.4.0"\n{text}', FILE).with_defaults(None)
     assert older.model_dump() == read(text, FILE).model_dump()
+
+
+def test_a_section_that_a_program_passes_as_an_object_gets_the_defaults():
+    settings = Config(defaults="0.4.0", cache=CacheSection(answers=5), zombies=ZombiesSection(grace=0))
+    assert (settings.cache.answers, settings.cache.renew, settings.zombies.grace) == (5, True, 0)

@@ -135,7 +135,7 @@ class Caches:
         for key, cache in self.endpoints.items():
             for name, address in cache.departures:
                 if not cache.holds(name, address):
-                    self.zombies[key].add(name, address, now)
+                    self.zombies[key].add(name, address, now, forced=(name, address) in cache.forced)
 
     def evicted(self) -> tuple[int, int]:
         """Return how many zombies were evicted by limits: those without a connection, those with one."""

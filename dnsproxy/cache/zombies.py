@@ -48,6 +48,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from dnsproxy.cache.lookups import Journaled, Reverse
+from dnsproxy.cache.renewals import LIFE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Container, Generator, Iterable, Iterator
@@ -278,6 +279,17 @@ class Zombies(Journaled):
         zombie = self._zombies.get(address)
         return zombie is not None and name in zombie.names
 
+    def record(self, zombie: Zombie) -> ZombieRecord:
+        """Return a zombie as it is stored. What was forced out must not be renewed after a restart."""
+        ended = () if self.renewals is None else self.renewals.ended(zombie.address)
+        names = tuple(zombie.names)
+        if len(ended) == len(names):
+            # It looks too old for grace and renewal, but a connection still keeps it.
+            return ZombieRecord(zombie.address, names, zombie.alive_at - LIFE, zombie.pending_at - LIFE)
+        if ended and self.passes.seen(zombie) != "live":
+            names = tuple(name for name in names if name not in ended)
+        return ZombieRecord(zombie.address, names, zombie.alive_at, zombie.pending_at)
+
     def until(self, zombie: Zombie) -> float | None:
         """Return when the next pass decides about a zombie, or without observation when it ends."""
         return self.passes.next_at if self.passes.observing else _last_sign(zombie) + self._unobserved
@@ -318,6 +330,7 @@ class Zombies(Journaled):
         """Let a pair go as soon as no connection uses it, without grace."""
         if self.renewals is not None and self.holds(name, address):
             self.renewals.end(name, address)
+            self._note(address)
 
     # A round
 
@@ -405,6 +418,8 @@ class Zombies(Journaled):
         """Give up the names that were forced out, unless a connection may use their address."""
         for piece in _cut(renewals.ended(zombie.address), self._chunk):
             if self._verdict(zombie, now, with_grace=False) is None:
+                if self.passes.seen(zombie) != "live":  # With a long grace, passes are minutes apart.
+                    self.passes.ask()
                 return
             yield self._give_names_up(zombie, piece, now, "forced"), len(piece)
 

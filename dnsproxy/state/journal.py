@@ -252,8 +252,8 @@ def _zombie_rows(offset: float, key: str, zombies: Zombies, address: bytes) -> l
     zombie = zombies.of(address)
     if zombie is None:
         return []
-    times = (zombie.alive_at + offset, zombie.pending_at + offset)
-    return [(key, address, *times, tuple(zombie.names))]
+    _, names, alive_at, pending_at = zombies.record(zombie)
+    return [(key, address, alive_at + offset, pending_at + offset, names)]
 
 
 def _alias_row(offset: float, alias: Alias) -> Row:

@@ -232,6 +232,18 @@ def test_a_restart_neither_ends_nor_prolongs_the_week(age):
     assert idle.ports(FIRST) == set()
 
 
+@pytest.mark.parametrize("age", [0, HOUR + 600])
+def test_a_restart_does_not_undo_cache_clean(age):
+    before = resolved_once()
+    before.wait(age)
+    before.clean("www.example.com")
+    before.collect()
+    idle = restarted(before)
+    assert idle.ports(FIRST) == {443}
+    idle.wait(180, step=60)
+    assert idle.ports(FIRST) == set()
+
+
 def test_a_name_is_renewed_at_the_server_that_the_client_uses_also_after_a_restart():
     settings = DnsSettings(servers=frozenset({OFFICE}))
     before = Idle(dns=settings)
