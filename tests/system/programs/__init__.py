@@ -1,0 +1,1 @@
+"""Real programs give the same results with and without dnsproxy, however and whenever they resolved."""
