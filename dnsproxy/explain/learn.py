@@ -18,6 +18,7 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -28,6 +29,7 @@ from dnsproxy.explain.proposal import Blocked, NoProposal, Proposal, is_only_loo
 from dnsproxy.rules.checks import admits
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.fields import PROTOCOLS, Check
+from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text, inside, is_public
 
@@ -47,6 +49,7 @@ RENTED: Final = (  # storage where anybody can have a name, and which the public
     "storage.googleapis.com", "*.r2.cloudflarestorage.com", "azurecr.io",
     "table.core.windows.net", "queue.core.windows.net", "dfs.core.windows.net",
 )  # fmt: skip
+SITE_PREFIXES: Final = {4: 16, 6: 48}  # by IP version: the usual size of a private network in a cloud
 PORTLESS: Final = "a protocol without ports: allow the address without ports"
 NO_SERVICE: Final = "a pod, and no Service leads to that port: add one, or select the pod with toEndpoints"
 _POD_NAME: Final = re.compile(r"(\d+(-\d+){3}|[0-9a-f]*(-[0-9a-f]*){2,7})\.([^.]+\.)?pod\.").match
@@ -287,16 +290,30 @@ def _gathered(lines: Lines, pattern_of: Callable[[str], str | None]) -> Lines:
 # -- from lines to proposals ------------------------------------------------------------------------------
 
 
-def entries(lines: Lines) -> list[tuple[Proposal, str]]:
-    """Return the proposal of each line with its reason, sorted by domain."""
+def entries(lines: Lines, *, site_networks: bool = False) -> list[tuple[Proposal, str]]:
+    """Return the proposal of each line with its reason, sorted by domain.
+
+    With `site_networks`, a name with private addresses may move within their networks, as a database does
+    when it fails over.
+    """
     found = []
     for (subject, ports), behind in sorted(lines.items(), key=_by_domain):
         private = tuple(sorted({address for need in behind for address in need.private}))
+        if site_networks and ports and "*" not in subject:  # A pattern, or every port, would open too much.
+            private = tuple(dict.fromkeys(map(_site_network, private)))
         proposal = _propose(behind[0]._replace(ports=ports, private=private))
         if isinstance(proposal, NoProposal):
             raise DnsproxyError(f"cannot write a rule for {subject}: {proposal.reason}")
         found.append((replace(proposal, subject=_written(subject)), _reason(subject, behind)))
     return found
+
+
+def _site_network(text: str) -> str:
+    """Return the network of the site that has a private address. Link-local and other ones stay single."""
+    address = ip_address(text)
+    if not any(address in network for network in PRIVATE):
+        return text
+    return str(ip_network((address, SITE_PREFIXES[address.version]), strict=False))
 
 
 def document(endpoint: Endpoint, lines: Lines, path: Path, *, audit: bool = False, head: str = "") -> str:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy import defaults
 from dnsproxy.explain import homes, learn
 from dnsproxy.explain.homes import Home
 from dnsproxy.proxy.seen import ENTRIES
@@ -81,7 +82,7 @@ def learn_rules(
                 lines[need.subject, need.ports] = [need]
     document = label = ""
     if lines:
-        entries = learn.entries(lines)
+        entries = learn.entries(lines, site_networks=defaults.includes(settings.defaults, "0.4.0"))
         document = texts[str(path)] = homes.as_learned_policy(endpoint, entries, path)
         label = homes.as_label(endpoint, dict(entries)) if home is Home.LABEL else ""
         _, policy = inputs.load(list(texts.items()), settings, lenient=True)
