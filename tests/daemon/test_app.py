@@ -302,7 +302,14 @@ def test_a_reload_names_the_settings_that_need_a_restart(daemon):
 def test_other_defaults_wait_for_a_restart_with_all_their_values(daemon):
     daemon.write(defaults="0.4.0")
     _, answer = ask_admin(daemon.folder / "admin.sock", "POST", "/v1/reload")
-    waiting = ["defaults", "policy.server_names", "policy.follow_cnames", "cache.renew", "zombies.grace"]
+    waiting = [
+        "defaults",
+        "policy.server_names",
+        "policy.follow_cnames",
+        "cache.renew",
+        "zombies.grace",
+        "firewall.hold_dns_at_boot",
+    ]
     assert (answer["reloaded"], answer["needs-restart"]) == (True, waiting)
 
 
