@@ -43,6 +43,7 @@ from dnsproxy.explain.refusals import (
 from dnsproxy.explain.variants import variant_lines, wanted_refusals
 from dnsproxy.firewall.elements import VERSIONS, Element, key_text, name_in
 from dnsproxy.observe.checks import CHECKS
+from dnsproxy.proxy.renewer import is_renewed
 from dnsproxy.proxy.seen import SeenConnection
 from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.checks import admits
@@ -64,7 +65,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.compiled import Port
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Connections
-    from dnsproxy.rules.policy import Grant, Verdict
+    from dnsproxy.rules.policy import Grant, Verdict, View
 
 JUST: Final = 120.0  # seconds in which the refusal of something else may be the cause
 DNS_PORTS: Final[dict[object, str]] = {(6, 53): "TCP", (17, 53): "UDP"}
@@ -94,15 +95,17 @@ def caveat_of(state: Daemon, endpoint: Endpoint) -> Finding | None:
     return Finding(f"{endpoint.key} {caveat.problem}", f"# {caveat.fix}")
 
 
-def _why_kept(zombies: Zombies, zombie: Zombie) -> str:
+def _why_kept(view: View, zombies: Zombies, zombie: Zombie) -> str:
     """Return why an address stays open after its lease."""
     passes, renewals = zombies.passes, zombies.renewals
     seen = passes.seen(zombie) if passes.observing else "unobserved"
     if seen == "live":
         return KEPT[seen]
-    if renewals is not None and any(name not in renewals.ended(zombie.address) for name in zombie.names):
+    ended = () if renewals is None else renewals.ended(zombie.address)
+    names = [name for name in zombie.names if name not in ended]
+    if renewals is not None and any(is_renewed(view.verdict(name)) for name in names[:NAMES]):
         return "it stays while it is used, and for a week after that if its name still has it"
-    if renewals is None and zombies.grace and seen != "unobserved":
+    if names and zombies.grace and seen != "unobserved":
         return f"it stays for {zombies.grace:g} s after its last connection"
     return KEPT[seen]
 
@@ -528,9 +531,16 @@ class Case:
             return
         state = self._state
         wanted = state.exchange.links.wanted_name(self._view, self._name, state.clock())
+        followed = state.exchange.links.may_follow(self._view.verdict(wanted))
+        if followed:
+            remark = "so it resolves for now, but its addresses count only for that name"
+        elif self._view.verdict(wanted).no_cnames:
+            remark = "whose entry has `cnames: false`"
+        else:
+            remark = "which the app probably wants"
         if wanted != self._name:
-            yield f"alias    it is the CNAME target of {plain(wanted)}, which the app probably wants"
-        is_denied = wanted != self._name or self._denied_alias()
+            yield f"alias    it is the CNAME target of {plain(wanted)}, {remark}"
+        is_denied = (wanted != self._name and not followed) or self._denied_alias()
         if is_denied and not (state.plan.force.follow_cnames or self._view.verdict(wanted).no_cnames):
             yield f"setting  {newer_defaults.advice(state.settings, 'policy.follow_cnames')}"
 
@@ -568,7 +578,7 @@ class Case:
                 passed = state.clock() - lookup.expiry
                 yield f"lease    {_listed(found)}, {'ended' if passed > 0 else 'ends'} {relative(passed)}"
         if (zombie := place.zombies.of(self._address)) is not None:
-            used = _why_kept(place.zombies, zombie)
+            used = _why_kept(self._view, place.zombies, zombie)
             ended = relative(state.clock() - zombie.pending_at)
             yield f"kept     {addresses.to_text(self._address)}, its lease ended {ended}: {used}"
         # A denied name has no address, and the elements of other names say nothing about it.

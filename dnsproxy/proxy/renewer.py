@@ -87,7 +87,7 @@ class Renewer:
             return
         destinations: deque[Destination] = deque()
         for destination in self._exchange.clients.used_destinations(place.view.endpoint):
-            if _is_renewed(destination.view.verdict(question.name)):
+            if is_renewed(destination.view.verdict(question.name)):
                 destinations.append(destination)
         attempt = _Attempt(key, question, destinations)
         if destinations:
@@ -168,7 +168,7 @@ class Renewer:
         return {address for address in addresses if len(address) == question.size}
 
 
-def _is_renewed(verdict: Verdict) -> bool:
+def is_renewed(verdict: Verdict) -> bool:
     """Tell whether a lookup would open something now, or when an audited policy is enforced."""
     if verdict.grants.grants:
         return verdict.allowed or verdict.audited

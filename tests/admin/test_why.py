@@ -14,6 +14,7 @@ from dnsproxy import DnsproxyError
 from dnsproxy.admin import grants
 from dnsproxy.admin.why import Case, why
 from dnsproxy.cache import zombies
+from dnsproxy.cache.renewals import Renewals
 from dnsproxy.explain import probe
 from dnsproxy.explain.causes import Target
 from dnsproxy.namemanager.plan import UNLEARNED
@@ -97,6 +98,20 @@ async def test_a_kept_address_says_whether_a_connection_uses_it(world):
     world.collect()
     (line,) = of((await why(world.state, ADDRESS)).evidence, "kept")
     assert line == f"{ADDRESS}, its lease ended 0 s ago: it closes if two scans find no connection"
+
+
+@pytest.mark.parametrize(
+    ("client", "name", "is_renewed"),
+    [(CI, WWW, True), (CI, "removed.example.org", False), (CI, "a.corp.example", False), (HOST, WWW, False)],
+)
+async def test_a_week_is_promised_only_for_an_address_that_is_renewed(world, client, name, is_renewed):
+    world.caches.zombies[client].renewals = Renewals()
+    world.learn(client, name, ADDRESS, ttl=60)
+    await world.manager.resync()
+    world.now += 100
+    world.collect()
+    (line,) = of((await why(world.state, ADDRESS, client)).evidence, "kept")
+    assert ("for a week" in line) == is_renewed
 
 
 @pytest.mark.parametrize("cause", zombies.Reason.__args__)
@@ -340,6 +355,24 @@ async def test_the_last_refusal_names_the_allowed_name_and_not_its_cname_target(
     assert of(about_target.evidence, "alias") == [
         f"it is the CNAME target of {WWW}, which the app probably wants"
     ]
+
+
+@pytest.mark.parametrize(
+    ("cnames", "remark"),
+    [
+        ("true", "so it resolves for now, but its addresses count only for that name"),
+        ("false", "whose entry has `cnames: false`"),
+    ],
+)
+async def test_a_cname_target_says_whether_the_client_may_follow_it(cnames, remark):
+    documents = POLICY.replace('"*.example.com:443"', f"{{name: {WWW}, ports: [443], cnames: {cnames}}}")
+    world = World(documents)
+    async with world.writing():
+        Upstream(world, www_example_com=[(WWW, "CNAME", "cdn.test."), ("cdn.test", "A", ADDRESS)])
+        await client_asks(world, WWW)
+        found = await why(world.state, "cdn.test", CI)
+    assert of(found.evidence, "alias") == [f"it is the CNAME target of {WWW}, {remark}"]
+    assert of(found.evidence, "setting") == []
 
 
 async def test_a_set_that_takes_no_address_is_the_cause(world):
