@@ -1,11 +1,13 @@
 """Small servers and clients for the tests of `dnsproxy exec`.
 
 python exec_peers.py serve                      in the directory with the certificate
+python exec_peers.py proxy PORT                 stands in for a company's proxy
 python exec_peers.py 'tcp www.example.test 7000' ...   prints one result for each probe
 """
 
 import hashlib
 import random
+import select
 import socket
 import ssl
 import struct
@@ -80,6 +82,27 @@ def serve():
             background(echo_udp, sock)
     print("ready", flush=True)
     threading.Event().wait()
+
+
+def proxy(peer):
+    """Print a request. A tunnel leads to the server for all names, or to the loopback."""
+    head = b""
+    while not head.endswith(b"\r\n\r\n") and (octet := peer.recv(1)):
+        head += octet
+    method, target = head.decode().split()[:2]
+    print(method, target, flush=True)
+    if method != "CONNECT":
+        peer.sendall(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+        return
+    host, port = target.rsplit(":", 1)
+    with socket.create_connection((host if host in ("localhost", "127.0.0.1") else WWW, port)) as server:
+        peer.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+        other = {peer: server, server: peer}
+        while True:
+            source = select.select(list(other), [], [])[0][0]
+            if not (data := source.recv(65536)):
+                return
+            other[source].sendall(data)
 
 
 class Probes:
@@ -170,5 +193,9 @@ def probe(kind, *arguments):
 if __name__ == "__main__":
     if sys.argv[1] == "serve":
         serve()
+    if sys.argv[1] == "proxy":
+        serve_tcp(int(sys.argv[2]), proxy)
+        print("ready", flush=True)
+        threading.Event().wait()
     for line in sys.argv[1:]:
         print(probe(*line.split()), flush=True)

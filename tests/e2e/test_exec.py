@@ -1,4 +1,4 @@
-"""`dnsproxy exec` as root. tests/system/sandbox has the ordinary user and real clients."""
+"""`dnsproxy exec` as root. The files beside it have the ordinary user, and tests/system real clients."""
 
 import json
 import os

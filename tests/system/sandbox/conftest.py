@@ -2,22 +2,16 @@ import sys
 from pathlib import Path
 
 import pytest
-from exec_host import USER, Host
+from exec_host import Host
 from system.box import require, run
 
 from dnsproxy.demo.lab import Lab
 
 ROOT = Path(__file__).parents[3]
-ACCOUNT = """
-    echo "user:*:4321:4321::$0:/bin/sh" >>/etc/passwd; echo user:x:4321: >>/etc/group
-    chown -R 4321:4321 "$0"
-    mkdir /run/sshd; echo 'Compression no' >/etc/ssh/ssh_config.d/of-root.conf; rm -f /etc/gitconfig
-"""
-CONTENT = """
-    mkdir .ssh; for key in host .ssh/id_ed25519; do ssh-keygen -qt ed25519 -N '' -f $key; done
+SSH_SERVER = "mkdir /run/sshd; echo 'Compression no' >/etc/ssh/ssh_config.d/of-root.conf"
+SSH_KEYS = """
+    for key in host .ssh/id_ed25519; do ssh-keygen -qt ed25519 -N '' -f $key; done
     cp .ssh/id_ed25519.pub .ssh/authorized_keys; echo "* $(cat host.pub)" >.ssh/known_hosts
-    git init -q repo; cd repo; echo hello >hello; git add .
-    git -c user.name=test -c user.email=test@example.test commit -qm hello
 """
 
 
@@ -29,11 +23,11 @@ def host():
         run(sys.executable, "-m", "venv", python.parents[1])
         run(python, "-m", "pip", "wheel", "--no-deps", "-w", wheels, ROOT, timeout=600)
         run(python, "-m", "pip", "install", *wheels.iterdir(), "uv", timeout=600)
-        host = Host(lab, python, USER)
+        host = Host.with_account(lab, python)
         wheels.rename(host.home / "wheels")
         for namespace in host.near, host.far:
-            namespace.run("sh", "-ec", ACCOUNT, str(host.home))
-        run(*host.enter("sh", "-ec", CONTENT))
+            namespace.run("sh", "-ec", SSH_SERVER)
+        host.must("sh", "-ec", SSH_KEYS)
         host.serve(host.far, "listening", "/usr/sbin/sshd", "-Def/dev/null", f"-h{host.home}/host")
         host.serve(host.far, "Ready", "redis-server", "--protected-mode", "no", "--save", "")
         yield host

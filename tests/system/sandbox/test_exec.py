@@ -1,4 +1,4 @@
-"""The network, the guards and the process of a sandbox."""
+"""The network and the process of a sandbox."""
 
 import hashlib
 import json
@@ -9,13 +9,12 @@ import shlex
 import signal
 import struct
 import subprocess
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from exec_host import DEAD, USER
+from exec_host import DEAD
 from exec_peers import OTHER, SIX, WWW, payload
-from system.box import run, wait_for
+from system.box import wait_for
 
 from dnsproxy.sandbox.addresses import GATEWAY, UPLINK
 
@@ -117,59 +116,6 @@ def test_stuck_connections_neither_block_nor_spoil_others(host):
 def test_a_sandbox_inside_a_sandbox_has_what_both_allow(host):
     probes = {"tcp www.example.test 7000": "hello", "tcp six.example.test 7000": "gaierror"}
     host.probe(ALL, probes, before=host.dnsproxy("--allow=www.example.test"))
-
-
-# --- Guards
-
-
-def test_one_port_of_the_host_can_be_shared(host):
-    probes = dict.fromkeys(("tcp 127.0.0.1 7000", "tcp ::1 7000", "udp 127.0.0.1 7000"), "hello")
-    host.probe("--host-port 7000", probes | {"connect 127.0.0.1 7003": REFUSED})
-
-
-def test_the_sockets_of_the_host_are_closed_until_they_are_shared(host):
-    closed = {"/run/mock.sock": "FileNotFoundError", f"{host.home}/agent": REFUSED, "@mock": REFUSED}
-    probes = {f"unix {path}": result for path, result in closed.items()}
-    with ExitStack() as stack:
-        for path in closed:
-            stack.enter_context(host.listen(path))
-        assert host.run(host.python, "exec_peers.py", *probes).stdout == "connected\n" * 3
-        host.probe("", probes)
-        for path in list(closed)[:2]:
-            host.probe(f"--socket {path}", probes | {f"unix {path}": "connected"})
-        assert "mock.sock" not in host.run("env", "-C", "/run/resolve", *host.dnsproxy("ls", "..")).stdout
-
-
-def test_a_socket_that_only_a_relative_path_reaches_is_closed(host):
-    """As after `sudo -u` in a folder below /root."""
-    closed = host.home / "closed"
-    closed.mkdir(0o700)
-    (closed / "project").mkdir()
-    start = host.near.enter("env", "-i", "-C", str(closed / "project"), "PATH=/usr/bin:/bin", *USER)
-    probe = host.python, host.home / "exec_peers.py", "unix agent"
-    with host.listen(f"{closed}/project/agent"):
-        assert run(*start, *probe).stdout == "connected\n"
-        assert run(*start, *host.dnsproxy(*probe)).stdout == f"{REFUSED}\n"
-
-
-def test_strict_sockets_closes_later_ones_too(host):
-    if tuple(map(int, os.uname().release.split(".")[:2])) < (7, 1):
-        assert "needs Landlock" in host.exec("--strict-sockets", "true").stderr
-        return
-    script = f"echo; read; {host.python} exec_peers.py 'unix shared' 'unix later'"
-    with (
-        host.listen(f"{host.home}/shared"),
-        host.started(script, "--strict-sockets", "--socket=shared") as process,
-        host.listen(f"{host.home}/later"),
-    ):
-        assert process.communicate("\n", 60)[0] == "connected\nPermissionError\n"
-
-
-def test_the_command_cannot_change_the_sandbox(host):
-    changes = ("nft add table t", "ip link del eth0", "unshare -Urm umount -l /run", "cat /proc/1/environ")
-    script = "".join(f"{change} >&2 && echo {change}\n" for change in changes) + "echo $$; echo /proc/[0-9]*"
-    own, listed = host.exec("sh", "-c", script).stdout.splitlines()
-    assert set(listed.split()) == {"/proc/1", f"/proc/{own}"}
 
 
 def test_a_file_sandbox_works_inside(host):

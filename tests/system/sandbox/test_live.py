@@ -7,31 +7,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from exec_host import USER
+from exec_host import ask, outside, probe, shell
 from exec_peers import OTHER
 from system.box import require, run, wait_for
 
 REFUSED, RESET = "ConnectionRefusedError", "ConnectionResetError"
-STRANGER = ("setpriv", "--reuid=4322", "--regid=4322", "--clear-groups")
-
-
-def shell(host, *options):
-    """Start a sandbox that runs each line that it gets."""
-    return host.started('echo; while read -r line; do echo $(eval "$line" 2>&1); done', *options)
-
-
-def ask(process, line):
-    process.stdin.write(f"{line}\n")
-    process.stdin.flush()
-    return process.stdout.readline().strip()
-
-
-def probe(host, process, text):
-    return ask(process, f"{host.python} -S exec_peers.py '{text}'")
-
-
-def outside(host, *arguments):
-    return host.run(host.python, "-m", "dnsproxy", *arguments)
 
 
 def test_the_log_has_each_refusal_at_once_and_its_entry_works_from_outside(host):
@@ -53,16 +33,6 @@ def test_the_log_has_each_refusal_at_once_and_its_entry_works_from_outside(host)
         invalid = outside(host, "allow", "a b", "--exec", "agent")
         assert (invalid.returncode, "'a b'" in invalid.stderr) == (2, True)
         assert probe(host, process, "tcp other.test 7000") == "hello"
-
-
-def test_no_entry_from_outside_lifts_a_denial(host):
-    with shell(host, "--deny=**.example.test", f"--deny={OTHER}:7000", "--name=denying") as process:
-        for entry in "www.example.test:7000", "*.example.test", f"{OTHER}:7000/tcp":
-            done = outside(host, "allow", entry, "--exec", "denying")
-            assert (done.returncode, "it is denied by --deny" in done.stderr) == (2, True), done.stderr
-        assert outside(host, "allow", "**.test", "--exec", "denying").returncode == 0
-        assert probe(host, process, "tcp www.example.test 7000") == "gaierror"
-        assert probe(host, process, "udp other.test 67") == "hello"
 
 
 def test_an_entry_ends_after_its_time_and_no_list_is_read_again(host):
@@ -97,22 +67,6 @@ def test_monitor_shows_refusals_of_the_proxy_and_of_the_relay(host):
     assert " denied  default/command other.test " in output.read_text()
 
 
-def test_neither_the_command_nor_another_user_can_allow_anything(host):
-    request = "POST /v1/exec/allow?entry=other.test HTTP/1.0"
-    client = (
-        "import socket; s = socket.socket(socket.AF_UNIX); s.connect('\\0dnsproxy-exec/4321/guarded'); "
-        f"s.send(b'{request}\\r\\n\\r\\n'); print(s.recv(100).split()[1].decode())"
-    )
-    with shell(host, "--name=guarded") as process:
-        inside = ask(process, f"{host.python} -m dnsproxy allow other.test --exec guarded")
-        assert "has no sandbox named guarded here" in inside
-        assert run(*host.near.enter(*STRANGER, host.python, "-c", client)).stdout == "403\n"
-        assert probe(host, process, "tcp other.test 7000") == "gaierror"
-        second = host.exec("--name=guarded", "echo", "ran")
-        assert (second.returncode, second.stdout, "already running" in second.stderr) == (125, "", True)
-        assert run(*host.near.enter(*USER, host.python, "-c", client)).stdout == "200\n"
-
-
 def fetch(host, address, port):
     return host.run("curl", "-sm", "20", f"http://{address}:{port}/repo/hello").stdout
 
@@ -128,25 +82,6 @@ def test_a_published_server_is_reached_on_the_hosts_loopback_alone(host, option,
         if option == "auto":
             wait_for(lambda: f":{port} " not in host.run("ss", "-tln").stdout, "the port to close", 60)
         assert process.communicate("", 60) == ("", "")
-
-
-@pytest.mark.parametrize(
-    ("options", "message"),
-    [
-        ("--publish 7000", "cannot publish port 7000: Address already in use"),
-        ("--publish 8000 --host-port 8000", "both --publish and --host-port"),
-        ("--publish 99999", "invalid port '99999'"),
-        ("--name a/b", "invalid name 'a/b'"),
-        ("--write none", "does not exist"),
-        ("--hide /etc", "the sandbox needs it"),
-        ("--write . --report planted", "is a link in a directory that the command can change"),
-    ],
-)
-def test_bad_options_run_nothing(host, options, message):
-    run(*host.enter("ln", "-sf", "ca.pem", "planted"))
-    done = host.exec(*options.split(), "echo", "ran")
-    assert (done.returncode, done.stdout) == (125, "")
-    assert message in done.stderr
 
 
 @pytest.mark.parametrize(

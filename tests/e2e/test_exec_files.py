@@ -1,0 +1,161 @@
+"""`--write` and `--hide`, as an ordinary user."""
+
+import json
+import os
+
+import pytest
+from exec_host import COMMIT, Host, Project
+
+from dnsproxy.demo.lab import Lab, wait_for
+
+pytestmark = pytest.mark.kernel
+
+
+@pytest.fixture(scope="module")
+def host():
+    with Lab() as lab:
+        yield Host.with_account(lab)
+
+
+@pytest.fixture
+def project(host, request):
+    return Project(host, request.node.name)
+
+
+def test_the_policy_and_what_git_would_run_cannot_be_changed(project):
+    project.outside("""
+        ln -s ci/allow link; mkdir -p .husky/_; git config core.hooksPath .husky/_; git init -q sub/repo
+    """)
+    attempts = [
+        "echo other.test >>ci/allow", "rm ci/allow", "mv ci moved", "rm link", "ln ci/allow hard",
+        "echo id >.git/hooks/pre-push", "touch .git/hooks/pre-commit", "mv .git moved",
+        "touch .husky/pre-push",
+        "git config core.fsmonitor id", "touch sub/repo/.git/hooks/pre-commit", "mv sub moved",
+        "unshare -Urm mount -o remount,bind,rw .git/hooks", "unshare -Urm umount -l .git/hooks",
+        "touch ci/new",
+    ]  # fmt: skip
+    assert project.succeeded("--write . --allow-file link", attempts) == ["touch ci/new"]
+    done = project.inside("--write .", "echo ../evil >.git/commondir")
+    assert "removed" in done.stderr
+    assert not (project.path / ".git/commondir").exists()
+
+
+def test_hooks_are_protected_wherever_git_would_find_them(project):
+    project.outside("""
+        touch ci/hook ci/settings; ln -s ../../ci/hook .git/hooks/pre-commit
+        git config include.path ../ci/settings; git config -f ci/settings core.hooksPath web/hooks
+        for name in bare headless closed; do git init -q $name; done
+        rm bare/.git/config headless/.git/HEAD; chmod 0 closed
+    """)
+    attempts = [
+        "echo id >ci/hook", "echo >>ci/settings", "mkdir -p web/hooks && touch web/hooks/pre-push",
+        "echo >bare/.git/config", "touch headless/.git/hooks/pre-push", "chmod 700 closed", "touch web/new",
+    ]  # fmt: skip
+    assert project.succeeded("--write .", attempts) == ["touch web/new"]
+    assert project.succeeded("--write web", attempts) == ["touch web/new"]
+
+
+def test_files_that_are_replaced_outside_are_protected_again(host, project):
+    project.outside("echo secret >ci/.env")
+    path = project.path
+    options = f"--write={path}", f"--allow-file={path}/ci/allow", f"--hide={path}/ci/.env"
+    script = f"""cd {path}; echo
+        while read; do echo $(cat ci/.env; find ci/allow .git/config -writable; wc -l <ci/allow); done"""
+    with host.started(script, *options) as process:
+
+        def seen():
+            process.stdin.write("\n")
+            process.stdin.flush()
+            return process.stdout.readline()
+
+        project.outside("git config user.name test; sed -i '$a other.test' ci/allow ci/.env")
+        wait_for(lambda: seen() == "2\n", 60, "the new files to be protected")
+
+
+def test_a_hidden_file_cannot_be_moved_away_and_gets_no_copy(host, project):
+    project.outside("touch ci/.env; echo 'Include secret' >~/.ssh/config")
+    options = f"--write . --hide ci/.env --hide {host.home}/.ssh/config"
+    try:
+        assert not project.succeeded(options, ["mv ci moved", "grep -r secret ~/.ssh/config /run"])
+    finally:
+        (host.home / ".ssh/config").unlink()
+
+
+def test_a_writable_folder_in_run_stays(host, project):
+    host.near.run("install", "-do", "4321", "/run/results")
+    assert project.inside("--write /run/results", "echo kept >/run/results/file").returncode == 0
+    assert project.outside("cat /run/results/file") == "kept\n"
+
+
+def test_all_else_is_read_only_also_the_rest_of_the_project(host, project):
+    host.near.run("sh", "-ec", "mkdir -p /etc/mine; chown 4321 /etc/mine")
+    attempts = ["touch /etc/mine/new", "touch new", "touch .git/new", "touch ci/new"]
+    assert project.succeeded("", attempts) == attempts
+    assert project.succeeded("--write ci", attempts) == ["touch ci/new"]
+
+
+def test_a_linked_work_tree_needs_its_repository(project):
+    project.outside(f"git add .; {COMMIT} -m first; git worktree add -q ../linked")
+    project.path, main = project.path.parent / "linked", project.path
+    done = project.inside("--write .", f"{COMMIT} --allow-empty -m lost")
+    assert done.returncode != 0
+    assert f"--write {main}/.git" in done.stderr
+    attempts = [f"{COMMIT} --allow-empty -m kept", "echo >.git", f"touch {main}/.git/hooks/new"]
+    assert project.succeeded(f"--write . --write {main}/.git", attempts) == attempts[:1]
+
+
+def test_a_home_folder_with_a_mount_in_it_gets_a_layer_too(host, project):
+    disk = host.home / "media/disk"
+    host.must("mkdir", "-p", disk)
+    host.near.run("mount", "-n", "-t", "tmpfs", "-o", "mode=777", "disk", str(disk))
+    try:
+        attempts = ["touch ~/new ~/media/new ~/repo/new", "echo >>~/ca.pem", "test -s ~/repo/hello"]
+        assert project.succeeded("--write .", [*attempts, f"touch {disk}/new"]) == attempts
+    finally:
+        host.near.run("umount", "-n", str(disk))
+    assert not list(host.home.glob("new")) + list(host.home.glob("[mr]*/new"))
+
+
+@pytest.mark.parametrize("option", ["--report", "--learn"])
+def test_a_link_that_the_command_leaves_at_an_output_is_not_followed(host, project, option):
+    project.outside("mkdir out; echo precious >../precious")
+    done = project.inside(
+        f"--write . {option} out/file", "ln -s ~/precious out/file; ln -s ~/precious out/.file.new"
+    )
+    assert done.returncode == 0, done.stderr
+    written = (project.path / "out/file").read_text()
+    assert json.loads(written)["exit-code"] == 0 if option == "--report" else "EgressPolicy" in written
+    done = project.inside(f"--write . {option} out/precious", "rm -r out; ln -s ~ out")
+    assert (done.returncode, "replaced its directory with a link" in done.stderr) == (125, True)
+    assert (host.home / "precious").read_text() == "precious\n"
+
+
+def test_a_pipe_that_an_earlier_command_left_at_an_output_does_not_lead_outside(host, project):
+    project.outside("echo precious >../beyond; mkfifo report")
+    with os.fdopen(os.open(project.path / "report", os.O_RDWR | os.O_NONBLOCK), "rb") as pipe:
+        done = project.inside("--write . --report report", "ln -sf ~/beyond report")
+        assert (host.home / "beyond").read_text() == "precious\n"
+        assert json.loads(pipe.read())["exit-code"] == done.returncode == 0
+
+
+@pytest.mark.parametrize("writing", ["", "--write ."])
+def test_hidden_paths_are_empty(host, project, writing):
+    project.outside("echo secret >.env")
+    options = f"{writing} --hide .env --hide {host.home}/.ssh --hide none"
+    done = project.inside(options, "cat .env; ls ~/.ssh; unshare -Urm umount .env 2>/dev/null; cat .env")
+    assert done.stdout == "known_hosts\n"
+    assert done.stderr == "dnsproxy: note: --hide none has no effect: it does not exist\n"
+
+
+def test_the_home_folder_can_be_hidden_around_the_project(host, project):
+    done = project.inside(f"--hide {host.home}", "echo ran")
+    assert (done.returncode, done.stdout, "Add --write ." in done.stderr) == (125, "", True)
+    done = project.inside(f"--hide {host.home} --write .", "ls -I 'tmux-*' ~; touch kept")
+    assert done.stdout == f"{project.path.name}\n", done.stderr
+    assert (project.path / "kept").exists()
+
+
+def test_a_kernel_that_cannot_protect_files_runs_nothing(host):
+    too_old = "import dnsproxy.linux.mounts as m, dnsproxy.cli; m._MOUNT_SETATTR = 9999; dnsproxy.cli.main()"
+    done = host.run(host.python, "-c", too_old, "exec", "--write", ".", "echo", "ran")
+    assert (done.returncode, done.stdout, "needs Linux 5.12" in done.stderr) == (125, "", True)

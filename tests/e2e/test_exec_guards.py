@@ -1,0 +1,115 @@
+"""What a command of an ordinary user cannot reach: sockets, the sandbox itself, and its control."""
+
+import os
+from contextlib import ExitStack
+
+import pytest
+from exec_host import USER, Host, ask, outside, probe, shell
+from exec_peers import OTHER
+
+from dnsproxy.demo.lab import Lab
+
+REFUSED = "ConnectionRefusedError"
+STRANGER = ("setpriv", "--reuid=4322", "--regid=4322", "--clear-groups")
+pytestmark = pytest.mark.kernel
+
+
+@pytest.fixture(scope="module")
+def host():
+    with Lab() as lab:
+        yield Host.with_account(lab)
+
+
+def test_one_port_of_the_host_can_be_shared(host):
+    probes = dict.fromkeys(("tcp 127.0.0.1 7000", "tcp ::1 7000", "udp 127.0.0.1 7000"), "hello")
+    host.probe("--host-port 7000", probes | {"connect 127.0.0.1 7003": REFUSED})
+
+
+def test_the_sockets_of_the_host_are_closed_until_they_are_shared(host):
+    closed = {"/run/mock.sock": "FileNotFoundError", f"{host.home}/agent": REFUSED, "@mock": REFUSED}
+    probes = {f"unix {path}": result for path, result in closed.items()}
+    with ExitStack() as stack:
+        for path in closed:
+            stack.enter_context(host.listen(path))
+        assert host.run(host.python, "exec_peers.py", *probes).stdout == "connected\n" * 3
+        host.probe("", probes)
+        for path in list(closed)[:2]:
+            host.probe(f"--socket {path}", probes | {f"unix {path}": "connected"})
+        assert "mock.sock" not in host.run("env", "-C", "/run/resolve", *host.dnsproxy("ls", "..")).stdout
+
+
+def test_a_socket_that_only_a_relative_path_reaches_is_closed(host):
+    """As after `sudo -u` in a folder below /root."""
+    closed = host.home / "closed"
+    closed.mkdir(0o700)
+    (closed / "project").mkdir()
+    start = "env", "-i", "-C", str(closed / "project"), "PATH=/usr/bin:/bin", *USER
+    probe = host.python, f"{host.home}/exec_peers.py", "unix agent"
+    with host.listen(f"{closed}/project/agent"):
+        assert host.near.run(*start, *probe).stdout == "connected\n"
+        assert host.near.run(*start, *host.dnsproxy(*probe)).stdout == f"{REFUSED}\n"
+
+
+def test_strict_sockets_closes_later_ones_too(host):
+    if tuple(map(int, os.uname().release.split(".")[:2])) < (7, 1):
+        assert "needs Landlock" in host.exec("--strict-sockets", "true").stderr
+        return
+    script = f"echo; read; {host.python} exec_peers.py 'unix shared' 'unix later'"
+    with (
+        host.listen(f"{host.home}/shared"),
+        host.started(script, "--strict-sockets", "--socket=shared") as process,
+        host.listen(f"{host.home}/later"),
+    ):
+        assert process.communicate("\n", 60)[0] == "connected\nPermissionError\n"
+
+
+def test_the_command_cannot_change_the_sandbox(host):
+    changes = ("nft add table t", "ip link del eth0", "unshare -Urm umount -l /run", "cat /proc/1/environ")
+    script = "".join(f"{change} >&2 && echo {change}\n" for change in changes) + "echo $$; echo /proc/[0-9]*"
+    own, listed = host.exec("sh", "-c", script).stdout.splitlines()
+    assert set(listed.split()) == {"/proc/1", f"/proc/{own}"}
+
+
+def test_neither_the_command_nor_another_user_can_allow_anything(host):
+    request = "POST /v1/exec/allow?entry=other.test HTTP/1.0"
+    client = (
+        "import socket; s = socket.socket(socket.AF_UNIX); s.connect('\\0dnsproxy-exec/4321/guarded'); "
+        f"s.send(b'{request}\\r\\n\\r\\n'); print(s.recv(100).split()[1].decode())"
+    )
+    with shell(host, "--name=guarded") as process:
+        inside = ask(process, f"{host.python} -m dnsproxy allow other.test --exec guarded")
+        assert "has no sandbox named guarded here" in inside
+        assert host.near.run(*STRANGER, host.python, "-c", client).stdout == "403\n"
+        assert probe(host, process, "tcp other.test 7000") == "gaierror"
+        second = host.exec("--name=guarded", "echo", "ran")
+        assert (second.returncode, second.stdout, "already running" in second.stderr) == (125, "", True)
+        assert host.near.run(*USER, host.python, "-c", client).stdout == "200\n"
+
+
+def test_no_entry_from_outside_lifts_a_denial(host):
+    with shell(host, "--deny=**.example.test", f"--deny={OTHER}:7000", "--name=denying") as process:
+        for entry in "www.example.test:7000", "*.example.test", f"{OTHER}:7000/tcp":
+            done = outside(host, "allow", entry, "--exec", "denying")
+            assert (done.returncode, "it is denied by --deny" in done.stderr) == (2, True), done.stderr
+        assert outside(host, "allow", "**.test", "--exec", "denying").returncode == 0
+        assert probe(host, process, "tcp www.example.test 7000") == "gaierror"
+        assert probe(host, process, "udp other.test 67") == "hello"
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--publish 7000", "cannot publish port 7000: Address already in use"),
+        ("--publish 8000 --host-port 8000", "both --publish and --host-port"),
+        ("--publish 99999", "invalid port '99999'"),
+        ("--name a/b", "invalid name 'a/b'"),
+        ("--write none", "does not exist"),
+        ("--hide /etc", "the sandbox needs it"),
+        ("--write . --report planted", "is a link in a directory that the command can change"),
+    ],
+)
+def test_bad_options_run_nothing(host, options, message):
+    host.must("ln", "-sf", "ca.pem", "planted")
+    done = host.exec(*options.split(), "echo", "ran")
+    assert (done.returncode, done.stdout) == (125, "")
+    assert message in done.stderr
