@@ -89,20 +89,13 @@ class Policies:
         cls, texts: Iterable[tuple[str, str]], notes: Iterable[Problem], server_names: bool
     ) -> Self:
         content = joined(FileParser(server_names=server_names).parse(texts, Budget()), lenient=False)
-        return cls._from_parts(content.endpoints, content.statements, [*notes, *content.notes])
-
-    @classmethod
-    def _from_parts(
-        cls,
-        endpoints: Sequence[internal.Endpoint],
-        statements: Sequence[Statement],
-        notes: Sequence[Problem] = (),
-    ) -> Self:
+        endpoints = content.endpoints
         policies = cls.__new__(cls)
         host = built_in_host()
         host = next((endpoint for endpoint in endpoints if endpoint.key == host.key), host)
         policies._table = EndpointTable(endpoints, host)
-        policies._statements, policies._notes, policies._compiled = statements, notes, {}
+        policies._statements, policies._notes = content.statements, [*notes, *content.notes]
+        policies._compiled = {}
         return policies
 
     def _compile(self, enforcement: Enforcement) -> Policy:

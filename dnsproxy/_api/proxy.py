@@ -23,21 +23,16 @@ from dnsproxy.util import files, yamldoc
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator
-    from contextlib import AbstractContextManager
 
     from dnsproxy._api.endpoints import Endpoint
     from dnsproxy._api.events import Event
     from dnsproxy._api.policies import Policies
-    from dnsproxy.admin.state import State
-    from dnsproxy.proxy.events import Events
-    from dnsproxy.rules.policy import Policy
 
 # A program that passes its settings as a mapping must not meet the files of an installed daemon.
 _EMBEDDED_DEFAULTS: Final[dict[str, dict[str, None]]] = {
     "state": {"directory": None},
     "admin": {"socket": None, "listen": None},
 }
-_LONGEST_TTL: Final = 2**31 - 1
 
 
 @asynccontextmanager
@@ -162,7 +157,7 @@ class Proxy:
 
         ended.add_done_callback(close)
         try:
-            with self._pass_events_to(queue):
+            with self._daemon.events.attach(queue):
                 yield queue
         finally:
             ended.remove_done_callback(close)
@@ -174,29 +169,6 @@ class Proxy:
             if self._daemon.ended.done():
                 raise DnsproxyError("the proxy has stopped")
             yield
-
-    # The relay of `exec` judges TLS names while a connection waits, so it needs these internal forms.
-
-    def _pass_events_to(self, sink: Events) -> AbstractContextManager[None]:
-        return self._daemon.events.attach(sink)
-
-    async def _learn_for_good(self, answers: Mapping[bytes, tuple[bytes, ...]]) -> None:
-        """Open the addresses of allowed wire names as answers of DNS would, and wait for the kernel."""
-        plan, now, waits = self._daemon.plan, asyncio.get_running_loop().time(), False
-        for place in plan.places.values():
-            for name, addresses in answers.items():
-                if (grants := place.view.grants(name)).grants:
-                    waits |= bool(plan.observe(place.view, grants, name, addresses, _LONGEST_TTL, now))
-        if waits:
-            await self._daemon.manager.resync()
-
-    @property
-    def _admin_state(self) -> State:
-        return self._daemon.shown
-
-    @property
-    def _compiled_policy(self) -> Policy:
-        return self._daemon.rules.force.policy
 
 
 def _read_settings(settings: str | PathLike[str] | Mapping[str, Any]) -> tuple[Config, Path | None]:

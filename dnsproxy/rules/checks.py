@@ -7,6 +7,9 @@ The firewall has judged address and port by then (compiled.py). What is left dep
 *`serverNames`*          The name must match one of the patterns. It needs no lookup.
 *a rule without check*   If it opens the same address and port, any name passes, and so does none.
 
+`exec` also checks port 443 by default. There, the name must be allowed on that port, with or without a check,
+but need not have led to the address.
+
 docs/design/checked-entries.md has the reasons.
 """
 
@@ -64,9 +67,20 @@ def needed(policy: Policy, endpoint: Endpoint, flow: Flow) -> frozenset[Check]:
 
 
 def judge(
-    policy: Policy, endpoint: Endpoint, flow: Flow, check: Check, name: bytes | None, grants_of: GrantsByName
+    policy: Policy,
+    endpoint: Endpoint,
+    flow: Flow,
+    check: Check,
+    name: bytes | None,
+    grants_of: GrantsByName,
+    *,
+    by_default: bool = False,
 ) -> Judgement:
-    """Judge the wire name that a flow shows, in any letter case. None means that it shows no valid name."""
+    """Judge the wire name that a flow shows, in any letter case. None means that it shows no valid name.
+
+    `by_default`: no rule asks for this check. It applies to the entries without a check too, and the name
+    need not have led to the address.
+    """
     connections = policy.connections(endpoint)
     name = name.lower() if name else None  # no length octet is the code of a letter
     view = policy.view(endpoint)
@@ -74,12 +88,20 @@ def judge(
     is_denied = denial is not None and not denial.audit
     shown = None if is_denied else name
 
+    # A grant without a check lets either its own name pass, or every name.
+    own_checks = (None, check) if by_default else (check,)
+    other_checks = (check,) if by_default else (None, check)
+
     def own_grants(address: bytes) -> Iterator[Grant]:
-        grants = grants_of(address, shown) if shown else ()
-        return (grant for grant in grants if grant.check is check and admits(grant, shown, is_own=True))
+        if shown is None:
+            return iter(())
+        grants = list(grants_of(address, shown))
+        if by_default:
+            grants += view.grants(shown).grants
+        return (grant for grant in grants if grant.check in own_checks and admits(grant, shown, is_own=True))
 
     def other_grants(address: bytes) -> Iterator[Grant]:
-        grants = (grant for grant in grants_of(address, None) if grant.check in (None, check))
+        grants = (grant for grant in grants_of(address, None) if grant.check in other_checks)
         return (grant for grant in grants if admits(grant, shown, is_own=False))
 
     for_this_name = listing(connections, shown, check)

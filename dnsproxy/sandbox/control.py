@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Annotated, Final
 
 from aiohttp import web
 from pydantic import Field
 
-from dnsproxy._api.policies import Policies
 from dnsproxy.admin import connections
 from dnsproxy.admin.api import OPERATIONS
 from dnsproxy.admin.http import ApiError, Call, refusal
@@ -20,8 +19,10 @@ from dnsproxy.admin.parameters import Parameters
 from dnsproxy.admin.state import Row
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain import overrides
+from dnsproxy.firewall import capacity
 from dnsproxy.proxy.events import ConnectionEvent
 from dnsproxy.rules.documents import Allow
+from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox import naming, policy
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sandbox.record import WRONG_NAMES, Connection, Refusal
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 
     from aiohttp.typedefs import Handler
 
-    from dnsproxy._api.proxy import Proxy
+    from dnsproxy.daemon.app import Proxy
     from dnsproxy.sandbox.hosts import Hosts
     from dnsproxy.sandbox.record import Record
     from dnsproxy.sources.source import Contribution
@@ -60,9 +61,8 @@ class EntryRow(Row):
 class Control:
     """The entries that were added from outside. No file is read again: the command could have changed it."""
 
-    def __init__(self, proxy: Proxy, contribution: Contribution, record: Record, hosts: Hosts) -> None:
-        self._proxy, self._contribution, self._hosts = proxy, contribution, hosts
-        self._state = proxy._admin_state  # noqa: SLF001
+    def __init__(self, daemon: Proxy, contribution: Contribution, record: Record, hosts: Hosts) -> None:
+        self._daemon, self._contribution, self._hosts = daemon, contribution, hosts
         self._ends: dict[str, float] = {}  # by entry, in seconds since the boot, which count on in a suspend
         self._changing = asyncio.Lock()
         record.on_refusal.append(self._show_to_monitors)
@@ -74,7 +74,10 @@ class Control:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._expire())
             await connections.answer(
-                self._state, unix=listener, operations=(events, allowing), unix_guards=[_only_the_owner]
+                self._daemon.shown,
+                unix=listener,
+                operations=(events, allowing),
+                unix_guards=[_only_the_owner],
             )
 
     async def _allow(self, call: Call) -> EntryRow:
@@ -90,7 +93,7 @@ class Control:
 
     def _refuse_if_denied(self, entry: str) -> None:
         allow, (endpoint,) = check(Document("allow", entry), Allow), self._contribution.endpoints
-        if denial := overrides.of_entry(self._state.plan.policy, endpoint, allow):
+        if denial := overrides.of_entry(self._daemon.plan.policy, endpoint, allow):
             raise ApiError(400, overrides.message(allow.text, denial))
 
     async def _expire(self) -> None:
@@ -105,9 +108,18 @@ class Control:
             ends = {entry: end for entry, end in (self._ends | added).items() if end > _now()}
             endpoints, policies = self._contribution.endpoints, self._contribution.policies
             further = policy.allowing("added", endpoints[0], [("allow", 0, entry) for entry in ends])
-            await self._proxy.set_policies(Policies._from_parts(endpoints, (*policies, *further)))  # noqa: SLF001
+            changed = replace(self._contribution, policies=(*policies, *further))
+            await asyncio.to_thread(self._refuse_if_oversized, changed)
+            await self._daemon.rules.publish(policy.SOURCE, changed)
+            await self._daemon.manager.in_force()  # `publish` does not wait if nothing has changed
             self._ends = ends
             await self._hosts.open()
+
+    def _refuse_if_oversized(self, changed: Contribution) -> None:
+        present = self._daemon.rules.force
+        compiled = Policy(changed.policies, present.endpoints, present.policy.enforcement)
+        if problems := capacity.oversized(compiled, changed.endpoints, firewall=True):
+            raise DocumentError(problems)
 
     def _show_to_monitors(self, refused: bytes | Connection) -> None:
         """Make an event of what the relay has refused. The daemon knows only of its own refusals."""
@@ -121,7 +133,7 @@ class Control:
                 event = event._replace(server_name=refused.names[-1])
             elif refused.refusal in (Refusal.NO_TLS_NAME, Refusal.NO_HTTP_HOST):
                 event = event._replace(server_name=b"")
-            self._state.events.tell_subscribers(event)
+            self._daemon.events.tell_subscribers(event)
 
 
 @web.middleware

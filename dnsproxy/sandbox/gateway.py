@@ -10,9 +10,9 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from dnsproxy._api.policies import Policies
-from dnsproxy._api.proxy import Proxy, serve
-from dnsproxy.daemon import eventloop, logs
+from dnsproxy.admin.status import sets_status
+from dnsproxy.config import Config
+from dnsproxy.daemon import app, eventloop, logs
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import overrides
 from dnsproxy.explain.server_names import checks_by_port
@@ -27,6 +27,9 @@ from dnsproxy.sandbox.relay import STALLED, Relay
 from dnsproxy.sandbox.report import Report
 from dnsproxy.sandbox.results import Results, say
 from dnsproxy.sandbox.sockets import LOOPBACK
+from dnsproxy.sources.files import no_documents
+from dnsproxy.sources.source import FixedSource
+from dnsproxy.util import yamldoc
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
@@ -60,6 +63,8 @@ class Gateway:
             },
             "firewall": {"inside": [INSIDE], "log_rate": 1000},
             "cache": {"answers": 1000, "names_per_endpoint": ENTRIES, "renew": True},
+            "state": {"directory": None},
+            "admin": {"socket": None, "listen": None},
             "zombies": {"grace": 7200},
         }
 
@@ -71,40 +76,44 @@ class Gateway:
 
     async def _serve(self, command: Command) -> int:
         async with AsyncExitStack() as stack:
-            proxy = await self._start_daemon(stack)
-            rules, (endpoint,) = proxy._compiled_policy, self._contribution.endpoints  # noqa: SLF001
-            inspector = Inspector(rules, endpoint, self._record, check_tls=not self._options.no_tls_check)
-            inspector.policy = lambda: proxy._compiled_policy  # noqa: SLF001
-            inspector.learned = partial(proxy._admin_state.plan.grants_of, endpoint.key)  # noqa: SLF001
-            proxy._admin_state.exchange.checks_all_tls = not self._options.no_tls_check  # noqa: SLF001
-            hosts = Hosts(self._record, proxy._learn_for_good)  # noqa: SLF001
+            daemon = await self._start_daemon(stack)
+            (endpoint,), check_tls = self._contribution.endpoints, not self._options.no_tls_check
+            inspector = Inspector(
+                daemon.plan.policy,
+                endpoint,
+                self._record,
+                check_tls=check_tls,
+                plan=daemon.plan,
+                show=daemon.events.tell_subscribers,
+            )
+            daemon.exchange.checks_all_tls = check_tls
+            hosts = Hosts(self._record, daemon)
             await hosts.open()
             with remedies.step("start the relay"):
                 relay = self._start_relay(inspector)
                 servers = upstreams.Upstreams(relay, self._network, command)
-                company = await self._replace_proxies(proxy, inspector, relay, command)
+                company = await self._replace_proxies(inspector, relay, command)
                 self._network.set_forwarding(enabled=True)
             private = [addresses.network(text) for text in self._options.private]
 
             def report() -> Report:
-                present, avoided = inspector.policy().connections(endpoint), company.places if company else ()
-                name_denial = partial(overrides.of_name, inspector.policy(), endpoint)
+                rules = daemon.plan.policy
                 return Report(
                     self._record,
-                    present,
+                    rules.connections(endpoint),
                     servers.search,
                     private,
-                    avoided,
+                    company.places if company else (),
                     missing=self._missing,
-                    name_denial=name_denial,
-                    checked=checks_by_port(inspector.policy(), endpoint),
+                    name_denial=partial(overrides.of_name, rules, endpoint),
+                    checked=checks_by_port(rules, endpoint),
                 )
 
             self._results.follow(report)
             companions = [
                 servers.follow,
                 hosts.follow,
-                *self._optional_companions(proxy, relay, hosts, company),
+                *self._optional_companions(daemon, relay, hosts, company),
             ]
             gc.freeze()
             gc.enable()
@@ -117,15 +126,12 @@ class Gateway:
             say(*company.problems if company else ())
             return self._results.finish(report(), code)
 
-    async def _replace_proxies(
-        self, proxy: Proxy, inspector: Inspector, relay: Relay, command: Command
-    ) -> Proxies | None:
+    async def _replace_proxies(self, inspector: Inspector, relay: Relay, command: Command) -> Proxies | None:
         """Stand in for the company's proxies, if the environment names any."""
         if not any(map(os.environ.get, PROXY_VARIABLES)):
             return None
         from dnsproxy.sandbox.proxies import Proxies  # noqa: PLC0415
 
-        inspector.show = proxy._admin_state.events.tell_subscribers  # noqa: SLF001
         company = Proxies(self._options, self._network, inspector, relay.tcp)
         say(*await company.start())
         for name, value in company.variables.items():
@@ -133,7 +139,7 @@ class Gateway:
         return company
 
     def _optional_companions(
-        self, proxy: Proxy, relay: Relay, hosts: Hosts, company: Proxies | None
+        self, daemon: app.Proxy, relay: Relay, hosts: Hosts, company: Proxies | None
     ) -> Iterator[Callable[[], Awaitable[None]]]:
         """Prepare the parts that few runs need, so that they fail before the command starts."""
         if company:
@@ -146,24 +152,28 @@ class Gateway:
             yield publisher.run
         if self._options.name:
             listener = self._network.host.call(naming.listen, self._options.name)
-            yield partial(self._answer_control, proxy, hosts, listener)
+            yield partial(self._answer_control, daemon, hosts, listener)
 
-    async def _answer_control(self, proxy: Proxy, hosts: Hosts, listener: socket.socket) -> None:
+    async def _answer_control(self, daemon: app.Proxy, hosts: Hosts, listener: socket.socket) -> None:
         # The HTTP server takes as long to import as all the rest, so the command does not wait for it.
         control = await asyncio.to_thread(import_module, "dnsproxy.sandbox.control")
-        await control.Control(proxy, self._contribution, self._record, hosts).run(listener)
+        await control.Control(daemon, self._contribution, self._record, hosts).run(listener)
 
-    async def _start_daemon(self, stack: AsyncExitStack) -> Proxy:
-        policies = Policies._from_parts(self._contribution.endpoints, self._contribution.policies)  # noqa: SLF001
+    async def _start_daemon(self, stack: AsyncExitStack) -> app.Proxy:
+        config = yamldoc.check(yamldoc.Document("settings", self._settings), Config)
+        source = FixedSource(policy.SOURCE, self._contribution)
         try:
-            proxy = await stack.enter_async_context(serve(self._settings, policies=policies))
+            daemon = await stack.enter_async_context(
+                app.embedded(config, None, no_documents(config), [source])
+            )
         except DnsproxyError as error:
             problem = str(error)
         else:
-            if proxy.state in ("enforcing", "auditing"):
-                stack.enter_context(proxy._pass_events_to(self._record))  # noqa: SLF001
-                return proxy
-            problem = proxy.problem or "timeout"
+            status = sets_status(daemon.shown)
+            if status["state"] in ("enforcing", "auditing"):
+                stack.enter_context(daemon.events.attach(self._record))
+                return daemon
+            problem = status["problem"] or "timeout"
         raise DnsproxyError(f"cannot load the firewall: {problem}\n{remedies.MODULES}")
 
     def _start_relay(self, inspector: Inspector) -> Relay:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -12,12 +13,14 @@ from dnsproxy.util import files
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
 
+    from dnsproxy.daemon.app import Proxy
     from dnsproxy.sandbox.record import Record
 
 HOSTS: Final = Path("/etc/hosts")
 _PAUSE: Final = 0.1  # seconds between a change of the file and the look at it
+_LONGEST_TTL: Final = 2**31 - 1
 _BLOCKED: Final = ("0.0.0.0", "::")  # lists of advertisers give these to 100,000 names
 
 
@@ -44,12 +47,10 @@ def is_loopback(address: bytes) -> bool:
 
 
 class Hosts:
-    """Passes the file to `learn`, which treats each allowed name like an answer of DNS."""
+    """Has the daemon treat each allowed name in the file like an answer of DNS that never expires."""
 
-    def __init__(
-        self, record: Record, learn: Callable[[Mapping[bytes, tuple[bytes, ...]]], Awaitable[None]]
-    ) -> None:
-        self._record, self._learn = record, learn
+    def __init__(self, record: Record, daemon: Proxy) -> None:
+        self._record, self._daemon = record, daemon
         self._first_seen = files.signature([HOSTS])
 
     async def open(self) -> None:
@@ -64,6 +65,15 @@ class Hosts:
                     first_names.setdefault(address, name)
         self._record.host_names = first_names
         await self._learn(outside)
+
+    async def _learn(self, answers: Mapping[bytes, tuple[bytes, ...]]) -> None:
+        plan, now, waits = self._daemon.plan, asyncio.get_running_loop().time(), False
+        for place in plan.places.values():
+            for name, found in answers.items():
+                if (grants := place.view.grants(name)).grants:
+                    waits |= bool(plan.observe(place.view, grants, name, found, _LONGEST_TTL, now))
+        if waits:
+            await self._daemon.manager.resync()
 
     async def follow(self) -> None:
         """Follow the file until cancelled."""

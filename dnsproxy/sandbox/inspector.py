@@ -10,7 +10,7 @@ import time
 from functools import partial
 from itertools import filterfalse
 from socket import IPPROTO_TCP, IPPROTO_UDP, inet_pton
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.explain.judge import ANY_PUBLIC
 from dnsproxy.linux.links import family_of
@@ -19,6 +19,7 @@ from dnsproxy.proxy.events import ConnectionEvent, RequestEvent
 from dnsproxy.rules import checks
 from dnsproxy.rules.checks import Check, Outcome
 from dnsproxy.rules.compiled import Destination, Flow, decide
+from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.reading import NameCheck
@@ -26,8 +27,9 @@ from dnsproxy.sandbox.record import HTTPS, UNKNOWN_ADDRESS, Refusal
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
+    from dnsproxy.namemanager.plan import Plan
     from dnsproxy.proxy.events import Event
     from dnsproxy.rules.checks import GrantsByName
     from dnsproxy.rules.endpoints import Endpoint
@@ -43,22 +45,46 @@ _WRONG_NAME = {Check.TLS: Refusal.TLS_NAME, Check.HTTP: Refusal.HTTP_HOST}
 _NO_NAME = {Check.TLS: Refusal.NO_TLS_NAME, Check.HTTP: Refusal.NO_HTTP_HOST}
 
 
-class Inspector:
-    """Judges and records the connections that the firewall has let through."""
+class _Target(NamedTuple):
+    """Where a TCP connection leads. `requested` has the name in a request to a proxy, if there is one."""
 
-    def __init__(self, policy: Policy, endpoint: Endpoint, record: Record, *, check_tls: bool) -> None:
-        self.policy: Callable[[], Policy] = lambda: policy  # replace it if the policy can change
-        self.show: Callable[[Event], None] = lambda _: None  # gets what the daemon cannot tell its monitors
-        self.learned: GrantsByName = lambda _address, _name: ()  # replace it by what the daemon has learned
+    address: bytes
+    port: int
+    grants_of: GrantsByName
+    requested: tuple[bytes, ...] = ()
+
+
+class Inspector:
+    """Judges and records the connections that the firewall has let through.
+
+    With the daemon's `plan`, it follows changes of the policy and knows which names have led to an address.
+    `show` gets the events that the daemon cannot tell its monitors.
+    """
+
+    def __init__(
+        self,
+        policy: Policy,
+        endpoint: Endpoint,
+        record: Record,
+        *,
+        check_tls: bool,
+        plan: Plan | None = None,
+        show: Callable[[Event], None] = lambda _: None,
+    ) -> None:
+        self._first_policy, self._plan, self._show = policy, plan, show
         self._endpoint, self._record, self._check_tls = endpoint, record, check_tls
 
     @property
+    def _policy(self) -> Policy:
+        return self._plan.policy if self._plan else self._first_policy
+
+    @property
     def _rules(self) -> Connections:
-        return self.policy().connections(self._endpoint)
+        return self._policy.connections(self._endpoint)
 
     @property
     def _view(self) -> View:
-        return self.policy().view(self._endpoint)
+        return self._policy.view(self._endpoint)
 
     def admits_udp(self, target: Address) -> bool:
         """Judge a new flow. QUIC hides its name from us; refused, its clients fall back to TCP."""
@@ -69,13 +95,7 @@ class Inspector:
 
     def connected(self, target: Address) -> Callable[[bytes | None], bool] | None:
         """Return the judge of a new TCP connection's names, or None if they do not count."""
-        address, port = _packed(target), target[1]
-        if needed := self._checks(address, port, self.learned):
-            return NameCheck(needed, partial(self._admits_checked, address, port, self.learned, ()))
-        if self._needs_name(address, IPPROTO_TCP, port):
-            return partial(self._admits_name, address, ())
-        self._record.add(address, IPPROTO_TCP, port)
-        return None
+        return self._begin([_Target(_packed(target), target[1], self._learned)])
 
     def failed(self, target: Address) -> None:
         """Note a TCP connection that no server has accepted. It is learned, or a replay would refuse it."""
@@ -94,7 +114,7 @@ class Inspector:
     def _admits(self, name: bytes, verdict: Verdict) -> bool:
         event = RequestEvent(time.monotonic(), self._endpoint.key, _CLIENT, False, name, _TYPE_A, verdict)
         self._record.append(event)
-        self.show(event)
+        self._show(event)
         return verdict.allowed or verdict.audited
 
     def judge_request(
@@ -120,9 +140,9 @@ class Inspector:
                 refusal, culprit = Refusal.POLICY, address
                 break
             # The host of a plain request is the name in its URL. Names in a tunnel are judged when they come.
-            grants_of = self._as_requested(name)
-            needed = () if is_tunnel else self._checks(address, port, grants_of)
-            if needed and not any(self._passes(address, port, check, name, grants_of) for check in needed):
+            target = self._as_requested(name, address, port)
+            needed = () if is_tunnel else self._checks(target)
+            if needed and not any(self._passes(target, check, name) for check in needed):
                 refusal, culprit = Refusal.HTTP_HOST if name else Refusal.NO_HTTP_HOST, address
                 break
         if not (refusal or found or unresolved or self._rules.audited):
@@ -132,7 +152,7 @@ class Inspector:
         if refusal is Refusal.POLICY:
             now, where = time.monotonic(), (culprit or bytes(4), port, IPPROTO_TCP)
             known = ((name, now),) if name else ()
-            self.show(ConnectionEvent(now, self._endpoint.key, _CLIENT, *where, False, refusal.value, known))
+            self._show(ConnectionEvent(now, self._endpoint.key, _CLIENT, *where, False, refusal.value, known))
         return refusal
 
     def requested(
@@ -145,15 +165,8 @@ class Inspector:
         if self._rules.audited:  # a replay needs the permission for each private address of the name
             for address in filterfalse(addresses.is_public, found[1:]):
                 self._record.add(address, IPPROTO_TCP, port, None, (name,))
-        grants_of, requested = self._as_requested(name), (name,) if name else ()
-        for address in found if is_tunnel else ():
-            if needed := self._checks(address, port, grants_of):
-                return NameCheck(needed, partial(self._admits_checked, address, port, grants_of, requested))
-        for address in found:
-            if is_tunnel and self._needs_name(address, IPPROTO_TCP, port):
-                return partial(self._admits_name, address, requested)
-        self._record.add(found[0], IPPROTO_TCP, port, None, (name,) if name else None)
-        return None
+        targets = [self._as_requested(name, address, port) for address in found]
+        return self._begin(targets, reads_names=is_tunnel)
 
     def may_open(self, name: bytes) -> bool:
         """Tell whether any rule could open an address of a name."""
@@ -163,94 +176,96 @@ class Inspector:
         """Tell whether the policy allows a TCP port of an address, after a lookup of `name` if given."""
         known = (name,) if name else self._record.names(address)
         grants = [grant for each in known for grant in self._view.grants(each).grants]
-        if address != UNKNOWN_ADDRESS and not (
-            addresses.is_public(address) or addresses.inside(address, tuple(private))
-        ):
-            grants = [grant for grant in grants if addresses.inside(address, grant.cidrs)]
-        return self._allows(address, IPPROTO_TCP, grants, port)
+        if address != UNKNOWN_ADDRESS:
+            grants = [grant for grant in grants if name_may_open(address, tuple(private), grant.cidrs)]
+        flows = _flows(address, IPPROTO_TCP, port)
+        return all(decide(self._rules, flow, lambda _: grants).allowed for flow in flows)
 
-    def _admits_name(self, address: bytes, requested: tuple[bytes, ...], name: bytes | None) -> bool:
-        """`name` is None if the client's first data has none, and empty if the client has sent nothing."""
-        names, refusal = requested or self._record.names(address), None
-        if name and self._rules.audited:
-            names = (name,) if name in names else (*names, name) if names else ()
-        elif name:
-            grants = self._view.grants(name).grants
-            # A CNAME target is allowed by way of its alias, which only the proxy's own verdict knows.
-            if (lookup := self._record.lookups.get(name)) and lookup.verdict.cnames:
-                grants += lookup.verdict.grants.grants
-            names = (name,)
-            if not (
-                self._allows_unchecked(address, IPPROTO_TCP, grants) or self._passes_check(address, name)
-            ):
-                refusal = Refusal.TLS_NAME
-        elif name is None and self._rules.audited:
-            if address != UNKNOWN_ADDRESS:
-                names = ()  # only an entry for the address would allow this
-        elif name is None:
-            refusal = Refusal.NO_TLS_NAME
-        self._record.add(address, IPPROTO_TCP, HTTPS, refusal, names)
-        return refusal is None
+    # --- The names that a connection shows ---
 
-    def _needs_name(self, address: bytes, protocol: int, port: int) -> bool:
-        return self._check_tls and port == HTTPS and not self._allows_unchecked(address, protocol)
+    def _begin(self, targets: Sequence[_Target], *, reads_names: bool = True) -> NameCheck | None:
+        """Return the judge of a connection to one of the targets, or record it if its names do not count."""
+        if reads_names:
+            for target in targets:
+                if needed := self._checks(target):
+                    return NameCheck(needed, partial(self._admits_name, target, by_default=False))
+            for target in targets:
+                if self._needs_name(target.address, IPPROTO_TCP, target.port):
+                    return NameCheck([Check.TLS], partial(self._admits_name, target, by_default=True))
+        first = targets[0]
+        self._record.add(first.address, IPPROTO_TCP, first.port, None, first.requested or None)
+        return None
 
-    def _allows(self, address: bytes, protocol: int, grants: Iterable[Grant] = (), port: int = HTTPS) -> bool:
-        return all(
-            decide(self._rules, flow, lambda _: grants).allowed for flow in _flows(address, protocol, port)
-        )
-
-    def _allows_unchecked(self, address: bytes, protocol: int, grants: Iterable[Grant] = ()) -> bool:
-        decisions = (decide(self._rules, flow, lambda _: grants) for flow in _flows(address, protocol, HTTPS))
-        return all(decision.allowed and not decision.checked for decision in decisions)
-
-    # --- The checks that rules ask for ---
-
-    def _checks(self, address: bytes, port: int, grants_of: GrantsByName) -> frozenset[Check]:
+    def _checks(self, target: _Target) -> frozenset[Check]:
         """Return the checks of a TCP connection that only a rule with a check allows."""
-        for flow in () if self._rules.audited else _flows(address, IPPROTO_TCP, port):
-            needed = checks.needed(self.policy(), self._endpoint, flow)
-            if needed and decide(self._rules, flow, lambda where: grants_of(where, None)).checked:
+        if self._rules.audited:
+            return frozenset()
+        for flow in _flows(target.address, IPPROTO_TCP, target.port):
+            needed = checks.needed(self._policy, self._endpoint, flow)
+            if needed and decide(self._rules, flow, lambda where: target.grants_of(where, None)).checked:
                 return needed
         return frozenset()
 
-    def _as_requested(self, requested: bytes) -> GrantsByName:
-        """Return the grants for a request to a proxy: its name alone has led to its addresses."""
-        if not requested:
-            return self.learned
-        return lambda _, name: self._view.grants(requested).grants if name in (None, requested) else ()
+    def _needs_name(self, address: bytes, protocol: int, port: int) -> bool:
+        """Tell whether the default check applies: on port 443, unless a rule opens the address itself."""
+        if not (self._check_tls and port == HTTPS):
+            return False
+        decisions = (decide(self._rules, flow) for flow in _flows(address, protocol, port))
+        return not all(decision.allowed and not decision.checked for decision in decisions)
 
-    def _admits_checked(
-        self,
-        address: bytes,
-        port: int,
-        grants_of: GrantsByName,
-        requested: tuple[bytes, ...],
-        check: Check,
-        name: bytes | None,
-    ) -> bool:
-        refusal = None
-        if name != b"" and not self._passes(address, port, check, name, grants_of):
-            refusal = (_WRONG_NAME if name else _NO_NAME)[check]
-        names = (name,) if name else requested or None
-        self._record.add(address, IPPROTO_TCP, port, refusal, names, checked=True)
+    def _admits_name(self, target: _Target, check: Check, name: bytes | None, *, by_default: bool) -> bool:
+        """`name` is None if the client's first data has none, and empty if the client has sent nothing."""
+        names, refusal = target.requested or self._record.names(target.address), None
+        if self._rules.audited:
+            names = _names_to_learn(target.address, names, name)
+        elif name != b"":
+            if not self._passes(target, check, name, by_default=by_default):
+                refusal = _WRONG_NAME[check] if name else _NO_NAME[check]
+            if name:
+                names = (name,)
+        self._record.add(target.address, IPPROTO_TCP, target.port, refusal, names, checked=not by_default)
         return refusal is None
 
-    def _passes(
-        self, address: bytes, port: int, check: Check, name: bytes | None, grants_of: GrantsByName
-    ) -> bool:
-        flows = _flows(address, IPPROTO_TCP, port)
-        judged = (checks.judge(self.policy(), self._endpoint, flow, check, name, grants_of) for flow in flows)
-        return all(judgement.outcome is not Outcome.REFUSED for judgement in judged)
+    def _passes(self, target: _Target, check: Check, name: bytes | None, *, by_default: bool = False) -> bool:
+        grants_of = partial(self._with_aliases, target.grants_of) if by_default else target.grants_of
+        for flow in _flows(target.address, IPPROTO_TCP, target.port):
+            judgement = checks.judge(
+                self._policy, self._endpoint, flow, check, name, grants_of, by_default=by_default
+            )
+            if judgement.outcome is Outcome.REFUSED:
+                return False
+        return True
 
-    def _passes_check(self, address: bytes, name: bytes) -> bool:
-        """Tell whether a rule with a check allows a TLS name at an address that another name has opened."""
+    # --- The grants by which names have led to an address ---
 
-        def checked_grants(where: bytes, holder: bytes | None) -> Iterable[Grant]:
-            grants = self._view.grants(holder).grants if holder else self.learned(where, None)
-            return [grant for grant in grants if grant.check is not None]
+    def _learned(self, address: bytes, name: bytes | None) -> Iterable[Grant]:
+        return self._plan.grants_of(self._endpoint.key, address, name) if self._plan else ()
 
-        return self._passes(address, HTTPS, Check.TLS, name, checked_grants)
+    def _as_requested(self, requested: bytes, address: bytes, port: int) -> _Target:
+        """Return the target of a request to a proxy: its name alone has led to its addresses."""
+        if not requested:
+            return _Target(address, port, self._learned)
+
+        def grants_of(_address: bytes, name: bytes | None) -> Iterable[Grant]:
+            return self._view.grants(requested).grants if name in (None, requested) else ()
+
+        return _Target(address, port, grants_of, (requested,))
+
+    def _with_aliases(self, grants_of: GrantsByName, address: bytes, name: bytes | None) -> Iterator[Grant]:
+        """Add the grants of a CNAME target. It is allowed by way of its alias, as only its verdict knows."""
+        yield from grants_of(address, name)
+        lookup = self._record.lookups.get(name) if name else None
+        if lookup and lookup.verdict.cnames:
+            yield from (grant for grant in lookup.verdict.grants.grants if grant.check is None)
+
+
+def _names_to_learn(address: bytes, known: tuple[bytes, ...], shown: bytes | None) -> tuple[bytes, ...]:
+    """Return the names that a replay of a connection needs. Without any, its address needs an entry."""
+    if shown is None and address != UNKNOWN_ADDRESS:
+        return ()
+    if not (shown and known):
+        return known
+    return (shown,) if shown in known else (*known, shown)
 
 
 def _flows(address: bytes, protocol: int, port: int) -> list[Flow]:

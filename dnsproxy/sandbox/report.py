@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from dnsproxy.explain import judge
 from dnsproxy.explain.proposal import Blocked, Proposal, is_reverse, propose
+from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sandbox.addresses import GATEWAY
 from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.record import HTTPS, WRONG_NAMES, Refusal, host_of_service
@@ -249,10 +250,7 @@ class Report:
     def _is_private(self, connection: Connection) -> bool:
         if not connection.address:
             return False
-        permitted = addresses.is_public(connection.address) or addresses.inside(
-            connection.address, self._private
-        )
-        return connection.refusal is Refusal.POLICY and not permitted
+        return connection.refusal is Refusal.POLICY and not name_may_open(connection.address, self._private)
 
 
 def _text(name: bytes) -> str:

@@ -37,7 +37,8 @@ class Run:
         policy = Policy(found.policies, EndpointTable([endpoint], built_in_host()), enforcement)
         self.view, self.record = policy.view(endpoint), Record(limit)
         self.inspector = Inspector(policy, endpoint, self.record, check_tls=True)
-        self.report = Report(self.record, policy.connections(endpoint), ["lan"])
+        self.rules = policy.connections(endpoint)
+        self.report = Report(self.record, self.rules, ["lan"])
 
     def ask(self, text):
         name = names.from_labels(text.encode().split(b"."))
@@ -171,3 +172,12 @@ def test_a_plain_list_as_a_policy_is_pointed_to_the_right_option(tmp_path):
     (tmp_path / "names.txt").write_text("example.com\n")
     with pytest.raises(DocumentError, match="for a plain list of names, use --allow-file"):
         contribution(Options(("true",), policies=(tmp_path / "names.txt",)))
+
+
+def test_a_private_network_covers_its_addresses_behind_nat64():
+    run, private = Run(allow=["a.test:22"]), [addresses.network("10.0.0.0/8")]
+    name, address = names.from_text("a.test"), addresses.from_text("64:ff9b::10.0.0.5")
+    assert [run.inspector.opens(name, address, 22, networks) for networks in (private, [])] == [True, False]
+    run.record.add(address, 6, 80, Refusal.POLICY, (name,))
+    report = Report(run.record, run.rules, private=private)
+    assert report.document()["refused"][0]["allow"] == "a.test:80/tcp"
