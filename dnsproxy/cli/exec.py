@@ -123,6 +123,9 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     multiple=True,
     help="Let the command change only these files and directories.",
 )
+@click.option(
+    "--strict-write", is_flag=True, help="With --write, let other changes in the home directory fail."
+)
 @click.option("--hide", metavar="PATH", type=_PATH, multiple=True, help="Show a file or directory as empty.")
 @click.option(
     "--share",

@@ -79,6 +79,12 @@ def make_read_only(place: Path) -> None:
     _set_attributes(place, _AT_RECURSIVE, struct.pack("4Q", _READ_ONLY, 0, 0, 0))
 
 
+def make_only_read_only(place: Path) -> None:
+    """Make one mount read-only, without those below it. `place` may be the path of a descriptor."""
+    attributes = struct.pack("4Q", _READ_ONLY, 0, 0, 0)
+    libc.call("syscall", _MOUNT_SETATTR, _AT_FDCWD, place, 0, attributes, len(attributes))
+
+
 def make_writable(place: Path) -> None:
     """Undo `make_read_only` for one mount."""
     _set_attributes(place, 0, struct.pack("4Q", 0, _READ_ONLY, 0, 0))

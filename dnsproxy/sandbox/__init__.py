@@ -2,7 +2,7 @@
 
     command --veth-- gateway --veth-- uplink ~~relay~~ the host's network
 
-Read `run.py` first. `process.py`, `init.py` and `view.py` confine the command, `network.py` builds the
+Read `run.py` first. `process.py`, `init.py`, `files/` and `git/` confine the command, `network.py` builds the
 namespaces, `gateway.py` runs the daemon, and `relay.py` carries what the firewall has let through.
 docs/design/exec.md has the reasons.
 """

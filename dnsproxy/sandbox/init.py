@@ -6,6 +6,7 @@ It tells the supervisor (`process.py`) one word at a time:
     started      with a descriptor of the command
     stopped N    by the signal N
     continued
+    discarded L  one line of the list of files that are thrown away
     exited N     negative for a signal
     error TEXT
 
@@ -26,9 +27,9 @@ from typing import TYPE_CHECKING, NoReturn
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import libc, netns
 from dnsproxy.sandbox import mounts
+from dnsproxy.sandbox.files.view import View
 from dnsproxy.sandbox.options import FAILED, NOT_EXECUTABLE, NOT_FOUND
 from dnsproxy.sandbox.remedies import step
-from dnsproxy.sandbox.view import View
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -65,7 +66,10 @@ def main(
                 _execute(options.command, mask)
             threading.Thread(target=_wait_for, args=[b"", channel], daemon=True).start()
             view.keep()
-            _watch(command, channel, alarm)
+            code = _watch(command, channel, alarm)
+            for line in view.discarded():
+                channel.send(os.fsencode(f"discarded {line}"))
+            channel.send(b"exited %d" % code)
     except Exception as error:
         channel.send(os.fsencode(f"error {error}"))
     finally:
@@ -131,7 +135,8 @@ def _hint(command: Sequence[str]) -> str:
     return ""
 
 
-def _watch(command: int, channel: socket.socket, alarm: int) -> None:
+def _watch(command: int, channel: socket.socket, alarm: int) -> int:
+    """Return the exit code of the command when it has ended."""
     while True:
         child, status = os.waitpid(-1, os.WUNTRACED | os.WCONTINUED)
         if child != command:
@@ -143,5 +148,4 @@ def _watch(command: int, channel: socket.socket, alarm: int) -> None:
             with suppress(BlockingIOError):
                 os.write(alarm, b"1")
         else:
-            channel.send(b"exited %d" % os.waitstatus_to_exitcode(status))
-            return
+            return os.waitstatus_to_exitcode(status)

@@ -44,3 +44,4 @@ class Options(NamedTuple):
     server_names: bool = False
     dns_strict: bool = False
     dns_budget: int | None = None
+    strict_write: bool = False

@@ -1,8 +1,10 @@
-"""Follows a path through its symbolic links, one step at a time."""
+"""Follows a path through its symbolic links, one step at a time, and shows it to the user."""
 
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import stat
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -48,3 +50,12 @@ def is_closed(path: Path) -> bool:
 def is_within(path: Path, folders: Iterable[Path]) -> bool:
     """Tell whether a resolved path is one of the folders, or below one."""
     return any(path.is_relative_to(folder) for folder in folders)
+
+
+def quoted(path: Path | str) -> str:
+    """Return a path as a word for the shell. The command may have chosen it, so it is escaped."""
+    if str(path).isprintable():
+        return shlex.quote(str(path))
+    octets = os.fsencode(path)
+    escaped = re.sub(rb"[^\w./-]", lambda found: b"\\x%02x" % ord(found[0]), octets)
+    return f"$'{escaped.decode()}'"

@@ -19,8 +19,8 @@ from dnsproxy.linux import libc
 from dnsproxy.sandbox import init
 
 if TYPE_CHECKING:
+    from dnsproxy.sandbox.files.view import View
     from dnsproxy.sandbox.options import Options
-    from dnsproxy.sandbox.view import View
 
 _PR_SET_CHILD_SUBREAPER = 36
 _REPORT = 1.0  # seconds after the command's end in which a late Ctrl-C does not cut off the report
@@ -38,6 +38,7 @@ class Command:
         self._alarm, alarm = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._pidfd: int | None = None
         self._patient_until = 0.0
+        self.discarded: list[str] = []  # lines for the user, when the command has ended
         self._starting = threading.Lock()
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # process 1 is born as our grandchild
         if not (child := os.fork()):
@@ -69,6 +70,8 @@ class Command:
                 _reclaim_terminal()
                 self._pidfd, self._patient_until = None, time.monotonic() + _REPORT
                 return int(value)
+            if word == "discarded":
+                self.discarded.append(value)
             if word == "stopped" and not select.select([self._channel], [], [], 0)[0]:
                 with suppress(BlockingIOError):
                     os.read(self._alarm, 4096)

@@ -9,10 +9,10 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from dnsproxy.linux import netns
+from dnsproxy.sandbox.files.view import View
 from dnsproxy.sandbox.process import Command
 from dnsproxy.sandbox.remedies import step
 from dnsproxy.sandbox.resolver import Resolver
-from dnsproxy.sandbox.view import View
 
 if TYPE_CHECKING:
     from dnsproxy.sandbox.options import Options
@@ -43,4 +43,6 @@ def run(options: Options) -> int:
         try:
             return Gateway(options, network, resolver).run(command)
         finally:
+            if command.discarded:
+                say("\n".join(command.discarded))
             say(*view.files.clean_up())

@@ -4,7 +4,7 @@ import json
 import os
 
 import pytest
-from exec_host import COMMIT, Host, Project
+from exec_host import COMMIT, Host, Project, ask
 
 from dnsproxy.demo.lab import Lab, wait_for
 
@@ -159,3 +159,84 @@ def test_a_kernel_that_cannot_protect_files_runs_nothing(host):
     too_old = "import dnsproxy.linux.mounts as m, dnsproxy.cli; m._MOUNT_SETATTR = 9999; dnsproxy.cli.main()"
     done = host.run(host.python, "-c", too_old, "exec", "--write", ".", "echo", "ran")
     assert (done.returncode, done.stdout, "needs Linux 5.12" in done.stderr) == (125, "", True)
+
+
+def discarded(done):
+    """Return the rows of the list at the end of a run."""
+    return [" ".join(line.split()) for line in done.stderr.partition("thrown away:\n")[2].splitlines()]
+
+
+@pytest.mark.parametrize("has_mount", [False, True])
+def test_the_end_lists_what_was_thrown_away_and_its_advice_keeps_it(host, project, has_mount):
+    home, new = host.home, f"{project.path}-feature"
+    project.outside(f"git add .; {COMMIT} -m first; mkdir -p ~/.config/tool ~/disk; echo old >~/.profile")
+    script = f"""set -e
+        git worktree add -q --detach {new}; echo token >~/.config/tool/login; echo new >>~/.profile
+        mkdir -p ~/.cache/pip ~/.cargo/registry ~/go/pkg/mod; : >>~/ca.pem
+        touch ~/.cache/pip/file ~/.cargo/registry/file ~/go/pkg/mod/file /tmp/leftover
+    """
+    if has_mount:
+        host.near.run("mount", "-n", "-t", "tmpfs", "disk", f"{home}/disk")
+    try:
+        lost = project.inside("--write .", f"{script} rm ~/repo/hello; touch ~/\"$(printf '\\033')\"")
+    finally:
+        host.near.run("umount", "-n", f"{home}/disk", check=False)
+    assert lost.returncode == 0, lost.stderr
+    assert [row for row in discarded(lost) if "x1b" not in row] == [
+        f"new file {home}/.config/tool/login --write {home}/.config/tool",
+        f"changed {home}/.profile --write {home}/.profile",
+        f"deleted {home}/repo/hello --write {home}/repo",
+        f"new directory {new} create it first, and add --write {new}",
+    ]
+    assert ("x1b" in lost.stderr, "\x1b" in lost.stderr) == (True, False)
+    project.outside(f"git worktree prune; mkdir {new}")
+    kept = project.inside(
+        f"--write . --write {home}/.config/tool --write {home}/.profile --write {new}", script
+    )
+    assert (kept.returncode, discarded(kept)) == (0, []), kept.stderr
+    assert (
+        project.outside(f"cat {new}/ci/allow ~/.config/tool/login; rm -r ~/.config")
+        == "www.example.test\ntoken\n"
+    )
+
+
+def test_a_repository_in_tmp_and_a_file_in_a_hidden_folder_are_listed_too(host, project):
+    done = project.inside(f"--write . --hide {host.home}/.ssh", "git init -q /tmp/clone; touch ~/.ssh/key")
+    assert set(discarded(done)) == {
+        "new directory /tmp/clone create it first, and add --write /tmp/clone",
+        f"new file {host.home}/.ssh/key (in --hide {host.home}/.ssh)",
+    }
+
+
+@pytest.mark.parametrize("hidden", ["/.ssh", ""])
+def test_with_strict_write_only_caches_and_temporary_files_can_be_written(host, project, hidden):
+    project.outside("mkdir -p ~/.npm")
+    failing = ["mkdir ../feature", "echo >>~/.profile", "mkdir -p ~/.ssh && touch ~/.ssh/key"]
+    working = ["touch kept", "mkdir ~/.cache/pip", "touch ~/.npm/file", "touch /tmp/file"]
+    options = f"--write . --strict-write --hide {host.home}{hidden}"
+    assert project.succeeded(options, failing + working) == working
+    assert project.outside("find ~/.cache ~/.npm -mindepth 1") == ""
+
+
+@pytest.mark.parametrize("options", [[], ["--strict-write"]])
+def test_a_login_that_is_renewed_outside_is_seen_inside(host, project, options):
+    project.outside("mkdir -p ~/.tool; echo old | tee ~/.tool/login >~/.login")
+    script = "cat ~/.login; while read; do echo $(cat ~/.tool/login ~/.login); done"
+    with host.started(script, f"--write={project.path}", *options, "env", "-C", project.path) as process:
+        assert ask(process, "") == "old old"
+        project.outside("sed -i s/old/new/ ~/.tool/login ~/.login")
+        wait_for(lambda: ask(process, "") == "new new", 30, "the new login")
+
+
+def test_the_start_names_the_folder_of_a_single_file(host, project):
+    done = project.inside("--write ci/allow", "true")
+    assert done.stderr.endswith(f"if programs save it so, use --write {project.path}/ci\n")
+    assert project.inside("--write ci --write ci/allow", "true").stderr == ""
+
+
+def test_a_hidden_ssh_folder_keeps_only_its_public_files(host, project):
+    project.outside("""cd ~/.ssh; touch allowed_signers work.pub work
+        echo '-----BEGIN OPENSSH PRIVATE KEY-----' >misnamed.pub""")
+    done = project.inside(f"--hide {host.home}/.ssh", "ls ~/.ssh")
+    project.outside("cd ~/.ssh; rm allowed_signers work* misnamed.pub")
+    assert done.stdout.split() == ["allowed_signers", "known_hosts", "work.pub"]

@@ -104,6 +104,7 @@ def test_no_entry_from_outside_lifts_a_denial(host):
         ("--publish 99999", "invalid port '99999'"),
         ("--name a/b", "invalid name 'a/b'"),
         ("--write none", "does not exist"),
+        ("--strict-write", "needs --write"),
         ("--hide /etc", "the sandbox needs it"),
         ("--write . --report planted", "is a link in a directory that the command can change"),
     ],

@@ -46,7 +46,7 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
         ls by-pip/dnsproxy/__init__.py by-uv/dnsproxy/__init__.py
         echo '{{}}' >package.json
         export npm_config_update_notifier=false
-        npm config set loglevel=error fetch-retries=0 cafile=$HOME/ca.pem
+        export npm_config_loglevel=error npm_config_fetch_retries=0 npm_config_cafile=$HOME/ca.pem
         npm install --no-audit --no-update-notifier https://www.example.test/greeting.tgz
         node -e 'require("greeting")'
         USER=user cargo init -q --name app --vcs none
@@ -55,10 +55,15 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
         cargo run -q --config 'registries.crates-io.protocol="git"'
         git add src; {COMMIT} -m sandboxed
         test -d ~/.npm -a -d ~/.cargo/git -a -d ~/.cache/uv
-        echo changed >>~/ca.pem; rm -r ~/repo; mkdir ~/repo; touch /tmp/{project.path.name} /dev/shm/new
+        touch /tmp/{project.path.name} /dev/shm/new
     """
+    # The first run creates the empty caches.
+    assert project.inside("--write . --strict-write", "true").returncode == 0
     before = snapshot([host.home, venv.parent], project.path)
-    done = project.inside(f"{ALL} --write .", job)
+    thrown_away = project.inside("--write .", "echo changed >>~/ca.pem; rm -r ~/repo; mkdir ~/repo")
+    assert (thrown_away.returncode, "thrown away" in thrown_away.stderr) == (0, True)
+    done = project.inside(f"{ALL} --write . --strict-write", job)
+    assert "thrown away" not in done.stderr
     assert {"npm", "cargo"} <= set(done.stdout.splitlines()), done.stderr
     assert done.returncode == 0, done.stderr
     assert snapshot([host.home, venv.parent], project.path) == before

@@ -107,16 +107,20 @@ def test_the_job_of_the_guide_passes_actionlint_and_its_step_writes_a_summary(ho
     job = host.home / "job"
     run(*host.enter("mkdir", job))
     variables = f"GITHUB_STEP_SUMMARY={host.home}/summary.md", f"RUNNER_TEMP={host.home}"
+    variables += (f"GITHUB_OUTPUT={host.home}/outputs",)
+    host.must("touch", "outputs")
     build = f"{host.python} ~/exec_peers.py 'tcp www.example.test 7000'"
     odd = "dig +short 'a`|b.test' >/dev/null"
     for recipe, command, code in (
         (build, f"rm -f ~/egress.yaml; {ours} --learn ~/egress.yaml -- make", 0),
-        (build, f"{ours} {step}", 0),
+        (f"{build}; echo version=1 >>$$GITHUB_OUTPUT", f"{ours} {step}", 0),
         (f"{build}; {odd}", f"{ours} {step}", 123),
     ):
         (job / "Makefile").write_text(f"all:\n\t{recipe}\n")
         done = host.run("env", "-C", job, *variables, "sh", "-c", command)
         assert done.returncode == code, done.stderr
+        assert "note" not in done.stderr
+    assert (host.home / "outputs").read_text() == "version=1\n"
     reached = "| Reached | Connections |\n| --- | --- |\n| `www.example.test:7000/tcp` | 1 |\n\n"
     assert (host.home / "summary.md").read_text() == (
         f"### dnsproxy: nothing refused, 1 reached\n\n{reached}"

@@ -8,8 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.sandbox import copies, filemounts, mounts
-from dnsproxy.sandbox.fileplan import Access, FilePlan
+from dnsproxy.sandbox import mounts
+from dnsproxy.sandbox.files import copies, filemounts
+from dnsproxy.sandbox.files.discarded import Discarded
+from dnsproxy.sandbox.files.fileplan import Access, FilePlan
+from dnsproxy.sandbox.files.layers import Layers
 
 if TYPE_CHECKING:
     from dnsproxy.sandbox.options import Options
@@ -26,6 +29,8 @@ class View:
         self.files = FilePlan(options)
         self._guarded: dict[Path, Access] = {}
         self._options = options
+        self._layers: Layers | None = None
+        self._discarded: Discarded | None = None
         listed = mounts.host_sockets() | mounts.sockets_of_other_sandboxes()
         masters = mounts.ssh_masters(listed)
         self._sockets = listed | masters
@@ -37,13 +42,18 @@ class View:
         try:
             shared = mounts.open_shared(self._options.sockets)
             if self.files.access:
-                filemounts.apply(self.files)
+                self._layers = Layers(self.files.home)
+                filemounts.apply(self.files, self._layers)
             folders = [Path(text) for text in os.get_exec_path() if text.startswith("/")]
             mounts.isolate(self._sockets, shared, folders, (*self._options.share, *self._options.write))
             for path, content in self._copies.items():
                 if os.access(path, os.F_OK) and self.files.access.get(path.resolve()) is not Access.HIDDEN:
                     mounts.replace(path.resolve(), content)
             mounts.set_resolver(resolv_conf)
+            if self._layers:
+                if self.files.is_strict:
+                    filemounts.close_hidden_folders(self.files, self._layers)
+                self._discarded = Discarded(self._layers.mounted, self.files.home, self.files.caches)
         except OSError as error:
             raise DnsproxyError(f"cannot hide the sockets of the host: {error}") from None
         self._guarded = {
@@ -54,5 +64,9 @@ class View:
 
     def keep(self) -> None:
         """Keep the protected and hidden paths so, in a thread. Call it after `mount` and the last fork."""
-        if self._guarded:
-            threading.Thread(target=filemounts.keep, args=[self._guarded], daemon=True).start()
+        if self._layers:
+            threading.Thread(target=filemounts.keep, args=[self._guarded, self._layers], daemon=True).start()
+
+    def discarded(self) -> list[str]:
+        """Return lines on the changes that end with the command. Call it in process 1."""
+        return self._discarded.lines() if self._discarded else []

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import mounts
-from dnsproxy.sandbox import repositories
-from dnsproxy.sandbox.paths import is_closed, is_within, steps
+from dnsproxy.sandbox.files.caches import Caches, folder_in_variable
+from dnsproxy.sandbox.git import repositories
+from dnsproxy.sandbox.paths import is_closed, is_within, quoted, steps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -21,7 +22,8 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.options import Options
 
 _TEMPORARY: Final = ("/tmp", "/var/tmp", "/dev/shm")
-_SCRATCH_VARIABLES: Final = ("HOME", "TMPDIR", "XDG_CACHE_HOME")
+# GitHub Actions names files in these variables, to which a step only appends.
+_APPENDED_VARIABLES: Final = ("GITHUB_OUTPUT", "GITHUB_ENV", "GITHUB_PATH", "GITHUB_STEP_SUMMARY")
 _OWN_MOUNTS: Final = (Path("/run"), Path("/proc"))
 _NEEDED: Final = (Path("/"), Path("/etc"), Path("/proc"))
 
@@ -42,15 +44,23 @@ class FilePlan:
 
     def __init__(self, options: Options) -> None:
         self.is_read_only = bool(options.write)
+        self.is_strict = options.strict_write
+        self.home = folder_in_variable("HOME")
+        self.caches = Caches(self.home)
         self.access: dict[Path, Access] = {}
         self.notes: list[str] = []
         self._writable = [path.resolve() for path in options.write]
         self._must_stay_absent: list[Path] = []
         if self._writable:
             self._plan_writing()
+            self.notes += self._notes_on_single_files()
             self._refuse_links(filter(None, (options.report, options.learn, options.summary, options.log)))
             self._protect(_policy_files(options))
             self._protect_repositories()
+        elif self.is_strict:
+            raise DnsproxyError(
+                "--strict-write needs --write: name the directories that the command may change"
+            )
         for path in options.hide:
             self._hide(path)
 
@@ -69,11 +79,7 @@ class FilePlan:
             if path in (Path("/"), *_OWN_MOUNTS):
                 raise DnsproxyError(f"cannot use --write {path}: name the directories that the command needs")
             self._set(path, Access.WRITE)
-        for text in (*_TEMPORARY, *(os.environ.get(name, "") for name in _SCRATCH_VARIABLES)):
-            folder = Path(text).resolve()
-            is_usable = text.startswith("/") and os.access(f"{folder}/", os.X_OK) and folder != Path("/")
-            if is_usable and not is_within(folder, (*self._writable, *_OWN_MOUNTS)):
-                self._set(folder, Access.LAYER)
+        self._plan_layers()
         # The project is often in the home folder. A change there has to fail, and not to be lost silently.
         project = [Path.cwd()]
         if repository := repositories.around(Path.cwd()):
@@ -86,6 +92,28 @@ class FilePlan:
                 self._set(folder, Access.READ)
         if is_within(Path(sys.prefix).resolve(), self._writable):
             self.notes.append(f"the command can change dnsproxy itself; install it outside {sys.prefix}")
+
+    def _plan_layers(self) -> None:
+        temporary = [Path(text).resolve() for text in _TEMPORARY if os.access(f"{text}/", os.X_OK)]
+        scratch = [*temporary, folder_in_variable("TMPDIR"), folder_in_variable("XDG_CACHE_HOME")]
+        wanted = dict.fromkeys(scratch, Access.LAYER)
+        if self.is_strict:
+            wanted |= dict.fromkeys(self.caches.create(), Access.LAYER)
+        wanted.setdefault(self.home, Access.READ if self.is_strict else Access.LAYER)
+        for folder, access in wanted.items():
+            if folder and not is_within(folder, (*self._writable, *_OWN_MOUNTS)):
+                self._set(folder, access)
+
+    def _notes_on_single_files(self) -> Iterator[str]:
+        """Warn of each file that is named alone. It is a mount point, which nobody inside can replace."""
+        appended = {Path(text).resolve() for text in map(os.environ.get, _APPENDED_VARIABLES) if text}
+        for path in self._writable:
+            if not path.is_file() or path in appended or is_within(path.parent, self._writable):
+                continue
+            remedy = f"use --write {quoted(path.parent)}"
+            if path.parent == self.home:
+                remedy = "move it into a directory of its own, and name that"
+            yield f"{quoted(path)} cannot be replaced by renaming; if programs save it so, {remedy}"
 
     def _refuse_links(self, outputs: Iterable[Path]) -> None:
         """Refuse links that an earlier command, or the author of a repository, may have left for us."""

@@ -15,20 +15,22 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import libc, mounts
-from dnsproxy.sandbox.fileplan import Access
+from dnsproxy.sandbox.files.fileplan import Access
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
-    from dnsproxy.sandbox.fileplan import FilePlan
+    from dnsproxy.sandbox.files.fileplan import FilePlan
+    from dnsproxy.sandbox.files.layers import Layers
 
 _UNSUPPORTED: Final = (errno.ENOSYS, errno.ENODEV, errno.EINVAL, errno.EPERM)
 _DETACH: Final = 2  # MNT_DETACH
 _PERIOD: Final = 1000  # milliseconds between two looks at the mounts, if the kernel reports no change
-_LARGEST_COPY: Final = 64 * 1024  # bytes of a file that is copied into a layer instead of staying read-only
+# Without these, ssh could not check a server, and git could not sign with a key in the agent.
+_PUBLIC_SSH_FILES: Final = ("known_hosts", "known_hosts2", "allowed_signers", "*.pub")
 
 
-def apply(plan: FilePlan) -> None:
+def apply(plan: FilePlan, layers: Layers) -> None:
     """Change the view of the file system as planned. DnsproxyError if this kernel cannot."""
     directory, path = Path.cwd(), Path("/")
     try:
@@ -41,7 +43,6 @@ def apply(plan: FilePlan) -> None:
             for path, access in plan.access.items()
             if access in (Access.LAYER, Access.READ, Access.HIDDEN)
         }
-        places = [mount.place for mount in mounts.table()]
         if plan.is_read_only:
             mounts.make_private()  # a disk that is mounted later would be writable
             mounts.make_read_only(Path("/"))
@@ -49,14 +50,14 @@ def apply(plan: FilePlan) -> None:
         for path in sorted(plan.access):  # a folder comes before all that is below it
             match plan.access[path]:
                 case Access.LAYER:
-                    _add_layer(path, originals[path], places)
+                    layers.cover(path, originals[path])
                 case Access.READ:
                     mounts.bind(originals[path], path)
                 case Access.WRITE:
                     mounts.make_place(path, is_folder=stat.S_ISDIR(os.fstat(writable[path]).st_mode))
                     mounts.attach(writable[path], path)
                 case Access.HIDDEN:
-                    _hide(path, originals[path])
+                    _hide(path, originals[path], layers)
                 case access if os.path.lexists(path):  # it may be in a hidden folder
                     _pin(path, access)
     except OSError as error:
@@ -68,7 +69,19 @@ def apply(plan: FilePlan) -> None:
         raise DnsproxyError(f"cannot enter the working directory {directory}: {error.strerror}") from None
 
 
-def keep(paths: Mapping[Path, Access]) -> NoReturn:
+def close_hidden_folders(plan: FilePlan, layers: Layers) -> None:
+    """Make writes to hidden folders fail, apart from those to caches. Call it after all other mounts."""
+    for folder, store, original in layers.mounted:
+        if original is not None or plan.caches.has(folder):
+            continue
+        for cache in plan.caches.folders:
+            if folder in cache.parents and not cache.exists():
+                cache.mkdir(parents=True)
+                mounts.tmpfs(cache, 0o700)
+        mounts.make_only_read_only(store)
+
+
+def keep(paths: Mapping[Path, Access], layers: Layers) -> NoReturn:
     """Protect or hide paths again whenever a program outside has replaced them, as editors and git do.
 
     The kernel removes a mount together with the file below it.
@@ -80,7 +93,9 @@ def keep(paths: Mapping[Path, Access]) -> NoReturn:
         for path in sorted(paths.keys() - places):
             with suppress(OSError):  # it is missing at the moment
                 _cover_again(path, paths[path])
-        changes.poll(_PERIOD)
+        if not changes.poll(_PERIOD):
+            layers.refresh()
+            changes.poll(0)  # a remount counts as a change
 
 
 def _cover_again(path: Path, access: Access) -> None:
@@ -100,17 +115,24 @@ def _pin(path: Path, access: Access) -> None:
         mounts.make_read_only(path)
 
 
-def _hide(path: Path, original: Path) -> None:
+def _hide(path: Path, original: Path, layers: Layers) -> None:
     if not os.path.lexists(path):  # it is in a hidden folder
         return
     if not original.is_dir():
         mounts.attach(_empty_file(), path)
         mounts.make_read_only(path)
         return
-    mounts.tmpfs(path, 0o700)
-    if path.name == ".ssh":  # without this file, ssh with an agent could not check any server
-        with suppress(OSError):
-            (path / "known_hosts").write_bytes((original / "known_hosts").read_bytes())
+    layers.hide(path)
+    if path.name == ".ssh":
+        _copy_public_files(original, path)
+
+
+def _copy_public_files(original: Path, hidden: Path) -> None:
+    for pattern in _PUBLIC_SSH_FILES:
+        for source in original.glob(pattern):
+            with suppress(OSError):
+                if source.is_file() and b"PRIVATE KEY" not in (content := source.read_bytes()):
+                    (hidden / source.name).write_bytes(content)
 
 
 def _empty_file() -> int:
@@ -121,43 +143,3 @@ def _empty_file() -> int:
     copy = mounts.clone(scratch / "empty")
     libc.call("umount2", scratch, _DETACH)
     return copy
-
-
-def _add_layer(folder: Path, original: Path, places: Sequence[Path]) -> None:
-    """Cover a folder with one that has the same content, and keeps all changes in memory."""
-    mode = stat.S_IMODE(original.stat().st_mode)
-    mounts.tmpfs(folder, mode)
-    below = [place for place in places if folder in place.parents]
-    if not below:
-        upper, work = folder / "upper", folder / "work"
-        upper.mkdir()
-        upper.chmod(mode)
-        work.mkdir()
-        os.chdir(folder)  # relative paths need no escaping
-        options = f"lowerdir={original},upperdir=upper,workdir=work,userxattr"
-        libc.call("mount", "overlay", folder, "overlay", 0, options)
-        return
-    # In a user namespace, the kernel refuses a layer over a folder with mounts in it. So each entry gets one.
-    for source in original.iterdir():
-        with suppress(FileNotFoundError, PermissionError):
-            _copy_entry(source, folder / source.name, below)
-
-
-def _copy_entry(source: Path, target: Path, places: Sequence[Path]) -> None:
-    status = source.lstat()
-    if stat.S_ISLNK(status.st_mode):
-        target.symlink_to(source.readlink())
-    elif stat.S_ISDIR(status.st_mode):
-        target.mkdir()
-        if target in places or not os.access(source, os.R_OK | os.X_OK):
-            mounts.bind(source, target)
-        else:
-            handle = os.open(source, os.O_PATH)
-            _add_layer(target, mounts.path_of(handle), places)
-            os.close(handle)
-    elif stat.S_ISREG(status.st_mode):
-        target.touch(stat.S_IMODE(status.st_mode) | stat.S_IWUSR)
-        if status.st_size <= _LARGEST_COPY and os.access(source, os.R_OK):
-            target.write_bytes(source.read_bytes())
-        else:
-            mounts.bind(source, target)

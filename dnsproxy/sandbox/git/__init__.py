@@ -1,0 +1,1 @@
+"""Keeps a command under `--write` from making git run a program outside the sandbox."""
