@@ -14,6 +14,7 @@ _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
 # linux/mount.h and linux/fcntl.h
 _RECURSIVE_BIND: Final = 0x5000
 _OPEN_TREE_CLONE, _FROM_DESCRIPTOR, _READ_ONLY = 1, 4, 1
+_NOSUID, _NODEV = 2, 4
 _AT_FDCWD, _AT_SYMLINK_NOFOLLOW, _AT_RECURSIVE = -100, 0x100, 0x8000
 
 
@@ -77,6 +78,11 @@ def attach(copy: int, path: Path) -> None:
 def make_read_only(place: Path) -> None:
     """Make a mount and all mounts below it read-only. This needs Linux 5.12."""
     _set_attributes(place, _AT_RECURSIVE, struct.pack("4Q", _READ_ONLY, 0, 0, 0))
+
+
+def restrict(place: Path) -> None:
+    """Give one mount the flags ro, nosuid and nodev."""
+    _set_attributes(place, 0, struct.pack("4Q", _READ_ONLY | _NOSUID | _NODEV, 0, 0, 0))
 
 
 def make_only_read_only(place: Path) -> None:

@@ -20,12 +20,13 @@ from dnsproxy.sandbox import naming, policy, remedies, upstreams
 from dnsproxy.sandbox.addresses import GATEWAY
 from dnsproxy.sandbox.hosts import Hosts
 from dnsproxy.sandbox.inspector import Inspector
+from dnsproxy.sandbox.messages import say
 from dnsproxy.sandbox.network import INSIDE
 from dnsproxy.sandbox.options import PROXY_VARIABLES
 from dnsproxy.sandbox.record import ENTRIES, Record
 from dnsproxy.sandbox.relay import STALLED, Relay
 from dnsproxy.sandbox.report import Report
-from dnsproxy.sandbox.results import Results, say
+from dnsproxy.sandbox.results import Results
 from dnsproxy.sandbox.sockets import LOOPBACK
 from dnsproxy.sources.files import no_documents
 from dnsproxy.sources.source import FixedSource

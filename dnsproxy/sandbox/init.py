@@ -2,7 +2,7 @@
 
 It tells the supervisor (`process.py`) one word at a time:
 
-    ready        with descriptors of itself and of the network namespace; then it waits for an answer
+    ready        with descriptors of itself, the network namespace and the view; then it waits for an answer
     started      with a descriptor of the command
     stopped N    by the signal N
     continued
@@ -54,7 +54,10 @@ def main(
         with step("mount /proc"):
             mounts.mount_proc()
         view.mount(resolv_conf)
-        socket.send_fds(channel, [b"ready"], [libc.pidfd_open(1), netns.current()])
+        descriptors = [libc.pidfd_open(1), netns.current(), *view.open_for_supervisor()]
+        socket.send_fds(channel, [b"ready"], descriptors)
+        for descriptor in descriptors:
+            os.close(descriptor)
         if _wait_for(b"start", channel):
             # The supervisor is our parent by now. If it has died before this call, the next send fails.
             libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)

@@ -37,6 +37,14 @@ def steps(path: Path) -> list[Path]:
     return passed
 
 
+def resolved(path: Path) -> Path:
+    """Return a path without links. Unlike `Path.resolve`, this fails for no link that a command can make."""
+    try:
+        return Path(os.path.realpath(path))
+    except RecursionError:  # the kernel does not follow so many links either
+        return path
+
+
 def is_closed(path: Path) -> bool:
     """Tell whether this is a folder of ours that we cannot list or enter until we change its mode."""
     try:

@@ -38,7 +38,8 @@ class Command:
         self._alarm, alarm = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._pidfd: int | None = None
         self._patient_until = 0.0
-        self.discarded: list[str] = []  # lines for the user, when the command has ended
+        self._view = view
+        self.messages: list[str] = []  # about files, for the user when the command has ended
         self._starting = threading.Lock()
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # process 1 is born as our grandchild
         if not (child := os.fork()):
@@ -47,7 +48,7 @@ class Command:
         theirs.close()
         os.close(alarm)
         os.waitpid(child, 0)
-        _, _, (self._init, self.network) = self._receive()
+        _, _, (self._init, self.network, *of_view) = self._receive()
         # Process 1 cannot signal us. The kernel does it instead, when this pipe is written to or closed.
         fcntl.fcntl(self._alarm, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(self._alarm, fcntl.F_SETSIG, signal.SIGCONT)
@@ -56,22 +57,28 @@ class Command:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_BLOCK, _FORWARDED)
         threading.Thread(target=self._forward_signals, name="signals", daemon=True).start()
+        if view:
+            view.follow(of_view)
 
     def run(self) -> int:
         """Start the command and wait for its exit code, which is negative for a signal."""
         with self._starting:
             self._channel.send(b"start")
             _, _, (self._pidfd,) = self._receive()
+        discarded: list[str] = []
         while True:
             word, value, _ = self._receive()
             if word == "exited":
                 # Wait also for all that the command has left behind.
                 os.waitid(libc.P_PIDFD, self._init, os.WEXITED | os.WNOWAIT)
                 _reclaim_terminal()
+                if discarded:
+                    self.messages.append("\n".join(discarded))
+                self._finish_view()  # while signals still go to the command, so that none cuts this short
                 self._pidfd, self._patient_until = None, time.monotonic() + _REPORT
                 return int(value)
             if word == "discarded":
-                self.discarded.append(value)
+                discarded.append(value)
             if word == "stopped" and not select.select([self._channel], [], [], 0)[0]:
                 with suppress(BlockingIOError):
                     os.read(self._alarm, 4096)
@@ -91,9 +98,14 @@ class Command:
         with suppress(ProcessLookupError):
             libc.pidfd_send_signal(self._init, signal.SIGKILL)
         os.waitid(libc.P_PIDFD, self._init, os.WEXITED)
+        self._finish_view()
+
+    def _finish_view(self) -> None:
+        if self._view:
+            self.messages += self._view.finish()
 
     def _receive(self) -> tuple[str, str, list[int]]:
-        message, descriptors, _, _ = socket.recv_fds(self._channel, 8192, 2)
+        message, descriptors, _, _ = socket.recv_fds(self._channel, 65_536, 4)
         word, _, value = os.fsdecode(message).partition(" ")
         if word in ("", "error"):
             raise DnsproxyError(value or "process 1 of the sandbox was killed, and the command with it")

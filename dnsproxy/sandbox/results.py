@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import json
-import sys
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from dnsproxy.sandbox.messages import say
 from dnsproxy.sandbox.options import REFUSED
 from dnsproxy.sandbox.outputs import Output
 from dnsproxy.sandbox.refusal_log import RefusalLog
@@ -64,10 +63,3 @@ class Results:
             self._record.truncated and not self._learned
         )
         return REFUSED if self._options.fail_on_refusal and may_have_refused and code == 0 else code
-
-
-def say(*messages: str) -> None:
-    """Write lines to standard error."""
-    with suppress(OSError):  # a closed standard error must not change the exit code
-        for message in messages:
-            print(f"dnsproxy: {message}", file=sys.stderr, flush=True)

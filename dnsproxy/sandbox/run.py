@@ -5,11 +5,11 @@ from __future__ import annotations
 import gc
 import os
 import signal
-from contextlib import closing
 from typing import TYPE_CHECKING
 
 from dnsproxy.linux import netns
 from dnsproxy.sandbox.files.view import View
+from dnsproxy.sandbox.messages import say
 from dnsproxy.sandbox.process import Command
 from dnsproxy.sandbox.remedies import step
 from dnsproxy.sandbox.resolver import Resolver
@@ -31,18 +31,16 @@ def run(options: Options) -> int:
     resolver, view = Resolver(), View(options)
     with step("create a user namespace"):
         netns.unshare_user()
-    with closing(Command(options, resolver.inside, view)) as command:
+    command = Command(options, resolver.inside, view)
+    try:
         # Imported after the fork, so that process 1 stays small.
         from dnsproxy.sandbox.gateway import Gateway  # noqa: PLC0415
         from dnsproxy.sandbox.network import Network  # noqa: PLC0415
-        from dnsproxy.sandbox.results import say  # noqa: PLC0415
 
         with step("build the network of the sandbox"):
             network = Network(command.network)
         say(*(f"note: {note}" for note in view.files.notes))
-        try:
-            return Gateway(options, network, resolver).run(command)
-        finally:
-            if command.discarded:
-                say("\n".join(command.discarded))
-            say(*view.files.clean_up())
+        return Gateway(options, network, resolver).run(command)
+    finally:
+        command.close()
+        say(*command.messages)

@@ -30,7 +30,8 @@ def test_the_policy_and_what_git_would_run_cannot_be_changed(project):
         "echo other.test >>ci/allow", "rm ci/allow", "mv ci moved", "rm link", "ln ci/allow hard",
         "echo id >.git/hooks/pre-push", "touch .git/hooks/pre-commit", "mv .git moved",
         "touch .husky/pre-push",
-        "git config core.fsmonitor id", "touch sub/repo/.git/hooks/pre-commit", "mv sub moved",
+        "rm .git/config", "mv .git/config.dnsproxy moved",
+        "touch sub/repo/.git/hooks/pre-commit", "mv sub moved",
         "unshare -Urm mount -o remount,bind,rw .git/hooks", "unshare -Urm umount -l .git/hooks",
         "touch ci/new",
     ]  # fmt: skip
@@ -49,7 +50,7 @@ def test_hooks_are_protected_wherever_git_would_find_them(project):
     """)
     attempts = [
         "echo id >ci/hook", "echo >>ci/settings", "mkdir -p web/hooks && touch web/hooks/pre-push",
-        "echo >bare/.git/config", "touch headless/.git/hooks/pre-push", "chmod 700 closed", "touch web/new",
+        "rm bare/.git/config", "touch headless/.git/hooks/pre-push", "chmod 700 closed", "touch web/new",
     ]  # fmt: skip
     assert project.succeeded("--write .", attempts) == ["touch web/new"]
     assert project.succeeded("--write web", attempts) == ["touch web/new"]
@@ -60,7 +61,9 @@ def test_files_that_are_replaced_outside_are_protected_again(host, project):
     path = project.path
     options = f"--write={path}", f"--allow-file={path}/ci/allow", f"--hide={path}/ci/.env"
     script = f"""cd {path}; echo
-        while read; do echo $(cat ci/.env; find ci/allow .git/config -writable; wc -l <ci/allow); done"""
+        while read; do
+            echo $(cat ci/.env; find ci/allow .git/config -type f -writable; wc -l <ci/allow)
+        done"""
     with host.started(script, *options) as process:
 
         def seen():
@@ -163,7 +166,8 @@ def test_a_kernel_that_cannot_protect_files_runs_nothing(host):
 
 def discarded(done):
     """Return the rows of the list at the end of a run."""
-    return [" ".join(line.split()) for line in done.stderr.partition("thrown away:\n")[2].splitlines()]
+    rows = done.stderr.partition("thrown away:\n")[2].partition("dnsproxy: ")[0]
+    return [" ".join(row.split()) for row in rows.splitlines()]
 
 
 @pytest.mark.parametrize("has_mount", [False, True])
@@ -189,7 +193,7 @@ def test_the_end_lists_what_was_thrown_away_and_its_advice_keeps_it(host, projec
         f"new directory {new} create it first, and add --write {new}",
     ]
     assert ("x1b" in lost.stderr, "\x1b" in lost.stderr) == (True, False)
-    project.outside(f"git worktree prune; mkdir {new}")
+    project.outside(f"{lost.stderr.splitlines()[-1]}; mkdir {new}")
     kept = project.inside(
         f"--write . --write {home}/.config/tool --write {home}/.profile --write {new}", script
     )

@@ -9,22 +9,24 @@ import errno
 import os
 import select
 import stat
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import libc, mounts
 from dnsproxy.sandbox.files.fileplan import Access
+from dnsproxy.sandbox.git.repositories import folder_of_copy
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from dnsproxy.sandbox.files.fileplan import FilePlan
     from dnsproxy.sandbox.files.layers import Layers
 
 _UNSUPPORTED: Final = (errno.ENOSYS, errno.ENODEV, errno.EINVAL, errno.EPERM)
 _DETACH: Final = 2  # MNT_DETACH
+_LINK: Final = ".link"
 _PERIOD: Final = 1000  # milliseconds between two looks at the mounts, if the kernel reports no change
 # Without these, ssh could not check a server, and git could not sign with a key in the agent.
 _PUBLIC_SSH_FILES: Final = ("known_hosts", "known_hosts2", "allowed_signers", "*.pub")
@@ -60,6 +62,8 @@ def apply(plan: FilePlan, layers: Layers) -> None:
                     _hide(path, originals[path], layers)
                 case access if os.path.lexists(path):  # it may be in a hidden folder
                     _pin(path, access)
+        for path in plan.copied:
+            _mount_copy(path)
     except OSError as error:
         remedy = "\n--write needs Linux 5.12 with overlayfs." if error.errno in _UNSUPPORTED else ""
         raise DnsproxyError(f"cannot protect the files at {path}: {error.strerror}{remedy}") from None
@@ -81,7 +85,7 @@ def close_hidden_folders(plan: FilePlan, layers: Layers) -> None:
         mounts.make_only_read_only(store)
 
 
-def keep(paths: Mapping[Path, Access], layers: Layers) -> NoReturn:
+def keep(paths: Mapping[Path, Access], copied: Collection[Path], layers: Layers) -> NoReturn:
     """Protect or hide paths again whenever a program outside has replaced them, as editors and git do.
 
     The kernel removes a mount together with the file below it.
@@ -93,6 +97,8 @@ def keep(paths: Mapping[Path, Access], layers: Layers) -> NoReturn:
         for path in sorted(paths.keys() - places):
             with suppress(OSError):  # it is missing at the moment
                 _cover_again(path, paths[path])
+                if path in copied:
+                    _lead_to_copy(path)
         if not changes.poll(_PERIOD):
             layers.refresh()
             changes.poll(0)  # a remount counts as a change
@@ -111,8 +117,25 @@ def _cover_again(path: Path, access: Access) -> None:
 
 def _pin(path: Path, access: Access) -> None:
     mounts.attach(mounts.clone(path), path)
-    if access is Access.PROTECTED:
+    if path.is_symlink():
+        # bubblewrap remounts each mount that lacks these flags by its path, which fails for a link.
+        mounts.restrict(path)
+    elif access is Access.PROTECTED:
         mounts.make_read_only(path)
+
+
+def _mount_copy(path: Path) -> None:
+    """Cover a protected file with a link to a copy. git/config_copy.py has the reason."""
+    folder = folder_of_copy(path)
+    mounts.tmpfs(folder, 0o700)
+    (folder / path.name).write_bytes(path.read_bytes())
+    (folder / _LINK).symlink_to(f"{folder.name}/{path.name}")
+    _pin(folder / _LINK, Access.PROTECTED)
+    _lead_to_copy(path)
+
+
+def _lead_to_copy(path: Path) -> None:
+    mounts.attach(mounts.clone(folder_of_copy(path) / _LINK), path)
 
 
 def _hide(path: Path, original: Path, layers: Layers) -> None:
@@ -136,10 +159,24 @@ def _copy_public_files(original: Path, hidden: Path) -> None:
 
 
 def _empty_file() -> int:
-    """Return a mount of an empty file. It is made in a folder that is covered just for that moment."""
-    scratch = Path("/dev")
-    mounts.tmpfs(scratch, 0o700)
-    (scratch / "empty").touch()
-    copy = mounts.clone(scratch / "empty")
-    libc.call("umount2", scratch, _DETACH)
-    return copy
+    """Return a mount of an empty file."""
+    with _temporary_folder() as folder:
+        (folder / "empty").touch()
+        return mounts.clone(folder / "empty")
+
+
+def private_folder() -> int:
+    """Return the descriptor of a new folder in memory, to which no path leads."""
+    with _temporary_folder() as folder:
+        return os.open(folder, os.O_PATH)
+
+
+@contextmanager
+def _temporary_folder() -> Iterator[Path]:
+    """Yield an empty folder. It covers another just for that moment."""
+    folder = Path("/dev")
+    mounts.tmpfs(folder, 0o700)
+    try:
+        yield folder
+    finally:
+        libc.call("umount2", folder, _DETACH)

@@ -19,6 +19,7 @@ from dnsproxy.sandbox.paths import is_closed, is_within, quoted, steps
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from dnsproxy.sandbox.git.guard import GitGuard
     from dnsproxy.sandbox.options import Options
 
 _TEMPORARY: Final = ("/tmp", "/var/tmp", "/dev/shm")
@@ -50,7 +51,7 @@ class FilePlan:
         self.access: dict[Path, Access] = {}
         self.notes: list[str] = []
         self._writable = [path.resolve() for path in options.write]
-        self._must_stay_absent: list[Path] = []
+        self.git: GitGuard | None = None
         if self._writable:
             self._plan_writing()
             self.notes += self._notes_on_single_files()
@@ -63,13 +64,20 @@ class FilePlan:
             )
         for path in options.hide:
             self._hide(path)
+        if self.git:
+            self.git.plan(
+                protected=self._having(Access.PROTECTED),
+                pinned=self._having(Access.PINNED),
+                hidden=self._having(Access.HIDDEN),
+            )
 
-    def clean_up(self) -> Iterator[str]:
-        """Remove the files of git that a mount could not protect, and yield a warning for each."""
-        for path in self._must_stay_absent:
-            with suppress(OSError):
-                path.unlink()
-                yield f"removed {path}: the command made it, and it would change the configuration of git"
+    @property
+    def copied(self) -> list[Path]:
+        """The protected files of git's configuration that the command edits as copies."""
+        return self.git.copied if self.git else []
+
+    def _having(self, access: Access) -> set[Path]:
+        return {path for path, planned in self.access.items() if planned is access}
 
     def _set(self, path: Path, access: Access) -> None:
         self.access[path] = max(access, self.access.get(path, access))
@@ -83,7 +91,7 @@ class FilePlan:
         # The project is often in the home folder. A change there has to fail, and not to be lost silently.
         project = [Path.cwd()]
         if repository := repositories.around(Path.cwd()):
-            project += repository
+            project += repository.top, repository.git_folder
             if is_within(Path.cwd(), self._writable) and not is_within(repository.git_folder, self._writable):
                 option = shlex.join(["--write", str(repository.git_folder)])
                 self.notes.append(f"the command cannot commit; to let it, add {option}")
@@ -126,11 +134,13 @@ class FilePlan:
                     )
 
     def _protect_repositories(self) -> None:
+        from dnsproxy.sandbox.git.guard import GitGuard  # noqa: PLC0415 - only runs with --write need it
+
+        self.git = GitGuard(self._writable)
         for folder in self._writable:
             self._protect(repositories.closed_folders(folder))
-            # The repository around the folder may have its hooks in it.
-            for repository in filter(None, {repositories.around(folder), *repositories.inside(folder)}):
-                self._protect_repository(repository)
+        for repository in self.git.repositories:
+            self._protect_repository(repository)
 
     def _protect_repository(self, repository: repositories.Repository) -> None:
         for path in repository.configuration():
@@ -140,11 +150,6 @@ class FilePlan:
             self._create(path, is_folder=True)
             self._protect([path, *_links(path, "*")])
         self._protect(repository.files())
-        for git_folder in repository.git_folders():
-            redirections = (git_folder / name for name in ("commondir", "config.worktree"))
-            self._must_stay_absent += (
-                path for path in redirections if is_within(path, self._writable) and not os.path.lexists(path)
-            )
 
     def _create(self, path: Path, *, is_folder: bool) -> None:
         """Make an empty file or folder where the command could make one: a mount needs a place."""

@@ -1,1 +1,4 @@
-"""Keeps a command under `--write` from making git run a program outside the sandbox."""
+"""Keeps a command under `--write` from making git run a program outside the sandbox.
+
+Read `guard.py` first.
+"""

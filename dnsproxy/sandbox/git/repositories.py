@@ -8,23 +8,29 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.sandbox.paths import is_closed
+from dnsproxy.sandbox.paths import is_closed, resolved
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _SECTION: Final = re.compile(r"\s*\[(\w+)[^]]*\]")
-_SETTING: Final = re.compile(r'\s*(\w+)\s*=\s*"?([^"#;]*[^"#;\s])')
+_SETTING: Final = re.compile(r'\s*(\w+)\s*=\s*"?([^"#;\0]*[^"#;\s\0])')
+_HEAD: Final = re.compile(r"ref: refs/|[0-9a-f]{40}")
+_LARGEST: Final = 1 << 24  # bytes that are read of a file
 _INCLUDES: Final = ("include.path", "includeif.path")
 _MOST_FILES: Final = 100  # of configuration, which may include each other
 _DEPTH: Final = 2  # levels of folders in which a writable folder is searched for repositories
 
 
 class Repository(NamedTuple):
-    """A work tree, and the folder that has its objects and configuration. Both may be the same."""
+    """A work tree, and the folder that has its objects and configuration. Both may be the same.
+
+    A linked work tree has its index in an `own_folder`. For all others, that is the git folder.
+    """
 
     top: Path
     git_folder: Path
+    own_folder: Path
 
     def files(self) -> Iterator[Path]:
         """Yield the other files that must not change, apart from `configuration`. Some may not exist."""
@@ -41,25 +47,52 @@ class Repository(NamedTuple):
     def hook_folders(self) -> Iterator[Path]:
         """Yield the folders in which git looks for hooks. Some may not exist."""
         yield from (folder / "hooks" for folder in self.git_folders() if not _read(folder / "commondir"))
-        for path in _with_includes([*_user_configuration(), self.git_folder / "config"]):
+        yield from self.configured_hook_folders()
+
+    def configured_hook_folders(self) -> Iterator[Path]:
+        """Yield the folders that `core.hooksPath` names."""
+        own = self.git_folder / "config", self.own_folder / "config.worktree"
+        for path in _with_includes([*user_configuration(), *own]):
             for key, value in _settings(path):
                 if key == "core.hookspath":
                     hooks = self.top / value
                     yield hooks.parent if hooks.name == "_" else hooks  # husky's scripts are beside that
 
     def git_folders(self) -> list[Path]:
-        """Return its own folder, and those of its submodules and linked work trees."""
-        return [self.git_folder, *_nested_git_folders(self.git_folder)]
+        """Return its own folder, those of its submodules and linked work trees, and all that these name."""
+        found: dict[Path, None] = {}
+        pending = [self.git_folder, self.own_folder]
+        for folder in pending:
+            if folder not in found:
+                found[folder] = None
+                pending.append(common_folder(folder))
+                pending += (
+                    path for path in _nested(folder) if not os.path.islink(path) and _is_git_folder(path)
+                )
+        return list(found)
+
+    def linked_work_trees(self) -> dict[Path, Path]:
+        """Return the place of each linked work tree, by its own folder. Some may not exist."""
+        places = {}
+        for folder in _subfolders(self.git_folder / "worktrees"):
+            if named := _read_path(folder / "gitdir"):
+                places[folder] = (folder / named).parent
+        return places
+
+
+def folder_of_copy(path: Path) -> Path:
+    """Return the folder on which the copy of a configuration file is mounted. Outside, it is empty."""
+    return path.with_name(f"{path.name}.dnsproxy")
 
 
 def around(path: Path) -> Repository | None:
     """Return the repository that a folder belongs to."""
-    return next(filter(None, map(_at, (path, *path.parents))), None)
+    return next(filter(None, map(at, (path, *path.parents))), None)
 
 
 def inside(folder: Path, depth: int = _DEPTH) -> Iterator[Repository]:
     """Yield the repositories at a folder, and in the first levels below it."""
-    if repository := _at(folder):
+    if repository := at(folder):
         yield repository
     for child in _subfolders(folder) if depth else ():
         if child.name not in (".git", "node_modules"):
@@ -75,7 +108,8 @@ def closed_folders(folder: Path, depth: int = _DEPTH + 1) -> Iterator[Path]:
             yield from closed_folders(child, depth - 1)
 
 
-def _user_configuration() -> list[Path]:
+def user_configuration() -> list[Path]:
+    """Return the user's own files of configuration. Some may not exist."""
     home = os.environ.get("HOME", "/")
     return [
         Path(home, ".gitconfig"),
@@ -102,33 +136,64 @@ def _settings(path: Path) -> Iterator[tuple[str, str]]:
             yield f"{section}.{setting[1]}".lower(), value
 
 
-def _at(folder: Path) -> Repository | None:
+def at(folder: Path) -> Repository | None:
+    """Return the repository whose work tree or git folder this is."""
+    top, own = folder, git_folder_of(folder)
     # An earlier command may have removed HEAD, so that the next one finds the hooks unprotected.
-    if _is_git_folder(folder / ".git") or os.access(folder / ".git/config", os.F_OK):
-        return Repository(folder, (folder / ".git").resolve())
-    if _is_git_folder(folder):
-        return Repository(folder.parent if folder.name == ".git" else folder, folder)
-    # A submodule or a linked work tree has a file that names its folder. That may name the main folder.
-    named = _read(folder / ".git").removeprefix("gitdir:").strip()
-    if not (named and _is_git_folder(folder / named)):
+    if own is None or not any(os.path.lexists(own / name) for name in ("HEAD", "config", "hooks")):
+        if not _is_git_folder(folder):
+            return None
+        top, own = folder.parent if folder.name == ".git" else folder, folder
+    return Repository(top, common_folder(own), own)
+
+
+def git_folder_of(top: Path) -> Path | None:
+    """Return where `.git` leads. In a submodule or a linked work tree, it is a file that names the folder."""
+    if os.path.isdir(top / ".git"):
+        return resolved(top / ".git")
+    named = _read_path(top / ".git")
+    if not named.startswith("gitdir: "):
         return None
-    return Repository(folder, (folder / named / _read(folder / named / "commondir").strip()).resolve())
+    folder = resolved(top / named.removeprefix("gitdir: "))
+    return folder if _is_git_folder(folder) else None
 
 
-def _nested_git_folders(git_folder: Path) -> Iterator[Path]:
-    candidates = [*_subfolders(git_folder / "worktrees"), *_subfolders(git_folder / "modules")]
+def common_folder(git_folder: Path) -> Path:
+    """Return the folder from which git takes the configuration and the hooks of a git folder."""
+    named = resolved(git_folder / _read_path(git_folder / "commondir"))
+    # The command may have named any folder, and files of ordinary ones must not be taken for git's.
+    return named if all(os.path.lexists(named / name) for name in ("objects", "refs")) else git_folder
+
+
+def nested_links(git_folder: Path) -> list[Path]:
+    """Return the links in the places where git keeps the folders of submodules and linked work trees."""
+    return [path for path in _nested(git_folder) if os.path.islink(path)]
+
+
+def _nested(git_folder: Path) -> Iterator[Path]:
+    """Yield the folders and links that git could take for those of submodules and linked work trees."""
+    candidates = [git_folder / "worktrees", git_folder / "modules"]
     for candidate in candidates:
-        if _is_git_folder(candidate):
-            yield candidate
-            yield from _nested_git_folders(candidate)
-        else:  # the name of a submodule may have slashes
-            candidates += _subfolders(candidate)
+        if not os.path.lexists(candidate):
+            continue
+        yield candidate
+        # The name of a submodule may have slashes, but git lets it lead through no other repository.
+        if not (os.path.islink(candidate) or _is_complete(candidate)):
+            with suppress(OSError), os.scandir(candidate) as entries:
+                candidates += (Path(entry) for entry in entries if entry.is_symlink() or entry.is_dir())
 
 
 def _is_git_folder(folder: Path) -> bool:
-    return os.access(folder / "HEAD", os.F_OK) and any(
-        os.access(folder / name, os.F_OK) for name in ("objects", "commondir")
+    return os.path.lexists(folder / "HEAD") and any(
+        os.path.lexists(folder / name) for name in ("objects", "commondir")
     )
+
+
+def _is_complete(folder: Path) -> bool:
+    """Tell whether git surely accepts a folder as that of a repository."""
+    has_head = not os.path.islink(folder / "HEAD") and _HEAD.match(_read(folder / "HEAD"))
+    common = folder / _read_path(folder / "commondir")
+    return bool(has_head) and all(os.access(f"{common}/{name}/", os.X_OK) for name in ("objects", "refs"))
 
 
 def _subfolders(folder: Path) -> list[Path]:
@@ -140,5 +205,11 @@ def _subfolders(folder: Path) -> list[Path]:
 def _read(path: Path) -> str:
     with suppress(OSError):
         if path.is_file():
-            return os.fsdecode(path.read_bytes())
+            with path.open("rb") as file:
+                return os.fsdecode(file.read(_LARGEST))
     return ""
+
+
+def _read_path(path: Path) -> str:
+    """Return the path in a file exactly as git takes it. Spaces belong to it, and a zero byte ends it."""
+    return _read(path).rstrip("\r\n").partition("\0")[0]

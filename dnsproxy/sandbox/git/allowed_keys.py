@@ -1,0 +1,172 @@
+"""The settings of git that may leave the sandbox. None runs a program or redirects an existing remote."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.sandbox.git.repositories import git_folder_of
+from dnsproxy.sandbox.paths import is_within, quoted, resolved, steps
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Sequence
+
+    from dnsproxy.sandbox.git.program import Settings
+
+_BOOLEAN: Final = "(?i:true|false|yes|no|on|off|1|0)"
+_TEXT: Final = r"[^\x00-\x1f\x7f]*"
+_REF: Final = r"[^\x00-\x20\x7f:^~\\]+"
+_REMOTE_NAME: Final = re.compile(r"\w[\w.-]*")
+# Other schemes, and `NAME::ADDRESS`, start a helper. A host that begins with a hyphen is an option for ssh.
+_NETWORK_URL: Final = re.compile(r"(https?|ssh|git)://[\w\[][!-~]*|(\w[\w.-]*@)?\w[\w.-]*:(?!//)[\w/~][!-~]*")
+
+# Each key with the pattern of its values. `*` stands for the name of a branch, a remote or a submodule.
+_ALLOWED: Final = {
+    "branch.*.description": r"[^\x00-\x08\x0b-\x1f\x7f]*",
+    "branch.*.merge": f"refs/{_REF}",
+    "branch.*.rebase": f"{_BOOLEAN}|merges",
+    "branch.*.remote": _TEXT,
+    "core.worktree": _TEXT,
+    "pull.ff": f"{_BOOLEAN}|only",
+    "pull.rebase": f"{_BOOLEAN}|merges",
+    "push.autosetupremote": _BOOLEAN,
+    "remote.*.fetch": rf"\+?refs/{_REF}:refs/{_REF}",
+    "remote.*.tagopt": "--tags|--no-tags",
+    "remote.*.url": _TEXT,
+    "submodule.active": r"\.",
+    "submodule.*.active": _BOOLEAN,
+    "submodule.*.url": _TEXT,
+    "user.email": _TEXT,
+    "user.name": _TEXT,
+}
+# What `git init` and `git clone` write. In an existing repository, a change would do damage.
+_ALLOWED_IF_NEW: Final = {
+    "core.bare": _BOOLEAN,
+    "core.filemode": _BOOLEAN,
+    "core.ignorecase": _BOOLEAN,
+    "core.logallrefupdates": _BOOLEAN,
+    "core.repositoryformatversion": "0|1",
+    "core.sparsecheckout": _BOOLEAN,
+    "core.sparsecheckoutcone": _BOOLEAN,
+    "core.symlinks": _BOOLEAN,
+    "extensions.objectformat": "sha1|sha256",
+    "extensions.refstorage": "files|reftable",
+    "extensions.relativeworktrees": _BOOLEAN,
+    "extensions.worktreeconfig": _BOOLEAN,
+    "index.sparse": _BOOLEAN,
+    "lfs.repositoryformatversion": "0",
+    "remote.*.mirror": _BOOLEAN,
+    "remote.*.partialclonefilter": r"[\w:=+]+",
+    "remote.*.promisor": _BOOLEAN,
+}
+_NAMED_KEYS: Final = 10  # in a message
+
+
+class KeyFilter:
+    """Chooses the changes of a configuration that are safe.
+
+    `protected` are the paths that the command could not change. `checked` are the repositories in the
+    `writable` paths whose hooks are known to be the user's. `work_trees` gets each folder that an allowed
+    `core.worktree` names, since git may look for hooks there.
+    """
+
+    def __init__(
+        self, writable: Sequence[Path], protected: Collection[Path], checked: Collection[Path]
+    ) -> None:
+        self._writable, self._protected, self._checked = writable, protected, checked
+        self.work_trees: set[Path] = set()
+
+    def allowed(self, changes: Settings, git_folder: Path, present: Settings | None) -> Settings:
+        """Return the safe changes. `present` are the settings in force; None for a new repository."""
+        patterns = _ALLOWED if present is not None else _ALLOWED | _ALLOWED_IF_NEW
+        present = present or {}
+        allowed = {}
+        for key, values in changes.items():
+            pattern = patterns.get(_generic(key))
+            if pattern is None or not _name(key).isprintable():
+                continue
+            is_well_formed = all(re.fullmatch(pattern, value) for value in values)
+            if is_well_formed and self._is_safe(key, values, git_folder, present):
+                allowed[key] = values
+        # Keys that belong together pass together. Remotes come first, since branches refer to them.
+        for kind, main_key in ("remote", "url"), ("branch", "remote"):
+            for key in [key for key in allowed if key.startswith(f"{kind}.")]:
+                main = f"{kind}.{_name(key)}.{main_key}"
+                if main in changes and not (main in allowed and _has_target(main, allowed, present)):
+                    del allowed[key]
+        self.work_trees.update(resolved(git_folder / value) for value in allowed.get("core.worktree", ()))
+        return allowed
+
+    def _is_safe(self, key: str, values: tuple[str, ...], git_folder: Path, present: Settings) -> bool:
+        match _generic(key):
+            case "remote.*.url":
+                # A remote's name takes the place of a URL or a path that is spelled the same.
+                is_new = _REMOTE_NAME.fullmatch(_name(key)) and _name(key) not in _remotes(present)
+                return bool(is_new) and len(values) == 1 and self._is_safe_url(values[0])
+            case "remote.*.fetch":
+                own_refs = f"refs/remotes/{_name(key)}/", "refs/tags/"
+                return not present or all(value.partition(":")[2].startswith(own_refs) for value in values)
+            case "submodule.*.url":
+                return not values or (key not in present and all(map(self._is_safe_url, values)))
+            case "core.worktree":
+                return all(self._is_own_work_tree(git_folder, value) for value in values)
+        return True
+
+    def _is_safe_url(self, url: str) -> bool:
+        """Refuse a local path that the command could write, since a push would run the hooks there."""
+        if _NETWORK_URL.fullmatch(url):
+            return True
+        path = Path(url.removeprefix("file://"))
+        if not path.is_absolute() or "%" in url or not os.path.isdir(path):
+            return False
+        if any(is_within(step, (Path("/proc"), Path("/dev"))) for step in steps(path)):
+            return False  # these lead elsewhere for each process
+        real = resolved(path)
+        if real in self._checked:
+            return True
+        return not any(is_within(step, self._writable) for step in steps(path / ".git"))
+
+    def _is_own_work_tree(self, git_folder: Path, value: str) -> bool:
+        """Tell whether this is the folder of a submodule. Otherwise a checkout could overwrite any file."""
+        top = resolved(git_folder / value)
+        if "modules" not in git_folder.parts or git_folder.name == ".git":
+            return False
+        if not is_within(top, self._writable) or git_folder.is_relative_to(top) or ".git" in top.parts:
+            return False
+        # The files of the submodule itself may be protected, if it was there at the start.
+        was_submodule = top / ".git" in self._protected
+        has_protected = any(path.is_relative_to(top) for path in self._protected)
+        return git_folder_of(top) == git_folder and (was_submodule or not has_protected)
+
+
+def listed(keys: Iterable[str]) -> str:
+    """Return keys for a message. The name in a key such as `url.NAME.insteadOf` may have a password."""
+    shown = list(dict.fromkeys(_generic(key) if "@" in key else quoted(key) for key in keys))
+    more = f" and {len(shown) - _NAMED_KEYS} more" if len(shown) > _NAMED_KEYS else ""
+    return ", ".join(shown[:_NAMED_KEYS]) + more
+
+
+def _has_target(key: str, allowed: Settings, present: Settings) -> bool:
+    """Tell whether a key is not `branch.*.remote`, or names a remote. Git takes another word as a path."""
+    if _generic(key) != "branch.*.remote":
+        return True
+    remotes = _remotes(present) | {"."}
+    if key not in present:  # otherwise a new remote would take the pushes of an existing branch
+        remotes |= _remotes(allowed)
+    return remotes.issuperset(allowed[key])
+
+
+def _remotes(settings: Settings) -> set[str]:
+    return {_name(key) for key in settings if _generic(key) in ("remote.*.url", "remote.*.pushurl")}
+
+
+def _name(key: str) -> str:
+    """Return `main` for `branch.main.remote`, and "" for a key with two parts."""
+    return key.partition(".")[2].rpartition(".")[0]
+
+
+def _generic(key: str) -> str:
+    section, _, rest = key.partition(".")
+    return f"{section}.*.{rest.rpartition('.')[2]}" if "." in rest else key

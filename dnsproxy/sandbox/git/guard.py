@@ -1,0 +1,196 @@
+"""All that the supervisor does about git under `--write`.
+
+before   find the repositories, so that fileplan.py protects their hooks and configuration
+during   keep the copies of the configuration up to date
+after    check new repositories, save the allowed keys of the copies, and name stale files
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.sandbox.git import repositories
+from dnsproxy.sandbox.git.allowed_keys import KeyFilter
+from dnsproxy.sandbox.git.config_copy import ConfigCopy
+from dnsproxy.sandbox.git.new_repositories import NewRepositories, fingerprint, hooks_in
+from dnsproxy.sandbox.git.program import GITLINK, Git
+from dnsproxy.sandbox.git.stale import half_removed, lost_work_trees, parts_of, stale_files
+from dnsproxy.sandbox.paths import is_closed, is_within, quoted, resolved
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Sequence
+    from pathlib import Path
+
+    from dnsproxy.sandbox.git.repositories import Repository
+    from dnsproxy.sandbox.git.stale import Index
+
+_PERIOD: Final = 0.5  # seconds between two looks at the real files
+
+
+class GitGuard:
+    """`repositories` are those that exist at the start, and `copied` the files that get a copy."""
+
+    def __init__(self, writable: Sequence[Path]) -> None:
+        self._writable, self._git = writable, Git(writable)
+        self._indexes: dict[Repository, Index] = {}
+        self._unread: dict[Repository, str] = {}  # why an index could not be read
+        self.repositories = list(self._reachable(self._indexes))
+        self._parts = {each: parts_of(each) for each in self.repositories}
+        self.copied: list[Path] = []
+        self._git_folders = {folder for each in self.repositories for folder in each.git_folders()}
+        self._links = {link for folder in self._git_folders for link in repositories.nested_links(folder)}
+        self._protected: set[Path] = set()
+        self._pinned: set[Path] = set()
+        self._copies: list[ConfigCopy] = []
+        self._scratch: int | None = None
+        self._ended, self._editing = threading.Event(), threading.Lock()
+
+    def plan(
+        self, *, protected: Collection[Path], pinned: Collection[Path], hidden: Collection[Path]
+    ) -> None:
+        """Take note of the mounts, and make a place for each copy. Without one, a file stays read-only."""
+        self._protected, self._pinned = {*protected, *hidden}, set(pinned)
+        if self._git.program is None:
+            return
+        for folder in sorted(self._git_folders):
+            for name in "config", "config.worktree":
+                path = resolved(folder / name)
+                if path not in protected or is_within(path, hidden) or not os.access(path, os.W_OK):
+                    continue
+                place = repositories.folder_of_copy(path)
+                with suppress(OSError):
+                    place.mkdir(exist_ok=True)
+                    if path.is_file() and not (place.is_symlink() or is_closed(place)):
+                        self.copied.append(path)
+
+    def start(self, root: Path, scratch: int) -> None:
+        """Follow the real files. `root` leads into the sandbox, and only we have the folder `scratch`."""
+        self._copies = [ConfigCopy(path, self._git, root, scratch) for path in self.copied]
+        self._scratch = scratch
+        if self._copies:
+            threading.Thread(target=self._follow, name="git", daemon=True).start()
+
+    def finish(self) -> list[str]:
+        """Call it when no process of the command is left. Return messages for the user, the first time."""
+        if self._scratch is None or self._ended.is_set():
+            return []
+        self._ended.set()
+        with self._editing:
+            return list(self._finish(self._scratch))
+
+    def _follow(self) -> None:
+        while not self._ended.wait(_PERIOD):
+            for copy in self._copies:
+                with self._editing, suppress(OSError):  # the next look tries again
+                    copy.follow()
+
+    def _reachable(self, indexes: dict[Repository, Index]) -> Iterator[Repository]:
+        """Yield the repositories near the top of each writable folder, with their submodules and work trees.
+
+        The index of a repository is read only after the caller has had it, and is left in `indexes`.
+        """
+        pending: list[Repository | None] = []
+        for folder in self._writable:
+            # The repository around the folder may have its hooks in it.
+            pending += repositories.around(folder), *repositories.inside(folder)
+        for repository in pending:
+            if repository is None or repository in indexes:
+                continue
+            yield repository
+            indexes[repository] = {}
+            try:
+                indexes[repository] = self._git.index(repository.own_folder, repository.top)
+            except OSError as error:
+                self._unread[repository] = str(error)
+            submodules = [name for name, (mode, _) in indexes[repository].items() if mode == GITLINK]
+            for top in (
+                *(repository.top / name for name in submodules),
+                *repository.linked_work_trees().values(),
+            ):
+                real = resolved(top)
+                if is_within(real, self._writable):
+                    pending.append(repositories.at(real))
+
+    def _is_open(self, path: Path) -> bool:
+        """Tell whether the command could write a path, whose folder is resolved."""
+        if not is_within(path, self._writable) or path in self._pinned:
+            return False
+        return self._protected.isdisjoint((path, *path.parents))
+
+    def _finish(self, scratch: int) -> Iterator[str]:
+        checked = {path for each in self.repositories for path in (each.top, each.git_folder)}
+        key_filter = KeyFilter(self._writable, self._protected, checked)
+        new = NewRepositories(self._git, scratch, key_filter, self._is_open, self._known_hooks())
+        indexes: dict[Repository, Index] = {}
+        self._unread.clear()
+        # The old repositories come first, since a planted file may hide one from the search.
+        for folder in sorted(self._git_folders):
+            yield from _attempt(folder, new.check_redirection(folder))
+        for repository in self._reachable(indexes):
+            yield from _attempt(repository.top, self._check(repository, new))
+        for repository, reason in self._unread.items():
+            if self._git.program:
+                yield f"warning: cannot check the submodules of {quoted(repository.top)}: {reason}"
+        for copy in self._copies:
+            yield from _attempt(copy.path, copy.save(key_filter), "save the changes of")
+        for top in sorted(key_filter.work_trees - {each.top for each in indexes}):
+            if unlisted := repositories.at(top):
+                yield from _attempt(top, self._check(unlisted, new))
+        yield from self._half_done(indexes)
+
+    def _half_done(self, indexes: dict[Repository, Index]) -> Iterator[str]:
+        for repository in self.repositories:
+            if repository.own_folder == repository.git_folder:
+                yield from lost_work_trees(repository, self._git_folders)
+        for repository, before in self._indexes.items():
+            if after := indexes.get(repository):
+                top = repository.top
+                yield from stale_files(top, self._closed_part(top, before), self._closed_part(top, after))
+            yield from half_removed(repository, self._parts[repository])
+
+    def _check(self, repository: Repository, new: NewRepositories) -> Iterator[str]:
+        for folder in repository.git_folders():
+            yield from _attempt(folder, self._remove_links(folder))
+            yield from _attempt(folder, new.check_redirection(folder))
+            yield from _attempt(folder, new.check_configuration(folder, "config"))
+            yield from _attempt(folder, new.check_configuration(folder, "config.worktree"))
+            yield from _attempt(folder, new.check_hooks(folder / "hooks", folder))
+        # A new work tree has its own copy of the folder that `core.hooksPath` names.
+        for hooks in repository.configured_hook_folders():
+            if resolved(hooks) != repository.top:
+                yield from _attempt(hooks, new.check_hooks(hooks, repository.own_folder))
+
+    def _remove_links(self, git_folder: Path) -> Iterator[str]:
+        for link in repositories.nested_links(git_folder):
+            if link not in self._links and self._is_open(link):
+                link.unlink()
+                yield f"removed the link {quoted(link)}: git would take its target for a repository"
+
+    def _known_hooks(self) -> set[tuple[str, bytes] | None]:
+        folders = (resolved(path) for each in self.repositories for path in each.hook_folders())
+        known = set()
+        for folder in folders:
+            with suppress(OSError):
+                known |= {fingerprint(hook) for hook in hooks_in(folder) if not self._is_open(hook)}
+        return known
+
+    def _closed_part(self, top: Path, index: Index) -> Index:
+        """Return the entries of an index whose files were protected."""
+        names = [str(path.relative_to(top)) for path in self._protected if top in path.parents]
+        folders = tuple(f"{name}/" for name in names)
+        return {
+            name: entry
+            for name, entry in index.items()
+            if (name.startswith(folders) or f"{name}/" in folders) and entry[0] != GITLINK
+        }
+
+
+def _attempt(path: Path, messages: Iterable[str], action: str = "check") -> Iterator[str]:
+    """Take one step. Its failure must not keep the others from being taken."""
+    try:
+        yield from messages
+    except OSError as error:
+        yield f"warning: cannot {action} {quoted(path)}: {error.strerror or error}"
