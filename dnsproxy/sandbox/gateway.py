@@ -18,11 +18,13 @@ from dnsproxy.explain import overrides
 from dnsproxy.explain.server_names import checks_by_port
 from dnsproxy.sandbox import naming, policy, remedies, upstreams
 from dnsproxy.sandbox.addresses import GATEWAY
+from dnsproxy.sandbox.failed_lookups import FailedLookups
 from dnsproxy.sandbox.hosts import Hosts
 from dnsproxy.sandbox.inspector import Inspector
 from dnsproxy.sandbox.messages import say
 from dnsproxy.sandbox.network import INSIDE
 from dnsproxy.sandbox.options import PROXY_VARIABLES
+from dnsproxy.sandbox.own_name import OwnName
 from dnsproxy.sandbox.record import ENTRIES, Record
 from dnsproxy.sandbox.relay import STALLED, Relay
 from dnsproxy.sandbox.report import Report
@@ -44,6 +46,9 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.resolver import Resolver
     from dnsproxy.sandbox.sockets import Address
 
+# Seconds that an answer may wait for the kernel. The C library tries twice, and waits 5 s each time.
+_CLIENTS_PATIENCE = 10
+
 
 class Gateway:
     """Everything between a command and the host's network. DocumentError if the options are bad."""
@@ -53,7 +58,8 @@ class Gateway:
         self._options, self._network = options, network
         self._contribution, self._missing = policy.load(options)
         self._record = Record()
-        self._results = Results(options, self._record)
+        self._failed = FailedLookups()
+        self._results = Results(options, self._record, self._failed)
         self._settings = {
             "listen": list(GATEWAY[: len(network.families)]),
             "upstream": {"servers": list(upstreams.ADDRESSES), "resolv_conf": None},
@@ -66,6 +72,7 @@ class Gateway:
             "cache": {"answers": 1000, "names_per_endpoint": ENTRIES, "renew": True},
             "state": {"directory": None},
             "admin": {"socket": None, "listen": None},
+            "sets": {"hold": _CLIENTS_PATIENCE},
             "zombies": {"grace": 7200},
         }
 
@@ -88,7 +95,7 @@ class Gateway:
                 show=daemon.events.tell_subscribers,
             )
             daemon.exchange.checks_all_tls = check_tls
-            hosts = Hosts(self._record, daemon)
+            hosts = Hosts(self._record, daemon, OwnName(inspector, self._network, command).update)
             await hosts.open()
             with remedies.step("start the relay"):
                 relay = self._start_relay(inspector)
@@ -173,6 +180,7 @@ class Gateway:
             status = sets_status(daemon.shown)
             if status["state"] in ("enforcing", "auditing"):
                 stack.enter_context(daemon.events.attach(self._record))
+                stack.enter_context(daemon.events.attach(self._failed))
                 return daemon
             problem = status["problem"] or "timeout"
         raise DnsproxyError(f"cannot load the firewall: {problem}\n{remedies.MODULES}")

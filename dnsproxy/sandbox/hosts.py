@@ -13,7 +13,7 @@ from dnsproxy.util import files
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from dnsproxy.daemon.app import Proxy
     from dnsproxy.sandbox.record import Record
@@ -47,10 +47,13 @@ def is_loopback(address: bytes) -> bool:
 
 
 class Hosts:
-    """Has the daemon treat each allowed name in the file like an answer of DNS that never expires."""
+    """Has the daemon treat each allowed name in the file like an answer of DNS that never expires.
 
-    def __init__(self, record: Record, daemon: Proxy) -> None:
-        self._record, self._daemon = record, daemon
+    `changed` is called whenever the file or the policy may have changed.
+    """
+
+    def __init__(self, record: Record, daemon: Proxy, changed: Callable[[], None]) -> None:
+        self._record, self._daemon, self._changed = record, daemon, changed
         self._first_seen = files.signature([HOSTS])
 
     async def open(self) -> None:
@@ -65,6 +68,7 @@ class Hosts:
                     first_names.setdefault(address, name)
         self._record.host_names = first_names
         await self._learn(outside)
+        self._changed()
 
     async def _learn(self, answers: Mapping[bytes, tuple[bytes, ...]]) -> None:
         plan, now, waits = self._daemon.plan, asyncio.get_running_loop().time(), False

@@ -10,7 +10,8 @@ It tells the supervisor (`process.py`) one word at a time:
     exited N     negative for a signal
     error TEXT
 
-The answer is `start`. At any time, the supervisor can send `resolver TEXT` with a new resolv.conf.
+The answer is `start`. At any time, the supervisor can send `resolver TEXT` with a new resolv.conf, and
+`hosts` with the descriptor of a new /etc/hosts.
 Before `start`, it can send `variable NAME=VALUE` for the command's environment.
 """
 
@@ -58,7 +59,7 @@ def main(
         socket.send_fds(channel, [b"ready"], descriptors)
         for descriptor in descriptors:
             os.close(descriptor)
-        if _wait_for(b"start", channel):
+        if _wait_for(b"start", channel, view):
             # The supervisor is our parent by now. If it has died before this call, the next send fails.
             libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
             _set_next_pid(supervisor)  # unique on the host, so two runs do not share /tmp/job.$$
@@ -67,7 +68,7 @@ def main(
                 _confine(options)
                 socket.send_fds(channel, [b"started"], [libc.pidfd_open(os.getpid())])
                 _execute(options.command, mask)
-            threading.Thread(target=_wait_for, args=[b"", channel], daemon=True).start()
+            threading.Thread(target=_wait_for, args=[b"", channel, view], daemon=True).start()
             view.keep()
             code = _watch(command, channel, alarm)
             for line in view.discarded():
@@ -87,10 +88,13 @@ def _set_next_pid(number: int | None) -> None:
         Path("/proc/sys/kernel/ns_last_pid").write_text(str(chosen - 1))
 
 
-def _wait_for(word: bytes, channel: socket.socket) -> bool:
-    """Follow the host's resolv.conf until the supervisor sends a word. False if it has gone instead."""
+def _wait_for(word: bytes, channel: socket.socket, view: View) -> bool:
+    """Follow the host's files until the supervisor sends a word. False if it has gone instead."""
     with suppress(ConnectionError):
-        while message := channel.recv(65_536):
+        while True:
+            message, descriptors, _, _ = socket.recv_fds(channel, 65_536, 1)
+            if not message:
+                break
             if message == word:
                 return True
             if message.startswith(b"variable "):
@@ -98,7 +102,12 @@ def _wait_for(word: bytes, channel: socket.socket) -> bool:
                 _variables[name] = value
                 continue
             with suppress(OSError, DnsproxyError):  # the host has removed the file for a moment
-                mounts.set_resolver(message.removeprefix(b"resolver ").decode(errors="replace"))
+                if message == b"hosts":
+                    with os.fdopen(descriptors[0], "rb") as file:
+                        file.seek(0)
+                        view.replace(Path("/etc/hosts"), file.read())
+                else:
+                    mounts.set_resolver(message.removeprefix(b"resolver ").decode(errors="replace"))
     return False
 
 

@@ -172,6 +172,13 @@ class Inspector:
         """Tell whether any rule could open an address of a name."""
         return bool(self._rules.opened or self._view.grants(name).grants)
 
+    def may_reach(self, names: Iterable[bytes], found: Sequence[bytes]) -> bool:
+        """Tell whether any port of a machine with these names and addresses may be allowed."""
+        if self._rules.audited or any(self._view.grants(name).grants for name in names):
+            return True
+        peers = [access.peers for access in (*self._rules.opened, *self._rules.checked)]
+        return any(each.anyone or each.entities or any(map(each.covers, found)) for each in peers)
+
     def opens(self, name: bytes, address: bytes, port: int, private: Sequence[Network]) -> bool:
         """Tell whether the policy allows a TCP port of an address, after a lookup of `name` if given."""
         known = (name,) if name else self._record.names(address)

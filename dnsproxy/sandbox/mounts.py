@@ -11,6 +11,7 @@ import re
 import stat
 import struct
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -42,7 +43,9 @@ def sockets_of_other_sandboxes() -> set[Path]:
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it is another user's, or has ended
             namespace = (process / "ns/net").readlink()
-            if namespace not in seen and os.access(f"{process}/root{_COPIES}", os.F_OK):
+            # Without /run, nothing marks a sandbox, so all namespaces count.
+            is_sandbox = not _RUN.is_dir() or os.access(f"{process}/root{_COPIES}", os.F_OK)
+            if namespace not in seen and is_sandbox:
                 found |= _bound(process)
             seen.add(namespace)
     return found
@@ -99,7 +102,8 @@ def isolate(
             with suppress(FileNotFoundError):  # its server has just removed it
                 if _is_socket(route) and route.resolve() not in shared:
                     mounts.bind(Path(os.devnull), route)
-    _empty_run(links)
+    if _RUN.is_dir():  # a small image may lack it
+        _empty_run(links)
     _own_tmux_folder()
     for path, handle in handles.items():
         _bind(mounts.path_of(handle), path.resolve())
@@ -115,7 +119,7 @@ def _user_folder() -> Path:
 def _links_in_run(paths: Iterable[Path]) -> dict[Path, Path]:
     """Return the links on the way to some paths, and those in /run itself: NixOS finds programs by one."""
     links = {}
-    for step in (*_RUN.iterdir(), *(step for path in paths for step in steps(path))):
+    for step in (*_RUN.glob("*"), *(step for path in paths for step in steps(path))):
         if _RUN in step.parents:
             with suppress(OSError):  # it is not a link
                 links[step] = step.readlink()
@@ -171,9 +175,9 @@ def set_resolver(resolv_conf: str) -> None:
 
 def replace(path: Path, content: bytes) -> None:
     """Show the command another content of a file."""
-    if not (path.exists() or path.is_relative_to(_RUN)):
+    if not (path.exists() or (path.is_relative_to(_RUN) and _RUN.is_dir())):
         raise DnsproxyError(f"{path} does not exist, so the command cannot get its own: create it")
-    copy = _COPIES / path.relative_to("/")
+    copy = _folder_of_copies() / path.relative_to("/")
     copy.parent.mkdir(parents=True, exist_ok=True)
     # A lookup that comes meanwhile must not find the file empty, so it is cut only after the write.
     with os.fdopen(os.open(copy, os.O_WRONLY | os.O_CREAT), "wb") as file:
@@ -182,6 +186,19 @@ def replace(path: Path, content: bytes) -> None:
     copy.chmod(0o644)
     if not (path.exists() and path.samefile(copy)):
         _bind(copy, path)
+
+
+@cache
+def _folder_of_copies() -> Path:
+    if _RUN.is_dir():
+        return _COPIES
+    # The source of a mount must be mounted itself, so this folder goes beneath /dev.
+    place = Path("/dev")
+    devices = mounts.clone(place)
+    mounts.tmpfs(place, 0o755)
+    folder = mounts.path_of(os.open(place, os.O_PATH))
+    mounts.attach(devices, place)
+    return folder
 
 
 def _bind(source: Path, target: Path) -> None:

@@ -93,6 +93,13 @@ class Command:
         with suppress(OSError):  # it has just ended
             self._channel.send(f"resolver {resolv_conf}".encode())
 
+    def set_hosts(self, content: bytes) -> None:
+        """Give the command another /etc/hosts. It may be too large for a message."""
+        with os.fdopen(libc.memfd_create("hosts"), "wb") as file, suppress(OSError):  # it has just ended
+            file.write(content)
+            file.flush()
+            socket.send_fds(self._channel, [b"hosts"], [file.fileno()])
+
     def close(self) -> None:
         """Kill all that still runs in the sandbox, and wait until it is gone."""
         with suppress(ProcessLookupError):

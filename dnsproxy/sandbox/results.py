@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+from dnsproxy.sandbox import failed_lookups
 from dnsproxy.sandbox.messages import say
 from dnsproxy.sandbox.options import REFUSED
 from dnsproxy.sandbox.outputs import Output
@@ -14,6 +15,7 @@ from dnsproxy.sandbox.summary import markdown
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from dnsproxy.sandbox.failed_lookups import FailedLookups
     from dnsproxy.sandbox.options import Options
     from dnsproxy.sandbox.record import Record
     from dnsproxy.sandbox.report import Report
@@ -22,8 +24,8 @@ if TYPE_CHECKING:
 class Results:
     """Create it before the command starts. DnsproxyError if a file cannot be used."""
 
-    def __init__(self, options: Options, record: Record) -> None:
-        self._options, self._record = options, record
+    def __init__(self, options: Options, record: Record, failed: FailedLookups) -> None:
+        self._options, self._record, self._failed = options, record, failed
         self._report = Output(options.report) if options.report else None
         self._summary = Output(options.summary) if options.summary else None
         self._log: RefusalLog | None = None
@@ -44,6 +46,9 @@ class Results:
         lines = report.lines()
         if lines:
             say("\n".join(lines))
+        failed = self._failed.rows()
+        if failed:
+            say("\n".join(failed_lookups.lines(failed)))
         if self._log and self._log.error:
             say(f"lines are missing in {self._options.log}: {self._log.error}")
         if self._learned:
@@ -54,10 +59,10 @@ class Results:
                 )
             )
         if self._report:
-            document = {"exit-code": code if code >= 0 else 128 - code, **report.document()}
+            document = {"exit-code": code if code >= 0 else 128 - code, **report.document(), "failed": failed}
             self._report.write(json.dumps(document, indent=2) + "\n")
         if self._summary:
-            self._summary.write(markdown(report.document()), append=True)
+            self._summary.write(markdown(report.document() | {"failed": failed}), append=True)
         # A command could fill the record first, so that its refusals are left out.
         may_have_refused = (bool(lines) and report.has_refusals()) or (
             self._record.truncated and not self._learned

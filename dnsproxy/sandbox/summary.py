@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
+from dnsproxy.sandbox.failed_lookups import FAILURES
 from dnsproxy.wire.addresses import with_port
 
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ def markdown(document: Mapping[str, Any]) -> str:
     lines = [f"### dnsproxy: {len(refused) or 'nothing'} refused, {len(reached) or 'nothing'} reached", ""]
     lines += _table(("Refused", "Reason", "Entry that allows it"), list(refused))
     lines += _table(("Reached", "Connections"), [(_code(key), str(reached[key])) for key in sorted(reached)])
+    failed = [(_code(row["name"]), FAILURES[row["reason"]]) for row in document["failed"]]
+    lines += _table(("Allowed, but a lookup failed", "Reason"), failed)
     if document["truncated"]:
         lines += ["The command used more names and connections than were recorded.", ""]
     return "\n".join([*lines, ""])

@@ -50,8 +50,7 @@ class View:
             folders = [Path(text) for text in os.get_exec_path() if text.startswith("/")]
             mounts.isolate(self._sockets, shared, folders, (*self._options.share, *self._options.write))
             for path, content in self._copies.items():
-                if os.access(path, os.F_OK) and self.files.access.get(path.resolve()) is not Access.HIDDEN:
-                    mounts.replace(path.resolve(), content)
+                self.replace(path, content)
             mounts.set_resolver(resolv_conf)
             if self._layers:
                 if self.files.is_strict:
@@ -64,6 +63,11 @@ class View:
             for path, access in self.files.access.items()
             if access >= Access.PINNED and os.path.lexists(path)
         }
+
+    def replace(self, path: Path, content: bytes) -> None:
+        """Show the command another content of a file, unless that is missing or hidden."""
+        if os.access(path, os.F_OK) and self.files.access.get(path.resolve()) is not Access.HIDDEN:
+            mounts.replace(path.resolve(), content)
 
     def open_for_supervisor(self) -> list[int]:
         """Return the descriptors for `follow`. Call it in process 1, after `mount`."""

@@ -71,6 +71,18 @@ def test_all_else_is_refused_and_no_denied_name_reaches_the_upstream(host):
     assert "other.test" not in host.queries.read_text()[earlier:].lower()
 
 
+def test_twenty_runs_at_once_get_their_answers_and_save_their_settings(host):
+    script = (
+        "curl -sS --cacert ../ca.pem https://www.example.test/repo/hello; git config branch.$0.rebase true"
+    )
+    host.must("git", "init", "-q", "crowded")
+    command = "env", "-C", "crowded", *host.dnsproxy(ALL, "--write=.", "--strict-write", "sh", "-ec", script)
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    runs = [subprocess.Popen(host.enter(*command, number), text=True, **pipes) for number in range(20)]
+    assert [each.communicate(timeout=300)[0] for each in runs] == ["hello\n"] * 20
+    assert host.must("git", "-C", "crowded", "config", "--list").count(".rebase=true") == 20
+
+
 def test_the_tls_check_can_be_turned_off(host):
     probes = {"tls www.example.test neighbour.example.test": "TLSv1.3", "udp www.example.test 443": "hello"}
     assert host.probe("--allow www.example.test --no-tls-check", probes) == []
