@@ -26,10 +26,19 @@ class _Wrapper(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
-            return super().parse_args(ctx, args)
+            return super().parse_args(ctx, [*self._from_files(ctx, args), *args])
         except click.UsageError as error:
             error.show()
             ctx.exit(FAILED)
+
+    def _from_files(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Return the words in the files of options. They come first, so the command line overrides them."""
+        paths = self.make_parser(ctx).parse_args(list(args))[0].get("option_files")
+        if not isinstance(paths, list) or ctx.resilient_parsing:
+            return []
+        from dnsproxy.cli import options_file
+
+        return [word for path in paths for word in options_file.read(Path(path), ctx)]
 
 
 def _network(text: str) -> str:
@@ -175,6 +184,14 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="NAME",
     type=sandbox_name,
     help="Name this run, for `allow --exec` and `monitor --exec`.",
+)
+@click.option(
+    "--options-file",
+    "option_files",
+    metavar="FILE",
+    type=_PATH,
+    multiple=True,
+    help="Read more of these options from a file.",
 )
 @click.argument("command", nargs=-1, required=True)
 def exec_(**options: Any) -> NoReturn:  # noqa: ANN401 - click's own

@@ -45,3 +45,4 @@ class Options(NamedTuple):
     dns_strict: bool = False
     dns_budget: int | None = None
     strict_write: bool = False
+    option_files: Sequence[Path] = ()  # their options are among the others

@@ -244,3 +244,18 @@ def test_a_hidden_ssh_folder_keeps_only_its_public_files(host, project):
     done = project.inside(f"--hide {host.home}/.ssh", "ls ~/.ssh")
     project.outside("cd ~/.ssh; rm allowed_signers work* misnamed.pub")
     assert done.stdout.split() == ["allowed_signers", "known_hosts", "work.pub"]
+
+
+def test_a_file_of_options_counts_and_is_protected(host, project):
+    (project.path / "ci/options").write_text("""
+        # Files
+        --write . --strict-write   # it's a comment
+        --hide=~/repo --hide 'ci/a b#c'
+        --allow $SITE:7000 --report ci/first.json
+    """)
+    project.outside("echo secret >'ci/a b#c'; cp ci/options copy; mv copy ci/options")
+    script = f"""{host.python} ~/exec_peers.py 'tcp www.example.test 7000'; ls ~/repo; cat ci/a*c
+        for file in ci/options ~/new new; do touch $file 2>/dev/null && echo $file; done"""
+    command = host.dnsproxy("--report=ci/second.json", "--options-file=ci/options", "sh", "-c", script)
+    assert host.must("env", "-C", project.path, "SITE=www.example.test", *command) == "hello\nnew\n"
+    assert project.outside("ls ci/*.json") == "ci/second.json\n"

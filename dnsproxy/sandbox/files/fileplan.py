@@ -194,7 +194,12 @@ class FilePlan:
 
 
 def _policy_files(options: Options) -> Iterator[Path]:
-    for path in (*options.policies, *options.allow_files, *filter(None, [options.learn])):
+    for path in (
+        *options.policies,
+        *options.allow_files,
+        *options.option_files,
+        *filter(None, [options.learn]),
+    ):
         yield from (path, *_links(path, "**/*"))
 
 
