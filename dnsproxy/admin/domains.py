@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from dnsproxy.dyndns.status import document
+from dnsproxy.util.lazy import LazyModule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from dnsproxy.dyndns import status
     from dnsproxy.dyndns.sync import Sync
+else:
+    status = LazyModule("dnsproxy.dyndns.status")
 
 EVENTS_SHOWN: Final = 20  # with one record
 
@@ -17,7 +20,7 @@ EVENTS_SHOWN: Final = 20  # with one record
 def rows(sync: Sync | None) -> Iterator[dict[str, Any]]:
     """Yield each record as its document with the status."""
     for view, shown in sync.views() if sync is not None else ():
-        yield document(view.domain, shown)
+        yield status.document(view.domain, shown)
 
 
 def row(sync: Sync | None, name: str) -> dict[str, Any] | None:
@@ -26,7 +29,7 @@ def row(sync: Sync | None, name: str) -> dict[str, Any] | None:
         domain = view.domain
         if domain.is_called(name):
             found = [event.row() for event in sync.events if event.object == domain.title] if sync else []
-            return document(domain, shown) | {"events": found[-EVENTS_SHOWN:]}
+            return status.document(domain, shown) | {"events": found[-EVENTS_SHOWN:]}
     return None
 
 

@@ -4,36 +4,15 @@ from __future__ import annotations
 
 import gc
 import sys
+from collections.abc import MutableMapping
 from contextlib import redirect_stderr, redirect_stdout
-from typing import TYPE_CHECKING, NoReturn
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
-from click.shell_completion import get_completion_class
 
 from dnsproxy import __version__
-from dnsproxy.cli import (
-    allow,
-    cache,
-    chart,
-    check,
-    controller,
-    doctor,
-    domains,
-    firewall,
-    health,
-    init,
-    learn,
-    legacy,
-    monitor,
-    options,
-    output,
-    state,
-    status,
-    ui,
-    uninstall,
-    why,
-)
-from dnsproxy.cli.exec import exec_
+from dnsproxy.cli import options, output
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.sources import inputs
 from dnsproxy.util import journal
@@ -66,10 +45,72 @@ TASKS = {
     "Inspect the internals": ("firewall", "sets", "cache", "names"),
     "DynDNS": ("dyndns", "domains", "controller"),
 }
+# The commands in other modules of this package, each as MODULE.ATTRIBUTE. A run imports only its own.
+_ELSEWHERE = {
+    "allow": "allow.allow",
+    "cache": "cache.cache",
+    "chart": "chart.chart",
+    "check": "check.check",
+    "controller": "controller.controller",
+    "doctor": "doctor.doctor",
+    "domains": "domains.domains",
+    "dyndns": "domains.dyndns",
+    "endpoints": "state.endpoints",
+    "exec": "exec.exec_",
+    "firewall": "firewall.firewall",
+    "grants": "allow.grants",
+    "health": "health.health",
+    "init": "init.init",
+    "learn": "learn.learn",
+    "monitor": "monitor.monitor",
+    "names": "cache.names",
+    "policy": "legacy.policy",
+    "reload": "state.reload",
+    "sets": "state.sets",
+    "status": "status.status",
+    "template": "legacy.template",
+    "ui": "ui.ui",
+    "uninstall": "uninstall.uninstall",
+    "why": "why.why",
+    "zombies": "legacy.zombies",
+}
+
+
+class _ImportedAtUse(MutableMapping[str, click.Command]):
+    """The commands of a group by name. Each is added to the group when it is first asked for."""
+
+    def __init__(self, group: click.Group) -> None:
+        self._group = group
+        self._commands: dict[str, click.Command | str] = dict(_ELSEWHERE)
+
+    def __getitem__(self, name: str) -> click.Command:
+        found = self._commands[name]
+        if isinstance(found, click.Command):
+            return found
+        module, _, attribute = found.partition(".")
+        command: click.Command = getattr(import_module(f"dnsproxy.cli.{module}"), attribute)
+        self._group.add_command(command, name)
+        return command
+
+    def __setitem__(self, name: str, command: click.Command) -> None:
+        self._commands[name] = command
+
+    def __delitem__(self, name: str) -> None:
+        del self._commands[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._commands)
+
+    def __len__(self) -> int:
+        return len(self._commands)
 
 
 class Commands(options.Group):
     """The top level, whose help lists the commands by task."""
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:  # noqa: ANN401 - click's own
+        super().__init__(*arguments, **named)
+        self.commands = _ImportedAtUse(self)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
         """List the commands of each task, and then all others."""
@@ -214,17 +255,8 @@ def completion(shell: str) -> None:
       dnsproxy completion zsh > /usr/share/zsh/vendor-completions/_dnsproxy
       dnsproxy completion fish > ~/.config/fish/completions/dnsproxy.fish
     """
+    from click.shell_completion import get_completion_class
+
     made = get_completion_class(shell)
     if made is not None:  # click knows all three
         print(made(cli, {}, "dnsproxy", "_DNSPROXY_COMPLETE").source())
-
-
-for command in (
-    uninstall.uninstall, chart.chart,
-    init.init, check.check, firewall.firewall, status.status, health.health, state.reload,
-    monitor.monitor, ui.ui, why.why, learn.learn, allow.allow, allow.grants,
-    cache.cache, cache.names, state.endpoints, state.sets, doctor.doctor,
-    domains.domains, domains.dyndns, controller.controller, exec_,
-    legacy.policy, legacy.template, legacy.zombies,
-):  # fmt: skip
-    cli.add_command(command)

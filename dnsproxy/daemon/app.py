@@ -38,7 +38,6 @@ from dnsproxy.daemon.tasks import REFUSALS as REFUSALS  # noqa: PLC0414 - a rele
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain import detours
 from dnsproxy.linux import host, ipvs, memory
 from dnsproxy.linux.suspend import SleepMeter
 from dnsproxy.linux.systemd import notify, reassure_watchdog
@@ -624,8 +623,11 @@ class Proxy:
         dns = dns_settings(config, self._listening.served, addresses, of_resolved=servers.of_resolved)
         unserved = frozenset(listener.address for listener in self._listening.unserved)
         self.rules.set_dns(replace(dns, unserved=unserved))
-        for note in detours.notes(config, self.rules.force, upstreams):
-            log.info("note", note=str(note))
+        if config.log.level in ("debug", "info"):
+            from dnsproxy.explain import detours  # noqa: PLC0415 - it loads all advice
+
+            for note in detours.notes(config, self.rules.force, upstreams):
+                log.info("note", note=str(note))
 
     # -- the log ------------------------------------------------------------------------------------------
 

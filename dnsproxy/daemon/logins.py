@@ -11,15 +11,18 @@ from typing import TYPE_CHECKING
 import structlog
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain.causes import name_for
 from dnsproxy.firewall import intercept
 from dnsproxy.firewall.common import LOGIN
 from dnsproxy.linux import conntrack, flows, interfaces, sockets
+from dnsproxy.util.lazy import LazyModule
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
+    from dnsproxy.explain import causes
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.rules.endpoints import EndpointTable
+else:
+    causes = LazyModule("dnsproxy.explain.causes")
 
 WARNINGS = 10  # machines that the log names
 
@@ -40,7 +43,7 @@ def keep(endpoints: EndpointTable, settings: Settings) -> None:
             client=address,
             port=port,
             hint="add this document to the policies: {apiVersion: dnsproxy/v1, kind: Endpoint, "
-            f"metadata: {{name: {name_for(address)}}}, spec: {{addresses: ['{address}']}}}}",
+            f"metadata: {{name: {causes.name_for(address)}}}, spec: {{addresses: ['{address}']}}}}",
         )
 
 

@@ -8,26 +8,23 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
+from functools import cache
 from hashlib import blake2b
 from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
-from dnsproxy.dyndns.models import (
-    GROUP,
-    VERSION,
-    DomainDocument,
-    DomainSpec,
-    FamilyName,
-    SecretDocument,
-    ascii_name,
-)
-from dnsproxy.dyndns.outcomes import Known, Password, Search, Wanted
 from dnsproxy.errors import DocumentError, Problem
+from dnsproxy.util.lazy import LazyModule
 from dnsproxy.util.yamldoc import Document, check, flat, parse
 from dnsproxy.util.yamlparse import Budget, LimitError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
+
+    from dnsproxy.dyndns import models, outcomes
+else:
+    models = LazyModule("dnsproxy.dyndns.models")
+    outcomes = LazyModule("dnsproxy.dyndns.outcomes")
 
 
 class PasswordPlace(NamedTuple):
@@ -55,9 +52,9 @@ class Domain:
     interval: float
     endpoint: str
     username: str
-    password: Password | PasswordPlace | Missing = field(repr=False)
-    fixed: tuple[Known, ...]
-    search: Search  # for the families that are not fixed
+    password: outcomes.Password | PasswordPlace | Missing = field(repr=False)
+    fixed: tuple[outcomes.Known, ...]
+    search: outcomes.Search  # for the families that are not fixed
     refresh: float | None
     stop_on_abuse: bool
     fingerprint: str  # of the whole spec
@@ -109,7 +106,7 @@ class Documents(NamedTuple):
 
 class _Object(NamedTuple):
     document: Document
-    model: DomainDocument | SecretDocument
+    model: models.DomainDocument | models.SecretDocument
 
     @property
     def key(self) -> tuple[str, str]:
@@ -118,18 +115,20 @@ class _Object(NamedTuple):
 
 _Fault: TypeAlias = tuple[_Object, Problem]
 
-_MODELS: Final[Mapping[str, tuple[str, type[DomainDocument | SecretDocument]]]] = {
-    "Domain": (f"{GROUP}/{VERSION}", DomainDocument),
-    "Secret": ("v1", SecretDocument),
-}
-
-_WORDS: Final = (GROUP, *_MODELS)  # a text without these words has nothing for us and is not parsed
 _POLICY_WORDS: Final = ("Policy", "Endpoint", "dnsproxy/v1", "cilium.io")  # a text with one may have a policy
 
 
+@cache
+def _kinds() -> Mapping[str, tuple[str, type[models.DomainDocument | models.SecretDocument]]]:
+    return {
+        "Domain": (f"{models.GROUP}/{models.VERSION}", models.DomainDocument),
+        "Secret": ("v1", models.SecretDocument),
+    }
+
+
 def may_have_records(text: str) -> bool:
-    """Tell whether `load` would parse a text."""
-    return any(word in text for word in _WORDS)
+    """Tell whether `load` would parse a text. One without these words has nothing for us."""
+    return any(word in text for word in (models.GROUP, *_kinds()))
 
 
 def load(texts: Iterable[tuple[str, str]]) -> Documents:
@@ -152,7 +151,7 @@ def load(texts: Iterable[tuple[str, str]]) -> Documents:
         for document in documents:
             _add(document, objects, faults)
     objects = _without(_twice(objects), objects, faults)
-    secrets = {each.key: each.model for each in objects if isinstance(each.model, SecretDocument)}
+    secrets = {each.key: each.model for each in objects if isinstance(each.model, models.SecretDocument)}
     objects = _without(_secret_faults(objects, secrets), objects, faults)
     found = [
         (
@@ -160,7 +159,7 @@ def load(texts: Iterable[tuple[str, str]]) -> Documents:
             to_domain(each.model, _password(each.model, secrets), _files(each.document, each.model, objects)),
         )
         for each in objects
-        if isinstance(each.model, DomainDocument)
+        if isinstance(each.model, models.DomainDocument)
     ]
     notes = tuple(
         document.problem(("spec", "password"), domain.password.reason)
@@ -182,8 +181,8 @@ def _without(found: Iterable[_Fault], objects: list[_Object], faults: list[Probl
 def _add(document: Document, objects: list[_Object], problems: list[Problem]) -> None:
     value = document.value if isinstance(document.value, dict) else {}
     kind, version = value.get("kind"), value.get("apiVersion")
-    ours = isinstance(version, str) and version.startswith(GROUP + "/")
-    if not isinstance(kind, str) or kind not in _MODELS:
+    ours = isinstance(version, str) and version.startswith(models.GROUP + "/")
+    if not isinstance(kind, str) or kind not in _kinds():
         if ours:
             problems.append(
                 document.problem(
@@ -191,7 +190,7 @@ def _add(document: Document, objects: list[_Object], problems: list[Problem]) ->
                 )
             )
         return
-    expected, model = _MODELS[kind]
+    expected, model = _kinds()[kind]
     if version != expected:
         problems.append(document.problem(("apiVersion",), f"expected {expected} for the kind {kind}"))
         return
@@ -219,13 +218,13 @@ def _twice(objects: list[_Object]) -> Iterator[_Fault]:
 
 
 def _host(each: _Object) -> str | None:
-    return ascii_name(each.model.spec.fqdn) if isinstance(each.model, DomainDocument) else None
+    return models.ascii_name(each.model.spec.fqdn) if isinstance(each.model, models.DomainDocument) else None
 
 
-_Secrets: TypeAlias = "dict[tuple[str, str], SecretDocument]"
+_Secrets: TypeAlias = "dict[tuple[str, str], models.SecretDocument]"
 
 
-def _secret_key(model: DomainDocument) -> tuple[str, str] | None:
+def _secret_key(model: models.DomainDocument) -> tuple[str, str] | None:
     reference = model.spec.password
     if reference.name is None:
         return None
@@ -234,18 +233,22 @@ def _secret_key(model: DomainDocument) -> tuple[str, str] | None:
 
 def _secret_faults(objects: list[_Object], secrets: _Secrets) -> Iterator[_Fault]:
     for each in objects:
-        key = _secret_key(each.model) if isinstance(each.model, DomainDocument) else None
+        key = _secret_key(each.model) if isinstance(each.model, models.DomainDocument) else None
         secret = secrets.get(key) if key else None
         if key and secret and secret.problem:
             message = f"the Secret {'/'.join(key)} {secret.problem}"
             yield each, each.document.problem(("spec", "password"), message)
 
 
-def _password(model: DomainDocument, secrets: _Secrets) -> Password | PasswordPlace | Missing:
+def _password(model: models.DomainDocument, secrets: _Secrets) -> outcomes.Password | PasswordPlace | Missing:
     reference, key = model.spec.password, _secret_key(model)
     if key is not None:
         secret = secrets.get(key)
-        return Missing(_absent(model, key, secrets)) if secret is None else secret.password or Password(b"")
+        return (
+            Missing(_absent(model, key, secrets))
+            if secret is None
+            else secret.password or outcomes.Password(b"")
+        )
     if reference.file is not None:
         return PasswordPlace("file", reference.file)
     if reference.env is not None:
@@ -253,7 +256,7 @@ def _password(model: DomainDocument, secrets: _Secrets) -> Password | PasswordPl
     return PasswordPlace("credential", reference.credential or "")
 
 
-def _absent(model: DomainDocument, key: tuple[str, str], secrets: _Secrets) -> str:
+def _absent(model: models.DomainDocument, key: tuple[str, str], secrets: _Secrets) -> str:
     own = (model.namespace, key[1])
     hint = (
         f"; a Secret with this name exists in the namespace {own[0]}: remove password.namespace to use it"
@@ -266,17 +269,21 @@ def _absent(model: DomainDocument, key: tuple[str, str], secrets: _Secrets) -> s
     )
 
 
-def _files(document: Document, model: DomainDocument, objects: list[_Object]) -> frozenset[str]:
+def _files(document: Document, model: models.DomainDocument, objects: list[_Object]) -> frozenset[str]:
     key = _secret_key(model)
-    secrets = (other for other in objects if isinstance(other.model, SecretDocument) and other.key == key)
+    secrets = (
+        other for other in objects if isinstance(other.model, models.SecretDocument) and other.key == key
+    )
     return frozenset((document.file, *(secret.document.file for secret in secrets)))
 
 
 def to_domain(
-    model: DomainDocument, password: Password | PasswordPlace | Missing, files: frozenset[str] = frozenset()
+    model: models.DomainDocument,
+    password: outcomes.Password | PasswordPlace | Missing,
+    files: frozenset[str] = frozenset(),
 ) -> Domain:
     """Return the record that a checked document describes."""
-    spec, hostname = model.spec, ascii_name(model.spec.fqdn)
+    spec, hostname = model.spec, models.ascii_name(model.spec.fqdn)
     return Domain(
         namespace=model.namespace,
         name=model.metadata.name,
@@ -297,31 +304,31 @@ def to_domain(
     )
 
 
-def _fixed(spec: DomainSpec) -> Iterator[Known]:
+def _fixed(spec: models.DomainSpec) -> Iterator[outcomes.Known]:
     if spec.ip_address is not None:
-        yield Known(IPv4Address(spec.ip_address).packed, ("ipAddress",))
+        yield outcomes.Known(IPv4Address(spec.ip_address).packed, ("ipAddress",))
     if spec.ipv6_address is not None:
-        yield Known(IPv6Address(spec.ipv6_address).packed, ("ipv6Address",))
+        yield outcomes.Known(IPv6Address(spec.ipv6_address).packed, ("ipv6Address",))
 
 
-def _search(spec: DomainSpec) -> Search:
+def _search(spec: models.DomainSpec) -> outcomes.Search:
     wanted = {family: _wanted(spec, family) for family in spec.managed}
     fewest = min((len(each.sources) for each in wanted.values() if each and each.sources), default=2)
     quorum = spec.quorum or min(2, fewest)
-    return Search(wanted.get("ipv4"), wanted.get("ipv6"), quorum, spec.allowed)
+    return outcomes.Search(wanted.get("ipv4"), wanted.get("ipv6"), quorum, spec.allowed)
 
 
-def _wanted(spec: DomainSpec, family: FamilyName) -> Wanted | None:
+def _wanted(spec: models.DomainSpec, family: models.FamilyName) -> outcomes.Wanted | None:
     if family == "ipv4":
-        return Wanted(tuple(spec.sources.ipv4)) if spec.ip_address is None else None
+        return outcomes.Wanted(tuple(spec.sources.ipv4)) if spec.ip_address is None else None
     if spec.ipv6_address is not None:
         return None
     bits, _, length = (spec.suffix or "").partition("/")
     suffix = IPv6Address(bits).packed if bits else None
-    return Wanted(tuple(spec.sources.ipv6), suffix, int(length or 64))
+    return outcomes.Wanted(tuple(spec.sources.ipv6), suffix, int(length or 64))
 
 
-def _fingerprint(spec: DomainSpec) -> str:
+def _fingerprint(spec: models.DomainSpec) -> str:
     """Return a hash of the spec. Default values are left out, so a later version may add fields."""
     text = spec.model_dump_json(by_alias=True, exclude_defaults=True)
     return blake2b(text.encode(), digest_size=8).hexdigest()

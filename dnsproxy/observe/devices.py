@@ -17,18 +17,21 @@ from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnslib import QTYPE, DNSError, DNSRecord
-
 from dnsproxy.errors import DocumentError
 from dnsproxy.observe import leases
 from dnsproxy.util import files
+from dnsproxy.util.lazy import LazyModule
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    import dnslib
+
     from dnsproxy.observe.leases import Lease
     from dnsproxy.wire.addresses import ServerAddress
+else:
+    dnslib = LazyModule("dnslib")
 
 USUAL_FILES: Final = tuple(map(Path, (
     "/var/lib/misc/dnsmasq.leases", "/var/lib/dnsmasq/dnsmasq.leases", "/etc/pihole/dhcp.leases",
@@ -105,24 +108,24 @@ class DeviceNames:
         pointer = ip_address(address).reverse_pointer
         servers = _private_servers(pointer, zones)
         for server in servers:
-            with suppress(OSError, DNSError):  # TimeoutError is an OSError
+            with suppress(OSError, dnslib.DNSError):  # TimeoutError is an OSError
                 async with asyncio.timeout(PATIENCE / len(servers)):
                     return await self._ask(server, pointer)
         return None
 
     async def _ask(self, server: ServerAddress, pointer: str) -> str:
-        loop, query = asyncio.get_running_loop(), DNSRecord.question(pointer, "PTR")
+        loop, query = asyncio.get_running_loop(), dnslib.DNSRecord.question(pointer, "PTR")
         family = socket.AF_INET6 if ":" in server.address else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:
             with suppress(PermissionError):  # without the capability, the daemon has no firewall either
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, self._mark)
             await loop.sock_connect(sock, (server.address, server.port))
             await loop.sock_sendall(sock, query.pack())
-            reply = DNSRecord.parse(await loop.sock_recv(sock, 512))
+            reply = dnslib.DNSRecord.parse(await loop.sock_recv(sock, 512))
         if reply.header.id != query.header.id or reply.questions != query.questions:
             return ""
         for record in reply.rr:
-            if record.rtype == QTYPE.PTR and record.rdata and record.rdata.label.label:
+            if record.rtype == dnslib.QTYPE.PTR and record.rdata and record.rdata.label.label:
                 return leases.printable(record.rdata.label.label[0].decode(errors="replace"))
         return ""
 

@@ -51,21 +51,24 @@ from json.encoder import encode_basestring_ascii as quoted
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from dnslib import QTYPE, RCODE
-
 from dnsproxy.config import STDOUT
 from dnsproxy.firewall.elements import PROTOCOLS
 from dnsproxy.proxy.events import ConnectionEvent, GrantEvent, RequestEvent, octets
 from dnsproxy.util import times
 from dnsproxy.util.files import unwritable
+from dnsproxy.util.lazy import LazyModule
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
+    import dnslib
+
     from dnsproxy.proxy.events import Event, Events, ResponseEvent
     from dnsproxy.rules.policy import Rule
+else:
+    dnslib = LazyModule("dnslib")
 
 RING = 32 * 1024 * 1024  # octets of events that wait for the file; over a second of 20,000 queries/s
 READER = 8 * 1024 * 1024  # octets of events that wait for one live reader
@@ -73,8 +76,6 @@ PERIOD = 0.1  # seconds between two visits of the writer
 LAST_LINES = 1.0  # seconds that a stop waits for the last lines to be written
 
 _BY_DENY = ',"by_deny":true'
-_TYPES: dict[int, str] = dict(QTYPE.forward)
-_RCODES: dict[int, str] = dict(RCODE.forward)
 _PROTOCOLS = {1: "icmp", 58: "ipv6-icmp", **PROTOCOLS}
 
 _append = deque.append  # `super()` would look it up for every event
@@ -232,7 +233,7 @@ def render(event: Event, ahead: float) -> str:
         f'{{"ts":"{times.to_text(event.at + ahead)}","type":"{kind}","endpoint":{quoted(event.endpoint)}'
         f',"client":{_address(event.client)},"protocol":"{"tcp" if event.stream else "udp"}"'
         f',"name":{"null" if event.name is None else _name(event.name)}'
-        f',"qtype":"{_TYPES.get(event.qtype) or f"TYPE{event.qtype}"}"{rest}}}\n'
+        f',"qtype":"{dnslib.QTYPE.forward.get(event.qtype) or f"TYPE{event.qtype}"}"{rest}}}\n'
     )
 
 
@@ -252,7 +253,7 @@ def _request(event: RequestEvent) -> str:
 
 def _response(event: ResponseEvent) -> str:
     return (
-        f',"rcode":"{_RCODES.get(event.rcode) or f"RCODE{event.rcode}"}"'
+        f',"rcode":"{dnslib.RCODE.forward.get(event.rcode) or f"RCODE{event.rcode}"}"'
         f',"addresses":[{",".join(map(_address, event.addresses))}]'
         f',"cnames":[{",".join(map(_name, event.cnames))}]'
         f',"ttl":{"null" if event.ttl is None else event.ttl}'

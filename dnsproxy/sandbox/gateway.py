@@ -72,6 +72,7 @@ class Gateway:
             "cache": {"answers": 1000, "names_per_endpoint": ENTRIES, "renew": True},
             "state": {"directory": None},
             "admin": {"socket": None, "listen": None},
+            "log": {"level": "error"},
             "sets": {"hold": _CLIENTS_PATIENCE},
             "zombies": {"grace": 7200},
         }

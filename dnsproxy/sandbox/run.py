@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import sys
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dnsproxy.linux import netns
@@ -29,6 +31,9 @@ def run(options: Options) -> int:
         pass  # a closed standard stream must not become one of our sockets
     os.close(spare)
     resolver, view = Resolver(), View(options)
+    if options.write and Path(__file__).parents[2] != Path.cwd():
+        # `python -m` searches the working directory first. The command could leave a module there for us.
+        sys.path[:] = [folder for folder in sys.path if folder not in ("", str(Path.cwd()))]
     with step("create a user namespace"):
         netns.unshare_user()
     command = Command(options, resolver.inside, view)

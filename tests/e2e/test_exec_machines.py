@@ -1,6 +1,7 @@
 """`dnsproxy exec` on a machine that is slow, busy, small, or whose servers bind to its name."""
 
 import json
+import re
 from contextlib import contextmanager
 
 import pytest
@@ -116,3 +117,23 @@ def test_an_allowed_machine_is_still_reached_by_its_name(host):
         assert host.exec("--allow=192.0.2.2:7000", "sh", "-c", script).stdout == "bound\nhello\n"
     with changed(host, "/etc/hosts", ""):
         assert host.exec(f"--allow={name}.lan.test", "cat", "/etc/hosts").stdout == ""  # DNS decides
+
+
+def test_a_plain_run_imports_nothing_that_it_does_not_need(host):
+    command = host.dnsproxy("--allow=www.example.test", host.python, "-E", *PROBE)
+    done = host.run(command[0], "-v", *command[1:])
+    modules = set(re.findall(r"^import '(\S+)'", done.stderr, re.MULTILINE))
+    assert (done.stdout, "dnsproxy.cli.exec" in modules) == ("hello\n", True)
+    unneeded = "cli.why", "cli.state", "dyndns.models", "explain.causes", "sandbox.git.guard"
+    assert not modules & {"yaml", "dnslib", "idna", *(f"dnsproxy.{name}" for name in unneeded)}
+
+
+def test_a_module_that_the_command_leaves_is_not_imported_later(host):
+    script = 'echo \'open("../imported", "w")\' >yaml.py'
+    host.must("mkdir", "planting")
+    done = host.run(
+        "env", "-C", "planting", *host.dnsproxy("--write=.", "--learn=new.yaml", "sh", "-c", script)
+    )
+    assert (done.returncode, (host.home / "imported").exists()) == (0, False)
+    again = host.run("env", "-C", "planting", *host.dnsproxy("--write=.", "--policy=new.yaml", "true"))
+    assert (again.returncode, (host.home / "imported").exists()) == (0, False)
