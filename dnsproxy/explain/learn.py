@@ -30,8 +30,9 @@ from dnsproxy.rules.checks import admits
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.fields import PROTOCOLS, Check
 from dnsproxy.rules.groups import PRIVATE
+from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.wire import names
-from dnsproxy.wire.addresses import from_text, inside, is_public
+from dnsproxy.wire.addresses import from_text, inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -156,7 +157,7 @@ def needs(
             kinds = seen.checks if seen.names and seen.checks else [_PROTOCOL_NAMES.get(protocol, protocol)]
             ports[subject].update(f"{number}/{kind}" for kind in kinds)
             address = from_text(seen.address)
-            if seen.names and not (is_public(address) or inside(address, tuple(permitted))):
+            if seen.names and not name_may_open(address, tuple(permitted)):
                 private[subject].add(seen.address)
     found = []
     for subject, times in counts.items():

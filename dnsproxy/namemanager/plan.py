@@ -47,6 +47,7 @@ from dnsproxy.namemanager.worklist import Worklist
 from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import EVERY_KIND, TIMED, SetKind
 from dnsproxy.rules.ports import all_ports, ranges_of
+from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.wire import addresses as ip
 
 if TYPE_CHECKING:
@@ -61,7 +62,6 @@ if TYPE_CHECKING:
     from dnsproxy.rules.selection import Selection
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.rules.statements import OpenPorts, Statement
-    from dnsproxy.wire.addresses import Network
 
 STEP: Final = 200  # elements looked at in one step of a walk, two milliseconds
 ANSWER_ELEMENTS: Final = 4_096  # that one answer may open, three milliseconds
@@ -291,11 +291,9 @@ class Plan:
         """Tell whether a name may have an address: a public one, or one in a range that a rule permits."""
         if grants.guarded:
             return bool(self._covering(grants, address) or _inert_groups(grants, address))
-        return (
-            ip.is_public(address)
-            or _inside(address, self.force.private)
-            or any(_inside(address, grant.cidrs) for grant in grants.grants)
-        )
+        if name_may_open(address, self.force.private):  # nearly always
+            return True
+        return any(name_may_open(address, (), grant.cidrs) for grant in grants.grants)
 
     def grants_of(self, key: str, address: bytes, name: bytes | None = None) -> Iterator[Grant]:
         """Yield the grants by which the names of an endpoint open an address, or this one wire name does."""
@@ -308,11 +306,11 @@ class Plan:
 
     def _covering(self, grants: Grants, address: bytes) -> tuple[int, ...]:
         """Return the positions of the grants that open an address."""
-        anywhere, inner = ip.is_public(address) or _inside(address, self.force.private), ip.judged(address)
+        anywhere, inner = name_may_open(address, self.force.private), ip.judged(address)
         return tuple(
             at
             for at, grant in enumerate(grants.grants)
-            if (anywhere or _inside(address, grant.cidrs))
+            if (anywhere or name_may_open(address, (), grant.cidrs))
             and not any(group.has(address) for group in grant.never if group not in grant.unless_translated)
             and (inner == address or not any(group.has(inner) for group in grant.never))
         )
@@ -325,7 +323,7 @@ class Plan:
         found: dict[bytes, Slots] = {}
         for address in addresses:
             version = 4 if len(address) == 4 else 6
-            if not grants.guarded and (ip.is_public(address) or _inside(address, self.force.private)):
+            if not grants.guarded and name_may_open(address, self.force.private):
                 found[address] = place.slots(grants, version)
             elif covering := self._covering(grants, address):
                 found[address] = place.slots(grants, version, covering)
@@ -667,13 +665,6 @@ def _overtakes(former: Selection, present: Selection) -> bool:
 
 def _inert_groups(grants: Grants, address: bytes) -> list[Group]:
     return [group for grant in grants.grants for group in grant.inert if group.has(address)]
-
-
-def _inside(address: bytes, networks: tuple[Network, ...]) -> bool:
-    """Tell whether one of `networks` has an address, or the IPv4 address that is embedded in it."""
-    if not networks:
-        return False
-    return ip.inside(address, networks) or ip.inside(ip.judged(address), networks)
 
 
 def _elements(name: bytes, permitted: Mapping[bytes, Slots]) -> list[Element]:
