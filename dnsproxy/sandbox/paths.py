@@ -45,6 +45,11 @@ def resolved(path: Path) -> Path:
         return path
 
 
+def differs_by_process(path: Path) -> bool:
+    """Tell whether a path may lead elsewhere for another process, as `/proc/self/cwd` does."""
+    return Path("/proc") in steps(path)
+
+
 def is_closed(path: Path) -> bool:
     """Tell whether this is a folder of ours that we cannot list or enter until we change its mode."""
     try:

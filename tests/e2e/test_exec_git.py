@@ -214,3 +214,52 @@ def test_another_work_tree_in_the_configuration_brings_no_hooks(host, project):
     finally:
         project.outside("git config --global --unset core.hooksPath")
     assert not (host.home / "ran").exists()
+
+
+def test_git_is_guarded_in_a_project_below_a_hidden_folder(host, project):
+    inside(project, """git config user.name inside; git init -q new; git -C new config alias.st '!id'
+        git init -q --bare a/b/c/common; echo $PWD/a/b/c/common >.git/commondir""",
+        f"--hide {host.home} --write .")  # fmt: skip
+    assert not (project.path / ".git/commondir").exists()
+    assert "alias" not in project.outside("git -C new config --list")
+    assert project.outside("git config user.name") == "inside\n"
+
+
+def test_the_work_tree_does_not_become_a_repository_of_its_own(host, project):
+    inside(project, f"""{PLANT}
+        cp -r .git/HEAD .git/objects .git/refs .; hook hooks
+        printf '[core]\\nrepositoryformatversion = 0\\nbare = false\\nworktree = .\\n' >config; plant -f config
+        echo broken >.git/HEAD
+    """)  # fmt: skip
+    assert "payload" not in project.outside(f"set +e; {DAY_OUTSIDE} true")
+    assert not (host.home / "ran").exists()
+
+
+@pytest.mark.parametrize(
+    "redirect",
+    [
+        "rm tree/.git; echo gitdir: /proc/self/cwd/a/b/c >tree/.git",
+        "rm tree/.git; ln -s /proc/self/cwd/a/b/c tree/.git",
+        "mkdir -p a/b; ln -s ../../.git a/b/c; echo /proc/self/cwd/a/b/c >.git/worktrees/tree/commondir",
+        "ln -s /proc/self/cwd/a/b/c tree/tools",
+    ],
+    ids=["file", "link", "commondir", "hooks"],
+)
+def test_a_path_that_differs_for_each_process_leads_nowhere(host, project, redirect):
+    project.outside("git config core.hooksPath tools/hooks")
+    inside(project, f"""{PLANT}
+        git worktree add -q tree; git clone -q --bare ~/repo tree/a/b/c; hook tree/a/b/c/hooks
+        git config -f tree/a/b/c/config core.bare false; {redirect}
+    """)  # fmt: skip
+    project.outside("git -C tree commit -q --allow-empty -m outside || true")
+    assert not (host.home / "ran").exists()
+
+
+def test_a_submodule_keeps_its_work_tree(project):
+    project.outside("git submodule -q update --init")
+    module = ".git/modules/vendor/a/library"
+    inside(project, f"""mkdir -p a/b/c; echo "gitdir: $PWD/{module}" >a/b/c/.git
+        git config -f {module}/config core.worktree $PWD/a/b/c""")  # fmt: skip
+    inside(project, "rm -r a/b/c; ln -s ~/.ssh a/b/c")
+    top = project.outside("git -C vendor/a/library rev-parse --show-toplevel")
+    assert top == f"{project.path}/vendor/a/library\n"

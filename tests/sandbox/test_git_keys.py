@@ -30,6 +30,8 @@ def allowed(changes, writable=Path("/project")):
             "remote.fork.url": "ssh://[2001:db8::1]/app",
             "remote.fork.fetch": "+refs/heads/*:refs/remotes/fork/*",
         },
+        {"remote.fork.url": "https://ann:a%2Fb@git.example.test:8443/app.git"},
+        {"remote.fork.url": "ssh://git@git.example.test:2222/~ann/app.git"},
         {"submodule.a/b.url": URL, "submodule.a/b.active": "true", "submodule.old.url": None},
     ],
 )
@@ -54,6 +56,7 @@ def test_everyday_changes_pass(changes):
         {"core.worktree": "/etc"},
         {"user.name": "\x1b[2J"},
         *({"remote.new.url": url} for url in ("ext::id", "helper://x", "ssh://-oProxyCommand=id", "-x:y")),
+        *({"remote.new.url": url} for url in ("ssh://a`id`/x", "ssh://a$(id)@b/x", "ssh://a%60id%60/x")),
     ],
 )
 def test_other_changes_do_not(changes):
@@ -76,6 +79,19 @@ def test_a_local_remote_passes_only_where_the_command_could_not_write(tmp_path):
         "remote.proc.url": "/proc/self/cwd",
     }
     assert allowed(urls, tmp_path / "project") == ["remote.other.url"]
+
+
+def test_a_path_does_not_pass_if_a_later_command_could_turn_it_elsewhere(tmp_path):
+    module = tmp_path / ".git/modules/library"
+    for folder in module / "objects", tmp_path / "library":
+        folder.mkdir(parents=True)
+    (module / "HEAD").touch()
+    (tmp_path / "library/.git").write_text(f"gitdir: {module}")
+    (tmp_path / "link").symlink_to(".")
+    key_filter = KeyFilter([tmp_path], (), [tmp_path])
+    for way, passes in ("", True), ("link/", False), ("other/../", False):
+        changes = {"remote.new.url": (f"{tmp_path}/{way}",), "core.worktree": (f"../../../{way}library",)}
+        assert key_filter.allowed(changes, module, PRESENT) == (changes if passes else {})
 
 
 def test_a_message_has_no_password_and_no_control_character():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 from contextlib import suppress
 from enum import IntEnum
@@ -93,7 +92,7 @@ class FilePlan:
         if repository := repositories.around(Path.cwd()):
             project += repository.top, repository.git_folder
             if is_within(Path.cwd(), self._writable) and not is_within(repository.git_folder, self._writable):
-                option = shlex.join(["--write", str(repository.git_folder)])
+                option = f"--write {quoted(repository.git_folder)}"
                 self.notes.append(f"the command cannot commit; to let it, add {option}")
         for folder in project:
             if folder not in self.access and not is_within(folder, self._writable) and folder != Path("/"):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.sandbox.git.repositories import git_folder_of
-from dnsproxy.sandbox.paths import is_within, quoted, resolved, steps
+from dnsproxy.sandbox.paths import differs_by_process, is_within, quoted, resolved, steps
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
@@ -19,8 +19,14 @@ _BOOLEAN: Final = "(?i:true|false|yes|no|on|off|1|0)"
 _TEXT: Final = r"[^\x00-\x1f\x7f]*"
 _REF: Final = r"[^\x00-\x20\x7f:^~\\]+"
 _REMOTE_NAME: Final = re.compile(r"\w[\w.-]*")
-# Other schemes, and `NAME::ADDRESS`, start a helper. A host that begins with a hyphen is an option for ssh.
-_NETWORK_URL: Final = re.compile(r"(https?|ssh|git)://[\w\[][!-~]*|(\w[\w.-]*@)?\w[\w.-]*:(?!//)[\w/~][!-~]*")
+# Ssh takes a word that begins with a hyphen as an option, and passes user and host to a shell for a proxy.
+_SERVER: Final = r"(\w[\w.+-]*@)?(\w[\w.-]*|\[[0-9A-Fa-f:.]+\])"
+# Other schemes, and `NAME::ADDRESS`, start a helper. Git could take an `@` in the path for the end of a user.
+_NETWORK_URLS: Final = (
+    r"https?://[\w\[][!-~]*",
+    rf"(ssh|git)://{_SERVER}(:[0-9]+)?/[!-?A-~]*",
+    rf"{_SERVER}:(?!//)[\w/~][!-?A-~]*",
+)
 
 # Each key with the pattern of its values. `*` stands for the name of a branch, a remote or a submodule.
 _ALLOWED: Final = {
@@ -111,27 +117,36 @@ class KeyFilter:
             case "submodule.*.url":
                 return not values or (key not in present and all(map(self._is_safe_url, values)))
             case "core.worktree":
-                return all(self._is_own_work_tree(git_folder, value) for value in values)
+                return key not in present and all(self._is_own_work_tree(git_folder, each) for each in values)
         return True
 
     def _is_safe_url(self, url: str) -> bool:
         """Refuse a local path that the command could write, since a push would run the hooks there."""
-        if _NETWORK_URL.fullmatch(url):
+        if any(re.fullmatch(pattern, url) for pattern in _NETWORK_URLS):
             return True
         path = Path(url.removeprefix("file://"))
         if not path.is_absolute() or "%" in url or not os.path.isdir(path):
             return False
-        if any(is_within(step, (Path("/proc"), Path("/dev"))) for step in steps(path)):
-            return False  # these lead elsewhere for each process
-        real = resolved(path)
-        if real in self._checked:
+        if not self._is_direct(path, start=Path("/")):
+            return False
+        if resolved(path) in self._checked:
             return True
         return not any(is_within(step, self._writable) for step in steps(path / ".git"))
+
+    def _is_direct(self, path: Path, start: Path) -> bool:
+        """Tell whether a path has no link and no detour that a later command could turn elsewhere."""
+        if differs_by_process(path):
+            return False
+        end = resolved(path)
+        changeable = [step for step in steps(path) if is_within(step, self._writable)]
+        return all(start.is_relative_to(step) or end.is_relative_to(step) for step in changeable)
 
     def _is_own_work_tree(self, git_folder: Path, value: str) -> bool:
         """Tell whether this is the folder of a submodule. Otherwise a checkout could overwrite any file."""
         top = resolved(git_folder / value)
         if "modules" not in git_folder.parts or git_folder.name == ".git":
+            return False
+        if not self._is_direct(git_folder / value, start=git_folder):
             return False
         if not is_within(top, self._writable) or git_folder.is_relative_to(top) or ".git" in top.parts:
             return False

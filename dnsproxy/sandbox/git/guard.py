@@ -44,6 +44,7 @@ class GitGuard:
         self._links = {link for folder in self._git_folders for link in repositories.nested_links(folder)}
         self._protected: set[Path] = set()
         self._pinned: set[Path] = set()
+        self._hidden: set[Path] = set()
         self._copies: list[ConfigCopy] = []
         self._scratch: int | None = None
         self._ended, self._editing = threading.Event(), threading.Lock()
@@ -52,13 +53,13 @@ class GitGuard:
         self, *, protected: Collection[Path], pinned: Collection[Path], hidden: Collection[Path]
     ) -> None:
         """Take note of the mounts, and make a place for each copy. Without one, a file stays read-only."""
-        self._protected, self._pinned = {*protected, *hidden}, set(pinned)
+        self._protected, self._pinned, self._hidden = set(protected), set(pinned), set(hidden)
         if self._git.program is None:
             return
         for folder in sorted(self._git_folders):
             for name in "config", "config.worktree":
                 path = resolved(folder / name)
-                if path not in protected or is_within(path, hidden) or not os.access(path, os.W_OK):
+                if path not in protected or self._is_hidden(path) or not os.access(path, os.W_OK):
                     continue
                 place = repositories.folder_of_copy(path)
                 with suppress(OSError):
@@ -116,13 +117,21 @@ class GitGuard:
 
     def _is_open(self, path: Path) -> bool:
         """Tell whether the command could write a path, whose folder is resolved."""
-        if not is_within(path, self._writable) or path in self._pinned:
+        if not is_within(path.parent, self._writable) or path in self._pinned or self._is_hidden(path):
             return False
         return self._protected.isdisjoint((path, *path.parents))
 
+    def _is_hidden(self, path: Path) -> bool:
+        for each in path, *path.parents:
+            if each in self._hidden:
+                return True
+            if each in self._writable:  # it shows even in a hidden folder
+                return False
+        return False
+
     def _finish(self, scratch: int) -> Iterator[str]:
         checked = {path for each in self.repositories for path in (each.top, each.git_folder)}
-        key_filter = KeyFilter(self._writable, self._protected, checked)
+        key_filter = KeyFilter(self._writable, self._protected | self._hidden, checked)
         new = NewRepositories(self._git, scratch, key_filter, self._is_open, self._known_hooks())
         indexes: dict[Repository, Index] = {}
         self._unread.clear()
@@ -152,6 +161,8 @@ class GitGuard:
             yield from half_removed(repository, self._parts[repository])
 
     def _check(self, repository: Repository, new: NewRepositories) -> Iterator[str]:
+        top = repository.top
+        yield from new.check_way(repositories.named_git_folder(top), named_in=top / ".git")
         for folder in repository.git_folders():
             yield from _attempt(folder, self._remove_links(folder))
             yield from _attempt(folder, new.check_redirection(folder))
@@ -160,7 +171,7 @@ class GitGuard:
             yield from _attempt(folder, new.check_hooks(folder / "hooks", folder))
         # A new work tree has its own copy of the folder that `core.hooksPath` names.
         for hooks in repository.configured_hook_folders():
-            if resolved(hooks) != repository.top:
+            if resolved(hooks) != top:
                 yield from _attempt(hooks, new.check_hooks(hooks, repository.own_folder))
 
     def _remove_links(self, git_folder: Path) -> Iterator[str]:
@@ -179,7 +190,8 @@ class GitGuard:
 
     def _closed_part(self, top: Path, index: Index) -> Index:
         """Return the entries of an index whose files were protected."""
-        names = [str(path.relative_to(top)) for path in self._protected if top in path.parents]
+        closed = self._protected | self._hidden
+        names = [str(path.relative_to(top)) for path in closed if top in path.parents]
         folders = tuple(f"{name}/" for name in names)
         return {
             name: entry

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from dnsproxy.sandbox.git import repositories
 from dnsproxy.sandbox.git.allowed_keys import listed
 from dnsproxy.sandbox.git.config_copy import read_untrusted
-from dnsproxy.sandbox.paths import is_within, quoted, resolved
+from dnsproxy.sandbox.paths import differs_by_process, is_within, quoted, resolved, steps
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
@@ -55,9 +55,21 @@ class NewRepositories:
         self._is_open, self._known_hooks = is_open, known_hooks
         self._shelters: dict[Path, Path] = {}  # by git folder
 
+    def check_way(self, path: Path, named_in: Path | None = None) -> Iterator[str]:
+        """Cut the way to a path that we cannot check, since it would lead elsewhere for git."""
+        if not differs_by_process(path):
+            return
+        links = [step for step in steps(path) if os.path.islink(step)]
+        for culprit in filter(None, (named_in, *links)):
+            if self._was_written(culprit):
+                culprit.unlink()
+                yield f"removed {quoted(culprit)}: it would lead git through /proc"
+                return
+
     def check_redirection(self, git_folder: Path) -> Iterator[str]:
         """Remove a `commondir`, unless it is that of a linked work tree."""
         path = git_folder / "commondir"
+        yield from self.check_way(repositories.named_common_folder(git_folder), named_in=path)
         is_linked = git_folder.parent.name == "worktrees"
         if is_linked and repositories.common_folder(git_folder) == git_folder.parent.parent:
             return
@@ -79,9 +91,8 @@ class NewRepositories:
         # A work tree's own file adds to the settings of an existing repository, so it sets no remotes.
         candidates = settings
         if name != "config":
-            candidates = {
-                key: settings[key] for key in settings if key.startswith(("core.", "index.", "user."))
-            }
+            core = "core." if self._was_written(git_folder / "config") else "core.sparsecheckout"
+            candidates = {key: settings[key] for key in settings if key.startswith((core, "index.", "user."))}
         allowed = self._key_filter.allowed(candidates, git_folder, present=None)
         if refused := [key for key in settings if key not in allowed]:
             moved = self._move_aside(path, git_folder)
@@ -91,6 +102,7 @@ class NewRepositories:
 
     def check_hooks(self, folder: Path, git_folder: Path) -> Iterator[str]:
         """Move aside each hook that is not a copy of one of the user's."""
+        yield from self.check_way(folder)
         folder = resolved(folder.parent) / folder.name
         if os.path.islink(folder) and not self._is_open(folder):
             folder = resolved(folder)

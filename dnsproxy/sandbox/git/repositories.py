@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.sandbox.paths import is_closed, resolved
+from dnsproxy.sandbox.paths import differs_by_process, is_closed, resolved
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -62,6 +62,8 @@ class Repository(NamedTuple):
         """Return its own folder, those of its submodules and linked work trees, and all that these name."""
         found: dict[Path, None] = {}
         pending = [self.git_folder, self.own_folder]
+        if _is_git_folder(self.top):  # git takes that instead, if `.git` is damaged
+            pending.append(self.top)
         for folder in pending:
             if folder not in found:
                 found[folder] = None
@@ -138,6 +140,8 @@ def _settings(path: Path) -> Iterator[tuple[str, str]]:
 
 def at(folder: Path) -> Repository | None:
     """Return the repository whose work tree or git folder this is."""
+    if differs_by_process(named_git_folder(folder)):  # it may be one for git, whatever we find there
+        return Repository(folder, folder / ".git", folder / ".git")
     top, own = folder, git_folder_of(folder)
     # An earlier command may have removed HEAD, so that the next one finds the hooks unprotected.
     if own is None or not any(os.path.lexists(own / name) for name in ("HEAD", "config", "hooks")):
@@ -149,18 +153,24 @@ def at(folder: Path) -> Repository | None:
 
 def git_folder_of(top: Path) -> Path | None:
     """Return where `.git` leads. In a submodule or a linked work tree, it is a file that names the folder."""
-    if os.path.isdir(top / ".git"):
-        return resolved(top / ".git")
+    folder = resolved(named_git_folder(top))
+    return folder if os.path.isdir(top / ".git") or _is_git_folder(folder) else None
+
+
+def named_git_folder(top: Path) -> Path:
+    """Return the path in the file `.git`, or else `.git` itself, with its links."""
     named = _read_path(top / ".git")
-    if not named.startswith("gitdir: "):
-        return None
-    folder = resolved(top / named.removeprefix("gitdir: "))
-    return folder if _is_git_folder(folder) else None
+    return top / (named.removeprefix("gitdir: ") if named.startswith("gitdir: ") else ".git")
+
+
+def named_common_folder(git_folder: Path) -> Path:
+    """Return the path in the file `commondir`, or else the folder itself, with its links."""
+    return git_folder / _read_path(git_folder / "commondir")
 
 
 def common_folder(git_folder: Path) -> Path:
     """Return the folder from which git takes the configuration and the hooks of a git folder."""
-    named = resolved(git_folder / _read_path(git_folder / "commondir"))
+    named = resolved(named_common_folder(git_folder))
     # The command may have named any folder, and files of ordinary ones must not be taken for git's.
     return named if all(os.path.lexists(named / name) for name in ("objects", "refs")) else git_folder
 
@@ -192,7 +202,7 @@ def _is_git_folder(folder: Path) -> bool:
 def _is_complete(folder: Path) -> bool:
     """Tell whether git surely accepts a folder as that of a repository."""
     has_head = not os.path.islink(folder / "HEAD") and _HEAD.match(_read(folder / "HEAD"))
-    common = folder / _read_path(folder / "commondir")
+    common = named_common_folder(folder)
     return bool(has_head) and all(os.access(f"{common}/{name}/", os.X_OK) for name in ("objects", "refs"))
 
 

@@ -48,7 +48,8 @@ def half_removed(repository: Repository, parts: list[Path]) -> Iterator[str]:
     """Yield a message if a linked work tree has lost some of its `parts`."""
     if os.path.lexists(repository.own_folder) and not all(map(os.path.lexists, parts)):
         yield (
-            f"the work tree {quoted(repository.top)} is protected, and only partly removed. To finish:\n"
+            f"the work tree {quoted(repository.top)} is protected, and only partly removed. "
+            "If it has nothing that you need, finish with:\n"
             f"  rm -r {quoted(repository.top)} {quoted(repository.own_folder)}"
         )
 
@@ -66,6 +67,10 @@ def lost_work_trees(repository: Repository, known_folders: Collection[Path]) -> 
 def _has_content(path: Path, mode: str, object_name: str) -> bool:
     """Compare without git, which would run filters."""
     try:
+        if not (
+            path.is_symlink() or path.is_file()
+        ):  # the command has chosen the name, and a pipe has no end
+            return False
         content = os.fsencode(path.readlink()) if path.is_symlink() else path.read_bytes()
         is_executable = not path.is_symlink() and bool(path.stat().st_mode & 0o100)
     except OSError:
