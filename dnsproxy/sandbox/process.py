@@ -15,8 +15,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.linux import libc
+from dnsproxy.linux import libc, mounts
 from dnsproxy.sandbox import init
+from dnsproxy.sandbox.messages import say
+from dnsproxy.sandbox.watchdog import Watchdog
 
 if TYPE_CHECKING:
     from dnsproxy.sandbox.files.view import View
@@ -38,7 +40,7 @@ class Command:
         self._alarm, alarm = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         self._pidfd: int | None = None
         self._patient_until = 0.0
-        self._view = view
+        self._git = view.files.git if view else None
         self.messages: list[str] = []  # about files, for the user when the command has ended
         self._starting = threading.Lock()
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)  # process 1 is born as our grandchild
@@ -56,9 +58,14 @@ class Command:
         if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_BLOCK, _FORWARDED)
+        self._watchdog: Watchdog | None = None
+        if git := self._git:
+            root, scratch = of_view
+            unused = self._channel.fileno(), self._alarm, self.network, root
+            self._watchdog = Watchdog(lambda: say(*git.finish_after_kill(scratch)), self._init, unused)
+            git.start(mounts.path_of(root), scratch)
+            os.close(root)
         threading.Thread(target=self._forward_signals, name="signals", daemon=True).start()
-        if view:
-            view.follow(of_view)
 
     def run(self) -> int:
         """Start the command and wait for its exit code, which is negative for a signal."""
@@ -74,7 +81,7 @@ class Command:
                 _reclaim_terminal()
                 if discarded:
                     self.messages.append("\n".join(discarded))
-                self._finish_view()  # while signals still go to the command, so that none cuts this short
+                self._finish_git()  # while signals still go to the command, so that none cuts this short
                 self._pidfd, self._patient_until = None, time.monotonic() + _REPORT
                 return int(value)
             if word == "discarded":
@@ -105,11 +112,13 @@ class Command:
         with suppress(ProcessLookupError):
             libc.pidfd_send_signal(self._init, signal.SIGKILL)
         os.waitid(libc.P_PIDFD, self._init, os.WEXITED)
-        self._finish_view()
+        self._finish_git()
 
-    def _finish_view(self) -> None:
-        if self._view:
-            self.messages += self._view.finish()
+    def _finish_git(self) -> None:
+        if self._git and self._watchdog:
+            self.messages += self._git.finish()
+            self._watchdog.dismiss()
+            self._watchdog = None
 
     def _receive(self) -> tuple[str, str, list[int]]:
         message, descriptors, _, _ = socket.recv_fds(self._channel, 65_536, 4)

@@ -1,5 +1,8 @@
 """Git under `--write`: everyday commands work, and nothing that the command writes runs outside."""
 
+import os
+import signal
+
 import pytest
 from exec_host import Host, Project, ask
 
@@ -228,7 +231,8 @@ def test_git_is_guarded_in_a_project_below_a_hidden_folder(host, project):
 def test_the_work_tree_does_not_become_a_repository_of_its_own(host, project):
     inside(project, f"""{PLANT}
         cp -r .git/HEAD .git/objects .git/refs .; hook hooks
-        printf '[core]\\nrepositoryformatversion = 0\\nbare = false\\nworktree = .\\n' >config; plant -f config
+        printf '[core]\\nrepositoryformatversion = 0\\nbare = false\\nworktree = .\\n' >config
+        plant -f config
         echo broken >.git/HEAD
     """)  # fmt: skip
     assert "payload" not in project.outside(f"set +e; {DAY_OUTSIDE} true")
@@ -263,3 +267,15 @@ def test_a_submodule_keeps_its_work_tree(project):
     inside(project, "rm -r a/b/c; ln -s ~/.ssh a/b/c")
     top = project.outside("git -C vendor/a/library rev-parse --show-toplevel")
     assert top == f"{project.path}/vendor/a/library\n"
+
+
+def test_new_repositories_are_checked_even_if_dnsproxy_is_killed(host, project):
+    script = """cp ~/payload .; git submodule -q update --init
+        git -C vendor/a/library config core.fsmonitor $PWD/payload; echo; read"""
+    with host.started(script, f"--write={project.path}", "env", "-C", project.path) as process:
+        os.killpg(process.pid, signal.SIGKILL)
+        messages = process.stderr.read()
+    project.outside("git status")
+    assert not (host.home / "ran").exists()
+    assert "core.fsmonitor" in messages
+    assert "not saved" in messages

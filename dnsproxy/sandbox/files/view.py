@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.linux.mounts import path_of
 from dnsproxy.sandbox import mounts
 from dnsproxy.sandbox.files import copies, filemounts
 from dnsproxy.sandbox.files.discarded import Discarded
@@ -16,8 +15,6 @@ from dnsproxy.sandbox.files.fileplan import Access, FilePlan
 from dnsproxy.sandbox.files.layers import Layers
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from dnsproxy.sandbox.options import Options
 
 
@@ -70,19 +67,8 @@ class View:
             mounts.replace(path.resolve(), content)
 
     def open_for_supervisor(self) -> list[int]:
-        """Return the descriptors for `follow`. Call it in process 1, after `mount`."""
+        """Return the descriptors for `GitGuard.start`. Call it in process 1, after `mount`."""
         return [os.open("/", os.O_PATH), filemounts.private_folder()] if self.files.git else []
-
-    def follow(self, descriptors: Sequence[int]) -> None:
-        """Begin the supervisor's part, before the command starts."""
-        if self.files.git:
-            root, scratch = descriptors
-            self.files.git.start(path_of(root), scratch)
-            os.close(root)
-
-    def finish(self) -> list[str]:
-        """End the supervisor's part when nothing runs in the sandbox, and return messages for the user."""
-        return self.files.git.finish() if self.files.git else []
 
     def keep(self) -> None:
         """Keep the protected and hidden paths so, in a thread. Call it after `mount` and the last fork."""

@@ -82,6 +82,13 @@ class GitGuard:
         with self._editing:
             return list(self._finish(self._scratch))
 
+    def finish_after_kill(self, scratch: int) -> list[str]:
+        """Make the checks of `finish` in a process that was forked before `start`, and so has no copies."""
+        messages = list(self._finish(scratch))
+        if self.copied:
+            messages.append("the run was killed, so changes of git's configuration were not saved")
+        return messages
+
     def _follow(self) -> None:
         while not self._ended.wait(_PERIOD):
             for copy in self._copies:
