@@ -156,7 +156,7 @@ def test_a_git_in_a_writable_folder_is_not_run_outside(host, project):
 
 
 def test_changes_inside_and_outside_are_merged(host, project):
-    script = """git config user.name inside; echo
+    script = """git config user.name inside; git config pull.ff false; echo
         while read; do echo $(git config pull.ff; git config user.name); done"""
     with host.started(script, f"--write={project.path}", "env", "-C", project.path) as process:
         project.outside("git config pull.ff only; git config alias.mine status")

@@ -57,7 +57,7 @@ class ConfigCopy:
         if real == self._base:
             return
         text = read_untrusted(self._copy)
-        merged = self._git.edit(real, self._changes(text), self._scratch)
+        merged = self._git.edit(real, self._without_outdated(self._changes(text), real), self._scratch)
         # The command's git fails if it meets the lock, so the slow work is done before.
         with _locked(self._copy, attempts=1) as lock:
             if read_untrusted(self._copy) == text:
@@ -72,8 +72,7 @@ class ConfigCopy:
             return
         with _locked(self.path, attempts=_LOCK_ATTEMPTS):
             real = self.path.read_bytes()
-            settings = self._git.parse(real)
-            changes = {key: values for key, values in changes.items() if settings.get(key, ()) != values}
+            changes = self._without_outdated(changes, real)
             allowed = key_filter.allowed(changes, self.path.parent, self._in_force())
             if allowed:
                 _overwrite(self.path, self._git.edit(real, allowed, self._scratch))
@@ -84,6 +83,11 @@ class ConfigCopy:
         if text == self._base:
             return {}
         return difference(self._git.parse(self._base), self._git.parse(text))
+
+    def _without_outdated(self, changes: Settings, real: bytes) -> Settings:
+        """Leave out the keys that have just been changed outside, since the later change wins."""
+        newer = self._changes(real)
+        return {key: values for key, values in changes.items() if key not in newer}
 
     def _in_force(self) -> Settings:
         settings: Settings = {}
