@@ -194,6 +194,108 @@ def test_the_end_names_stale_files_and_its_commands_mend_them(project):
     assert project.outside("git status --short --branch") == "## other\n"
 
 
+def paste(project, done):
+    """Run the commands that the end of a run has printed."""
+    commands = [line for line in done.stderr.splitlines() if line.startswith(("  git ", "  rm "))]
+    assert commands, done.stderr
+    project.outside("\n".join(commands))
+
+
+HOOKS = """mkdir .husky; git config core.hooksPath .husky; echo old | tee file >.husky/pre-commit
+    git add .; git commit -qm hooks; git push -q
+    git switch -qc other; echo new | tee file added >.husky/pre-commit; git add .; git commit -qm other
+"""
+
+
+@pytest.mark.parametrize("hidden", [".env", "secrets"])
+def test_the_advice_repairs_a_commit_of_a_hidden_file_and_keeps_its_content(project, hidden):
+    project.outside("""mkdir secrets; echo old | tee .env >secrets/key; git add .; git commit -qm secrets
+        echo mine | tee .env >secrets/key""")
+    done = inside(
+        project, f"echo work >ci/allow; git commit -qm work -- ci {hidden}", f"{OPTIONS} --hide {hidden}"
+    )
+    paste(project, done)
+    assert (
+        project.outside("cat .env secrets/key; git show HEAD:.env HEAD:secrets/key")
+        == "mine\nmine\nold\nold\n"
+    )
+
+
+def test_the_advice_does_not_overwrite_the_users_own_changes(project):
+    project.outside(f"{HOOKS} echo mine >.husky/pre-commit")
+    done = project.inside(OPTIONS, "git switch -qf main")
+    assert "merge them by hand: .husky/pre-commit" in done.stderr
+    assert "restore" not in done.stderr
+
+
+def test_the_advice_repairs_a_commit_of_a_stale_hook(project):
+    project.outside(HOOKS)
+    done = project.inside(OPTIONS, "git switch -q main; echo work >file; git add -A; git commit -qm work")
+    paste(project, done)
+    assert project.outside("git show main:.husky/pre-commit main:file") == "old\nwork\n"
+
+
+@pytest.mark.parametrize("pull", ["--ff-only", "--rebase", "--no-rebase"])
+def test_after_the_advice_a_pull_that_changes_a_hook_works_outside(project, pull):
+    project.outside(f"{HOOKS} git push -q origin other:main; git switch -q main; git branch -qD other")
+    if pull != "--ff-only":
+        project.outside("git commit -q --allow-empty -m local")
+    paste(project, project.inside(OPTIONS, f"git pull -q --no-edit {pull}"))
+    project.outside(f"git pull -q --no-edit {pull}")
+    assert project.outside("git status --short; cat .husky/pre-commit file") == "new\nnew\n"
+
+
+def test_the_advice_brings_back_a_stash_with_a_changed_hook(project):
+    project.outside(f"{HOOKS} echo mine | tee file >.husky/pre-commit")
+    paste(project, project.inside(OPTIONS, "git stash -q; git stash pop -q"))
+    assert project.outside("git stash list; cat .husky/pre-commit file") == "mine\nmine\n"
+
+
+def test_the_advice_finishes_the_removal_of_an_older_clone(project):
+    project.outside("git clone -q ~/repo build/dep")
+    done = project.inside(OPTIONS, "rm -rf build")
+    assert "cannot save" not in done.stderr
+    paste(project, done)
+    project.outside("git clone -q ~/repo build/dep")
+
+
+@pytest.mark.parametrize(
+    "command", ["git submodule deinit {} vendor/a/library", "git switch {} --recurse-submodules plain"]
+)
+def test_the_removal_of_an_older_submodule_can_be_repeated_outside(project, command):
+    project.outside("""git switch -qc plain; git rm -qr vendor .gitmodules; git commit -qm plain
+        git switch -q main; git submodule -q update --init""")
+    done = project.inside(OPTIONS, command.format(""))
+    assert "outside the sandbox, with --force" in done.stderr
+    project.outside(command.format("--force"))
+    assert project.outside("git status --short; ls -A vendor/a/library || true") == ""
+
+
+def test_the_advice_brings_back_the_files_of_an_older_submodule(project):
+    project.outside("git submodule -q update --init")
+    paste(project, project.inside(OPTIONS, "rm -rf vendor"))
+    assert project.outside("git status --short") == ""
+
+
+def test_the_advice_finishes_the_renaming_of_a_remote(project):
+    project.outside("git remote add fork git@git.example.test:ann/app.git")
+    paste(project, inside(project, "git remote rename fork upstream"))
+    assert project.outside("git remote") == "origin\nupstream\n"
+
+
+def test_a_sparse_checkout_lasts(project):
+    assert inside(project, "git sparse-checkout set ci").stderr == ""
+    assert project.outside("git sparse-checkout list") == "ci\n"
+
+
+def test_a_new_clone_is_checked_at_any_depth_and_an_older_one_is_left_alone(project):
+    project.outside("git clone -q ~/repo a/b/c/old; git -C a/b/c/old config alias.mine status")
+    inside(project, """git clone -q ~/repo build/_deps/x/new; git -C build/_deps/x/new config alias.hi '!id'
+        git -C a/b/c/old config user.name inside""")  # fmt: skip
+    assert "alias" not in project.outside("git -C build/_deps/x/new config --list")
+    assert project.outside("git -C a/b/c/old config alias.mine") == "status\n"
+
+
 def test_the_end_tells_how_to_finish_the_removal_of_an_older_work_tree(project):
     project.outside("git worktree add -q tree")
     done = project.inside(OPTIONS, "git worktree remove tree")

@@ -97,6 +97,11 @@ class FilePlan:
         for folder in project:
             if folder not in self.access and not is_within(folder, self._writable) and folder != Path("/"):
                 self._set(folder, Access.READ)
+        if self.home and is_within(self.home, self._writable):
+            self.notes.append(
+                "the command can change your home directory, and so what your shell and git run later; "
+                "name only the project with --write"
+            )
         if is_within(Path(sys.prefix).resolve(), self._writable):
             self.notes.append(f"the command can change dnsproxy itself; install it outside {sys.prefix}")
 

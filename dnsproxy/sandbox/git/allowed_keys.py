@@ -34,7 +34,12 @@ _ALLOWED: Final = {
     "branch.*.merge": f"refs/{_REF}",
     "branch.*.rebase": f"{_BOOLEAN}|merges",
     "branch.*.remote": _TEXT,
+    "core.repositoryformatversion": "1",  # `git sparse-checkout` raises it, for the extension below
+    "core.sparsecheckout": _BOOLEAN,
+    "core.sparsecheckoutcone": _BOOLEAN,
     "core.worktree": _TEXT,
+    "extensions.worktreeconfig": "true",
+    "index.sparse": _BOOLEAN,
     "pull.ff": f"{_BOOLEAN}|only",
     "pull.rebase": f"{_BOOLEAN}|merges",
     "push.autosetupremote": _BOOLEAN,
@@ -54,14 +59,11 @@ _ALLOWED_IF_NEW: Final = {
     "core.ignorecase": _BOOLEAN,
     "core.logallrefupdates": _BOOLEAN,
     "core.repositoryformatversion": "0|1",
-    "core.sparsecheckout": _BOOLEAN,
-    "core.sparsecheckoutcone": _BOOLEAN,
     "core.symlinks": _BOOLEAN,
     "extensions.objectformat": "sha1|sha256",
     "extensions.refstorage": "files|reftable",
     "extensions.relativeworktrees": _BOOLEAN,
     "extensions.worktreeconfig": _BOOLEAN,
-    "index.sparse": _BOOLEAN,
     "lfs.repositoryformatversion": "0",
     "remote.*.mirror": _BOOLEAN,
     "remote.*.partialclonefilter": r"[\w:=+]+",
@@ -116,6 +118,8 @@ class KeyFilter:
                 return not present or all(value.partition(":")[2].startswith(own_refs) for value in values)
             case "submodule.*.url":
                 return not values or (key not in present and all(map(self._is_safe_url, values)))
+            case "core.repositoryformatversion" | "extensions.worktreeconfig":
+                return bool(values)  # Without them, git would ignore settings of the user.
             case "core.worktree":
                 return key not in present and all(self._is_own_work_tree(git_folder, each) for each in values)
         return True

@@ -78,6 +78,18 @@ class ConfigCopy:
                 _overwrite(self.path, self._git.edit(real, allowed, self._scratch))
         if refused := [key for key in changes if key not in allowed]:
             yield f"not saved in {quoted(self.path)}: {listed(refused)}. Change these outside the sandbox"
+        if "core.worktree" in refused and not changes["core.worktree"]:
+            yield (
+                f"the submodule {quoted(self.path.parent.name)} is protected, so git could not remove it. "
+                "Repeat that command outside the sandbox, with --force"
+            )
+        for key in refused:
+            if key.startswith("remote.") and key.endswith(".url") and not changes[key]:
+                name = quoted(key.removeprefix("remote.").removesuffix(".url"))
+                yield (
+                    f"the remote {name} is only partly removed or renamed. To finish:\n"
+                    f"  git --git-dir={quoted(self.path.parent)} remote remove {name}"
+                )
 
     def _changes(self, text: bytes) -> Settings:
         if text == self._base:

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.sandbox.git import repositories
+from dnsproxy.sandbox.git import repositories, stale
 from dnsproxy.sandbox.git.allowed_keys import KeyFilter
 from dnsproxy.sandbox.git.config_copy import ConfigCopy
+from dnsproxy.sandbox.git.history import History
 from dnsproxy.sandbox.git.new_repositories import NewRepositories, fingerprint, hooks_in
 from dnsproxy.sandbox.git.program import GITLINK, Git
-from dnsproxy.sandbox.git.stale import half_removed, lost_work_trees, parts_of, stale_files
 from dnsproxy.sandbox.paths import is_closed, is_within, quoted, resolved
 
 if TYPE_CHECKING:
@@ -38,7 +40,15 @@ class GitGuard:
         self._indexes: dict[Repository, Index] = {}
         self._unread: dict[Repository, str] = {}  # why an index could not be read
         self.repositories = list(self._reachable(self._indexes))
-        self._parts = {each: parts_of(each) for each in self.repositories}
+        self._parts = {each: stale.parts_of(each) for each in self.repositories}
+        self._histories = {each: History(self._git, each) for each in self.repositories}
+        self._submodule_files = {
+            each: stale.checked_out_files(each.top, index)
+            for each, index in self._indexes.items()
+            if "modules" in each.git_folder.parts and (each.top / ".git").is_file()
+        }
+        self._with_submodules = [each for each in self.repositories if (each.top / ".gitmodules").exists()]
+        self._began = time.time()
         self.copied: list[Path] = []
         self._git_folders = {folder for each in self.repositories for folder in each.git_folders()}
         self._links = {link for folder in self._git_folders for link in repositories.nested_links(folder)}
@@ -95,15 +105,20 @@ class GitGuard:
                 with self._editing, suppress(OSError):  # the next look tries again
                     copy.follow()
 
-    def _reachable(self, indexes: dict[Repository, Index]) -> Iterator[Repository]:
+    def _reachable(
+        self, indexes: dict[Repository, Index], new_since: float | None = None
+    ) -> Iterator[Repository]:
         """Yield the repositories near the top of each writable folder, with their submodules and work trees.
 
         The index of a repository is read only after the caller has had it, and is left in `indexes`.
+        Repositories that were made after the time `new_since` are found at any depth.
         """
         pending: list[Repository | None] = []
         for folder in self._writable:
             # The repository around the folder may have its hooks in it.
             pending += repositories.around(folder), *repositories.inside(folder)
+            if new_since is not None:
+                pending += repositories.made_since(folder, new_since)
         for repository in pending:
             if repository is None or repository in indexes:
                 continue
@@ -145,27 +160,40 @@ class GitGuard:
         # The old repositories come first, since a planted file may hide one from the search.
         for folder in sorted(self._git_folders):
             yield from _attempt(folder, new.check_redirection(folder))
-        for repository in self._reachable(indexes):
+        for repository in self._reachable(indexes, new_since=self._began):
             yield from _attempt(repository.top, self._check(repository, new))
         for repository, reason in self._unread.items():
             if self._git.program:
                 yield f"warning: cannot check the submodules of {quoted(repository.top)}: {reason}"
         for copy in self._copies:
-            yield from _attempt(copy.path, copy.save(key_filter), "save the changes of")
+            if os.path.lexists(copy.path.with_name("HEAD")):  # otherwise its repository was removed
+                yield from _attempt(copy.path, copy.save(key_filter), "save the changes of")
         for top in sorted(key_filter.work_trees - {each.top for each in indexes}):
             if unlisted := repositories.at(top):
                 yield from _attempt(top, self._check(unlisted, new))
         yield from self._half_done(indexes)
 
     def _half_done(self, indexes: dict[Repository, Index]) -> Iterator[str]:
-        for repository in self.repositories:
-            if repository.own_folder == repository.git_folder:
-                yield from lost_work_trees(repository, self._git_folders)
         for repository, before in self._indexes.items():
-            if after := indexes.get(repository):
-                top = repository.top
-                yield from stale_files(top, self._closed_part(top, before), self._closed_part(top, after))
-            yield from half_removed(repository, self._parts[repository])
+            top, after = repository.top, indexes.get(repository, {})
+            if removed := list(stale.half_removed(repository, self._parts[repository])):
+                yield from removed
+                continue
+            if repository.own_folder == repository.git_folder:
+                yield from stale.lost_work_trees(repository, self._git_folders)
+            if repository in self._with_submodules:
+                yield from stale.stopped_switch(top, after)
+            yield from stale.emptied_submodule(top, self._submodule_files.get(repository, []), after)
+            protected, hidden = (
+                self._names_in(repository, self._protected),
+                self._names_in(repository, self._hidden),
+            )
+            if after and (protected or hidden):
+                visible = [name for name in protected if not self._is_hidden(top / name)]
+                yield from stale.stale_files(top, _part(visible, before), _part(visible, after))
+                yield from stale.changed_hidden_files(top, _part(hidden, before), _part(hidden, after))
+                problems = self._histories[repository].problems(after, partial(_part, protected + hidden))
+                yield from _attempt(top, problems, "check the history of")
 
     def _check(self, repository: Repository, new: NewRepositories) -> Iterator[str]:
         top = repository.top
@@ -195,16 +223,21 @@ class GitGuard:
                 known |= {fingerprint(hook) for hook in hooks_in(folder) if not self._is_open(hook)}
         return known
 
-    def _closed_part(self, top: Path, index: Index) -> Index:
-        """Return the entries of an index whose files were protected."""
-        closed = self._protected | self._hidden
-        names = [str(path.relative_to(top)) for path in closed if top in path.parents]
-        folders = tuple(f"{name}/" for name in names)
-        return {
-            name: entry
-            for name, entry in index.items()
-            if (name.startswith(folders) or f"{name}/" in folders) and entry[0] != GITLINK
-        }
+    @staticmethod
+    def _names_in(repository: Repository, paths: Iterable[Path]) -> list[str]:
+        """Return those of some paths that git can track in a repository, as it names them."""
+        inside = (path.relative_to(repository.top) for path in paths if repository.top in path.parents)
+        return [str(path) for path in inside if ".git" not in path.parts]
+
+
+def _part(names: Iterable[str], index: Index) -> Index:
+    """Return the entries of an index for some files and folders."""
+    folders = tuple(f"{name}/" for name in names)
+    return {
+        name: entry
+        for name, entry in index.items()
+        if (name.startswith(folders) or f"{name}/" in folders) and entry[0] != GITLINK
+    }
 
 
 def _attempt(path: Path, messages: Iterable[str], action: str = "check") -> Iterator[str]:

@@ -63,15 +63,19 @@ class Git:
         """Return the mode and the object of each path in the index of a work tree."""
         if not (git_folder / "index").is_file():
             return {}
-        options = f"--git-dir={git_folder}", f"--work-tree={top}"
-        no_programs = "-c", "core.fsmonitor=", "-c", f"core.hooksPath={os.devnull}"
         entries: dict[str, tuple[str, str]] = {}
-        for line in self._run(*options, *no_programs, "ls-files", "--stage", "-z").split("\0")[:-1]:
+        for line in self.read(git_folder, top, "ls-files", "--stage", "-z").split("\0")[:-1]:
             fields, _, name = line.partition("\t")
             mode, object_name, _ = fields.split()
             if entries.get(name, ("",))[0] != GITLINK:  # a conflict has several entries
                 entries[name] = mode, object_name
         return entries
+
+    def read(self, git_folder: Path, top: Path, *arguments: str) -> str:
+        """Run a command that reads only the index, refs and objects, and so starts no filter."""
+        options = f"--git-dir={git_folder}", f"--work-tree={top}"
+        no_programs = "-c", "core.fsmonitor=", "-c", f"core.hooksPath={os.devnull}"
+        return self._run(*options, *no_programs, *arguments)
 
     def _run(self, *arguments: str, stdin: bytes = b"", folder: int | None = None) -> str:
         if self.program is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -20,6 +21,8 @@ _LARGEST: Final = 1 << 24  # bytes that are read of a file
 _INCLUDES: Final = ("include.path", "includeif.path")
 _MOST_FILES: Final = 100  # of configuration, which may include each other
 _DEPTH: Final = 2  # levels of folders in which a writable folder is searched for repositories
+_MOST_FOLDERS: Final = 20_000  # that are searched for new repositories, in a fraction of a second
+_CLOCK_STEP: Final = 0.02  # seconds by which the times of files lag behind the clock
 
 
 class Repository(NamedTuple):
@@ -99,6 +102,24 @@ def inside(folder: Path, depth: int = _DEPTH) -> Iterator[Repository]:
     for child in _subfolders(folder) if depth else ():
         if child.name not in (".git", "node_modules"):
             yield from inside(child, depth - 1)
+
+
+def made_since(folder: Path, time: float) -> Iterator[Repository]:
+    """Yield the repositories below a folder that are newer than a time. The nearest folders are searched."""
+    pending = [folder]
+    for each in islice(pending, _MOST_FOLDERS):
+        for child in _subfolders(each):
+            if child.name != ".git":
+                pending.append(child)
+            elif _is_newer(child, time) and (repository := at(each)):
+                yield repository
+
+
+def _is_newer(git_folder: Path, time: float) -> bool:
+    """Tell whether all entries of a folder have changed since a time. In an older one, some never do."""
+    with suppress(OSError), os.scandir(git_folder) as entries:
+        return all(entry.stat(follow_symlinks=False).st_ctime >= time - _CLOCK_STEP for entry in entries)
+    return False
 
 
 def closed_folders(folder: Path, depth: int = _DEPTH + 1) -> Iterator[Path]:

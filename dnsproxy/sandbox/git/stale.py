@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import os
-from typing import TYPE_CHECKING, TypeAlias
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeAlias
 
+from dnsproxy.sandbox.git.program import GITLINK
 from dnsproxy.sandbox.paths import quoted
 
 if TYPE_CHECKING:
@@ -15,42 +17,88 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.git.repositories import Repository
 
 Index: TypeAlias = dict[str, tuple[str, str]]  # the mode and the object of each path
+_SAMPLE: Final = 20
 
 
 def stale_files(top: Path, before: Index, after: Index) -> Iterator[str]:
     """Yield a message if protected files differ from an index that the command has changed."""
     changed = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
-    outdated = [name for name in changed if name in after and not _has_content(top / name, *after[name])]
+    outdated = [name for name in changed if name in after and not has_content(top / name, *after[name])]
     left_over = [name for name in changed if name not in after and os.path.lexists(top / name)]
     if not (outdated or left_over):
         return
-    git = f"git -C {quoted(top)} --literal-pathspecs"
-    lines = [
-        f"git could not update these protected files: {_words(sorted(outdated + left_over))}",
-        "  The command may have chosen their new content, so review it before you take it:",
-    ]
+    git, names = git_command(top), sorted(outdated + left_over)
+    lines = [f"git could not update these protected files: {words(names)}"]
+    # Git does not have what the user had changed or hidden, so no command may overwrite that.
+    own = [name for name in names if _has_own_changes(top / name, before.get(name))]
+    outdated, left_over = ([name for name in some if name not in own] for some in (outdated, left_over))
+    if outdated or left_over:
+        lines.append("  The command may have chosen their new content, so review it before you take it:")
     if outdated:
-        lines += [f"  {git} diff -R -- {_words(outdated)}", f"  {git} restore -- {_words(outdated)}"]
+        lines += [f"  {git} diff -R -- {words(outdated)}", f"  {git} restore -- {words(outdated)}"]
     if left_over:
-        lines.append(f"  {git} clean -f -- {_words(left_over)}")
+        lines.append(f"  {git} clean -f -- {words(left_over)}")
+    if own:
+        lines.append(f"  These have uncommitted changes of yours, so merge them by hand: {words(own)}")
     yield "\n".join(lines)
 
 
+def _has_own_changes(path: Path, entry: tuple[str, str] | None) -> bool:
+    return os.path.lexists(path) and not (entry and has_content(path, *entry))
+
+
+def changed_hidden_files(top: Path, before: Index, after: Index) -> Iterator[str]:
+    """Yield a message if the command has changed the entries of hidden files in the index."""
+    if changed := sorted(name for name in before if before[name] != after.get(name)):
+        yield (
+            f"git now has another version of these hidden files, perhaps an empty one: {words(changed)}\n"
+            f"  Your files are unchanged. Compare them with: {git_command(top)} diff HEAD -- {words(changed)}"
+        )
+
+
 def parts_of(repository: Repository) -> list[Path]:
-    """Return the files that a linked work tree keeps for as long as it exists."""
-    if repository.own_folder == repository.git_folder:
-        return []
-    paths = (repository.own_folder / name for name in ("HEAD", "gitdir", "index", "logs"))
-    return list(filter(os.path.lexists, paths))
+    """Return the files that a repository or a linked work tree keeps for as long as it exists."""
+    is_linked = repository.own_folder != repository.git_folder
+    names = ("HEAD", "gitdir", "index", "logs") if is_linked else ("HEAD", "objects")
+    return list(filter(os.path.lexists, (repository.own_folder / name for name in names)))
 
 
 def half_removed(repository: Repository, parts: list[Path]) -> Iterator[str]:
-    """Yield a message if a linked work tree has lost some of its `parts`."""
-    if os.path.lexists(repository.own_folder) and not all(map(os.path.lexists, parts)):
+    """Yield a message if a repository or a linked work tree has lost some of its `parts`."""
+    top, own_folder = repository.top, repository.own_folder
+    if os.path.lexists(own_folder) and not all(map(os.path.lexists, parts)):
+        kind = "repository" if own_folder == repository.git_folder else "work tree"
+        folders = [top] if own_folder.is_relative_to(top) else [top, own_folder]
         yield (
-            f"the work tree {quoted(repository.top)} is protected, and only partly removed. "
+            f"the {kind} {quoted(top)} is protected, and only partly removed. "
             "If it has nothing that you need, finish with:\n"
-            f"  rm -r {quoted(repository.top)} {quoted(repository.own_folder)}"
+            f"  rm -r {' '.join(map(quoted, folders))}"
+        )
+
+
+def checked_out_files(top: Path, index: Index) -> list[Path]:
+    """Return a few files of a submodule. `emptied_submodule` looks for them at the end."""
+    paths = (top / name for name, (mode, _) in index.items() if mode != GITLINK)
+    return list(islice(filter(os.path.lexists, paths), _SAMPLE))
+
+
+def emptied_submodule(top: Path, files: list[Path], after: Index) -> Iterator[str]:
+    """Yield a message if git has begun to remove a submodule, which fails at its protected file `.git`."""
+    if files and not any(map(os.path.lexists, files)) and not checked_out_files(top, after):
+        yield (
+            f"the submodule {quoted(top)} is protected, and only partly removed. Repeat the command that "
+            "removes it outside the sandbox, with --force, or get its files back with:\n"
+            f"  git -C {quoted(top)} reset --hard"
+        )
+
+
+def stopped_switch(top: Path, after: Index) -> Iterator[str]:
+    """Yield a message if a switch has removed the list of submodules, and then failed to remove one."""
+    if ".gitmodules" in after and not os.path.lexists(top / ".gitmodules"):
+        yield (
+            f"{quoted(top / '.gitmodules')} is gone, but its submodules are protected. Repeat the switch "
+            "outside the sandbox, with --force, or get the file back with:\n"
+            f"  git -C {quoted(top)} restore .gitmodules"
         )
 
 
@@ -64,7 +112,7 @@ def lost_work_trees(repository: Repository, known_folders: Collection[Path]) -> 
             )
 
 
-def _has_content(path: Path, mode: str, object_name: str) -> bool:
+def has_content(path: Path, mode: str, object_name: str) -> bool:
     """Compare without git, which would run filters."""
     try:
         if not (
@@ -80,5 +128,11 @@ def _has_content(path: Path, mode: str, object_name: str) -> bool:
     return digest.hexdigest() == object_name and is_executable == (mode == "100755")
 
 
-def _words(names: list[str]) -> str:
+def git_command(top: Path) -> str:
+    """Return the start of a command for the user, which takes paths as they are."""
+    return f"git -C {quoted(top)} --literal-pathspecs"
+
+
+def words(names: list[str]) -> str:
+    """Return paths as words for the shell."""
     return " ".join(map(quoted, names))
