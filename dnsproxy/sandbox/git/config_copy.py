@@ -67,6 +67,8 @@ class ConfigCopy:
 
     def save(self, key_filter: KeyFilter) -> Iterator[str]:
         """Write the safe changes to the real file, and yield a line about the others. OSError on failure."""
+        if not os.path.lexists(self._copy):  # The command has tried to remove the repository.
+            return
         changes = self._changes(read_untrusted(self._copy))
         if not changes:
             return

@@ -166,8 +166,7 @@ class GitGuard:
             if self._git.program:
                 yield f"warning: cannot check the submodules of {quoted(repository.top)}: {reason}"
         for copy in self._copies:
-            if os.path.lexists(copy.path.with_name("HEAD")):  # otherwise its repository was removed
-                yield from _attempt(copy.path, copy.save(key_filter), "save the changes of")
+            yield from _attempt(copy.path, copy.save(key_filter), "save the changes of")
         for top in sorted(key_filter.work_trees - {each.top for each in indexes}):
             if unlisted := repositories.at(top):
                 yield from _attempt(top, self._check(unlisted, new))
