@@ -70,10 +70,13 @@ class Aliases:
         alias = self._of(endpoint, target).get(owner)
         return -inf if alias is None else alias.expiry
 
-    def extend(self, endpoint: str, target: bytes, owner: bytes, expiry: float) -> float:
-        """Let an alias last until `expiry` at least. Return its former expiry, as `expiry` does."""
+    def extend(self, endpoint: str, target: bytes, owner: bytes, expiry: float, owners: float = inf) -> float:
+        """Let an alias last until `expiry` at least. Return its former expiry, as `expiry` does.
+
+        If the target has that many `owners` already, a new one replaces the oldest.
+        """
         former = self.expiry(endpoint, target, owner)
-        self.add(_new_tuple(Alias, (endpoint, target, max(former, expiry), owner)))
+        self.add(_new_tuple(Alias, (endpoint, target, max(former, expiry), owner)), owners)
         return former
 
     def has_other_owners(self, endpoint: str, chain: tuple[bytes, ...]) -> bool:
@@ -102,14 +105,14 @@ class Aliases:
                 break
         return list(found)
 
-    def add(self, alias: Alias) -> None:
+    def add(self, alias: Alias, owners: float = inf) -> None:
         """Remember an alias in place of an earlier one."""
         targets = self._endpoints.setdefault(alias.endpoint, {})
         # Both move to the end of their dicts, because the oldest ones make room.
         aliases = targets[alias.target] = targets.pop(alias.target, {})
         is_new = aliases.pop(alias.owner, None) is None
         aliases[alias.owner] = alias
-        if len(aliases) > self._most_owners:
+        if is_new and len(aliases) > min(owners, self._most_owners):
             del aliases[next(iter(aliases))]
         elif is_new:
             self._count += 1

@@ -124,6 +124,9 @@ class Case:
         self._place = place
         if address := self._endpoint.fixed_names.get(target.name):  # the client asks no server for it
             target = target._replace(name=b"", address=address)
+        self._link_target = b""
+        if owner := self._followed_from(target):
+            self._link_target, target = target.name, target._replace(name=owner)
         self._target = target
         self._grants = Grants()
         self._name = target.name or self._name_of(target.address)
@@ -139,6 +142,17 @@ class Case:
         self._address = target.address
         self._port = target.port
         self._translated: Destination | None = None
+
+    def _followed_from(self, target: Target) -> bytes:
+        """Return the allowed name in whose place a CNAME target resolves, unless the target was refused."""
+        if not target.name:
+            return b""
+        links, key = self._state.exchange.links, self._endpoint.key
+        owner = links.wanted_name(self._view, target.name, self._state.clock())
+        if owner == target.name or not links.may_follow(self._view.verdict(owner)):
+            return b""
+        was_refused = any(is_about(refusal, target) for refusal in wanted_refusals(self._state, key))
+        return b"" if was_refused else owner
 
     async def explain(self) -> tuple[Finding, list[str]]:
         """Return the finding and the evidence."""
@@ -529,8 +543,8 @@ class Case:
         """Yield the allowed name that has led to a denied target, and the setting that would allow it."""
         if not self._name:
             return
-        state = self._state
-        wanted = state.exchange.links.wanted_name(self._view, self._name, state.clock())
+        state, name = self._state, self._link_target or self._name
+        wanted = state.exchange.links.wanted_name(self._view, name, state.clock())
         followed = state.exchange.links.may_follow(self._view.verdict(wanted))
         if followed:
             remark = "so it resolves for now, but its addresses count only for that name"
@@ -538,9 +552,9 @@ class Case:
             remark = "whose entry has `cnames: false`"
         else:
             remark = "which the app probably wants"
-        if wanted != self._name:
-            yield f"alias    it is the CNAME target of {plain(wanted)}, {remark}"
-        is_denied = (wanted != self._name and not followed) or self._denied_alias()
+        if wanted != name:
+            yield f"alias    {plain(name)} is the CNAME target of {plain(wanted)}, {remark}"
+        is_denied = (wanted != name and not followed) or self._denied_alias()
         if is_denied and not (state.plan.force.follow_cnames or self._view.verdict(wanted).no_cnames):
             yield f"setting  {newer_defaults.advice(state.settings, 'policy.follow_cnames')}"
 

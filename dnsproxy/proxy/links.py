@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 LINKS: Final = 50_000  # of all endpoints together
 OWNERS: Final = 64  # of one target, the newest
+CHECKED_OWNERS: Final = 1_024  # the same for names with a check, each of which needs the addresses itself
+SHARED_PAIRS: Final = 4_096  # of name and address that one answer gives to other owners
 SHARED_ADDRESSES: Final = 64  # of one answer that count for the other owners of its names
 # The label in front of the owner of a service's link. No real name has it, since those are in lower case.
 SERVICE: Final = b"\x07SERVICE"
@@ -43,7 +45,7 @@ class Links:
     """The links of all endpoints. Each lasts for the longest TTL of its chain, or `shortest_life` seconds."""
 
     def __init__(self, plan: Plan, shortest_life: int) -> None:
-        self.aliases = Aliases(LINKS, owners=OWNERS)
+        self.aliases = Aliases(LINKS, owners=CHECKED_OWNERS)
         self.last_answers = LastAnswers()
         self._plan = plan
         self._shortest_life = shortest_life
@@ -134,16 +136,16 @@ class Links:
             # The client can come to a later name from any earlier one, also from another first name.
             for name, target in pairwise((query.name, *answer.cnames)):
                 if name != query.owner:
-                    self.aliases.extend(key, target, name, expiry)
+                    self.aliases.extend(key, target, name, expiry, OWNERS)
         if query.name != query.owner and not query.verdict.cnames:
             # Otherwise a former target could remain one for ever, by leading to ever new names.
             expiry = min(expiry, self.aliases.expiry(key, query.name, query.owner))
             if expiry <= now:
                 return ()
-        new_targets = []
+        new_targets, owners = [], CHECKED_OWNERS if _has_checks(query.verdict.grants) else OWNERS
         for target in answer.cnames:
             if target != query.owner:
-                former_expiry = self.aliases.extend(key, target, query.owner, expiry)
+                former_expiry = self.aliases.extend(key, target, query.owner, expiry, owners)
                 if former_expiry <= now:
                     new_targets.append(target)
         return self._inherit(view, query.owner, query.verdict, new_targets, now) if new_targets else ()
@@ -220,7 +222,8 @@ class Links:
     ) -> tuple[Element, ...]:
         if not (addresses and owners):
             return ()
-        learners = [(grants, owner) for owner, grants in owners.items()]
+        newest = islice(owners.items(), SHARED_PAIRS // len(addresses))
+        learners = [(grants, owner) for owner, grants in newest]
         return self._plan.observe_for(view, learners, addresses, ttl, now)
 
 

@@ -353,7 +353,7 @@ async def test_the_last_refusal_names_the_allowed_name_and_not_its_cname_target(
     assert of(found.evidence, "setting")[0].startswith('defaults: "0.4.0"')
     about_target = await why(world.state, "cdn.test", CI)
     assert of(about_target.evidence, "alias") == [
-        f"it is the CNAME target of {WWW}, which the app probably wants"
+        f"cdn.test is the CNAME target of {WWW}, which the app probably wants"
     ]
 
 
@@ -371,7 +371,8 @@ async def test_a_cname_target_says_whether_the_client_may_follow_it(cnames, rema
         Upstream(world, www_example_com=[(WWW, "CNAME", "cdn.test."), ("cdn.test", "A", ADDRESS)])
         await client_asks(world, WWW)
         found = await why(world.state, "cdn.test", CI)
-    assert of(found.evidence, "alias") == [f"it is the CNAME target of {WWW}, {remark}"]
+    assert of(found.evidence, "alias") == [f"cdn.test is the CNAME target of {WWW}, {remark}"]
+    assert ("is denied" in found.answer) == (cnames == "false")
     assert of(found.evidence, "setting") == []
 
 

@@ -252,6 +252,17 @@ def test_many_names_of_one_wildcard_do_not_multiply_the_addresses_of_their_targe
     assert len(list(resolver.exchange.aliases)) == OWNERS
 
 
+def test_hundreds_of_checked_names_can_share_a_target():
+    resolver = Resolver("  allow: ['*.apps.test:443/TLS']")
+    apps = [f"app{number}.apps.test" for number in range(300)]
+    resolver.zone = dict.fromkeys(apps, "CNAME ingress.test.") | {"ingress.test": f"A {FIRST}"}
+    for name in apps:
+        resolver.look_up(name)
+    rotate(resolver, "ingress.test", SECOND)
+    resolver.look_up("ingress.test")
+    assert [name for name in apps if not resolver.accepts(name, SECOND)] == []
+
+
 def test_in_audit_mode_a_link_is_recorded_as_its_owner():
     resolver = chain("  mode: audit\n  allow: []")
     resolver.look_up("www.example.com", "AAAA")
