@@ -132,17 +132,18 @@ class Links:
     def _link_chain(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
         """Link the CNAME targets of an answer to its owner, and each to the name before it."""
         key, expiry = view.endpoint.key, now + max(answer.chain_ttl, self._shortest_life)
+        owners = CHECKED_OWNERS if _has_checks(query.verdict.grants) else OWNERS
         if query.client.trusted:
             # The client can come to a later name from any earlier one, also from another first name.
             for name, target in pairwise((query.name, *answer.cnames)):
                 if name != query.owner:
-                    self.aliases.extend(key, target, name, expiry, OWNERS)
+                    self.aliases.extend(key, target, name, expiry, owners)
         if query.name != query.owner and not query.verdict.cnames:
             # Otherwise a former target could remain one for ever, by leading to ever new names.
             expiry = min(expiry, self.aliases.expiry(key, query.name, query.owner))
             if expiry <= now:
                 return ()
-        new_targets, owners = [], CHECKED_OWNERS if _has_checks(query.verdict.grants) else OWNERS
+        new_targets = []
         for target in answer.cnames:
             if target != query.owner:
                 former_expiry = self.aliases.extend(key, target, query.owner, expiry, owners)

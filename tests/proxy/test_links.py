@@ -252,11 +252,14 @@ def test_many_names_of_one_wildcard_do_not_multiply_the_addresses_of_their_targe
     assert len(list(resolver.exchange.aliases)) == OWNERS
 
 
-def test_hundreds_of_checked_names_can_share_a_target():
+@pytest.mark.parametrize("has_middle_name", [False, True])
+def test_hundreds_of_checked_names_can_share_a_target(has_middle_name):
     resolver = Resolver("  allow: ['*.apps.test:443/TLS']")
     apps = [f"app{number}.apps.test" for number in range(300)]
     resolver.zone = dict.fromkeys(apps, "CNAME ingress.test.") | {"ingress.test": f"A {FIRST}"}
     for name in apps:
+        if has_middle_name:
+            resolver.zone |= {name: f"CNAME {name}.cdn.test.", f"{name}.cdn.test": "CNAME ingress.test."}
         resolver.look_up(name)
     rotate(resolver, "ingress.test", SECOND)
     resolver.look_up("ingress.test")
