@@ -79,7 +79,7 @@ def test_a_hidden_file_cannot_be_moved_away_and_gets_no_copy(host, project):
     project.outside("touch ci/.env; echo 'Include secret' >~/.ssh/config")
     options = f"--write . --hide ci/.env --hide {host.home}/.ssh/config"
     try:
-        assert not project.succeeded(options, ["mv ci moved", "grep -r secret ~/.ssh/config /run"])
+        assert not project.succeeded(options, ["mv ci moved", "grep -qr secret ~/.ssh/config /run"])
     finally:
         (host.home / ".ssh/config").unlink()
 

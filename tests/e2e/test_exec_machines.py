@@ -116,7 +116,7 @@ def test_an_allowed_machine_is_still_reached_by_its_name(host):
     with changed(host, "/etc/hosts", f"192.0.2.2 {name}\n"):
         assert host.exec("--allow=192.0.2.2:7000", "sh", "-c", script).stdout == "bound\nhello\n"
     with changed(host, "/etc/hosts", ""):
-        assert host.exec(f"--allow={name}.lan.test", "cat", "/etc/hosts").stdout == ""  # DNS decides
+        assert host.must(*host.dnsproxy(f"--allow={name}.lan.test", "cat", "/etc/hosts")) == ""  # DNS decides
 
 
 def test_a_plain_run_imports_nothing_that_it_does_not_need(host):
