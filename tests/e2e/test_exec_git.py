@@ -271,16 +271,60 @@ def test_the_removal_of_an_older_submodule_can_be_repeated_outside(project, comm
     assert project.outside("git status --short; ls -A vendor/a/library || true") == ""
 
 
-def test_the_advice_brings_back_the_files_of_an_older_submodule(project):
+@pytest.mark.parametrize(
+    "removal", ["rm -rf vendor", "git -C vendor/a/library read-tree --empty; rm -rf vendor"]
+)
+def test_the_advice_brings_back_the_files_of_an_older_submodule(project, removal):
     project.outside("git submodule -q update --init")
-    paste(project, project.inside(OPTIONS, "rm -rf vendor"))
+    paste(project, project.inside(OPTIONS, removal))
     assert project.outside("git status --short") == ""
+
+
+def test_the_advice_keeps_what_was_staged_in_an_older_submodule(project):
+    library = "vendor/a/library"
+    project.outside(f"git submodule -q update --init; cd {library}; echo mine >staged; git add staged")
+    paste(project, project.inside(OPTIONS, "rm -rf vendor"))
+    assert project.outside(f"cat {library}/staged") == "mine\n"
+
+
+def test_the_advice_keeps_the_files_of_a_repository_that_has_lost_its_history(project):
+    project.outside("git clone -q ~/repo dep; echo mine >dep/notes")
+    paste(project, project.inside(OPTIONS, "rm -rf dep/.git"))
+    assert project.outside("ls -A dep") == "hello\nnotes\n"
+
+
+def test_the_advice_does_not_remove_a_repository_that_still_has_its_history(project):
+    done = inside(project, "rm .git/HEAD")
+    assert "has lost its file HEAD" in done.stderr
+    assert "rm -r" not in done.stderr
+
+
+def test_the_name_of_a_branch_does_not_become_an_option(host, project):
+    project.outside(f"{HOOKS} echo precious >~/precious")
+    # Git allows a no-break space in a name.
+    inside(project, r"""git switch -qc "$(printf 'a\302\240')--output=$HOME/precious"
+        git commit -q --allow-empty -m ahead; git switch -q other""")  # fmt: skip
+    assert (host.home / "precious").read_text() == "precious\n"
+
+
+def test_a_submodule_that_has_left_the_index_gets_no_settings_of_a_work_tree(host, project):
+    project.outside("git clone -q ~/repo a/b/c/old; git add a/b/c/old 2>/dev/null")
+    inside(project, """git rm -qf --cached a/b/c/old; cd a/b/c/old
+        git config extensions.worktreeConfig true
+        git config --worktree core.fsmonitor ~/payload""")  # fmt: skip
+    project.outside("git -C a/b/c/old status")
+    assert not (host.home / "ran").exists()
 
 
 def test_the_advice_finishes_the_renaming_of_a_remote(project):
     project.outside("git remote add fork git@git.example.test:ann/app.git")
     paste(project, inside(project, "git remote rename fork upstream"))
     assert project.outside("git remote") == "origin\nupstream\n"
+
+
+def test_a_link_into_a_closed_folder_does_not_stop_the_start(project):
+    project.outside("ln -sf /proc/1/root/file .gitmodules")
+    assert inside(project, "true").stderr == ""
 
 
 def test_a_sparse_checkout_lasts(project):

@@ -47,7 +47,9 @@ class GitGuard:
             for each, index in self._indexes.items()
             if "modules" in each.git_folder.parts and (each.top / ".git").is_file()
         }
-        self._with_submodules = [each for each in self.repositories if (each.top / ".gitmodules").exists()]
+        self._with_submodules = [
+            each for each in self.repositories if os.path.lexists(each.top / ".gitmodules")
+        ]
         self._began = time.time()
         self.copied: list[Path] = []
         self._git_folders = {folder for each in self.repositories for folder in each.git_folders()}
@@ -157,9 +159,10 @@ class GitGuard:
         new = NewRepositories(self._git, scratch, key_filter, self._is_open, self._known_hooks())
         indexes: dict[Repository, Index] = {}
         self._unread.clear()
-        # The old repositories come first, since a planted file may hide one from the search.
+        # The old repositories come first, since a planted file or another index may hide one from view.
         for folder in sorted(self._git_folders):
             yield from _attempt(folder, new.check_redirection(folder))
+            yield from _attempt(folder, new.check_configuration(folder, "config.worktree"))
         for repository in self._reachable(indexes, new_since=self._began):
             yield from _attempt(repository.top, self._check(repository, new))
         for repository, reason in self._unread.items():

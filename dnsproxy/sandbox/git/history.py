@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.sandbox.git.stale import git_command, has_content, words
@@ -33,17 +32,17 @@ class History:
         self._git, self._repository, self._top = git, repository, repository.top
         self._reflog = repository.own_folder / "logs/HEAD"
         self._reflog_size = _version(self._reflog)[0]
-        # The folder changes whenever git takes a lock in it, as it does for a merge or a rebase.
-        marks = repository.own_folder, repository.git_folder / "logs/refs/stash"
-        self._versions = {path: _version(path) for path in marks}
+        self._stash_log = repository.git_folder / "logs/refs/stash"
+        self._stash_version = _version(self._stash_log)
+        self._folder_version = _version(repository.own_folder)
 
     def problems(self, index: Index, closed_part: Callable[[Index], Index]) -> Iterator[str]:
         """Yield messages. `closed_part` keeps the entries whose files the command could not change."""
-        may_have_merged, has_stashed = (_version(path) != before for path, before in self._versions.items())
         yield from self._spoiled_commits(closed_part)
-        if may_have_merged:
+        # The folder changes whenever git takes a lock in it, as it does for a merge or a rebase.
+        if _version(self._repository.own_folder) != self._folder_version:
             yield from self._stopped_merge(index, closed_part)
-        if has_stashed:
+        if _version(self._stash_log) != self._stash_version:
             yield from self._blocked_stash(closed_part)
 
     def _spoiled_commits(self, closed_part: Callable[[Index], Index]) -> Iterator[str]:
@@ -68,15 +67,13 @@ class History:
 
     def _stopped_merge(self, index: Index, closed_part: Callable[[Index], Index]) -> Iterator[str]:
         """Look for a branch that changes protected files, and whose other changes are on disk already."""
-        newest = "--sort=-committerdate", f"--count={_MOST_BRANCHES}", "--format=%(refname)"
-        for branch in self._read(
-            "for-each-ref", "--no-merged=HEAD", *newest, "refs/heads", "refs/remotes"
-        ).split():
-            changes: Index = {}
-            with suppress(OSError):  # It may have no common history.
-                changes = self._changes("--merge-base", "HEAD", branch)
+        for branch in self._unmerged_branches():
+            try:
+                changes = self._changes("HEAD", branch, since_merge_base=True)
+            except OSError:  # It may have no common history.
+                continue
             closed = closed_part(changes)
-            unstaged = (name for name in changes if name not in closed and index.get(name) != changes[name])
+            unstaged = [name for name in changes if name not in closed and index.get(name) != changes[name]]
             if closed and any(has_content(self._top / name, *changes[name]) for name in unstaged):
                 git, names = git_command(self._top), words(sorted(closed))
                 yield (
@@ -87,6 +84,13 @@ class History:
                     f"  git -C {quoted(self._top)} stash push --include-untracked"
                 )
                 return
+
+    def _unmerged_branches(self) -> list[str]:
+        """Return the full names of the newest branches that HEAD does not contain."""
+        newest = "--sort=-committerdate", f"--count={_MOST_BRANCHES}", "--format=%(refname)"
+        listing = self._read("for-each-ref", "--no-merged=HEAD", *newest, "refs/heads", "refs/remotes")
+        # A name may contain the spaces and line ends of Unicode, at which `split` and `splitlines` would cut.
+        return listing.split("\n")[:-1]
 
     def _blocked_stash(self, closed_part: Callable[[Index], Index]) -> Iterator[str]:
         if not self._read("for-each-ref", "refs/stash"):
@@ -101,9 +105,13 @@ class History:
                 f"  git -C {quoted(self._top)} stash pop"
             )
 
-    def _changes(self, *revisions: str) -> Index:
+    def _changes(self, *revisions: str, since_merge_base: bool = False) -> Index:
         """Return the new mode and object of each path that a commit changes, or that differs between two."""
-        fields = self._read("diff-tree", "-r", "-z", "--no-commit-id", *revisions, "--").split("\0")[:-1]
+        options = ["-r", "-z", "--no-commit-id"]
+        if since_merge_base:
+            options.append("--merge-base")
+        listing = self._read("diff-tree", *options, "--end-of-options", *revisions, "--")
+        fields = listing.split("\0")[:-1]
         changes = {}
         for status, name in zip(fields[::2], fields[1::2], strict=True):
             _, mode, _, object_name, _ = status.split()
