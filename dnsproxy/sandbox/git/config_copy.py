@@ -83,7 +83,7 @@ class ConfigCopy:
         if "core.worktree" in refused and not changes["core.worktree"]:
             yield (
                 f"the submodule {quoted(self.path.parent.name)} is protected, so git could not remove it. "
-                "Repeat that command outside the sandbox, with --force"
+                "Repeat that command outside the sandbox, with --force, which discards uncommitted changes"
             )
         for key in refused:
             if key.startswith("remote.") and key.endswith(".url") and not changes[key]:
