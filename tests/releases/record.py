@@ -12,6 +12,8 @@ from tempfile import TemporaryDirectory
 from releases.scenario import HERE, Daemon, with_preload
 from releases.surface import NO_CONNECTIONS, surface
 
+RECORDINGS = {"python_api.py": "python.txt", "formats.py": "formats.json", "init_files.py": "init.json"}
+
 
 def record(commit, checkout, folder):
     archive = subprocess.check_output(["git", "archive", commit, "dnsproxy", "config"], cwd=HERE.parents[1])
@@ -23,7 +25,7 @@ def record(commit, checkout, folder):
     for name, folder_in_git in (("source", "dnsproxy"), ("chart", "config/helm")):
         kept = subprocess.check_output(["git", "archive", commit, folder_in_git], cwd=HERE.parents[1])
         (release / f"{name}.tar.xz").write_bytes(lzma.compress(kept, preset=9))
-    for script, recording in (("python_api.py", "python.txt"), ("formats.py", "formats.json")):
+    for script, recording in RECORDINGS.items():
         done = daemon.python("-c", (HERE / script).read_text())
         assert done.returncode == 0, done.stderr
         (release / recording).write_text(done.stdout)

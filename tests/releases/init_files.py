@@ -1,0 +1,40 @@
+"""The files that `dnsproxy init` writes on one imaginary machine.
+
+Run as a script, this prints them for each use, with the `dnsproxy` that it can import.
+"""
+
+import json
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+from click.testing import CliRunner
+
+from dnsproxy.cli import init
+from dnsproxy.install import machine, service, setups
+from dnsproxy.linux import cgroups
+
+USES = "router", "host", "docker", "dyndns --fqdn home.example.org", "unit nginx", "user nobody"
+ADDRESSES = {"wan": ["10.0.0.2"], "br-lan": ["192.168.1.1"], "docker0": ["172.17.0.1"], "port": []}
+ROUTER = machine.Machine(ADDRESSES, frozenset({"wan"}), ("10.0.0.1",), engine_group=998)
+SERVICES = {"nginx.service": {"Id": "nginx.service", "LoadState": "loaded", "Slice": "system.slice"}}
+
+
+def written_by(use):
+    with (
+        TemporaryDirectory() as root,
+        patch.object(machine, "inspect", lambda: ROUTER),
+        patch.object(init, "_other_dns_servers", dict),
+        patch.object(init, "_program", lambda: [setups.PROGRAM]),
+        patch.object(service, "show", lambda name: SERVICES.get(name, {})),
+        patch.object(service, "version", lambda: 252),
+        patch.object(cgroups, "unsupported", str),
+    ):
+        result = CliRunner().invoke(init.init, [*use.split(), "--root", root], catch_exceptions=False)
+        assert result.exit_code == 0, result.output
+        files = filter(Path.is_file, sorted(Path(root).rglob("*")))
+        return {str(file.relative_to(root)): file.read_text() for file in files}
+
+
+if __name__ == "__main__":
+    print(json.dumps({use.split()[0]: written_by(use) for use in USES}, indent=1))
