@@ -4,27 +4,48 @@ import fcntl
 import hashlib
 import os
 import shutil
+from contextlib import contextmanager
 from pathlib import Path
 
 from system.box import require, run
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dnsproxy"
-KEPT = 6  # versions of one kind
+KEPT = 10  # versions of one kind
+
+# Runs in a Debian's root folder. It enables the services of the packages, but starts none.
+INSTALL = """
+    export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8
+    mount -t proc proc /proc
+    printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d
+    apt-get -o Acquire::Languages=none update
+    apt-get -o Dpkg::Options::=--force-unsafe-io install --yes --no-install-recommends "$@"
+    apt-get clean
+    rm /usr/sbin/policy-rc.d
+"""
+# Unlike a box, these namespaces reach the package mirror.
+WITH_MIRROR = "unshare", "--mount", "--pid", "--kill-child"
+
+
+@contextmanager
+def locked(path):
+    with path.open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def cached(kind, inputs, make):
-    """Return a folder that `make(folder)` has filled, once for these inputs. Parallel runs take turns."""
+    """Return a folder that `make(folder)` has filled, once for these inputs, also in parallel runs."""
     versions = CACHE / kind
     versions.mkdir(parents=True, exist_ok=True)
     folder = versions / hashlib.sha256(repr(inputs).encode()).hexdigest()[:16]
     done = folder.with_suffix(".done")
-    with (versions / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(folder.with_suffix(".lock")):
         if not done.exists():
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
             make(folder)
         done.touch()
+    with locked(versions / "lock"):
         for unused in sorted(versions.glob("*.done"), key=os.path.getmtime)[:-KEPT]:
             unused.unlink()
             shutil.rmtree(unused.with_suffix(""))
@@ -33,11 +54,20 @@ def cached(kind, inputs, make):
 
 def debian(release, *packages):
     """Return the root folder of a minimal Debian with these packages. It is shared: do not write to it."""
+
+    def make(root):
+        run("cp", "--archive", "--no-target-directory", _bootstrapped(release), root, timeout=600)
+        shutil.copy("/etc/resolv.conf", root / "etc")
+        run(*WITH_MIRROR, "chroot", root, "sh", "-euc", INSTALL, "sh", *packages, timeout=1200)
+
+    return cached("debian", (release, packages), make)
+
+
+def _bootstrapped(release):
     require("debootstrap")
 
     def make(root):
-        options = ("--variant=minbase", f"--include={','.join(packages)}")
-        run("unshare", "--mount", "debootstrap", *options, release, root, timeout=1200)
+        run("unshare", "--mount", "debootstrap", "--variant=minbase", release, root, timeout=1200)
         run("chroot", root, "apt-get", "clean")
 
-    return cached("debian", (release, packages), make)
+    return cached("bootstrap", release, make)

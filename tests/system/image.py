@@ -12,7 +12,7 @@ import tomllib
 from pathlib import Path
 
 from system.box import Box, require, run, wait_for
-from system.cache import CACHE, cached, debian
+from system.cache import CACHE, cached, debian, locked
 from system.docker import Docker
 
 TREE = Path(__file__).parents[2]
@@ -51,7 +51,8 @@ def project_image():
 def _build(folder):
     root = debian(RELEASE, "python3", "python3-venv", "python-is-python3", "ca-certificates")
     debs, wheels = _debs(root), _wheels()
-    with Box(CACHE / "image" / "builder") as box:  # it keeps Docker's layers, so the next build is short
+    builder = CACHE / "image" / "builder"  # It keeps Docker's layers, so the next build is short.
+    with locked(builder.with_suffix(".lock")), Box(builder) as box:
         box.sh(f"mkdir /run/mirror; ln -s {debs} /run/mirror/debs; ln -s {wheels} /run/mirror/wheels")
         box.start("mirror", sys.executable, "-m", "http.server", "-b", "127.0.0.1", "-d", "/run/mirror")
         docker = Docker(box, bridge="none", iptables=False)

@@ -6,7 +6,7 @@ import tomllib
 from pathlib import Path
 
 from system.box import require, run, wait_for
-from system.cache import cached, debian
+from system.cache import INSTALL, WITH_MIRROR, cached, debian
 from system.image import busybox_image
 
 TREE = Path(__file__).parents[2]
@@ -61,12 +61,9 @@ def _more_packages(base, packages):
             {_overlay(base, folder / "layer", folder / "work")}
             mount -t tmpfs tmpfs {ROOT}/run; mkdir -p {ROOT}/run/systemd/resolve
             echo "$resolv_conf" >{ROOT}/run/systemd/resolve/stub-resolv.conf
-            chroot {ROOT} apt-get update
-            DEBIAN_FRONTEND=noninteractive chroot {ROOT} apt-get install -y --no-install-recommends "$@"
-            chroot {ROOT} apt-get clean
+            chroot {ROOT} sh -euc "$@"
         """
-        # Unlike the box, this namespace reaches the package mirror.
-        run("unshare", "--mount", "bash", "-euc", script, "bash", *packages, timeout=600)
+        run(*WITH_MIRROR, "bash", "-euc", script, "bash", INSTALL, "sh", *packages, timeout=600)
 
     return cached("packages", (base, packages), make) / "layer"
 

@@ -12,7 +12,6 @@ from patience import PATIENCE, wait_for
 from system.cache import debian
 
 MANUAL = Path(__file__).parents[2] / "docs" / "dns-servers.md"
-# debootstrap does not choose among alternatives, so it needs to be told what provides logind.
 PACKAGES = "firewalld", "dbus", "libpam-systemd", "systemd-sysv", "ufw", "iptables", "procps"
 
 
