@@ -42,6 +42,7 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
         Recommendation("zombies", "grace", 7200.0),  # chrony polls at least every 1,024 seconds
         Recommendation("firewall", "hold_dns_at_boot", 60.0),
     ),
+    "0.5.0": (),
 }
 LATEST: Final = list(BY_VERSION)[-1]
 

@@ -11,6 +11,9 @@
 {{- else if regexMatch "^v?0\\.[23]\\." (toString .Values.image.tag) }}
 {{- /* An image before 0.4.0 would refuse the setting `defaults`. */ -}}
 0.3.0
+{{- else if regexMatch "^v?0\\.4\\." (toString .Values.image.tag) }}
+{{- /* An image refuses the defaults of a later version. */ -}}
+0.4.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
