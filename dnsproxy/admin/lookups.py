@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
+from dnsproxy.cache.stages import Stage, stay_of
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
@@ -26,6 +27,8 @@ class LookupRow(Row):
 
     `connection` is null for a lookup, else the state of the connection. Then `expiration-time` is the time of
     the next look at the connections, or the end of the address where they cannot be seen (`unobserved`).
+
+    `stage` says why the addresses are open, and `stage-ends-at` until when; null if connections decide that.
     """
 
     endpoint_id: str
@@ -36,6 +39,8 @@ class LookupRow(Row):
     expiration_time: Time | None
     ips: list[str]
     connection: Connection | None
+    stage: Stage | None = None
+    stage_ends_at: Time | None = None
 
 
 @dataclass
@@ -116,6 +121,9 @@ def _leases(
             for _, lookup, leased in records
             if any(map(chosen.address, leased))
         ]  # fmt: skip
+        if source == "lookup":  # The global cache mixes the stages of all endpoints.
+            for row in rows:
+                row.stage, row.stage_ends_at = "leased", row.expiration_time
         yield TEXT_COST * (1 + sum(len(record.addresses) for record in records)), rows
 
 
@@ -133,6 +141,8 @@ def _connections(
                 yield 1, []
                 continue
             row = LookupRow(key, "connection", names.to_text(name), 0, alive_at, until, ips, connection)
+            stay = stay_of(found, each, name, state.clock())
+            row.stage, row.stage_ends_at = stay.stage, state.time(stay.until)
             yield 2 * TEXT_COST, [row]
 
 

@@ -7,7 +7,7 @@ from them and needs no collection of its own.
 from __future__ import annotations
 
 from collections import deque
-from itertools import chain, islice
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -108,8 +108,14 @@ class Caches:
         pairs = 0
         for number, (name, addresses) in enumerate(self._walk(), 1):
             known = merged.get(name, ())
-            merged[name] = {*known, *addresses} if known and known != addresses else addresses
-            pairs += len(merged[name]) - len(known)
+            pairs -= len(known)
+            if isinstance(known, set):
+                known.update(addresses)
+            elif known and known != addresses:
+                merged[name] = {*known, *addresses}
+            else:
+                merged[name] = addresses
+            pairs += len(merged[name])
             if number % self.chunk == 0:
                 yield
         self.global_names, self.global_pairs = len(merged), pairs
@@ -118,8 +124,9 @@ class Caches:
         """Walk over the names of all caches and zombies, with addresses. A name may come several times."""
         for cache in list(self.endpoints.values()):
             yield from ((name, cache.addresses(name)) for name in cache.walk())
-        for zombie in chain.from_iterable(list(self.zombies.values())):
-            yield from [(name, (zombie.address,)) for name in zombie.names]
+        for zombies in list(self.zombies.values()):
+            for name in zombies.names():
+                yield name, tuple(zombies.addresses(name))
 
     def drop(self, key: str) -> None:
         """Drop an endpoint. The next round reports all its pairs."""

@@ -33,7 +33,7 @@ from collections import OrderedDict
 from math import floor, inf
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from dnsproxy.cache.leases import Entry, Lookup
+from dnsproxy.cache.leases import FEW, Entry, Lookup
 from dnsproxy.cache.schedule import Schedule, second_after
 
 if TYPE_CHECKING:
@@ -62,8 +62,8 @@ class Collected(NamedTuple):
     unreported: int
 
 
-class Reverse(dict[bytes, "bytes | set[bytes]"]):
-    """A map from a key to one or several values. A single value, the common case, is stored without a set.
+class Reverse(dict[bytes, "bytes | tuple[bytes, ...] | set[bytes]"]):
+    """A map from a key to one or several values. A few values, the common case, are stored without a set.
 
     Removing one of 160,000 names of an address costs one set operation.
     """
@@ -77,7 +77,7 @@ class Reverse(dict[bytes, "bytes | set[bytes]"]):
 
     def is_shared(self, key: bytes) -> bool:
         """Tell whether a key has more than one value."""
-        return isinstance(self.get(key), set)
+        return not isinstance(self.get(key, b""), bytes)
 
     def link(self, keys: Iterable[bytes], value: bytes) -> None:
         """Add a value to each of some keys, which may have it already."""
@@ -87,8 +87,11 @@ class Reverse(dict[bytes, "bytes | set[bytes]"]):
                 continue
             if isinstance(values, set):
                 values.add(value)
-            elif values != value:
-                self[key] = {values, value}
+            elif isinstance(values, bytes):
+                if values != value:
+                    self[key] = (values, value)
+            elif value not in values:
+                self[key] = (*values, value) if len(values) < FEW else {*values, value}
 
     def unlink(self, key: bytes, value: bytes) -> None:
         """Remove a value from a key that has it."""
@@ -96,9 +99,12 @@ class Reverse(dict[bytes, "bytes | set[bytes]"]):
         if isinstance(values, bytes):
             del self[key]
             return
-        values.discard(value)
+        if isinstance(values, set):
+            values.discard(value)
+        else:
+            values = self[key] = tuple(each for each in values if each != value)
         if len(values) == 1:
-            self[key] = values.pop()
+            (self[key],) = values
 
 
 class Journaled:
@@ -180,6 +186,7 @@ class LookupCache(Journaled):
         self.departures = Departures()
         self.forced: set[Pair] = set()  # those departures that `force` has caused; the collector empties it
         self.extended: set[bytes] = set()
+        self.gained: set[bytes] = set()  # addresses that got a name since the zombies last emptied this
         self._last = Lookup(0.0, 0.0, 0)
         self._limit = addresses_per_name or UNLIMITED
         self._marks = addresses_per_name > 0
@@ -233,6 +240,7 @@ class LookupCache(Journaled):
                 entry.bucket = self._schedule.add(entry.name, expiry, now)
             new = entry.add(addresses, lookup)
         self._names.link(new, entry.name)
+        self.gained.update(new)
         self.pairs += len(new)
         self._note(name)
         if len(entry.addresses) > self._limit:
@@ -288,7 +296,12 @@ class LookupCache(Journaled):
     @property
     def nearly_full(self) -> bool:
         """Whether the addresses, zombies included, take nearly all the room that they have."""
-        return len(self._names) + self.zombies > 0.9 * self.max_addresses
+        return self.occupied > 0.9 * self.max_addresses
+
+    @property
+    def occupied(self) -> int:
+        """The number of addresses that count against `max_addresses`."""
+        return len(self._names) + self.zombies
 
     # Removing
 
@@ -367,6 +380,8 @@ class LookupCache(Journaled):
         for address in addresses:
             entry.remove(address)
             self._names.unlink(address, entry.name)
+            if address not in self._names:
+                self.gained.discard(address)
         if addresses:
             self.pairs -= len(addresses)
             self._note(entry.name)

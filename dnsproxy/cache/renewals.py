@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 LIFE: Final = 7 * 86_400.0
 PATIENCE: Final = 86_400.0  # seconds for which a pair stays while no server tells whether it is still right
+REMINDER: Final = 3_600.0  # seconds after which a question that has had no result becomes due again
 
 
 class Question(NamedTuple):
@@ -38,27 +39,29 @@ class _Knowledge:
 
 
 class Renewals:
-    """The renewals of one endpoint. `due` has the questions to ask, the oldest first."""
+    """The renewals of one endpoint. `due` has the questions to ask, the oldest first.
+
+    `changed` has the addresses with a new result. Their zombies may be asleep, so `Zombies` wakes them.
+    """
 
     def __init__(self) -> None:
         self.due: dict[Question, None] = {}
+        self.changed: set[bytes] = set()
         self._known: dict[tuple[bytes, bytes], _Knowledge] = {}
         self._ended: dict[bytes, set[bytes]] = {}  # names by address
 
-    def keeps(self, name: bytes, address: bytes, last_sign: float, idle_at: float, now: float) -> bool:
-        """Tell whether an idle pair stays, and make its name due if it is time to ask again.
+    def lost_at(self, name: bytes, address: bytes) -> float:
+        """Return when a name was found to have lost an address, or minus infinity."""
+        known = self._known.get((name, address))
+        return -inf if known is None else known.lost_at
 
-        `last_sign` is its last lookup or use, and `idle_at` the last time at which it had no connection.
-        """
-        if now - last_sign >= LIFE or name in self.ended(address):
-            return False
-        known = self._known.get((name, address)) or _Knowledge()
-        # A loss that is older than the last lookup or use says nothing about today.
-        if known.lost_at >= last_sign:
-            return idle_at < known.lost_at  # A connection may have begun while the question was asked.
-        if known.due_at <= now:
-            self.due[Question(name, len(address))] = None
-        return True
+    def schedule(self, name: bytes, address: bytes, now: float) -> float:
+        """Make the name of a renewed pair due if it is time to ask. Return when to call this again."""
+        known = self._known.get((name, address))
+        if known is not None and now < known.due_at:
+            return known.due_at
+        self.due[Question(name, len(address))] = None
+        return now + REMINDER
 
     def answered(
         self, name: bytes, addresses: Iterable[bytes], answer: Container[bytes], now: float, due_at: float
@@ -67,12 +70,14 @@ class Renewals:
         for address in addresses:
             known = _Knowledge(due_at=due_at) if address in answer else _Knowledge(lost_at=now)
             self._known[name, address] = known
+            self.changed.add(address)
 
     def unanswered(self, name: bytes, addresses: Iterable[bytes], now: float, due_at: float) -> None:
         """Note that a question has had no answer. An outage must not close what programs need after it."""
         for address in addresses:
             known = self._known.setdefault((name, address), _Knowledge())
             known.due_at = due_at
+            self.changed.add(address)
             known.unanswered_since = min(known.unanswered_since, now)
             if now - known.unanswered_since >= PATIENCE:
                 known.lost_at = now

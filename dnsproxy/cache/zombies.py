@@ -18,19 +18,26 @@ step and no chain: a sibling of a sibling is a stranger.
 
 *Renewal.* With `cache.renew`, an idle zombie keeps the names that still have its address (renewals.py).
 
+*Sleep.* stages.py turns these rules into a stage and a time. A zombie sleeps until that time, and rounds look
+only at those that are awake. A connection, a lookup, an order or the result of a renewal wakes it earlier.
+Its note of use may be unread meanwhile, so a pass has to read that before the zombie is given up.
+
 *Limits.* One name keeps at most `per_name` zombies, one endpoint at most `maximum`. An address that no whole
 pass has looked for may still have a connection. So the limit asks for a pass, and the next round evicts. If
 the zombies are `overfull`, nothing waits, because packets can fill this.
 
-If an endpoint has nearly as many addresses as its sets can hold, zombies go after the first pass that has
+If the cache or a set of an endpoint is nearly full (`Shortage`), zombies go after the first pass that has
 looked for them in vain, without grace.
 
 Zombies are evicted in this order: idle zombies, which the last pass looked for in vain; new ones, which no
-whole pass has looked for; recent ones, which the pass before the last one saw; live ones, which the last or
-the running pass saw. Within each kind the longest idle goes first, then the one with fewer names, then the
-one put up earlier. The pairs have a limit as well, NAMES for each zombie on average. Without it, an endless
-connection to an address that serves ever new names would collect them all. A zombie with more than an equal
-share loses its oldest names.
+whole pass has looked for; the *needed* ones of these two kinds; recent ones, which the pass before the last
+one saw; live ones, which the last or the running pass saw. A zombie is needed if it was used after its lease,
+or if a policy spells out one of its names. Within each kind the longest idle goes first, then the one with
+fewer names, then the one put up earlier.
+
+The pairs have a limit as well, NAMES for each zombie on average. Without it, an endless connection to an
+address that serves ever new names would collect them all. A zombie with more than an equal share loses its
+oldest names.
 
 *Rounds.* `collect` is one round, cut into steps. Between two steps passes mark zombies, operators force them
 out, and endpoints go. So before a zombie is given up, its own connection is looked at again, and if it has
@@ -41,20 +48,27 @@ without a report.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
+from collections.abc import Collection
+from functools import cache as memoized
 from functools import partial
 from heapq import heappop, heappush
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
+from dnsproxy.cache.leases import FEW
 from dnsproxy.cache.lookups import Journaled, Reverse
 from dnsproxy.cache.renewals import LIFE
+from dnsproxy.cache.sleep import SleepSchedule
+from dnsproxy.cache.stages import AWAITING_SCAN, SIBLING_IN_USE, stay_for_use, stay_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Container, Generator, Iterable, Iterator
+    from collections.abc import Callable, Container, Generator, Iterable, Iterator
 
     from dnsproxy.cache.lookups import LookupCache
     from dnsproxy.cache.renewals import Renewals
+    from dnsproxy.cache.stages import Stay
 
 CHUNK: Final = 250  # names or addresses that are handled without a pause, in well under a millisecond
 NAMES: Final = 16  # pairs kept for each zombie of the maximum, on average
@@ -70,21 +84,64 @@ Seen: TypeAlias = Literal["idle", "new", "recent", "live"]
 
 EVICTION_ORDER: Final[tuple[Seen, ...]] = ("idle", "new", "recent", "live")
 NEW: Final = EVICTION_ORDER.index("new")
+_NEEDED: Final = 2  # places by which a needed zombie moves back in that order, as do recent and live ones
+_RELIEVED: Final = 0.8  # the share of a nearly full cache that is in use after evictions
 
 
 class Zombie:
     """One address, with the names that it was put up with, the oldest first."""
 
-    __slots__ = ("address", "alive_at", "marked", "names", "pending_at", "since", "turn")
+    __slots__ = (
+        "address", "alive_at", "has_live_sibling", "is_alive", "marked", "names", "note_read", "pending_at",
+        "since", "turn", "wakes_at",
+    )  # fmt: skip
 
     def __init__(self, address: bytes) -> None:
         self.address = address
-        self.names: dict[bytes, None] = {}
+        self.names: tuple[bytes, ...] | dict[bytes, None] = ()  # A tuple of a few takes far less memory.
         self.alive_at = -inf  # when it was put up last, or when the last pass that saw it began
         self.pending_at = -inf  # when it was put up last
         self.since = 0  # the newest pass at the time when it was put up last
         self.turn = 0  # counts the times at which a zombie was put up, since a round puts up many at once
         self.marked = 0  # the last pass that saw it, 0 none
+        self.note_read = 0  # the last pass that read its note of use
+        self.wakes_at = inf  # belongs to SleepSchedule
+        self.is_alive = False  # whether it counts in `Zombies.alive`
+        self.has_live_sibling = False
+
+    @property
+    def last_sign(self) -> float:
+        """The time of its last known use, or the end of its lease if that is later."""
+        return max(self.alive_at, self.pending_at)
+
+    def add_name(self, name: bytes) -> None:
+        """Add a name that it does not have yet."""
+        if isinstance(self.names, dict):
+            self.names[name] = None
+        elif len(self.names) < FEW:
+            self.names = (*self.names, name)
+        else:
+            self.names = dict.fromkeys((*self.names, name))
+
+    def remove_name(self, name: bytes) -> None:
+        """Remove one of its names."""
+        if isinstance(self.names, dict):
+            del self.names[name]
+        else:
+            self.names = tuple(each for each in self.names if each != name)
+
+
+class Shortage(NamedTuple):
+    """A lack of room in a cache or a set, counted in addresses or in elements.
+
+    `excess` is the room to free, and `size_of` tells how much a zombie takes. The needed zombies may keep
+    `reserved` together. If it `is_urgent`, evictions do not wait until notes of use are read.
+    """
+
+    excess: float
+    reserved: float
+    size_of: Callable[[Zombie], int]
+    is_urgent: bool
 
 
 class ZombieRecord(NamedTuple):
@@ -160,6 +217,10 @@ class Passes:
             return "recent"
         return "new" if zombie.since >= self.completed else "idle"
 
+    def has_unread_note(self, zombie: Zombie) -> bool:
+        """Tell whether the last pass may have missed a use of a zombie, because that was asleep."""
+        return self.reads_notes and self.observing and max(zombie.note_read, zombie.marked) < self.completed
+
     def may_use(self, zombie: Zombie) -> bool:
         """Tell whether a connection may use a zombie. Without observation any zombie may be in use."""
         return not self.observing or self.seen(zombie) != "idle"
@@ -175,6 +236,9 @@ class Zombies(Journaled):
     `pairs` is the number of pairs, and `alive` the number of addresses that a connection could use in the
     last round. `evicted` counts the addresses that a limit has removed, and `evicted_live` those among them
     that had a connection in the last pass. For the journal, `changed` holds addresses.
+
+    `spells_out` tells whether the endpoint's policy has a name itself, and `shortages` are those of its sets,
+    for the next round. The name manager sets both.
     """
 
     def __init__(
@@ -192,7 +256,17 @@ class Zombies(Journaled):
         self._maximum = maximum
         self._per_name = per_name
         self.grace = grace
-        self._unobserved = unobserved
+        self.unobserved = unobserved
+        self.evicted_at = -inf
+        self.spells_out: Callable[[bytes], bool] | None = None
+        self.shortages: list[Shortage] = []
+        self.families: Counter[int] = Counter()  # the number of zombies by the length of their address
+        self._schedule = SleepSchedule()
+        self._was_observing = passes.observing
+        self._living: set[bytes] = set()  # names with several zombies, of which one has a live connection
+        self._crowded: set[bytes] = set()  # names with too many zombies
+        self._next_victims: set[bytes] = set()  # passes read their notes, so that evictions need not wait
+        self._most_departed = DEPARTED
         self._chunk = chunk
         self._zombies: dict[bytes, Zombie] = {}
         self._by_name = Reverse()  # name -> addresses
@@ -222,26 +296,34 @@ class Zombies(Journaled):
         zombie = self._zombies.get(address)
         if zombie is None:
             zombie = self._zombies[address] = Zombie(address)
+            self.families[len(address)] += 1
         for name in names:
             if name not in zombie.names:
-                zombie.names[name] = None
-                self._by_name.link((name,), address)
+                zombie.add_name(name)
+                self._by_name.link((name,), zombie.address)
                 self.pairs += 1
         zombie.alive_at = max(zombie.alive_at, alive_at)
         zombie.pending_at = max(zombie.pending_at, pending_at)
         zombie.since = self.passes.begun
         self.turns += 1
         zombie.turn = self.turns
+        self._schedule.wake(zombie)
         self._note(address)
 
     def mark(self, serial: int, at: float, addresses: Container[bytes]) -> Iterator[None]:
         """Mark, in steps, the zombies of which a pass has seen connections. The pass began at `at`."""
-        for piece in _cut(self._zombies, self._chunk):
+        for _ in self._wake_due(at):
+            yield
+        candidates: Collection[bytes] = self._zombies
+        if isinstance(addresses, Collection) and len(addresses) < len(candidates):
+            candidates = addresses
+        for piece in _cut(candidates, self._chunk):
             for address in piece:
                 zombie = self._zombies.get(address) if address in addresses else None
                 if zombie is not None:
                     zombie.marked = max(zombie.marked, serial)
                     zombie.alive_at = max(zombie.alive_at, at)
+                    self._schedule.wake(zombie)
                     self._note(address)
             yield
 
@@ -250,12 +332,14 @@ class Zombies(Journaled):
         zombie = self._zombies.get(address)
         if zombie is not None and zombie.alive_at < at:
             zombie.alive_at = at
+            self._schedule.wake(zombie)
             self._note(address)
 
     def disregard(self, serial: int) -> None:
         """Let only passes after this one prove that a connection is over."""
         for zombie in self:
             zombie.since = max(zombie.since, serial)
+            self._schedule.wake(zombie)
 
     # Reading
 
@@ -265,6 +349,15 @@ class Zombies(Journaled):
     def __iter__(self) -> Iterator[Zombie]:
         """Walk over all zombies. They may come and go meanwhile."""
         return iter(list(self._zombies.values()))
+
+    def watched(self) -> list[Zombie]:
+        """Return the zombies about which a decision may be near. All with a connection are among them."""
+        victims = filter(None, map(self._zombies.get, self._next_victims))
+        return list(self._schedule.awake | dict.fromkeys(victims))
+
+    def names(self) -> list[bytes]:
+        """Return the names of all zombies."""
+        return list(self._by_name)
 
     def of(self, address: bytes) -> Zombie | None:
         """Return the zombie of an address."""
@@ -292,7 +385,12 @@ class Zombies(Journaled):
 
     def until(self, zombie: Zombie) -> float | None:
         """Return when the next pass decides about a zombie, or without observation when it ends."""
-        return self.passes.next_at if self.passes.observing else _last_sign(zombie) + self._unobserved
+        return self.passes.next_at if self.passes.observing else zombie.last_sign + self.unobserved
+
+    @property
+    def is_off(self) -> bool:
+        """Whether addresses close with their leases."""
+        return self._maximum == 0
 
     @property
     def overfull(self) -> bool:
@@ -330,25 +428,25 @@ class Zombies(Journaled):
         """Let a pair go as soon as no connection uses it, without grace."""
         if self.renewals is not None and self.holds(name, address):
             self.renewals.end(name, address)
+            self._schedule.wake(self._zombies[address])
             self._note(address)
 
     # A round
 
     def collect(self, now: float, cache: LookupCache) -> Work:
         """Do one round. `cache` is the endpoint's: pairs that it has again leave without a report."""
-        living: set[bytes] = set()
-        crowded: set[bytes] = set()
         waits = not self.overfull
         yield from self._report()
-        yield from self._look(now, cache, living, crowded)
-        yield from self._bury(now, living)
-        for name in sorted(crowded):
-            yield from self._shrink(self._by_name.of(name), self._per_name, now, waits=waits)
-        yield from self._shrink(self._zombies.keys(), self._maximum, now, waits=waits)
-        if cache.nearly_full:
-            yield from self._evict_idle(now)
-        yield from self._trim(now)
-        self.alive = min(self.alive, len(self))  # a limit costs the idle ones first
+        yield from self._wake_due(now)
+        gained, cache.gained = cache.gained, set()
+        yield from self._wake(self._zombies.keys() & gained)
+        turn = self.turns
+        yield from self._look(now, cache)
+        for zombie in list(self._schedule.awake):
+            if zombie.turn <= turn:  # One that was put up since `_look` began waits for the next round.
+                yield from self._bury(zombie, now)
+        self._schedule.compact()
+        yield from self._apply_limits(now, cache, waits=waits)
 
     def drain(self, now: float) -> Work:
         """Give up all zombies: the endpoint is gone."""
@@ -361,125 +459,198 @@ class Zombies(Journaled):
             piece, self._forced[-self._chunk :] = self._forced[-self._chunk :], []
             yield piece, len(piece)
 
-    def _look(self, now: float, cache: LookupCache, living: set[bytes], crowded: set[bytes]) -> Work:
-        """Remove the pairs that the cache has again. Fill two sets with names of several zombies.
+    def _wake_due(self, now: float) -> Work:
+        """Wake the zombies whose time has come, or whose stage may have changed for another reason."""
+        due = [zombie.address for zombie in self._schedule.due(now)]
+        if self._was_observing != self.passes.observing:
+            self._was_observing = self.passes.observing
+            due = list(self._zombies)
+        if self.renewals is not None:
+            due += self.renewals.changed
+            self.renewals.changed.clear()
+        yield from self._wake(due)
 
-        `living` gets the names that have a live connection, `crowded` those that have too many zombies.
-        """
-        by_name, alive, spent = self._by_name, 0, 0
-        for zombie in self:
-            live = self._verdict(zombie, now) is None
-            alive += live
+    def _wake(self, addresses: Iterable[bytes]) -> Work:
+        for count, address in enumerate(addresses, 1):
+            if (zombie := self._zombies.get(address)) is not None:
+                self._schedule.wake(zombie)
+            if count % self._chunk == 0:
+                yield [], self._chunk
+
+    def _look(self, now: float, cache: LookupCache) -> Work:
+        """Remove the pairs that the cache has again, and find the living and the crowded names."""
+        by_name, spent = self._by_name, 0
+        living: set[bytes] = set()
+        for zombie in list(self._schedule.awake):
+            # A new zombie only may have a connection. A name that rotates always has a new one.
+            is_live = self.passes.seen(zombie) == "live" and self._may_be_used(zombie, now)
             for piece in _cut(zombie.names, self._chunk):
                 learned = cache.holders(zombie.address)
-                for name in [name for name in piece if name in learned and name in zombie.names]:
-                    self._take(zombie, name)
-                shared = [name for name in piece if by_name.is_shared(name)]
-                # A new zombie only may have a connection. A name that rotates always has a new one.
-                if live and self.passes.seen(zombie) == "live":
-                    living.update(shared)
-                if self._per_name:
-                    crowded.update(name for name in shared if len(by_name.of(name)) > self._per_name)
+                for name in piece:
+                    if name in learned and name in zombie.names:
+                        self._take(zombie, name)
+                    if is_live and by_name.is_shared(name):
+                        living.add(name)
+                    if 0 < self._per_name < len(by_name.of(name)):
+                        self._crowded.add(name)
                 spent += 1 + len(piece)
                 if spent >= self._chunk:
                     yield [], spent
                     spent = 0
-        self.alive = alive
+        changed, self._living = living ^ self._living, living
+        for name in changed:
+            idle = [address for address in by_name.of(name) if not self._zombies[address].is_alive]
+            yield from self._wake(idle)
+            yield [], 1
 
-    def _bury(self, now: float, living: set[bytes]) -> Work:
-        """Give up the zombies without a connection, unless one of their names is among the living."""
-        for at, zombie in enumerate(self, 1):
-            if cause := self._verdict(zombie, now):
-                for piece in _cut(zombie.names, self._chunk):
-                    if not living.isdisjoint(piece):
-                        break
-                    yield [], len(piece)
+    def _may_be_used(self, zombie: Zombie, now: float) -> bool:
+        return stay_for_use(self, zombie, now, self.grace) is not None
+
+    def _bury(self, zombie: Zombie, now: float) -> Work:
+        """Give up the names of a zombie that nothing keeps, and let it sleep until its next decision."""
+        pieces = _cut(zombie.names, self._chunk)
+        has_live_sibling = False
+        for piece in pieces:
+            has_live_sibling = has_live_sibling or not self._living.isdisjoint(piece)
+            yield [], len(piece)
+        if not zombie.names:
+            return
+        zombie.has_live_sibling = has_live_sibling
+        self._count_alive(zombie, is_alive=self._may_be_used(zombie, now))
+        # It falls asleep first, so that whatever wakes it between two steps has the last word.
+        self._schedule.sleep(zombie, inf)
+        wakes_at = inf
+        for piece in pieces:
+            gone: list[Gone] = []
+            for name in piece:
+                stay = stay_of(self, zombie, name, now)
+                if stay.cause is None:
+                    wakes_at = min(wakes_at, self._prepare_decision(zombie, name, stay, now))
+                elif name in zombie.names:
+                    gone += self._give_names_up(zombie, (name,), now, stay.cause)
+            if zombie.names and zombie not in self._schedule.awake:
+                if wakes_at <= now or self.passes.seen(zombie) == "live":
+                    self._schedule.wake(zombie)
                 else:
-                    if self.renewals is None or cause == "off":
-                        yield from self._give_up(zombie, cause, now, partial(self._verdict, zombie, now))
-                    else:
-                        yield from self._bury_unrenewed(zombie, cause, self.renewals, now)
-            if self.renewals is not None and self.renewals.ended(zombie.address):
-                yield from self._bury_ended(zombie, self.renewals, now)
-            if at % self._chunk == 0:
-                yield [], self._chunk
+                    self._schedule.sleep(zombie, wakes_at)
+            yield gone, COST + len(piece)
 
-    def _bury_unrenewed(self, zombie: Zombie, cause: Reason, renewals: Renewals, now: float) -> Work:
-        """Give up the names of an idle zombie that are not renewed."""
-        for piece in _cut(zombie.names, self._chunk):
-            if self._verdict(zombie, now) is None:  # it has come alive since the last step
-                return
-            address, last_sign = zombie.address, _last_sign(zombie)
-            idle_at = self.passes.started_at if self.passes.observing else now
-            lost = [name for name in piece if not renewals.keeps(name, address, last_sign, idle_at, now)]
-            yield self._give_names_up(zombie, lost, now, cause) if lost else [], len(piece)
+    def _prepare_decision(self, zombie: Zombie, name: bytes, stay: Stay, now: float) -> float:
+        """Ask for the renewal or the pass that a pair waits for. Return when it needs another look."""
+        if stay == SIBLING_IN_USE:
+            return inf  # `_look` wakes it when that connection has ended.
+        until = now if stay.until is None else stay.until
+        if self.renewals is not None:
+            if stay.stage == "renewed":
+                return min(until, self.renewals.schedule(name, zombie.address, now))
+            if stay == AWAITING_SCAN and name in self.renewals.ended(zombie.address):
+                self.passes.ask()  # With a long grace, passes are minutes apart.
+        return until
 
-    def _bury_ended(self, zombie: Zombie, renewals: Renewals, now: float) -> Work:
-        """Give up the names that were forced out, unless a connection may use their address."""
-        for piece in _cut(renewals.ended(zombie.address), self._chunk):
-            if self._verdict(zombie, now, with_grace=False) is None:
-                if self.passes.seen(zombie) != "live":  # With a long grace, passes are minutes apart.
-                    self.passes.ask()
-                return
-            yield self._give_names_up(zombie, piece, now, "forced"), len(piece)
-
-    def _verdict(self, zombie: Zombie, now: float, *, with_grace: bool = True) -> Reason | None:
-        """Return why a connection counts as over, or None while it may live."""
-        passes = self.passes
-        idle = now - _last_sign(zombie)
-        if self._maximum == 0:
-            return "off"
-        if not passes.observing:
-            return "unobserved" if idle >= self._unobserved else None
-        if passes.reads_notes:  # only the next pass can tell of a use since the last one
-            idle = passes.started_at - _last_sign(zombie)
-        proven = passes.previous > zombie.since and zombie.marked < passes.completed
-        return "idle" if proven and (idle >= self.grace or not with_grace) else None
+    def _count_alive(self, zombie: Zombie, *, is_alive: bool) -> None:
+        self.alive += is_alive - zombie.is_alive
+        zombie.is_alive = is_alive
 
     # Limits
 
-    def _shrink(self, pool: Collection[bytes], bound: int, now: float, *, waits: bool) -> Work:
+    def _apply_limits(self, now: float, cache: LookupCache, *, waits: bool) -> Work:
+        self._next_victims = set()
+        for name in sorted(self._crowded):
+            yield from self._shrink(partial(self.addresses, name), self._per_name, now, waits=waits)
+            if len(self.addresses(name)) <= self._per_name:
+                self._crowded.discard(name)
+        shortages, self.shortages = self.shortages, []
+        if shortages or cache.nearly_full or len(self) > self._maximum:
+            # Thousands may go at once, and `why` should still know their names.
+            self._most_departed = max(DEPARTED, self._maximum)
+        yield from self._shrink(self._zombies.keys, self._maximum, now, waits=waits)
+        for shortage in shortages:
+            yield from self._relieve(shortage, now)
+        if cache.nearly_full:
+            room = cache.max_addresses
+            excess, is_urgent = cache.occupied - _RELIEVED * room, cache.occupied > 0.95 * room
+            yield from self._relieve(Shortage(excess, room / 2, lambda _: 1, is_urgent), now)
+        yield from self._trim(now)
+
+    def _shrink(self, pool: Callable[[], Collection[bytes]], bound: int, now: float, *, waits: bool) -> Work:
         """Evict zombies from a pool of addresses by rank, until no more than `bound` are left.
 
         With `waits`, those that no pass has looked for stay until the next round, if a pass comes before it.
         """
-        while len(pool) > bound:
-            if (yield from self._evict_first(pool, len(pool) - bound, now, waits=waits)):
-                return
+        while len(pool()) > bound:
+            serial = self.passes.completed  # The end of a pass changes the ranks.
+            heap = yield from self._ranked(pool())
+            while len(pool()) > bound and heap and serial == self.passes.completed:
+                zombie = self._pop_victim(heap)
+                if zombie is None or zombie.address not in pool():
+                    yield [], 1
+                    continue
+                is_unknown = self.passes.seen(zombie) == "new" or self.passes.has_unread_note(zombie)
+                if waits and is_unknown and self.passes.ask():
+                    self._next_victims.add(zombie.address)
+                    self._watch_first(heap, len(pool()) - bound + self._chunk)
+                    return
+                yield from self._evict(zombie, now)
+            self._watch_first(heap, self._chunk)
 
-    def _evict_first(
-        self, pool: Collection[bytes], surplus: int, now: float, *, waits: bool
-    ) -> Generator[tuple[list[Gone], int], None, bool]:
-        """Rank the addresses, and evict the first ones. Stop if a pass ends, since it changes the ranks.
+    def _relieve(self, shortage: Shortage, now: float) -> Work:
+        """Evict idle zombies by rank until there is room. Ask for a pass if it may find more of them."""
+        heap = yield from self._ranked(self._zombies)
+        excess, needed = shortage.excess, 0
+        for place, *_, address in heap:
+            if place == _NEEDED and address in self._zombies:
+                needed += shortage.size_of(self._zombies[address])
+                yield [], COST
+        while excess > 0 and heap:
+            yield [], COST
+            is_needed = heap[0][0] >= _NEEDED
+            zombie = self._pop_victim(heap)
+            if zombie is None:
+                continue
+            if self.passes.seen(zombie) != "idle" and (self.passes.observing or zombie.is_alive):
+                if self.passes.seen(zombie) != "live":
+                    self.passes.ask()
+                continue
+            size = shortage.size_of(zombie)
+            if not size or (is_needed and needed <= shortage.reserved):
+                continue
+            excess -= size
+            if is_needed:
+                needed -= size
+            if not shortage.is_urgent and self.passes.has_unread_note(zombie) and self.passes.ask():
+                self._next_victims.add(zombie.address)
+            else:
+                yield from self._evict(zombie, now)
+        self._watch_first(heap, self._chunk)
 
-        Return whether the others have to wait for a pass that has been asked for.
-        """
-        serial = self.passes.completed
+    def _ranked(self, addresses: Iterable[bytes]) -> Generator[tuple[list[Gone], int], None, list[Rank]]:
+        """Return a heap with the ranks of some zombies, in steps."""
+        spells_out = None if self.spells_out is None else memoized(self.spells_out)
         heap: list[Rank] = []
-        for piece in _cut(pool, self._chunk):
-            for address in piece:
-                if address in pool:
-                    heappush(heap, _rank(self.passes, self._zombies[address]))
+        for piece in _cut(addresses, self._chunk):
+            for zombie in filter(None, map(self._zombies.get, piece)):
+                heappush(heap, _rank(self.passes, zombie, spells_out))
             yield [], len(piece)
-        while surplus > 0 and heap and serial == self.passes.completed:
-            rank = heappop(heap)
-            if rank[-1] not in pool:
-                surplus -= 1
-                continue
-            zombie = self._zombies[rank[-1]]
-            if (current := _rank(self.passes, zombie)) != rank:  # it was marked since, for example
-                heappush(heap, current)
-                yield [], 1
-                continue
-            if waits and rank[0] == NEW and self.passes.ask():
-                return True
-            surplus -= 1
-            yield from self._evict(zombie, now)
-        return False
+        return heap
+
+    def _pop_victim(self, heap: list[Rank]) -> Zombie | None:
+        """Take the first zombie off a heap. Return None if it is gone, or has got another rank since."""
+        rank = heappop(heap)
+        zombie = self._zombies.get(rank[-1])
+        if zombie is not None and (current := _rank(self.passes, zombie, self.spells_out)) != rank:
+            heappush(heap, current)
+            return None
+        return zombie
+
+    def _watch_first(self, heap: list[Rank], count: int) -> None:
+        """Have the passes read the notes of the zombies that would be evicted next."""
+        for _ in range(min(count, len(heap))):
+            self._next_victims.add(heappop(heap)[-1])
 
     def _evict(self, zombie: Zombie, now: float) -> Work:
         since, seen = zombie.since, self.passes.seen(zombie)
         self.evicted += 1
+        self.evicted_at = now
         self.evicted_live += seen == "live"
         yield from self._give_up(
             zombie,
@@ -487,16 +658,6 @@ class Zombies(Journaled):
             now,
             lambda: zombie.since == since and self.passes.seen(zombie) == seen,
         )
-
-    def _evict_idle(self, now: float) -> Work:
-        """Evict the zombies that the last pass has looked for in vain, and ask for a pass for the others."""
-        for at, zombie in enumerate(self, 1):
-            if self.passes.seen(zombie) == "idle":
-                yield from self._evict(zombie, now)
-            if at % self._chunk == 0:
-                yield [], self._chunk
-        if self._zombies:
-            self.passes.ask()
 
     def _trim(self, now: float) -> Work:
         """While there are too many pairs, remove the oldest names of zombies above an equal share."""
@@ -525,29 +686,39 @@ class Zombies(Journaled):
         before = self.departed.pop(zombie.address, None)
         known = dict.fromkeys([*gone, *(before.names if before else ())])
         self.departed[zombie.address] = Departed(now, tuple(known)[:TOLD], cause)
-        if len(self.departed) > DEPARTED:
+        if len(self.departed) > self._most_departed:
             self.departed.popitem(last=False)
         return [Gone(name, zombie.address, cause) for name in gone]
 
     def _take(self, zombie: Zombie, name: bytes) -> None:
         """Remove one pair, and a zombie that has no names left."""
-        del zombie.names[name]
+        zombie.remove_name(name)
         self._by_name.unlink(name, zombie.address)
         self.pairs -= 1
         if self.renewals is not None:
             self.renewals.forget(name, zombie.address)
         if not zombie.names:
             del self._zombies[zombie.address]
+            self.families[len(zombie.address)] -= 1
+            self._schedule.remove(zombie)
+            self._count_alive(zombie, is_alive=False)
+        elif zombie.has_live_sibling:  # The sibling may have been one of this name.
+            self._schedule.wake(zombie)
         self._note(zombie.address)
 
 
-def _last_sign(zombie: Zombie) -> float:
-    return max(zombie.alive_at, zombie.pending_at)
+def _rank(passes: Passes, zombie: Zombie, spells_out: Callable[[bytes], bool] | None) -> Rank:
+    place = EVICTION_ORDER.index(passes.seen(zombie))
+    if place > NEW or _is_needed(zombie, spells_out):
+        place += _NEEDED
+    return place, zombie.alive_at, zombie.pending_at, len(zombie.names), zombie.turn, zombie.address
 
 
-def _rank(passes: Passes, zombie: Zombie) -> Rank:
-    seen = EVICTION_ORDER.index(passes.seen(zombie))
-    return seen, zombie.alive_at, zombie.pending_at, len(zombie.names), zombie.turn, zombie.address
+def _is_needed(zombie: Zombie, spells_out: Callable[[bytes], bool] | None) -> bool:
+    """Tell whether an address was used after its lease, or a policy spells out one of its oldest names."""
+    if zombie.alive_at > zombie.pending_at:
+        return True
+    return spells_out is not None and any(map(spells_out, islice(zombie.names, CHUNK)))
 
 
 def _cut(items: Iterable[bytes], size: int) -> list[list[bytes]]:

@@ -20,9 +20,10 @@ LOOKUP_COLUMNS: Columns = {  # those of Cilium's `fqdn cache list`
     "Source": "source",
     "FQDN": "fqdn",
     "TTL": "ttl",
-    "Expires": lambda row: moment(row["expiration-time"]),
+    "Expires": lambda row: moment(row.get("stage-ends-at") or row["expiration-time"]),
     "IPs": "ips",
     "Connection": "connection",
+    "Stage": lambda row: row.get("stage"),  # An older daemon lacks that key.
 }
 ESTABLISHED = (
     "Your own firewall rules handle connections here. If they accept established connections\n"
@@ -54,9 +55,9 @@ def list_(
     """List names, their addresses, and when they expire.
 
     An address marked with * belongs to several of the listed names of its endpoint: a rule for one of them
-    opens it for all. The source `connection` means that the lease has expired, but a connection may still use
-    the address. At its expiry, the connection table is scanned again. If that table cannot be read, the
-    address is closed then.
+    opens it for all. The source `connection` means that the lease has expired. The stage says why the address
+    is still open, and the expiry is the end of that stage. Where connections decide, it is the time of the
+    next scan of the connection table.
 
     \b
       dnsproxy cache list

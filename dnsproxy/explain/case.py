@@ -11,6 +11,7 @@ from dataclasses import replace
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.cache.stages import stay_of
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import detours, judge, network_policies, newer_defaults, query_limits, server_names
 from dnsproxy.explain.asking import ask_as
@@ -80,6 +81,15 @@ KEPT: Final = {
     "new": "it closes if two scans find no connection",
     "idle": "no connection uses it, so it will close soon",
 }
+_STAGES: Final = {
+    "in use": KEPT["live"],
+    "recently used": "the grace after its last use ends {end}",
+    "unobserved": KEPT["unobserved"],
+    "sibling in use": "a connection uses another address of its name",
+    "renewed": "it stays if its name still has it, and closes {end} unless it is used",
+    "awaiting scan": "it stays until two scans have found no connection",
+    "closing": KEPT["idle"],
+}
 
 
 def addresses_of(place: Place, name: bytes) -> tuple[bytes, ...]:
@@ -97,19 +107,20 @@ def caveat_of(state: Daemon, endpoint: Endpoint) -> Finding | None:
     return Finding(f"{endpoint.key} {caveat.problem}", f"# {caveat.fix}")
 
 
-def _why_kept(view: View, zombies: Zombies, zombie: Zombie) -> str:
-    """Return why an address stays open after its lease."""
-    passes, renewals = zombies.passes, zombies.renewals
-    seen = passes.seen(zombie) if passes.observing else "unobserved"
-    if seen == "live":
-        return KEPT[seen]
-    ended = () if renewals is None else renewals.ended(zombie.address)
-    names = [name for name in zombie.names if name not in ended]
-    if renewals is not None and any(is_renewed(view.verdict(name)) for name in names[:NAMES]):
-        return "it stays while it is used, and for a week after that if its name still has it"
-    if names and zombies.grace and seen != "unobserved":
-        return f"it stays for {zombies.grace:g} s after its last connection"
-    return KEPT[seen]
+def _why_kept(view: View, zombies: Zombies, zombie: Zombie, name: bytes, now: float) -> str:
+    """Return why an address stays open after its lease, for this name if it is one of its names."""
+    if name not in zombie.names:
+        name = next(iter(zombie.names))
+    stay = stay_of(zombies, zombie, name, now)
+    reason = _STAGES[stay.stage]
+    if stay.until is not None:
+        reason = reason.format(end=relative(now - stay.until))
+    renewals = zombies.renewals
+    if renewals is None or stay.stage not in ("recently used", "unobserved", "awaiting scan"):
+        return reason
+    if name not in renewals.ended(zombie.address) and is_renewed(view.verdict(name)):
+        reason += "; it then stays for a week if its name still has it"
+    return reason
 
 
 class Case:
@@ -476,6 +487,13 @@ class Case:
             unchecked_by=judge.rule_place(winner) if winner else "",
         )
 
+    def _eviction_lines(self) -> Iterator[str]:
+        """Tell of the endpoint's evictions if the address may have been among them."""
+        zombies = self._place.zombies
+        if zombies.evicted and self._address and not self._place.names(self._address):
+            when = relative(self._state.clock() - zombies.evicted_at)
+            yield f"evicted  {zombies.evicted:,} of its old addresses to make room, the last one {when}"
+
     def _is_silent(self) -> bool:
         """Tell whether the endpoint has left no trace but those of our own questions."""
         key, seen = self._endpoint.key, self._state.exchange.seen
@@ -662,9 +680,10 @@ class Case:
                 passed = state.clock() - lookup.expiry
                 yield f"lease    {_listed(found)}, {'ended' if passed > 0 else 'ends'} {relative(passed)}"
         if (zombie := place.zombies.of(self._address)) is not None:
-            used = _why_kept(self._view, place.zombies, zombie)
+            used = _why_kept(self._view, place.zombies, zombie, self._name, state.clock())
             ended = relative(state.clock() - zombie.pending_at)
             yield f"kept     {addresses.to_text(self._address)}, its lease ended {ended}: {used}"
+        yield from self._eviction_lines()
         # A denied name has no address, and the elements of other names say nothing about it.
         for each in islice(self._elements(self._address) if self._address else (), SHOWN):
             yield f"element  {key_text(each.key)} in {each.spec.name}, for {each.name}"

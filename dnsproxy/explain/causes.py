@@ -487,6 +487,9 @@ def _old_address(facts: Facts) -> Finding | None:
     )
     if facts.renewal and facts.reason in LEASE_ENDED:
         return Finding(answer, f"{facts.renewal}. For now, restart the app")
+    if facts.reason == "limit":
+        advice = "# restart the app. Names that a policy lists without a wildcard are evicted last"
+        return Finding(answer, advice)
     return Finding(
         answer, "# restart the app, so that it asks for the name again, or raise cache.minimum_ttl"
     )

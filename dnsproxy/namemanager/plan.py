@@ -88,6 +88,7 @@ class Place:
         self.view = view
         self.cache = cache
         self.zombies = zombies
+        zombies.spells_out = view.spells_out
         self.sets = {
             kind: endpoint_set(
                 table, self.key, kind.version, ports=kind.ports, until=kind.until, checked=kind.checked

@@ -14,6 +14,7 @@ passes is at least ten times as long as the last pass. So a huge table costs at 
 
 *Short connections* begin and end between two passes. Where the firewall notes them (firewall/usage.py), a
 pass asks for the notes of the zombies that have no connection now, and their grace runs from the last use.
+The note of a sleeping zombie is read only once an hour, which is before the kernel drops it.
 
 *Lasting zombies.* With a long grace or with renewal, idle zombies are the normal state, and their share says
 nothing. The interval is then a tenth of the grace, within the same bounds.
@@ -29,10 +30,12 @@ import time
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from zlib import crc32
 
 import structlog
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.firewall.maps import USED_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -49,6 +52,7 @@ FASTEST, SLOWER = 0.9, 1.5  # the interval shrinks by at most this share, and gr
 PASS_RESTS: Final = 10  # the rest between two passes, in times of the last pass
 PASSES_IN_GRACE: Final = 10
 NOTES: Final = 100  # addresses whose notes are read at once; a change of the firewall may wait for that
+SWEEP: Final = USED_SECONDS // 2  # seconds between two readings of all notes of an endpoint
 
 _FAMILIES = {4: "IPv4", 16: "IPv6"}
 
@@ -107,6 +111,7 @@ class Tracker:
         self._rested_at = -inf  # no pass before it
         self._one_at_a_time = asyncio.Lock()
         self._last_uses = last_uses
+        self._notes_read_at = clock()
         self._passes.reads_notes = last_uses is not None
         if grace is not None:
             self._interval = min(max(shortest, grace / PASSES_IN_GRACE), longest)
@@ -157,15 +162,16 @@ class Tracker:
         self, serial: int, started: float, live: Mapping[str, set[bytes]]
     ) -> tuple[int, int, set[int]]:
         """Mark the zombies with a connection. Return all, those, and the lengths of their addresses."""
-        total, seen, octets = 0, 0, set()
+        total = seen = 0
+        octets: set[int] = set()
         for key, zombies in list(self._caches.zombies.items()):
             for _ in zombies.mark(serial, started, live.get(key, ())):
                 await asyncio.sleep(0)
-            for zombie in zombies:
-                total += 1
+            total += len(zombies)
+            octets.update(size for size, count in zombies.families.items() if count)
+            for count, zombie in enumerate(zombies.watched(), 1):
                 seen += zombie.marked >= serial
-                octets.add(len(zombie.address))
-                if not total % COUNTED:
+                if not count % COUNTED:
                     await asyncio.sleep(0)
         return total, seen, octets
 
@@ -173,13 +179,20 @@ class Tracker:
         """Tell the zombies in which this pass has seen no connection when they were last used."""
         if self._last_uses is None:
             return
+        began = self._clock()
         for key, zombies in list(self._caches.zombies.items()):
-            unseen = [zombie.address for zombie in zombies if zombie.marked < serial]
+            reads_all = len(zombies) <= NOTES or _is_sweep_due(key, self._notes_read_at, began)
+            chosen = list(zombies) if reads_all else zombies.watched()
+            unseen = [zombie for zombie in chosen if zombie.marked < serial]
             for first in range(0, len(unseen), NOTES):
-                ages = await self._last_uses(key, unseen[first : first + NOTES])
+                some = unseen[first : first + NOTES]
+                ages = await self._last_uses(key, [zombie.address for zombie in some])
                 now = self._clock()
                 for address, age in ages.items():
                     zombies.note_use(address, now - age)
+                for zombie in some:
+                    zombie.note_read = serial
+        self._notes_read_at = began
 
     def _completed(self, serial: int, started: float, idle: float) -> bool:
         self.idle = idle
@@ -215,6 +228,12 @@ def adapted(interval: float, idle: float, shortest: float, longest: float) -> fl
     elif 0 < idle < FEW_IDLE:
         interval *= SLOWER
     return min(max(interval, shortest), longest)
+
+
+def _is_sweep_due(key: str, last_pass: float, now: float) -> bool:
+    """Tell whether an endpoint's turn has come since the last pass. The turns are spread over the hour."""
+    phase = crc32(key.encode())
+    return (last_pass + phase) // SWEEP != (now + phase) // SWEEP
 
 
 def _with_new_addresses(before: EndpointTable, after: EndpointTable) -> set[str]:

@@ -97,7 +97,7 @@ async def test_a_kept_address_says_whether_a_connection_uses_it(world):
     world.now += 100
     world.collect()
     (line,) = of((await why(world.state, ADDRESS)).evidence, "kept")
-    assert line == f"{ADDRESS}, its lease ended 0 s ago: it closes if two scans find no connection"
+    assert line == f"{ADDRESS}, its lease ended 0 s ago: it stays until two scans have found no connection"
 
 
 @pytest.mark.parametrize(
@@ -112,6 +112,14 @@ async def test_a_week_is_promised_only_for_an_address_that_is_renewed(world, cli
     world.collect()
     (line,) = of((await why(world.state, ADDRESS, client)).evidence, "kept")
     assert ("for a week" in line) == is_renewed
+
+
+async def test_an_unknown_address_may_have_been_evicted(world):
+    assert of((await why(world.state, ADDRESS, CI)).evidence, "evicted") == []
+    world.caches.zombies[CI].evicted, world.caches.zombies[CI].evicted_at = 2002, world.now - 600
+    assert of((await why(world.state, ADDRESS, CI)).evidence, "evicted") == [
+        "2,002 of its old addresses to make room, the last one 10 min ago"
+    ]
 
 
 @pytest.mark.parametrize("cause", zombies.Reason.__args__)

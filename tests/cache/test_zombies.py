@@ -347,7 +347,7 @@ def test_the_states_are_what_the_last_passes_say():
     assert states() == ["idle", "live", "recent", "idle"]
 
 
-def test_idle_ones_are_evicted_before_new_before_recent_before_live_ones():
+def test_idle_ones_are_evicted_before_new_before_reused_before_recent_before_live_ones():
     these = zombies(maximum=4, grace=1000.0)
     idle_long, idle, recent, live = (bytes((10, 0, 0, n)) for n in (9, 8, 7, 6))
     for name, address in ((A, live), (A, recent), (A, idle), (A, idle_long)):
@@ -360,7 +360,7 @@ def test_idle_ones_are_evicted_before_new_before_recent_before_live_ones():
     for maximum in (4, 3, 2, 1, 0):
         these._maximum = maximum or 1
         order += sorted({pair.address for pair in collect(these, 5.0)})
-    assert order == [idle_long, idle, ONE, recent]
+    assert order == [idle_long, ONE, idle, recent]
     assert (these.evicted, these.evicted_live) == (4, 0)
 
 
@@ -409,7 +409,7 @@ def step_through(these, now, between):
 
 
 @pytest.mark.parametrize("whole", [True, False])
-@pytest.mark.parametrize("moment", range(12))
+@pytest.mark.parametrize("moment", range(16))
 def test_whatever_the_moment_in_which_a_pass_looks_the_live_one_stays(moment, whole):
     """Invariant 6, between any two steps: a pass says that what was ranked first is alive."""
     these = zombies(maximum=1, chunk=1)
@@ -426,7 +426,7 @@ def test_whatever_the_moment_in_which_a_pass_looks_the_live_one_stays(moment, wh
     evicted = {pair.address for pair in told if these.evicted_live == 0}
     alive = these.of(ONE)
     assert (alive is not None and told == gone("limit", (A, TWO), (A, THREE))) or ONE in evicted
-    if moment < 9:  # before the ranking was over
+    if moment < 12:  # before the ranking was over
         assert alive is not None
     assert len(these) == 1
 
@@ -455,13 +455,14 @@ def test_an_endpoint_that_needs_room_loses_its_idle_zombies_after_one_pass():
     assert [gone for piece, _ in these.collect(2.0, cache) for gone in piece] == [Gone(B, ONE, "limit")]
 
 
-@pytest.mark.parametrize("moment", [4, 5])  # after either of them has been ranked
+@pytest.mark.parametrize("moment", [6, 7])  # after either of them has been ranked
 def test_a_ranking_is_made_anew_when_passes_end_meanwhile(moment):
     """Two passes later the live one is the one that is idle longest."""
     these = zombies(maximum=1, chunk=1)
     these.add(A, ONE, 0.0)
     scan(these, 1.0, ONE)
     these.add(B, TWO, 2.0)
+    these.note_use(TWO, 2.25)
 
     def between(step):
         if step == moment:

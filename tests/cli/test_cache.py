@@ -29,15 +29,17 @@ def test_the_list_has_ciliums_columns(dnsproxy, daemon):
         "endpoint-id": "default/tv",
         "source": "connection",
         "expiration-time": None,
-        "connection": "live",
+        "connection": "idle",
+        "stage": "renewed",
+        "stage-ends-at": LONG_AGO,
     }
     daemon.says("GET /v1/lookups", [LOOKUP, shared])
     code, out, err = dnsproxy("cache", "list", "-e", "ci", "-p", "*.test", "-s", "lookup", "--cidr", "::/0")
     assert (code, err) == (0, "")
     assert out.splitlines() == [
-        "Endpoint     Source       FQDN      TTL   Expires       IPs                     Connection",
-        "default/ci   lookup       a.test.   60    10 days ago   192.0.2.1,2001:db8::1   -",
-        "default/tv   connection   a.test.   60    -             192.0.2.1,2001:db8::1   live",
+        "Endpoint     Source       FQDN      TTL   Expires       IPs                     Connection   Stage",
+        "default/ci   lookup       a.test.   60    10 days ago   192.0.2.1,2001:db8::1   -            -",
+        "default/tv   connection   a.test.   60    10 days ago   192.0.2.1,2001:db8::1   idle         renewed",
     ]
     (asked,) = daemon.asked
     assert asked == "GET /v1/lookups?endpoint=ci&matchpattern=%2A.test&cidr=%3A%3A%2F0&source=lookup"
@@ -46,7 +48,10 @@ def test_the_list_has_ciliums_columns(dnsproxy, daemon):
 def test_no_entries_are_the_heading_alone(dnsproxy, daemon):
     daemon.says("GET /v1/lookups", [])
     code, out, _ = dnsproxy("cache", "list")
-    assert (code, out.split()) == (0, ["Endpoint", "Source", "FQDN", "TTL", "Expires", "IPs", "Connection"])
+    assert (code, out.split()) == (
+        0,
+        ["Endpoint", "Source", "FQDN", "TTL", "Expires", "IPs", "Connection", "Stage"],
+    )
 
 
 def test_json_is_the_rows(dnsproxy, daemon):
@@ -116,7 +121,7 @@ def test_addresses_of_several_names_are_marked(dnsproxy, daemon):
     other = {**LOOKUP, "fqdn": "b.test.", "ips": ["192.0.2.1"]}
     daemon.says("GET /v1/lookups", [LOOKUP, LOOKUP, other, {**other, "endpoint-id": "default/x"}])
     out = dnsproxy("cache", "list")[1]
-    assert [line.split()[-2] for line in out.splitlines()[1:]] == [
+    assert [line.split()[-3] for line in out.splitlines()[1:]] == [
         "192.0.2.1*,2001:db8::1",
         "192.0.2.1*,2001:db8::1",
         "192.0.2.1*",

@@ -270,11 +270,12 @@ async def test_two_passes_after_a_connection_has_closed_its_address_is_proven_id
     world.put_up(ONE)
     for _ in range(3):
         await world.tracker.pass_now()
-    assert zombies._verdict(zombies.of(ONE), world.clock()) is None
+    assert remaining(world) == {ONE}
     world.connections = []
     for _ in range(2):
         await world.tracker.pass_now()
-    assert zombies._verdict(zombies.of(ONE), world.clock()) == "idle"
+    assert remaining(world) == set()
+    assert zombies.departed[ONE].cause == "idle"
 
 
 # --- What proves nothing ---

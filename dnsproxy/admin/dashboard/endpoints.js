@@ -49,9 +49,14 @@ function showRecords(records) {
   })));
 }
 
+function describeLookup({fqdn, ips, stage}) {
+  const lookup = `${plain(fqdn)}: ${ips.join(", ")}`;
+  return stage === "leased" ? `uses ${lookup}` : `keeps ${lookup} (${stage})`;
+}
+
 async function showEndpoint(key) {
   const isWanted = newTurn();
-  const [found, names] = await Promise.all([get(`/v1/endpoints/${key}`), get("/v1/lookups", {endpoint: key, source: "lookup"})]);
+  const [found, names] = await Promise.all([get(`/v1/endpoints/${key}`), get("/v1/lookups", {endpoint: key})]);
   if (!isWanted()) return;
   const unrestricted = found.rules.some(each => each.kind === "deny") ? "reaches everything that its rules do not deny" : "no policy restricts it";
   const policy = found.caveat || (found.restricted ? "reaches nothing but the names that its rules allow" : unrestricted);
@@ -59,6 +64,6 @@ async function showEndpoint(key) {
     `${kind === "connect" ? "may reach" : kind} ${text}${ports ? ` on ${ports.join(", ") || "no port"}` : ""} (${policy})`);
   openDialog({
     about: [...found.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...found.units, ...found.users].join(", "), answer: short(key),
-    evidence: [policy, ...rules, ...names.map(({fqdn, ips}) => `uses ${plain(fqdn)}: ${ips.join(", ")}`)].slice(0, LINES),
+    evidence: [policy, ...rules, ...names.map(describeLookup)].slice(0, LINES),
   });
 }

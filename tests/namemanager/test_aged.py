@@ -1,0 +1,138 @@
+"""An endpoint with many idle addresses: the manager and the tracker together, on virtual time."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from fake_cluster import background
+from fakes import Writer
+from home import document
+
+from dnsproxy.cache.renewals import LIFE
+from dnsproxy.cache.stages import stay_of
+from dnsproxy.firewall.elements import address_of
+from dnsproxy.firewall.maps import USED_SECONDS
+from dnsproxy.linux.conntrack import Reading
+from dnsproxy.namemanager.tracker import Tracker
+from dnsproxy.wire.names import from_text
+
+pytestmark = pytest.mark.virtual
+
+CI, HOUR = "default/ci", 3600
+BACKEND, SIBLING = bytes([21, 0, 0, 1]), bytes([21, 0, 0, 2])
+
+
+def policy(*entries):
+    endpoint = document("Endpoint", "ci", addresses=["10.0.0.1"])
+    return endpoint + document("EgressPolicy", "web", endpointSelector={}, allow=list(entries))
+
+
+def numbered(number):
+    return bytes([20, *number.to_bytes(3)])
+
+
+class Host(Writer):
+    """`connected` are the addresses with a connection, and `used` the kernel's notes of use."""
+
+    def __init__(self, *entries, **bounds):
+        defaults = {"renew": True, "grace": 600, "zombies_per_endpoint": 10_000, "names_per_endpoint": 10**5}
+        super().__init__(policy(*entries or ["*.test:443/TCP", "backend.example:443"]), **defaults | bounds)
+        self.zombies = self.caches.zombies[CI]
+        self.connected, self.used = set(), {}
+        self.notes_read = self.visited = 0
+
+    @asynccontextmanager
+    async def tracked(self):
+        options = {"clock": self.clock, "grace": self.zombies.grace, "last_uses": self.last_uses}
+        tracker = Tracker(self.connections, self.caches, lambda: self.endpoints, **options)
+        async with self.running(), background(tracker.run()):
+            yield self
+
+    async def connections(self, owner):
+        return Reading({CI: set(self.connected)}, 1, True, frozenset())
+
+    async def last_uses(self, key, addresses):
+        self.notes_read += len(addresses)
+        ages = {address: self.clock() - self.used[address] for address in self.used.keys() & addresses}
+        return {address: age for address, age in ages.items() if age < USED_SECONDS}
+
+    async def visit(self, count, pause=0.01):
+        """Ask for new names with two addresses each."""
+        for _ in range(count):
+            self.visited += 1
+            self.ask(f"n{self.visited}.test", numbered(2 * self.visited), numbered(2 * self.visited + 1))
+            await asyncio.sleep(pause)
+
+    def opened(self):
+        return {address_of(key) for content in self.in_kernel().values() for key in content}
+
+    def stay(self, name, address):
+        return stay_of(self.zombies, self.zombies.of(address), from_text(name), self.clock())
+
+
+async def test_an_address_goes_through_its_stages():
+    async with Host().tracked() as host:
+        host.ask("www.test", BACKEND, SIBLING)
+        await asyncio.sleep(200)
+        lease_end = host.zombies.of(BACKEND).pending_at
+        assert host.stay("www.test", BACKEND)[:2] == ("recently used", lease_end + 600)
+        assert host.zombies.alive == 2
+        await asyncio.sleep(800)
+        assert host.stay("www.test", BACKEND)[:2] == ("renewed", lease_end + LIFE)
+        assert host.zombies.alive == 0
+        host.connected = {SIBLING}
+        await asyncio.sleep(130)
+        assert host.stay("www.test", SIBLING)[:2] == ("in use", None)
+        assert host.stay("www.test", BACKEND)[:2] == ("sibling in use", None)
+        host.connected = set()
+        await asyncio.sleep(130)
+        assert host.stay("www.test", BACKEND).stage == "renewed"
+        assert host.zombies.alive == 1
+
+
+async def test_sleeping_addresses_cost_one_note_an_hour_and_no_use_is_missed():
+    async with Host(grace=24 * HOUR).tracked() as host:
+        await host.visit(500)
+        await asyncio.sleep(600)
+        host.notes_read, host.used[numbered(2)] = 0, host.clock()
+        await asyncio.sleep(3 * HOUR)
+        assert host.notes_read <= 3 * 1000
+        assert host.zombies.of(numbered(2)).alive_at == pytest.approx(host.used[numbered(2)])
+        assert host.collector.step(host.clock(), budget=20).done
+
+
+async def test_a_use_during_sleep_prolongs_the_grace():
+    async with Host(renew=False).tracked() as host:
+        await host.visit(200)
+        await asyncio.sleep(650)
+        host.used[numbered(2)] = host.clock()
+        await asyncio.sleep(400)
+        assert host.opened() == {numbered(2)}
+
+
+async def test_a_revocation_closes_a_sleeping_address_at_once():
+    async with Host().tracked() as host:
+        host.ask("backend.example", BACKEND)
+        host.ask("www.test", SIBLING)
+        await asyncio.sleep(1000)
+        assert host.zombies.watched() == []
+        host.swap(policy("*.test:443/TCP"))
+        await host.manager.in_force()
+        assert host.opened() == {SIBLING}
+        list(host.caches.expire(lambda _: True, host.clock()))
+        await host.manager.collect()
+        assert host.opened() == set()
+
+
+async def test_a_name_in_the_policy_and_a_reused_address_outlast_6000_other_names():
+    async with Host().tracked() as host:
+        host.ask("backend.example", BACKEND)
+        host.ask("reused.test", SIBLING)
+        await host.visit(100)
+        await asyncio.sleep(1000)
+        host.used[SIBLING] = host.clock()  # It is asleep, so only its note knows.
+        await host.visit(5900)
+        await asyncio.sleep(300)
+        assert (len(host.zombies), host.zombies.evicted) == (10_000, 2002)
+        assert {BACKEND, SIBLING} <= host.opened()
+        assert host.zombies.departed[numbered(2)][1:] == ((from_text("n1.test"),), "limit")
