@@ -154,7 +154,7 @@ spec:
         - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
         - {name: DNSPROXY_DAEMON_SET, value: kube-system/dnsproxy-agent}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-        image: "localhost/dnsproxy:0.4.0"
+        image: "localhost/dnsproxy:0.5.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:

@@ -63,12 +63,13 @@ def test_only_a_new_installation_has_the_new_defaults_and_it_keeps_them(cluster,
     assert after("new", "--set=agent.settings.firewall.transparent=false") == (False, True)
 
 
-def test_an_installation_or_an_image_of_0_3_0_gets_the_settings_of_that_chart(cluster, tmp_path):
-    released = installed(cluster, "old", chart=released_chart(tmp_path, "3185caf"))
+@pytest.mark.parametrize(("version", "commit"), [("0.3.0", "3185caf"), ("0.4.0", "59c5214")])
+def test_an_older_installation_or_image_gets_the_settings_of_its_chart(cluster, tmp_path, version, commit):
+    released = installed(cluster, "old", chart=released_chart(tmp_path, commit))
     upgraded = installed(cluster, "old", "--reuse-values"), installed(cluster, "old")
-    for configmap in (*upgraded, installed(cluster, "pinned", "--set=image.tag=0.3.0")):
+    for configmap in (*upgraded, installed(cluster, "pinned", f"--set=image.tag={version}")):
         assert configmap["data"]["dnsproxy.yaml"] == released["data"]["dnsproxy.yaml"]
-        assert configmap["metadata"]["annotations"]["dnsproxy/defaults"] == "0.3.0"
+        assert configmap["metadata"]["annotations"]["dnsproxy/defaults"] == version
 
 
 def test_only_a_new_installation_or_the_option_gives_the_roles_of_a_namespace_rights(cluster, tmp_path):

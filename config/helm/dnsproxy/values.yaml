@@ -54,6 +54,7 @@ agent:
   seLinuxOptions: {}
   priorityClassName: system-node-critical
   # On a full node, the request is all that the agent gets. It covers a busy cluster (docs/performance.md).
+  # A CPU limit below 100m lowers the request to that limit.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
   nodeSelector: {kubernetes.io/os: linux}

@@ -171,3 +171,19 @@ revision-{{ sha256sum . | trunc 12 }}
     - configMap: {name: {{ .name }}, items: [{key: {{ include "dnsproxy.revisionKey" .settings }}, path: revision}]}
     - configMap: {name: {{ .name }}}
 {{- end }}
+
+{{/* The agent's resources. Kubernetes refuses a request above the limit, so a lower limit replaces the default request. */}}
+{{- define "dnsproxy.agentResources" -}}
+{{- $resources := deepCopy (.Values.agent.resources | default dict) }}
+{{- $limit := ($resources.limits).cpu }}
+{{- if and $limit (eq (toString ($resources.requests).cpu) "100m") }}
+{{- $cores := float64 (trimSuffix "m" (toString $limit)) }}
+{{- if hasSuffix "m" (toString $limit) }}
+{{- $cores = divf $cores 1000 }}
+{{- end }}
+{{- if lt $cores 0.1 }}
+{{- $_ := set $resources.requests "cpu" $limit }}
+{{- end }}
+{{- end }}
+{{- toJson $resources }}
+{{- end }}

@@ -103,7 +103,7 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         {{- include "dnsproxy.nodeContainer" (list . "NET_ADMIN" "NET_BIND_SERVICE") | nindent 8 }}
         - {name: cni, mountPath: /var/lib/cni, readOnly: true}
-        resources: {{ toJson .Values.agent.resources }}
+        resources: {{ include "dnsproxy.agentResources" . }}
         {{- include "dnsproxy.agentProbes" . | nindent 8 }}
       {{- if .Values.agent.closedAtBoot }}
       # A separate container, so that the process that reads queries cannot change programs on the node.
