@@ -12,7 +12,12 @@ from tempfile import TemporaryDirectory
 from releases.scenario import HERE, Daemon, with_preload
 from releases.surface import NO_CONNECTIONS, surface
 
-RECORDINGS = {"python_api.py": "python.txt", "formats.py": "formats.json", "init_files.py": "init.json"}
+RECORDINGS = {
+    "python_api.py": "python.txt",
+    "formats.py": "formats.json",
+    "init_files.py": "init.json",
+    "records.py": "records.json",
+}
 
 
 def record(commit, checkout, folder):
