@@ -23,6 +23,10 @@ INPUTS = "dnsproxy", "tools/release", "config/helm", "requirements", "pyproject.
 def release():
     """Return the folder that `make dist` has filled from the working tree."""
     require("helm", "uv", "dpkg-deb", "aarch64-linux-gnu-strip", "x86_64-linux-gnu-strip")
+    return _built("dist")
+
+
+def _built(target):
     contents = [
         (path.relative_to(TREE), path.read_bytes())
         for root in map(TREE.joinpath, INPUTS)
@@ -32,14 +36,16 @@ def release():
 
     def make(folder):
         settings = f"DIST={folder}", f"VENV={sys.prefix}", *RELEASE_SETTINGS
-        run("make", "dist", *settings, cwd=TREE, timeout=900)
+        run("make", target, *settings, cwd=TREE, timeout=900)
 
-    return cached("dist", contents, make)
+    return cached(target, contents, make)
 
 
 def deb(architecture=None):
-    """Return the package for an architecture; by default for that of this machine."""
-    architecture = architecture or run("dpkg", "--print-architecture").stdout.strip()
+    """Return the release's package for an architecture, or else the one that `make deb` builds."""
+    if architecture is None:
+        (package,) = _built("deb").glob("*.deb")
+        return package
     return release() / f"{NAME}_{__version__}_{architecture}.deb"
 
 

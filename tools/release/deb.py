@@ -65,6 +65,7 @@ def build(source: Path, wheel: Path, architecture: str, folder: Path) -> None:
         root = Path(name, "root")
         _install_modules(source, wheel, architecture, root / HOME / "site")
         _write_environment(root)
+        _write(root / "usr/share" / NAME / "apparmor-profile", _fill("apparmor-profile", values))
         _write_documentation(root, source, values, seconds)
         _write_control_files(root, values)
         _normalize_modes(root)
@@ -106,8 +107,11 @@ def _install_modules(source: Path, wheel: Path, architecture: str, site: Path) -
     for path in sorted(site.rglob("*"), reverse=True):
         if path.is_dir() and not any(path.iterdir()):
             path.rmdir()
-    strip = strip_program(architecture), "--strip-unneeded", "--remove-section=.comment"
-    subprocess.run([*strip, *site.rglob("*.so")], check=True)
+    if strip := shutil.which(strip_program(architecture)):
+        options = "--strip-unneeded", "--remove-section=.comment"
+        subprocess.run([strip, *options, *site.rglob("*.so")], check=True)
+    else:
+        print("The package keeps its debug symbols. Install binutils to get a smaller one.", file=sys.stderr)
 
 
 def _write_environment(root: Path) -> None:

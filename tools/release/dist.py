@@ -1,4 +1,4 @@
-"""Builds all files of a release into a folder: `make dist`."""
+"""Builds all files of a release into a folder: `make dist`. `make deb` builds only one package."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=Path)
     parser.add_argument("--image", default="", help="the chart's default for image.repository")
+    parser.add_argument("--only-deb", action="store_true", help="build only this machine's Debian package")
     arguments = parser.parse_args()
-    programs = "uv", "helm", "dpkg-deb", *map(deb.strip_program, deb.MACHINES)
-    if missing := [program for program in programs if not shutil.which(program)]:
-        sys.exit(f"cannot find {', '.join(missing)}: run `tools/parts dist` as root, or put them on PATH")
     with tempfile.TemporaryDirectory() as name:
         source, built = Path(name, "source"), Path(name, "built")
         built.mkdir()
         _copy_sources(source)
         try:
-            _build(source, built, arguments.image)
+            if arguments.only_deb:
+                _build_own_package(source, built)
+            else:
+                _build_release(source, built, arguments.image)
         except subprocess.CalledProcessError as error:
             sys.exit(f"{error.cmd[0]} failed with exit code {error.returncode}; nothing was written")
-        _write_checksums(built)
         _move(built, arguments.folder)
 
 
@@ -55,23 +55,46 @@ def _copy_sources(source: Path) -> None:
             shutil.copy(TREE / name, source)
 
 
-def _build(source: Path, built: Path, image: str) -> None:
+def _require(*programs: str, advice: str) -> None:
+    if missing := [program for program in programs if not shutil.which(program)]:
+        sys.exit(f"cannot find {', '.join(missing)}: {advice}")
+
+
+def _build_wheel(source: Path) -> Path:
+    """Build the wheel, with the sdist beside it, and return its path."""
     # The checkout keeps its name, since requirements such as `dnsproxy @ URL` depend on it.
     _replace_line(source / "pyproject.toml", 'name = "dnsproxy"', f'name = "{deb.NAME}"')
     subprocess.run(["uv", "build", "--quiet", "--python", sys.executable, source], check=True)
-    for file in source.glob("dist/dnsproxy*"):
-        shutil.move(file, built)
+    (wheel,) = source.glob("dist/*.whl")
+    return wheel
+
+
+def _build_own_package(source: Path, built: Path) -> None:
+    with_pip = "install dnsproxy with pip instead, as docs/install.md describes"
+    _require("dpkg", "dpkg-deb", advice=with_pip)
+    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
+    if architecture not in deb.MACHINES:
+        sys.exit(f"cannot build a package for {architecture}: {with_pip}")
+    deb.build(source, _build_wheel(source), architecture, built)
+
+
+def _build_release(source: Path, built: Path, image: str) -> None:
+    programs = "helm", "dpkg-deb", *map(deb.strip_program, deb.MACHINES)
+    _require(*programs, advice="install what is missing, or run `make deb` for this machine's package alone")
+    wheel = _build_wheel(source)
+    for file in wheel.parent.glob("dnsproxy*"):
+        shutil.copy(file, built)
 
     chart = source / "config/helm/dnsproxy"
     if image:
         _replace_line(chart / "values.yaml", "  repository: .*", f'  repository: "{image}"')
     subprocess.run(["helm", "package", chart, "--destination", built], check=True, stdout=subprocess.DEVNULL)
 
-    (wheel,) = built.glob("*.whl")
     with ThreadPoolExecutor() as pool:
         packages = [pool.submit(deb.build, source, wheel, name, built) for name in deb.MACHINES]
     for package in packages:
         package.result()
+    _write_checksums(built)
 
 
 def _replace_line(file: Path, pattern: str, line: str) -> None:
