@@ -23,6 +23,7 @@ import program
 import yaml
 from patience import PATIENCE, wait_for
 
+from dnsproxy.defaults import LATEST
 from dnsproxy.demo.lab import Lab
 
 SAMPLE_RULES = Path(__file__).parent.parent / "config/nftables/example.nft"
@@ -74,6 +75,9 @@ remote-control:
 class Site:
     """The network and its processes; `write` and `start` before use."""
 
+    # A site is a new installation. `make test-old-defaults` runs the tests for one that was only upgraded.
+    defaults = None if os.environ.get("DNSPROXY_OLD_DEFAULTS") else LATEST
+
     def __init__(self, lab: Lab) -> None:
         self.lab, self.directory = lab, lab.directory
         self.client, self.other, self.router, self.world = map(
@@ -109,6 +113,7 @@ class Site:
     def write(self, policy=POLICY, **settings):
         """Write settings, with any section changed, and policies."""
         base = {
+            "defaults": self.defaults,
             "listen": ["10.1.0.1:53", "10.2.0.1:53", "[fd00:1::1]:53"],
             "upstream": {"servers": ["192.0.2.53"], "attempt": 5.0, "timeout": 20.0},
             "policy": {"directory": "policies", "private": PRIVATE},
@@ -118,11 +123,20 @@ class Site:
             "admin": {"socket": "admin.sock"},
             "sets": {"hold": 10.0},  # a busy machine must not look like a slow kernel
         }
-        for section, changes in settings.items():
-            base[section] = {**base.get(section, {}), **changes} if isinstance(changes, dict) else changes
-        self.config.write_text(yaml.safe_dump(base))
+        self._write_settings(base, settings)
         (self.policies / "endpoints.yaml").write_text(ENDPOINTS)
         (self.policies / "policy.yaml").write_text(policy)
+
+    def amend(self, **settings):
+        """Change sections of the written settings."""
+        self._write_settings(yaml.safe_load(self.config.read_text()), settings)
+
+    def _write_settings(self, base, settings):
+        for section, changes in settings.items():
+            base[section] = {**base.get(section, {}), **changes} if isinstance(changes, dict) else changes
+        if base.get("defaults") is None:
+            base.pop("defaults", None)  # Releases before 0.4.0 refuse this key.
+        self.config.write_text(yaml.safe_dump(base))
 
     def dnsproxy(self, *arguments, check=True):
         """Run the command line in the router."""

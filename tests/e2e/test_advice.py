@@ -347,6 +347,7 @@ def who(request, tmp_path_factory):
     with own_group as group, site() as gateway, gateway.serve(), gateway.serve(22), gateway.serve(8022):
         endpoint = request.param(gateway)
         gateway.write(firewall={"inside": ["client"], "host": request.param is Host, "log_rate": 1000})
+        gateway.amend(policy={"follow_cnames": False})  # so that the target of a CNAME needs advice
         gateway.router.route("203.0.113.0/24", "192.0.2.53")
         gateway.world.run("ip", "route", "add", "local", "203.0.113.0/24", "dev", "lo")
         endpoint.machine.sysctl("net.ipv4.ping_group_range", "0 0")

@@ -5,6 +5,8 @@ Each job runs without the proxy, in audit mode, and under its learned policy.
 
 import socket
 
+import dns.rcode
+import dns.tsig
 import dns.update
 import pytest
 from home import (
@@ -21,8 +23,10 @@ from home import (
     running,
 )
 from home import home as make_home
-from patience import wait_for
+from patience import PATIENCE, wait_for
 from sites import NSD
+
+from dnsproxy.defaults import LATEST
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -90,7 +94,7 @@ def home():
 
 
 def start(home, policy, **settings):
-    home.apply(policy, **{"defaults": "0.4.0", "upstream": {"servers": [home.resolver]}} | settings)
+    home.apply(policy, **{"defaults": LATEST, "upstream": {"servers": [home.resolver]}} | settings)
     home.await_refusal_log()
 
 
@@ -273,6 +277,24 @@ def test_a_server_nearby_gets_no_unsigned_transfer_from_this_hosts_address(home)
     assert not transfers(home, SPARE)
     assert f"{SPARE}:53/TCP" in learn(home, "--apply")
     assert transfers(home, SPARE)
+
+
+def test_a_server_at_this_hosts_public_address_gets_only_signed_updates(home):
+    own = "93.184.216.54"
+    home.router.batch([f"address add {own}/32 dev lo"])
+    unsigned = dns.update.Update("zone.example")
+    signed = dns.update.Update("zone.example", keyring=dns.tsig.Key("key", SECRET))
+    with (
+        home.router.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as server,
+        home.app.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as client,
+    ):
+        server.bind((own, 53))
+        server.settimeout(PATIENCE)
+        start(home, audit())
+        assert exchange(home.app, unsigned, own).rcode() != dns.rcode.NOERROR
+        wire = signed.to_wire()
+        client.sendto(wire, (own, 53))
+        assert server.recv(512)[2:] == wire[2:], "the signed update is the first to arrive"
 
 
 def test_why_proposes_both_protocols_for_a_server(home):

@@ -13,6 +13,7 @@ BLOCK_LIST = POLICY.partition("  allow")[0] + '  allow:\n  - "*.open.test:443/TC
 def gateway():
     with site() as made:
         made.write(BLOCK_LIST, firewall={"inside": ["client", "other"]})
+        made.amend(policy={"follow_cnames": False})  # so that the target of a CNAME needs a proposal
         made.world.address("router", f"{PRIVATE}/32")
         made.router.route(f"{PRIVATE}/32", "192.0.2.53")
         made.nsd({"open.test": f"inside A {PRIVATE}\nalias CNAME cdn.far.test.", "far.test": f"* A {WWW}"})

@@ -263,6 +263,7 @@ def test_the_last_release_takes_over_and_the_senders_are_still_there_afterwards(
     subprocess.run(["tar", "-xf", RELEASES / "3185caf/source.tar.xz", "-C", checkout], check=True)
     audited.curl("backup.service", "http://198.51.100.113")
     audited.events(type="connection")
+    made.amend(defaults=None)
     for patch in f"import sys; sys.path.insert(0, {str(checkout)!r})", "pass":
         former, made.log = made.proxy, made.directory / f"{len(patch)}.log"
         made.start(audited.own_group, "--take-over", patch=patch)

@@ -92,6 +92,19 @@ def test_only_an_enforced_policy_or_an_error_closes_a_slice(place):
         assert reaches(place.web, "nobody") == is_open, said
 
 
+def test_a_policy_file_that_is_left_out_closes_a_slice(place):
+    (place.policies / "policy.yaml").write_text(policies(web={"allow": None}))
+    left_out = place.policies / "more.json"
+    left_out.write_text('{"apiVersion": "dnsproxy/v1", ')
+    said = gate(place, WEB)
+    assert not reaches(place.web, "nobody")
+    assert left_out.name in said
+
+    left_out.unlink()
+    gate(place, WEB)
+    assert reaches(place.web, "nobody")
+
+
 def test_a_new_slice_is_in_the_rules_when_the_gate_returns(place):
     start(place)
     for _ in range(3):

@@ -25,6 +25,7 @@ SMALL = "table inet mine { set small { type ipv4_addr; size 1; elements = { 192.
 def gateway():
     with site() as made:
         made.write(
+            defaults=None,  # Later ones prevent some of these breakages.
             firewall={"inside": ["client", "other"]},
             cache={"minimum_ttl": 1},
         )

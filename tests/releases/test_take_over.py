@@ -144,10 +144,18 @@ def repeating(machine, clients):
         future.result()
 
 
+def latest_defaults(checkout):
+    """Return the `defaults` that a release's `init` writes, or None if it does not have that setting."""
+    if not (checkout / "dnsproxy/defaults.py").exists():
+        return None
+    return re.search(r'__version__ = "(.*)"', (checkout / "dnsproxy/__init__.py").read_text())[1]
+
+
 def start_release(network, source, *options):
     checkout = network.directory / "release"
     checkout.mkdir(exist_ok=True)
     subprocess.run(["tar", "-xf", source, "-C", checkout], check=True)
+    network.amend(defaults=latest_defaults(checkout))
     command = ("env", "-C", str(checkout), sys.executable, "-m", "dnsproxy", "run", "-c", str(network.config))
     network.proxy = network.router.popen(*command, *options, log=network.log)
     network.await_log("ready")
