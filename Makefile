@@ -14,11 +14,12 @@ export PATH := $(PATH):/usr/sbin:/sbin
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
-.PHONY: test-hosted dist check-release push-image publish
+.PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-deep test-old-defaults
+.PHONY: deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
 help:
-	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 20
+	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 26
 
 run: $(VENV)/.run ## start the proxy on 127.0.0.1:5300 with the demo settings
 	@cat config/demo.d/NEXT
@@ -27,21 +28,49 @@ run: $(VENV)/.run ## start the proxy on 127.0.0.1:5300 with the demo settings
 quick: lint ## lint, and the tests that need no kernel, no network and no random input: a minute
 	$(PYTEST) -m "not (kernel or network or hypothesis or fuzz)"
 
-test: parts lint suite ## lint, and all tests that need no container engine
+test: ## lint, the tests that need no root, and as root the main ones with real nftables
+	@tools/parts test
+	@$(MAKE) --no-print-directory lint
+	$(PYTEST) -m "not kernel or smoke"
 
+test-kernel: parts $(VENV)/.dev ## all other tests with real nftables, as root
+	$(PYTEST) -m "kernel and not smoke"
+
+# The code that these folders test uses no file, socket or process, so it is the same for every user.
+PURE := cache checker firewall flow namemanager proxy rules wire
 test-user: $(VENV)/.dev ## as root: the tests as an ordinary user, in a private copy of the checkout
-	tools/as-nobody $(PYTEST)
+	tools/as-nobody $(PYTEST) -m "not kernel or smoke" $(PURE:%=--ignore=tests/%)
 
 SYSTEM_TESTS ?= tests/system
+SYSTEM_PYTEST = $(BIN)/python -m pytest -q --numprocesses=2 --dist=loadgroup --no-loadscope-reorder $(SYSTEM_TESTS)
 test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as Docker, in private namespaces, as root
 	@tools/parts system
-	$(BIN)/python -m pytest -q --numprocesses=2 --dist=loadgroup $(SYSTEM_TESTS)
+	$(SYSTEM_PYTEST) -m "not (packaging or release)"
+
+RELEASE_TESTS := test-packaging test-first-steps test-deep test-old-defaults test-ipvs test-old-kernel soak
+test-release: ## all tests that the gate leaves out, as root; each part is a target too
+	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
+
+test-packaging: $(VENV)/.dev $(BIN)/uv ## the files of a release, and the second Debian, as root
+	@tools/parts system
+	@tools/parts packaging
+	$(SYSTEM_PYTEST) -m packaging
+
+test-first-steps: $(VENV)/.dev ## make run, make test and make deb on a new Debian 13, as root
+	@tools/parts system
+	$(BIN)/python -m pytest -q tests/system/test_first_steps.py
+
+test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
+	DNSPROXY_DEEP=1 $(PYTEST) -m deep --timeout=3600
+
+test-old-defaults: parts $(VENV)/.dev ## the end-to-end tests without the setting `defaults`, as root
+	DNSPROXY_OLD_DEFAULTS=1 $(PYTEST) tests/e2e --ignore-glob='*/test_exec*'
 
 # The workflow runs in a container, where Docker and the kubelet cannot rely on their control groups.
-HOSTED := alerts boot_lookups box chart_objects controller firewalld generated guides install isolation kube_watch \
+HOSTED := alerts boot_lookups box chart_objects chart_releases controller firewalld generated guides install isolation kube_watch \
 	package package_files python_examples tunnel
 test-hosted: ## those system tests that a hosted runner can run, as root
-	$(MAKE) test-system SYSTEM_TESTS="$(HOSTED:%=tests/system/test_%.py) tests/system/sandbox -k 'not publishing'"
+	$(MAKE) test-system test-packaging SYSTEM_TESTS="$(HOSTED:%=tests/system/test_%.py) tests/system/sandbox -k 'not publishing'"
 
 SOAK_SECONDS ?= 1200
 SOAK_SEED ?= 1
@@ -59,13 +88,11 @@ test-old-kernel: parts $(VENV)/.dev ## the demo and the kernel tests on Linux 5.
 		$(BIN)/python -m pytest -q --assert=plain --tb=short tests/kernel tests/e2e/test_traffic.py tests/e2e/test_transparent.py \
 		tests/e2e/test_flowtable.py'
 
-test-ipvs: $(VENV)/.dev ## the real kube-proxy with IPVS in qemu, and the same cases with iptables, as root
+test-ipvs: $(VENV)/.dev ## the real kube-proxy with IPVS in qemu, as root
 	tools/parts system
-	dpkg -s ipset >/dev/null 2>&1 || tools/system-packages ipset
 	$(BIN)/python -m compileall -q dnsproxy tests
 	MEMORY=4G tools/old-kernel $(KERNEL) 'modprobe -a br_netfilter dummy ip_vs ip_vs_rr && \
-		$(BIN)/python -m pytest -v --assert=plain --tb=short tests/system/ipvs.py -k "not iptables"'
-	$(BIN)/python -m pytest -q tests/system/ipvs.py -k iptables
+		$(BIN)/python -m pytest -v --assert=plain --tb=short tests/system/test_kube_proxy.py -m release'
 
 manifests: $(VENV)/.run ## write the CRDs and the plain manifests for Kubernetes; needs helm
 	PATH=$(BIN):$$PATH tools/manifests config
@@ -80,7 +107,7 @@ lint: $(VENV)/.dev ## format, lint, types, import contracts
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-suite: $(VENV)/.dev ## the tests
+suite: $(VENV)/.dev ## the tests of test and test-kernel together
 	$(PYTEST)
 
 deep: $(VENV)/.dev ## the tests with 100,000 examples for every property, and full-size attacks
@@ -103,6 +130,9 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
 WITH_HELM = PATH="$(abspath $(BIN)):$${XDG_CACHE_HOME:-$$HOME/.cache}/dnsproxy/conda/bin:$$PATH"
 PUBLISH = $(WITH_HELM) IMAGE='$(IMAGE)' VERSION='$(VERSION)' DIST='$(DIST)' tools/release/publish
 
+deb: $(VENV)/.run $(BIN)/uv ## the Debian package for this machine, in dist/
+	@PATH="$(abspath $(BIN)):$$PATH" $(BIN)/python tools/release/dist.py --only-deb '$(DIST)'
+
 dist: $(VENV)/.run $(BIN)/uv ## wheel, sdist, Debian packages and chart, with checksums, in dist/
 	@tools/parts dist
 	@$(WITH_HELM) $(BIN)/python tools/release/dist.py --image '$(IMAGE)' '$(DIST)'
@@ -117,7 +147,7 @@ publish: ## after dist, and push-image on amd64 and arm64: push the image for bo
 	@$(PUBLISH) join
 
 parts:
-	@tools/parts test
+	@tools/parts kernel
 
 clean: ## remove the environment and every cache
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache dist

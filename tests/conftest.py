@@ -93,12 +93,21 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[]
     return {**stock, "uvloop": uvloop.new_event_loop} if item.get_closest_marker("loops") else stock
 
 
+# These show the main job with real nftables, for a router, a unit and a command.
+SMOKE_TESTS = "test_traffic.py", "test_flow.py", "test_units.py", "test_exec_guards.py"
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.parent.name == "e2e" and item.path.name in SMOKE_TESTS:
+        item.add_marker(pytest.mark.smoke)
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Skip, with the reason, what this machine or this run cannot do."""
     if item.get_closest_marker("kernel"):
         needs.kernel()
     if item.get_closest_marker("deep") and not os.environ.get("DNSPROXY_DEEP"):
-        pytest.skip("deep profile only: make deep")
+        pytest.skip("deep profile only: make test-deep")
 
 
 _EXCUSES = ("needs Linux", "needs the history")

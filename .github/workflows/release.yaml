@@ -15,6 +15,9 @@ env:
   TAG: ${{ github.ref_name }}
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yaml
+
   # This comes first, so that nothing is pushed if a file cannot be built.
   files:
     runs-on: ubuntu-24.04
@@ -29,7 +32,7 @@ jobs:
           path: dist
 
   image:
-    needs: files
+    needs: [test, files]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]

@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -26,8 +27,23 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0    # The tests compare the archives of releases with their commits.
+      - run: tools/parts kernel    # Some tests of `make test` use these programs too, if they are there.
       - run: make test
+      - run: make test-kernel
       - run: make test-user
+
+  # Only a virtual machine has Ubuntu's restriction of user namespaces, which the package's profile lifts.
+  apparmor:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=1
+      - run: make deb
+      - name: Without the profile, exec names the remedy
+        run: .venv/bin/dnsproxy exec -- true 2>&1 | grep AppArmor
+      - run: sudo apt-get update && sudo apt-get install --yes ./dist/dnsproxy-egress_*.deb
+      - run: dnsproxy exec -- true
 
   system:
     runs-on: ubuntu-latest

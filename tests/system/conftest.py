@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -12,17 +13,42 @@ from system.cpu_share import own_share
 # The programs of `tools/parts system` come before older ones of the machine.
 os.environ["PATH"] = f"{Path(sys.executable).parent}:{CACHE}/conda/bin:{os.environ['PATH']}:/usr/sbin:/sbin"
 
+HERE = Path(__file__).parent
+# These start first, so that no worker is left alone with a long group at the end. A run prints all times.
+LONGEST_GROUPS = "kubernetes", "test_chart.py", "programs", "test_units.py", "sandbox", "test_soak.py"
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items):
+
+def group_of(item):
+    """The tests of a file share machines, and those of a directory may share a cluster."""
+    return item.path.relative_to(HERE).parts[0]
+
+
+def pytest_itemcollected(item):
     """All tests here need root, and the first one may have to fill the cache."""
-    for item in items:
-        if item.path.is_relative_to(Path(__file__).parent):
-            item.add_marker(pytest.mark.kernel)
-            item.add_marker(pytest.mark.timeout(1800))
-            # The tests of a file share machines, and those of a directory may share a cluster.
-            group = item.path.relative_to(Path(__file__).parent).parts[0]
-            item.add_marker(pytest.mark.xdist_group(group))
+    item.add_marker(pytest.mark.kernel)
+    item.add_marker(pytest.mark.timeout(1800))
+    item.add_marker(pytest.mark.xdist_group(group_of(item)))
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    def rank(item):
+        if item.path.is_relative_to(HERE) and group_of(item) in LONGEST_GROUPS:
+            return LONGEST_GROUPS.index(group_of(item))
+        return len(LONGEST_GROUPS)
+
+    items.sort(key=rank)
+
+
+def pytest_terminal_summary(terminalreporter):
+    seconds = Counter()
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[report.fspath] += report.duration
+    terminalreporter.section("seconds for each file")
+    for file, total in seconds.most_common():
+        terminalreporter.line(f"{total:6.0f} {file}")
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -97,7 +97,7 @@ class Debian13(Debian12):
     release, packages = Server.release, Server.packages
 
 
-@pytest.mark.parametrize("kind", [Debian12, Debian13])
+@pytest.mark.parametrize("kind", [Debian12, pytest.param(Debian13, marks=pytest.mark.packaging)])
 def test_install_enforce_upgrade_and_purge(box, kind):
     host = kind(box)
     host.start()
@@ -134,6 +134,27 @@ def test_install_enforce_upgrade_and_purge(box, kind):
     assert host.files_of_dnsproxy() == []
 
 
+class WithAppArmor(Debian13):
+    more_packages = ("apparmor",)
+
+
+@pytest.mark.packaging
+def test_the_apparmor_profile_compiles_and_gives_way_to_the_administrators(box):
+    """The machine cannot load a profile, so this does not show its effect."""
+    host, profile = WithAppArmor(box), f"/etc/apparmor.d/{NAME}"
+    host.start()
+    host.sh(f"{APT} install /root/first.deb")
+    host.sh(f"apparmor_parser --skip-kernel-load --skip-cache {profile}")
+    launcher = host.sh("readlink -f /usr/bin/dnsproxy").strip()
+    assert f" {launcher} " in host.sh(f"cat {profile}")
+    host.sh(f"{APT} remove {NAME}")
+    assert not host.succeeds("test", "-e", profile)
+
+    host.write("/etc/apparmor.d/dnsproxy", f'profile dnsproxy "{launcher}" flags=(unconfined) {{ userns, }}')
+    host.sh(f"{APT} install /root/first.deb")
+    assert not host.succeeds("test", "-e", profile)
+
+
 @pytest.fixture(scope="module")
 def taken_over(tmp_path_factory):
     """Debian 12, where the package has replaced an installation of release 0.3.0 by pip."""
@@ -157,6 +178,7 @@ def taken_over(tmp_path_factory):
         yield host
 
 
+@pytest.mark.packaging
 def test_the_package_takes_over_from_pip_with_settings_and_state(taken_over):
     host = taken_over
     assert __version__ in host.sh("/usr/local/bin/dnsproxy status")
@@ -168,6 +190,7 @@ def test_the_package_takes_over_from_pip_with_settings_and_state(taken_over):
     assert host.show("FileDescriptorStoreMax") != "0", "`init` still knows the unedited units of 0.3.0"
 
 
+@pytest.mark.packaging
 def test_an_error_in_the_settings_keeps_the_old_process(taken_over):
     host = taken_over
     before = host.show("InvocationID")
@@ -178,6 +201,7 @@ def test_an_error_in_the_settings_keeps_the_old_process(taken_over):
     host.assert_restricted()
 
 
+@pytest.mark.packaging
 def test_the_service_follows_the_system_to_the_python_of_debian_13(taken_over):
     host = taken_over
     host._box.sh(f"cp -r {packages.python_of_trixie()} {ROOT}/root/trixie")
@@ -192,6 +216,7 @@ def test_the_service_follows_the_system_to_the_python_of_debian_13(taken_over):
     host.assert_restricted()
 
 
+@pytest.mark.packaging
 def test_removal_waits_until_the_machine_has_another_dns_server(taken_over):
     host = taken_over
     # The second restart gets a socket whose port it needs for another address.

@@ -15,6 +15,8 @@ from system.systemd import TREE
 from dnsproxy import __version__
 from dnsproxy.cli.root import cli
 
+pytestmark = pytest.mark.packaging
+
 WHEEL = f"dnsproxy_egress-{__version__}-py3-none-any.whl"
 SDIST = f"dnsproxy_egress-{__version__}.tar.gz"
 CHART = f"dnsproxy-{__version__}.tgz"

@@ -45,7 +45,11 @@ while True:
 """
 
 
-@pytest.fixture(scope="module", params=[Debian13, Debian12], ids=["debian13", "debian12"])
+@pytest.fixture(
+    scope="module",
+    params=[Debian13, pytest.param(Debian12, marks=pytest.mark.packaging)],
+    ids=["debian13", "debian12"],
+)
 def booted(request, tmp_path_factory):
     with Box(tmp_path_factory.mktemp("units") / "box") as box:
         machine = request.param(box)

@@ -12,6 +12,7 @@ from system.programs.zone import SEARCH_DOMAIN, Host, Zone
 
 # The grace is well above the longest pause of a program that keeps using an address.
 SHORT_TIMES = "cache: {minimum_ttl: 5}\nzombies: {grace: 40}\n"
+ADMIN = "curl", "--silent", "--unix-socket", "/run/dnsproxy/admin.sock", "--request"
 FORBIDDEN = Host("forbidden.example.org")
 OTHER_CUSTOMER = Host("other.edge.cdn.example")
 CONTROL = Host("control.example.org", restless=True)  # allowed, looked up once, and then left alone
@@ -90,13 +91,15 @@ def test_the_learned_policy_has_the_names_that_the_programs_wanted(office):
 def test_after_the_leases_have_ended(office):
     """The control is the last address to be used, so every other idle one could have closed before it.
 
-    That takes about four minutes: two collections, and two passes over the connections in between.
+    The admin API hurries the collections and the passes over the connections. The soak has the real timers.
     """
     (address,) = office.internet.zone.addresses(CONTROL.name)
     assert [visit(office, place, CONTROL.name) for place in PLACES] == ["ok", "ok"]
     office.internet.rotate(only_restless=True)
 
     def has_closed():
+        office.server.run(*ADMIN, "POST", "http://admin/v1/conntrack/pass")
+        office.server.run(*ADMIN, "DELETE", "http://admin/v1/lookups?matchpattern=nobody.invalid")
         return f"{address} . tcp" not in office.server.run("nft", "list", "table", "inet", "dnsproxy").stdout
 
     assert not has_closed()

@@ -1,6 +1,6 @@
 """The real kube-proxy gives the same verdicts with IPVS as with iptables: `make test-ipvs`.
 
-Few test machines have IPVS, so this runs in qemu, where a whole cluster would be too slow. The API server,
+Few test machines have IPVS, so that half runs in qemu, where a cluster would be too slow. The API server,
 kube-proxy and the agent are real, and share the node n1. Its pods are network namespaces on a bridge, and the
 namespace `far` has the addresses of everything else: the node n2, its pods, and the internet.
 """
@@ -21,6 +21,8 @@ from netns import entered
 from system.box import require, wait_for
 from system.cluster import CLUSTER_DNS, POD_NETWORKS, SERVER, Cluster
 from system.pods import DB, SETTINGS, TREE, pod, policy, to
+
+from dnsproxy.defaults import LATEST
 
 N2, SITE = "192.168.51.2", "203.0.113.1"
 # The node, the namespace and the addresses of each pod.
@@ -44,6 +46,7 @@ HOSTS = {
     **{f"{name}-pod": fields[2:] for name, fields in PODS.items()},
     "api": ("10.96.0.1",),
     "n1": (SERVER,),
+    "n2": (N2, "fd00:51::2"),
     "good": (SITE,),
 }
 NODE_PORT = 30080  # of web
@@ -67,6 +70,11 @@ CASES = {
         to("toServices: [{k8sService: {serviceName: web}}, {k8sService: {serviceName: node}}]", 8080),
         "web:8080",
         "web:8081 db:8080 node:8080",
+    ),
+    "a denied Service": (
+        "deny: [web.shop.svc]",
+        "db:8080 n1:80 n2:80",
+        f"web:8080 n1:{NODE_PORT} n2:{NODE_PORT}",
     ),
     "a denial of pods": (
         """egress: [{toEntities: [all]}], egressDeny: [{toPorts: [{ports: [{port: "80"}]}],
@@ -165,6 +173,7 @@ def add_network(box):
     box.write("/run/www/index.html", "ok\n")
     for place in ("", "ip netns exec client", "ip netns exec db", "ip netns exec far"):
         box.sh(f"for port in 80 81; do {place} busybox httpd -p $port -h /run/www; done")
+    box.sh(f"ip netns exec far busybox httpd -p {NODE_PORT} -h /run/www")  # n2 has no kube-proxy.
     records = (f"--host-record={name},{address},30" for name, address in RECORDS.items())
     server = "dnsmasq", "-dqRhz", "--conf-file=/dev/null", "--local=/#/", "-a", PODS["kube-dns"][2]
     box.start("dns", "ip", "netns", "exec", "far", *server, *records)
@@ -189,11 +198,11 @@ def api_server(tmp_path_factory):
         yield cluster
 
 
-@pytest.fixture(scope="module", params=["iptables", "ipvs"])
+@pytest.fixture(scope="module", params=["iptables", pytest.param("ipvs", marks=pytest.mark.release)])
 def cluster(request, api_server):
     """The agent is there first, so it has to notice the change to IPVS."""
     box = api_server.box
-    start_agent(box, transparent=False)
+    start_agent(box, transparent=True)
     options = f"""
         --kubeconfig={api_server.kubeconfig} --proxy-mode={request.param} --hostname-override=n1
         --cluster-cidr={",".join(POD_NETWORKS)} --conntrack-max-per-core=0 --oom-score-adj=0
@@ -211,7 +220,11 @@ def cluster(request, api_server):
 
 
 def start_agent(box, *, transparent):
-    settings = SETTINGS | {"kubernetes": {"node": "n1"}, "firewall": {"transparent": transparent}}
+    settings = SETTINGS | {
+        "defaults": LATEST,
+        "kubernetes": {"node": "n1"},
+        "firewall": {"transparent": transparent},
+    }
     box.write("/etc/dnsproxy/dnsproxy.yaml", json.dumps(settings))
     box.start("agent", "env", "-C", TREE, sys.executable, "-m", "dnsproxy", "run")
     wait_for(lambda: '"ready"' in box.log("agent"), "the agent")
@@ -262,7 +275,7 @@ def enforce(cluster):
     added = []
 
     def add(rules):
-        kind = "EgressPolicy" if rules.startswith("allow") else "CiliumNetworkPolicy"
+        kind = "EgressPolicy" if rules.startswith(("allow", "deny")) else "CiliumNetworkPolicy"
         call(cluster, "POST", POLICIES[kind], policy("client", rules, kind))
         added.append(f"{POLICIES[kind]}/client")
 
@@ -316,11 +329,11 @@ def test_learn_proposes_the_service_and_not_its_backend(cluster, enforce):
     wait_for(proposed, "the proposal", 30)
 
 
-@pytest.mark.parametrize("transparent", [False, True])
+@pytest.mark.parametrize("transparent", [True, False])
 def test_dns_goes_through_its_service_and_names_open_addresses(cluster, enforce, transparent):
-    if transparent:
+    if not transparent:
         cluster.box.stop("agent")
-        start_agent(cluster.box, transparent=True)
+        start_agent(cluster.box, transparent=False)
     enforce(f"allow: [good.example:80, n1.example:80, 'n1.example:{NODE_PORT}']")
     wait_for(lambda: resolves(cluster, "bad.example", dns.query.udp) == "NXDOMAIN", "the denial", 30)
     for send in (dns.query.udp, dns.query.tcp):

@@ -1,0 +1,83 @@
+"""The README's commands on a new Debian 13 that has only git, make and Python: `make test-first-steps`.
+
+They install packages, so they share this machine's network and trust its certificate authorities.
+"""
+
+import shutil
+
+import pytest
+from system.box import run
+from system.cache import WITH_MIRROR, debian
+from system.systemd import TREE
+
+from dnsproxy import __version__
+
+pytestmark = pytest.mark.release
+
+AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
+# The kernel refuses user namespaces in a chroot, and `exec` needs one.
+ENTER = """
+    mount --bind "$0" "$0"; cd "$0"
+    mount -t proc proc proc; mount --rbind /dev dev; mount --rbind /sys sys
+    pivot_root . mnt; umount --lazy /mnt; cd /root/dnsproxy
+    exec env -i HOME=/root PATH=/usr/sbin:/usr/bin SSL_CERT_FILE=/root/ca.crt PIP_CERT=/root/ca.crt "$@"
+"""
+# These are the capabilities that Docker gives to root by default.
+CONTAINER = (
+    "-all,+chown,+dac_override,+fowner,+fsetid,+kill,+setgid,+setuid,+setpcap,+net_bind_service,+net_raw,"
+    "+sys_chroot,+mknod,+audit_write,+setfcap"
+)
+ENABLED_SERVICES = "find /etc/systemd /etc/rc?.d -type l -not -name 'K*' | sort"
+
+
+@pytest.fixture(scope="module")
+def shell(tmp_path_factory):
+    root = tmp_path_factory.mktemp("first-steps") / "root"
+    run("cp", "--archive", debian("trixie", "git", "make", "python3"), root)
+    shutil.copy(AUTHORITIES, root / "root/ca.crt")
+    clone = root / "root/dnsproxy"
+    clone.mkdir()
+    copy = 'git ls-files -z --cached --others --exclude-standard | xargs -0 cp -a --parents -t "$0"'
+    run("sh", "-c", copy, clone, cwd=TREE)
+
+    def run_script(script):
+        # With `exit`, the shell stays process 1 and reaps orphans.
+        command = "bash", "-ec", f"exec 2>&1\n{script}\nexit"
+        output = run(*WITH_MIRROR, "sh", "-ec", ENTER, root, *command, timeout=1500).stdout
+        print(output)
+        return output
+
+    before = run_script(ENABLED_SERVICES)
+    yield run_script
+    after = run_script(ENABLED_SERVICES)
+    shutil.rmtree(root)
+    assert after == before
+
+
+def test_make_run_answers(shell):
+    ask = "import dns.resolver; print(dns.resolver.resolve_at('127.0.0.1', 'www.demo.test', port=5300)[0])"
+    output = shell(f"""
+        touch /root/log; make run >/root/log 2>&1 &
+        until grep -qw ready /root/log; do
+            kill -0 $! || {{ cat /root/log; exit 1; }}
+            sleep 0.2
+        done
+        .venv/bin/python -c "{ask}"
+    """)
+    assert output == "198.51.100.10\n"
+
+
+def test_make_test_passes_and_says_what_it_installs(shell):
+    output = shell("make test")
+    assert "nftables" in output.splitlines()[0]
+    skipped = [line for line in output.splitlines() if line.startswith("SKIPPED")]
+    assert [line for line in skipped if "namespace" in line or "nft" in line] == []
+
+
+def test_make_test_passes_as_root_of_a_container(shell):
+    assert "cannot create namespaces" in shell(f"setpriv --bounding-set={CONTAINER} make test")
+
+
+def test_make_deb_gives_a_package_that_installs(shell):
+    shell("make deb; apt-get install --yes ./dist/dnsproxy-egress_*.deb")
+    assert __version__ in shell("dnsproxy exec -- dnsproxy version")
