@@ -29,8 +29,8 @@ def test_the_list_has_ciliums_columns(dnsproxy, daemon):
         "endpoint-id": "default/tv",
         "source": "connection",
         "expiration-time": None,
-        "connection": "idle",
-        "stage": "renewed",
+        "connection": "live",
+        "stage": "in use",
         "stage-ends-at": LONG_AGO,
     }
     daemon.says("GET /v1/lookups", [LOOKUP, shared])
@@ -39,7 +39,7 @@ def test_the_list_has_ciliums_columns(dnsproxy, daemon):
     assert out.splitlines() == [
         "Endpoint     Source       FQDN      TTL   Expires       IPs                     Connection   Stage",
         "default/ci   lookup       a.test.   60    10 days ago   192.0.2.1,2001:db8::1   -            -",
-        "default/tv   connection   a.test.   60    10 days ago   192.0.2.1,2001:db8::1   idle         renewed",
+        "default/tv   connection   a.test.   60    10 days ago   192.0.2.1,2001:db8::1   live         in use",
     ]
     (asked,) = daemon.asked
     assert asked == "GET /v1/lookups?endpoint=ci&matchpattern=%2A.test&cidr=%3A%3A%2F0&source=lookup"
