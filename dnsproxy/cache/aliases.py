@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 ZONES: Final = 64  # that one answer can open
+STEP: Final = 1_000  # aliases that are looked at without a pause
 
 _new_tuple = tuple.__new__  # half the time of a call of the class
 
@@ -38,9 +39,13 @@ class Aliases:
     """The aliases of all endpoints, `most` at once. Then the endpoint with the most loses its oldest ones.
 
     Each target keeps the aliases of its newest `owners`.
+
+    For the journal, `changed` has the endpoint, target and owner of each alias that was added, extended or
+    dropped. It is None while nobody keeps track, and becomes None if there are too many changes.
     """
 
     def __init__(self, most: int = 10_000, *, owners: int = 1) -> None:
+        self.changed: set[tuple[str, bytes, bytes]] | None = None
         self._most = most
         self._most_owners = owners
         self._count = 0
@@ -54,6 +59,13 @@ class Aliases:
 
     def _of(self, endpoint: str, target: bytes) -> _ByOwner:
         return self._endpoints.get(endpoint, {}).get(target, {})
+
+    def _note(self, aliases: Iterable[Alias]) -> None:
+        if self.changed is not None:
+            for endpoint, target, _, owner in aliases:
+                self.changed.add((endpoint, target, owner))
+            if len(self.changed) > 2 * self._most:
+                self.changed = None
 
     def find(self, endpoint: str, target: bytes, now: float) -> Alias | None:
         """Return the newest alias of a name that an endpoint asks for, if there is one."""
@@ -112,8 +124,9 @@ class Aliases:
         aliases = targets[alias.target] = targets.pop(alias.target, {})
         is_new = aliases.pop(alias.owner, None) is None
         aliases[alias.owner] = alias
+        self._note((alias,))
         if is_new and len(aliases) > min(owners, self._most_owners):
-            del aliases[next(iter(aliases))]
+            self._note((aliases.pop(next(iter(aliases))),))
         elif is_new:
             self._count += 1
             self._counts[alias.endpoint] += 1
@@ -124,6 +137,7 @@ class Aliases:
         largest = max(self._counts, key=self._counts.__getitem__)
         targets = self._endpoints[largest]
         for name in list(islice(targets, 1 + len(targets) // 100)):  # a few at once, as the search takes time
+            self._note(targets[name].values())
             dropped = len(targets.pop(name))
             self._count -= dropped
             self._counts[largest] -= dropped
@@ -132,11 +146,31 @@ class Aliases:
 
     def forget(self, endpoint: str) -> None:
         """Drop the aliases of an endpoint that was removed."""
-        self._endpoints.pop(endpoint, None)
+        for aliases in self._endpoints.pop(endpoint, {}).values():
+            self._note(aliases.values())
         self._count -= self._counts.pop(endpoint, 0)
+
+    def drop_expired(self, now: float) -> Iterator[None]:
+        """Drop the aliases that have ended, in steps."""
+        for count, alias in enumerate(self, 1):
+            if alias.expiry <= now:
+                self._drop(alias)
+            if count % STEP == 0:
+                yield
+
+    def _drop(self, alias: Alias) -> None:
+        aliases = self._of(alias.endpoint, alias.target)
+        if aliases.get(alias.owner) is not alias:  # An answer has extended it since the last step.
+            return
+        self._note((aliases.pop(alias.owner),))
+        self._count -= 1
+        self._counts[alias.endpoint] -= 1
+        if not aliases:
+            del self._endpoints[alias.endpoint][alias.target]
 
     def age(self, seconds: float) -> None:
         """Let all aliases end earlier."""
+        self.changed = None
         for targets in self._endpoints.values():
             for aliases in targets.values():
                 for owner, alias in aliases.items():

@@ -608,7 +608,7 @@ class Zombies(Journaled):
             if zombie is None:
                 continue
             if self.passes.seen(zombie) != "idle" and (self.passes.observing or zombie.is_alive):
-                if self.passes.seen(zombie) != "live":
+                if self.passes.seen(zombie) == "new":
                     self.passes.ask()
                 continue
             size = shortage.size_of(zombie)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
+from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
@@ -28,15 +29,26 @@ if TYPE_CHECKING:
 
 UDP: Final = socket.IPPROTO_UDP
 EXEMPT: Final = (53, 67, 68, 546, 547)  # DNS and DHCP have rules of their own
-STEP: Final = 50  # flows that are judged before queries have their turn
+STEP: Final = 200  # flows that are judged before queries have their turn
 REST: Final = 10  # times as long as a pass took
+PAUSE: Final = 0.001  # seconds between two steps; a busy loop would starve the thread that writes the sets
+# A flow can begin just before its idle address closes, which no change reports. So all flows are also judged
+# by a timer, whose interval grows with the time that this takes.
+SWEEP_REST: Final = 1_000
+SWEEP_SOONEST, SWEEP_LATEST = 60.0, 3_600.0  # seconds
 
 
 async def follow(plan: Plan, settings: Settings, changed: asyncio.Event) -> None:
     """Judge UDP flows again whenever `changed` is set: first all, then those that a change can concern."""
     judged: InForce | None = None  # the rules of the last pass
+    await changed.wait()
+    sweep_at = time.monotonic()
     while True:
-        await changed.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(sweep_at - time.monotonic()):
+                await changed.wait()
+        if not changed.is_set() or time.monotonic() >= sweep_at:
+            changed.set()  # for all endpoints
         keys = changed.take() if isinstance(changed, Rejudge) else None
         changed.clear()
         began = time.monotonic()
@@ -49,10 +61,13 @@ async def follow(plan: Plan, settings: Settings, changed: asyncio.Event) -> None
             if _allowed(plan, flow) == bool(flow.mark & REVOKED):
                 wrong.append(flow)
             if number % STEP == 0:
-                await asyncio.sleep(0)
+                await asyncio.sleep(PAUSE)
         if wrong:
             await asyncio.to_thread(_toggle, wrong)
-        await asyncio.sleep(REST * (time.monotonic() - began))
+        took = time.monotonic() - began
+        if clients is None:
+            sweep_at = began + min(max(SWEEP_SOONEST, SWEEP_REST * took), SWEEP_LATEST)
+        await asyncio.sleep(REST * took)
 
 
 def _touched_clients(before: InForce, after: InForce, keys: frozenset[str]) -> set[bytes] | None:

@@ -1,7 +1,8 @@
 """When the writer does its jobs: numbers only, in seconds of one clock.
 
 A *repair* compares all sets with the elements that they should have. A *collection* lets leases end. Both
-come once a minute, and earlier for a reason:
+come once a minute, but such a *routine* repair compares only some sets (sweep.py). They also come for a
+reason:
 
 - A missing set and a request by a person cause one at once.
 - Changes by other programs are repaired soon, but with a rest in between. The rest is four times as long as
@@ -37,6 +38,8 @@ class Agenda:
     def __init__(self, now: float, *, repair_interval: float = 60.0, collect_interval: float = 60.0) -> None:
         self.collecting = True
         self.revoking = False
+        self.is_routine = False  # Only the timer has caused the running repair.
+        self._has_reason = True
         self.failures = 0  # repairs in a row that failed
         self._repair_interval = repair_interval
         self._collect_interval = collect_interval
@@ -78,10 +81,12 @@ class Agenda:
 
     def repair_now(self) -> None:
         """Have a repair made at once."""
+        self._has_reason = True
         self._repair_at = -inf
 
     def repair_soon(self) -> None:
         """Have a repair made after the rest, and after the pause if the last one failed."""
+        self._has_reason = True
         self._repair_at = min(self._repair_at, max(self._rested_at, self._retry_at))
 
     def repair_failing_sets(self, *, any_new: bool) -> None:
@@ -92,11 +97,13 @@ class Agenda:
 
     def repair_begins(self, now: float) -> None:
         """Plan the next repair as if this one changes nothing."""
+        self.is_routine, self._has_reason = not self._has_reason, False
         self._began = now
         self._repair_at = now + self._repair_interval
 
     def repair_failed(self, now: float) -> None:
         """Plan another try."""
+        self._has_reason = True
         self.failures += 1
         self._retry_at = now + _pause(self.failures, LONGEST_PAUSE)
 

@@ -4,7 +4,7 @@
 takes the elements of all of them. So its size follows the load, without a timer. No answer has a task of its
 own, and a client that gives up takes no write with it. After the write each answer is looked at: it leaves if
 all its elements count, else it gets another turn. An element is written even if its name has left the cache
-meanwhile; the next repair removes it.
+meanwhile, so the next collection looks at all that was `written`.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         Sequence,
     )
 
+    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.applied import Kernel
     from dnsproxy.namemanager.governor import Governor
     from dnsproxy.namemanager.waiting import Hold, Waiting
@@ -53,6 +54,7 @@ class Courier:
         self.waiting = waiting
         self.writer = writer
         self.governor = governor
+        self.written: dict[tuple[SetSpec, bytes], None] = {}
         self._kernel = kernel
         self._clock = clock
 
@@ -80,6 +82,9 @@ class Courier:
             for adds in (early, late):
                 if adds:
                     await self.writer.write((), adds)
+                    for spec, key, _ in adds:
+                        if spec not in failing or self._kernel.name_of(spec, key) is not None:
+                            self.written[spec, key] = None
                 left = await self._settle(left)
         except BaseException:
             self.waiting.put_back(left)

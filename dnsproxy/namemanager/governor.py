@@ -60,6 +60,7 @@ class Governor:
     def __init__(self, firewall: FirewallBackend | None) -> None:
         self.firewall = firewall
         self.paused = False
+        self.mended = 0  # times that a repair has found the chains changed
         self.closed: Mapping[str, str] = {}
         self._isolating = firewall if isinstance(firewall, IsolatingBackend) else None
         self._writing = asyncio.Lock()
@@ -121,6 +122,7 @@ class Governor:
         if self.firewall is None or self.paused or not await self.firewall.check(force):
             return
         log.warning("another program changed the firewall; repairing")
+        self.mended += 1
         self._followed = None
         await self.enforce(force)
         if missing := await self.firewall.check(force):

@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import structlog
 
 from dnsproxy.errors import DnsproxyError, SetError
+from dnsproxy.namemanager import room
 from dnsproxy.namemanager.agenda import LONGEST_PAUSE, PAUSE, Agenda
 from dnsproxy.namemanager.courier import HOLDS, Courier, OutdatedError
 from dnsproxy.namemanager.courier import TRANSACTION as TRANSACTION  # noqa: PLC0414 - a released name
@@ -53,7 +54,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.gc import Collector
     from dnsproxy.cache.zombies import Gone
-    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.governor import FirewallBackend
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.namemanager.waiting import Hold
@@ -110,6 +110,7 @@ class NameManager:
         self._asked = {"follow": self._reconciler.requests, "repair": Requests(), "collect": Requests()}
         self._doubted_since: float | None = None
         self._collecting_since: float | None = None  # the beginning of the running collection
+        self._short_since: int | None = None  # the last pass before a collection that had to make room
         self._told: dict[str, float] = {}  # when the log has named a trouble
 
     @property
@@ -286,6 +287,9 @@ class NameManager:
         elif job == "look":
             self._look()
         await self._courier.write()
+        if self.writer.is_filling:
+            self.writer.is_filling = False
+            self._agenda.collect_now()
 
     def _failed(self, error: Exception) -> float:
         """Note an error that no single set is to blame for; return the seconds until the next try."""
@@ -341,7 +345,9 @@ class NameManager:
         """Let leases end, and take out the elements that no name needs any more."""
         self._agenda.collect_begins(self._clock())
         plan = self._plan
-        gone: dict[tuple[SetSpec, bytes], None] = {}
+        gone, self._courier.written = self._courier.written, {}
+        has_grown = bool(gone)
+        self._short_since = plan.caches.passes.completed if room.announce_shortages(plan) else None
         unreported, done = 0, False
         while not done:
             step = self._collector.step(self._clock())
@@ -363,6 +369,8 @@ class NameManager:
             await self._reconciler.compare_all(read=False)
         else:
             await self._reconciler.review(_emptied(gone))
+        if has_grown:
+            room.limit_leases(plan)
 
     # -- the log ----------------------------------------------------------------------------------------
 
@@ -372,7 +380,8 @@ class NameManager:
         self._agenda.look_begins(now)
         if self.governor.is_moved():
             self._agenda.repair_now()
-        if self._plan.caches.pressing:
+        can_make_room = self._short_since not in (None, self._plan.caches.passes.completed)
+        if self._plan.caches.pressing or can_make_room:
             self._agenda.collect_now()
         if self.writer.crowded and now - self._told.get("full", -inf) >= FULL:
             self._told["full"] = now

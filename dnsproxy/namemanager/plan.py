@@ -24,8 +24,9 @@ being written, the first may be taken away.
 from __future__ import annotations
 
 from collections import OrderedDict
-from itertools import accumulate, chain
+from itertools import accumulate, chain, islice
 from typing import TYPE_CHECKING, Final, TypeAlias
+from weakref import WeakKeyDictionary
 
 from dnsproxy.cache.caches import ADDRESSES
 from dnsproxy.firewall.elements import (
@@ -55,8 +56,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.caches import Caches
     from dnsproxy.cache.lookups import LookupCache
-    from dnsproxy.cache.zombies import Gone, Zombies
+    from dnsproxy.cache.zombies import Gone, Zombie, Zombies
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.groups import Members
     from dnsproxy.rules.policy import Grant, Grants, Timed, View
     from dnsproxy.rules.query_limits import QueryLimits
     from dnsproxy.rules.selection import Selection
@@ -173,6 +175,8 @@ class Plan:
         self.cut_of = ("", b"")
         self.unlearned: OrderedDict[tuple[str, bytes], tuple[float, bytes]] = OrderedDict()
         self.leaving: dict[SetSpec, bool] = {}
+        # The groups that names must not open, each with the members that the sets were last compared for.
+        self.exclusions: WeakKeyDictionary[Group, Members] = WeakKeyDictionary()
         self.worklist = Worklist()
         self.under_way = Worklist()  # what the manager has taken from there, and not finished
         # All that the places were made for.
@@ -308,6 +312,9 @@ class Plan:
     def _covering(self, grants: Grants, address: bytes) -> tuple[int, ...]:
         """Return the positions of the grants that open an address."""
         anywhere, inner = name_may_open(address, self.force.private), ip.judged(address)
+        for grant in grants.grants:
+            for group in grant.never:
+                self.exclusions.setdefault(group, group.members)
         return tuple(
             at
             for at, grant in enumerate(grants.grants)
@@ -592,6 +599,16 @@ class Plan:
                 if needed is not None:
                     adds.append(Element(spec, key, needed))
         yield deletes, adds
+
+    def elements_kept(self, place: Place, spec: SetSpec, zombie: Zombie) -> int:
+        """Return about how many elements would leave a set with a zombie."""
+        address = zombie.address
+        if place.cache.holders(address):
+            return 0
+        slots: Slots = {}
+        for name in islice(zombie.names, STEP):
+            slots |= self._permitted(place, place.view.grants(name), (address,)).get(address, {})
+        return sum(each == spec for each, _ in slots)
 
     def make_room(self, spec: SetSpec) -> None:
         """Let the endpoint of a full set keep fewer addresses, if each of them opens several elements.

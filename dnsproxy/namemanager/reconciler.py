@@ -10,6 +10,7 @@ sets *unready*, and the order is the opposite.
 are made and checked, then read, then compared with the wanted elements, and the difference is written. A
 repair does not rely on anything that happened before it. It takes a few endpoints at a time. New rules are
 followed between two such groups, and then it goes on where it was. Answers are written between any two steps.
+The timer's repair checks all chains, but only a portion of the sets, unless it finds something wrong.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from dnsproxy.errors import DnsproxyError, SetError
 from dnsproxy.namemanager.courier import TRANSACTION, Courier, OutdatedError
 from dnsproxy.namemanager.rejudge import Rejudge
 from dnsproxy.namemanager.requests import Requests
+from dnsproxy.namemanager.sweep import Portion, Sweep
 from dnsproxy.namemanager.worklist import Worklist
 from dnsproxy.namemanager.writer import MISSING
 
@@ -62,6 +64,7 @@ class Reconciler:
         self._closed: set[str] = set()  # the closed endpoints whose sets were given up
         self._failed = False  # the last attempt to follow new rules
         self._plan = plan
+        self._sweep = Sweep(plan)
         self._courier = courier
         self._writer = courier.writer
         self._governor = courier.governor
@@ -214,15 +217,33 @@ class Reconciler:
     async def repair_all(self) -> None:
         """Make the firewall and the sets as the rules want them, whatever their former state."""
         plan = self._plan
+        mended, closed = self._governor.mended, self._closed
         problem = await _error_of(self._repair_chains())  # revoked addresses leave the sets all the same
+        failing = set(self._writer.failing)
         self._writer.retry_all()
         specs = (*self._sets_of(plan.places), *plan.unowned_sets())
         await self._writer.check(filter(self._is_settled, specs))
+        are_chains_intact = problem is None and mended == self._governor.mended and closed == self._closed
+        is_routine = self._agenda.is_routine and are_chains_intact and not self.adopting
+        if is_routine and await self._passes_spot_check(specs, failing):
+            return
         await self.compare_all(read=True)
         self.rejudge.set()
         if problem is not None:
             await self.review(plan.kernel.elements(list(plan.leaving)))  # the old chains still name these
             raise problem
+
+    async def _passes_spot_check(self, specs: Iterable[SetSpec], failed: set[SetSpec]) -> bool:
+        """Compare a portion of the sets. Return False if there is a reason to compare all of them."""
+        kernel, drift = self._plan.kernel, self.drift
+        has_recovered = bool(failed - self._writer.failing.keys())  # A set that is still missing has not.
+        was_emptied = any(self._writer.is_empty(spec) and kernel.size(spec) for spec in specs)
+        if has_recovered or was_emptied or kernel.in_doubt():
+            return False
+        await self.let_rules_pass()
+        await self._compare(self._sweep.next_portion(), read=True)
+        self._writer.forget_empty()
+        return self.drift == drift
 
     def _is_settled(self, spec: SetSpec) -> bool:
         return spec in self._plan.kernel.required and spec not in self._plan.kernel.pending
@@ -238,11 +259,13 @@ class Reconciler:
 
     async def compare_all(self, *, read: bool) -> None:
         """Give all sets the wanted elements, a few endpoints at a time. With `read`, ask the kernel first."""
-        plan, kernel = self._plan, self._plan.kernel
         await self.let_rules_pass()
-        if read:
+        await self._compare(Portion(list(self._plan.places), shared_sets=True), read=read)
+
+    async def _compare(self, portion: Portion, *, read: bool) -> None:
+        plan, kernel, keys = self._plan, self._plan.kernel, portion.endpoints
+        if read and portion.shared_sets:
             await self.read_back(spec for spec in plan.unowned_sets() if spec not in plan.worklist.sets)
-        keys = list(plan.places)
         for at in range(0, len(keys), _ENDPOINTS):
             await self.let_rules_pass()
             group = keys[at : at + _ENDPOINTS]
@@ -253,7 +276,8 @@ class Reconciler:
             await self.review(kernel.elements(specs), revoking=read and self._agenda.revoking)
             await self._apply(plan.additions(group, TRANSACTION))
         # Shared sets come last, because the names that need their elements may have been adopted just now.
-        await self.review(kernel.elements(plan.unowned_sets()))
+        if portion.shared_sets:
+            await self.review(kernel.elements(plan.unowned_sets()))
 
     async def review(self, candidates: Iterator[tuple[SetSpec, bytes]], *, revoking: bool = False) -> None:
         """Delete those of some elements that no name needs, unless another instance may need them."""

@@ -23,7 +23,7 @@ import structlog
 
 from dnsproxy.errors import Cause, SetError
 from dnsproxy.firewall.elements import SET_SIZE
-from dnsproxy.namemanager import timed
+from dnsproxy.namemanager import room, timed
 
 if TYPE_CHECKING:
     import socket
@@ -77,12 +77,14 @@ class SetWriter:
     `failing` are the sets that could not be filled since `retry_all`, each with the reason. `batches` counts
     transactions, `elements` the elements in them, `failures` the calls that failed. `crowded` are the sets of
     ours that had no room for an element; the caller makes room and takes them out.
+    `is_filling` says that a nearly full set has grown further; the caller resets it.
     """
 
     def __init__(self, sets: Sets, kernel: Kernel, largest: int = LARGEST) -> None:
         self.batches = self.elements = self.failures = 0
         self.failing: dict[SetSpec, str] = {}
         self.crowded: set[SetSpec] = set()
+        self.is_filling = False
         self.sets = sets
         self._kernel = kernel
         self._largest = largest
@@ -105,8 +107,13 @@ class SetWriter:
                 adds = self._within(spec, adds)
         if kernel.unfit:
             deletes = [element for element in deletes if element.spec not in kernel.unfit]
+        sizes = {spec: kernel.size(spec) for spec in specs}
         if deletes or adds:
             await self._write(deletes, adds)
+        for spec, before in sizes.items():
+            size = kernel.size(spec)
+            if size >= room.FILLING and size // room.GROWTH > before // room.GROWTH:
+                self.is_filling = True
 
     def _within(self, spec: SetSpec, adds: Sequence[Element]) -> Sequence[Element]:
         """Leave out the new elements of a set if it would become too large. Then it is failing."""
@@ -190,6 +197,10 @@ class SetWriter:
     def is_empty(self, spec: SetSpec) -> bool:
         """Tell whether the last check has made a set or found it empty, and nothing was written since."""
         return spec in self._empty
+
+    def forget_empty(self) -> None:
+        """Have sets read again that the last check found empty, because that finding is getting old."""
+        self._empty.clear()
 
     def retry_all(self) -> None:
         """Give every failing set another chance."""

@@ -3,10 +3,13 @@
 *Taking.* Caches and zombies note the names and addresses that changed in their sets `changed`.
 `Journal.take` empties these sets in bounded steps into a `Batch`, which has the present rows of each name or
 address, or none if it is gone. Most names change only by longer leases, which are not urgent. These names are
-in `extended`, and only some batches take them. Aliases, claims and sets are few, so all of them are compared
+in `extended`, and only some batches take them. Aliases note their changes too. Claims and sets are compared
 with those taken last. Answers arrive between two steps: a name is taken as it is at that moment, and a later
 change is in the next batch. A pair leaves the cache *before* it becomes a zombie, so lookups are taken before
 zombies. The pair is then in one batch or the other, at worst in both.
+
+A name with many addresses changes with each answer, but only in a few of its lookups. So each of its lookups
+has a key of its own. Readers never look into a key beyond its endpoint, so earlier releases read these too.
 
 All rows of an endpoint are cleared and taken again if the endpoint is new, if its cache lost track of its
 changes, and in a `whole` batch. A whole batch replaces everything in the file, whatever state the file is in;
@@ -24,11 +27,14 @@ collection, so no clock cuts a connection.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import cache as memoized
 from functools import partial
 from itertools import groupby, islice
+from math import inf
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
+from dnsproxy.cache.aliases import Aliases
 from dnsproxy.cache.leases import Lookup, Record
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.zombies import ZombieRecord
@@ -43,11 +49,14 @@ if TYPE_CHECKING:
 
 ROWS: Final = 300  # rows made or loaded in one step, one to two milliseconds
 FEW: Final = 32  # addresses or names that count like one row
+LARGE: Final = 64  # addresses of a name above which only its changed lookups are written
+ALIAS_SWEEP: Final = 1_800.0  # seconds between two searches for expired aliases
 ALIAS_LIFE: Final = 86_400.0  # seconds that a restored alias may live at most, even if the clock was set back
 
 Row: TypeAlias = tuple[Any, ...]  # text, octets and numbers, and tuples of octets
 Alias: TypeAlias = tuple[str, bytes, float, bytes]  # endpoint's key, CNAME target, expiry, owner
 Claim: TypeAlias = tuple[SetSpec, bytes, str]  # an element of ours in a set of the user's: set, key, name
+_Lookups: TypeAlias = dict[Lookup, tuple[bytes, ...]]
 _T = TypeVar("_T")
 
 # How many of the first columns identify the rows that are replaced together.
@@ -127,6 +136,9 @@ class Journal:
         self._cleared: dict[str, list[str]] = {"lookups": [], "zombies": []}  # endpoints whose rows must go
         self._taken: dict[str, set[Any]] = {"aliases": set(), "claims": set(), "sets": set()}
         self._aliases = aliases
+        self._alias_sweep_at = -inf
+        self._alias_endpoints: set[str] = set()  # the endpoints that may have aliases on disk
+        self._large: dict[str, dict[bytes, _Lookups]] = {}  # as taken last, by endpoint and name
         self._claims = claims
         self._sets = sets
         self._seen = seen
@@ -134,9 +146,9 @@ class Journal:
     def take(self, batch: Batch, offset: float) -> Iterator[None]:
         """Fill an empty batch in bounded steps. A batch that is not filled to its end must be given back."""
         self._follow(batch)
-        yield from self._take(batch, "lookups", partial(_lookup_rows, offset))
-        yield from self._take(batch, "zombies", partial(_zombie_rows, offset))
-        yield from self._compare(batch, "aliases", self._aliases(), partial(_alias_row, offset))
+        yield from self._take(batch, "lookups", partial(self._lookup_changes, offset))
+        yield from self._take(batch, "zombies", partial(_zombie_changes, offset))
+        yield from self._take_aliases(batch, offset)
         yield from self._compare(batch, "claims", self._claims(), _claim_row)
         lasting = (spec for spec in self._sets() if not spec.until)  # the others empty themselves
         yield from self._compare(batch, "sets", lasting, _set_row)
@@ -154,9 +166,15 @@ class Journal:
         for table, watched in self._watched.items():
             changes = batch.tables[table]
             self._cleared[table] += changes.cleared
-            for key, changed in changes.rows:
-                if key in watched:
+            for key, changed, *lookup in changes.rows:
+                if lookup:  # `_large` no longer tells what is on disk, so the endpoint is taken anew.
+                    self._cleared[table].append(key)
+                elif key in watched:
                     watched[key].changed.add(changed)
+        aliases, changes = self._aliases(), batch.tables["aliases"]
+        if isinstance(aliases, Aliases) and (changes.rows or changes.cleared):
+            aliases.changed = None
+            self._alias_endpoints.update(changes.cleared)
         for table in self._taken:
             former = batch.tables[table].former
             if former is not None:
@@ -177,22 +195,68 @@ class Journal:
                     cleared.append(key)
                 watched[key] = found
             batch.tables[table].cleared, self._cleared[table] = list(dict.fromkeys(cleared)), []
+        for key in batch.tables["lookups"].cleared:
+            self._large.pop(key, None)
         if batch.whole:
             self._taken = {table: set() for table in self._taken}
 
     def _take(
-        self, batch: Batch, table: str, rows_of: Callable[[str, Any, bytes], list[Row]]
+        self, batch: Batch, table: str, changes_of: Callable[[str, Any, bytes], dict[Row, list[Row]]]
     ) -> Iterator[None]:
         changes, spent = batch.tables[table], 0
         for key, watched in list(self._watched[table].items()):
             for changed in _changed(watched, anew=key in changes.cleared, extended=batch.extended):
-                rows = changes.rows[key, changed] = rows_of(key, watched, changed)
+                found = changes_of(key, watched, changed)
+                changes.rows.update(found)
                 spent += 1
-                for row in rows:
-                    spent += 1 + len(row[-1]) // FEW
+                for rows in found.values():
+                    for row in rows:
+                        spent += 1 + len(row[-1]) // FEW
+                if changed in self._large.get(key, ()):
+                    spent += len(self._large[key][changed])
                 if spent >= ROWS:
                     spent = 0
                     yield
+
+    def _lookup_changes(
+        self, offset: float, key: str, cache: LookupCache, name: bytes
+    ) -> dict[Row, list[Row]]:
+        """Return the rows that bring a name up to date, by their keys."""
+        present = {lookup: addresses for _, lookup, addresses in cache.records_of(name)}
+        former = self._large.get(key, {}).pop(name, {})
+        changes: dict[Row, list[Row]] = {(key, name): []}
+        if len(present) > 1 and sum(map(len, present.values())) > LARGE:
+            self._large.setdefault(key, {})[name] = present
+            for lookup, addresses in present.items():
+                if former.pop(lookup, None) != addresses:
+                    changes[key, name, *lookup] = [_lookup_row(offset, key, name, lookup, addresses)]
+        else:
+            changes[key, name] = [_lookup_row(offset, key, name, *each) for each in present.items()]
+        for lookup in former:
+            changes[key, name, *lookup] = []
+        return changes
+
+    def _take_aliases(self, batch: Batch, offset: float) -> Iterator[None]:
+        aliases, changes = self._aliases(), batch.tables["aliases"]
+        if not isinstance(aliases, Aliases):  # A plain collection does not tell its changes.
+            yield from self._compare(batch, "aliases", aliases, partial(_alias_row, offset))
+            return
+        if batch.started >= self._alias_sweep_at:
+            self._alias_sweep_at = batch.started + ALIAS_SWEEP
+            yield from aliases.drop_expired(batch.started)
+        changed: Iterable[tuple[str, bytes, bytes]] | None = aliases.changed
+        aliases.changed = set()
+        if changed is None or batch.whole:
+            changes.cleared, self._alias_endpoints = sorted(self._alias_endpoints), set()
+            changed = ((alias.endpoint, alias.target, alias.owner) for alias in aliases)
+        for count, key in enumerate(changed, 1):
+            endpoint, target, owner = key
+            changes.rows[key] = []
+            if (expiry := aliases.expiry(*key)) > -inf:
+                changes.rows[key].append(_alias_row(offset, (endpoint, target, expiry, owner)))
+                self._alias_endpoints.add(endpoint)
+            if count % ROWS == 0:
+                yield
 
     def _compare(
         self, batch: Batch, table: str, found: Iterable[Any], row_of: Callable[[Any], Row]
@@ -241,19 +305,16 @@ def _emptied(waiting: set[bytes]) -> Iterator[bytes]:
         waiting.clear()  # `pop` does not shrink the set, which may have megabytes
 
 
-def _lookup_rows(offset: float, key: str, cache: LookupCache, name: bytes) -> list[Row]:
-    return [
-        (key, name, lookup.expiry + offset, lookup.looked_up + offset, lookup.ttl, addresses)
-        for _, lookup, addresses in cache.records_of(name)
-    ]
+def _lookup_row(offset: float, key: str, name: bytes, lookup: Lookup, addresses: tuple[bytes, ...]) -> Row:
+    return (key, name, lookup.expiry + offset, lookup.looked_up + offset, lookup.ttl, addresses)
 
 
-def _zombie_rows(offset: float, key: str, zombies: Zombies, address: bytes) -> list[Row]:
+def _zombie_changes(offset: float, key: str, zombies: Zombies, address: bytes) -> dict[Row, list[Row]]:
     zombie = zombies.of(address)
     if zombie is None:
-        return []
+        return {(key, address): []}
     _, names, alive_at, pending_at = zombies.record(zombie)
-    return [(key, address, alive_at + offset, pending_at + offset, names)]
+    return {(key, address): [(key, address, alive_at + offset, pending_at + offset, names)]}
 
 
 def _alias_row(offset: float, alias: Alias) -> Row:
@@ -320,9 +381,11 @@ def sets(stored: Stored) -> Iterator[SetSpec]:
 
 
 def _zombies(stored: Stored, offset: float, now: float) -> Iterator[tuple[str, ZombieRecord]]:
+    shared = memoized(_copy)  # Many zombies have the same name, and many endpoints the same address.
     for key, address, alive_at, pending_at, names in stored.tables.get("zombies", ()):
-        times = (min(alive_at - offset, now), min(pending_at - offset, now))
-        yield key, ZombieRecord(_copy(address), tuple(map(_copy, names)), *times)
+        pending = min(pending_at - offset, now)
+        alive = pending if alive_at == pending_at else min(alive_at - offset, now)
+        yield key, ZombieRecord(shared(address), tuple(map(shared, names)), alive, pending)
 
 
 def _set(row: Row) -> SetSpec:

@@ -61,7 +61,8 @@ class Host(Writer):
         for _ in range(count):
             self.visited += 1
             self.ask(f"n{self.visited}.test", numbered(2 * self.visited), numbered(2 * self.visited + 1))
-            await asyncio.sleep(pause)
+            if pause:
+                await asyncio.sleep(pause)
 
     def opened(self):
         return {address_of(key) for content in self.in_kernel().values() for key in content}
@@ -131,8 +132,57 @@ async def test_a_name_in_the_policy_and_a_reused_address_outlast_6000_other_name
         await host.visit(100)
         await asyncio.sleep(1000)
         host.used[SIBLING] = host.clock()  # It is asleep, so only its note knows.
-        await host.visit(5900)
+        await host.visit(5900, pause=0)
         await asyncio.sleep(300)
         assert (len(host.zombies), host.zombies.evicted) == (10_000, 2002)
         assert {BACKEND, SIBLING} <= host.opened()
         assert host.zombies.departed[numbered(2)][1:] == ((from_text("n1.test"),), "limit")
+
+
+THREE_PORTS = ("*.test:80", "*.test:443", "*.test:8443", "backend.example:443")
+
+
+@pytest.mark.parametrize(("lease", "pause"), [(60, 0.002), (HOUR, 0.1)])
+async def test_a_wildcard_with_three_ports_gets_room_before_its_set_is_full(lease, pause):
+    async with Host(*THREE_PORTS, minimum_ttl=lease).tracked() as host:
+        host.ask("backend.example", BACKEND)
+        for _ in range(30):  # 36,000 elements
+            await host.visit(100, pause=0)
+            await asyncio.sleep(1)
+        await asyncio.sleep(300)
+        for _ in range(75):
+            await host.visit(20, pause=0)
+            await asyncio.sleep(20 * pause)
+        await asyncio.sleep(1)
+        assert [answer.wire for answer in host.answers.values()] == [b"answer"] * 4501
+        assert BACKEND in host.opened()
+        assert len(host.opened()) >= 5000
+        assert host.unapplied() == []
+
+
+async def test_the_timer_reads_a_large_set_rarely_but_finds_a_change_that_had_no_event():
+    async with Host().tracked() as host:
+        await host.visit(2500, pause=0)
+        await asyncio.sleep(1)
+        (content,) = host.in_kernel().values()
+        content.popitem()
+        reads = host.sets.reads
+        host.manager.rejudge.take()
+        await asyncio.sleep(4 * 60)
+        assert (host.sets.reads, host.manager.rejudge.is_set()) == (reads, False)
+        await asyncio.sleep(2 * 60)
+        assert len(host.opened()) == 5000
+        ((spec, content),) = host.in_kernel().items()
+        host.sets.remove(spec, next(iter(content)))
+        await asyncio.sleep(1)
+        assert len(host.opened()) == 5000
+
+
+async def test_an_element_that_is_written_after_its_name_has_gone_leaves_with_the_next_collection():
+    async with Host(zombies_per_endpoint=0, repair_interval=10 * HOUR).running() as host:
+        host.ask("www.test", BACKEND)
+        host.collect(host.clock() + 100)
+        await asyncio.sleep(1)
+        assert host.opened() == {BACKEND}
+        await asyncio.sleep(60)
+        assert host.opened() == set()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import random
 from itertools import chain
 
 from core import as_stored, leases
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dnsproxy.cache.aliases import Aliases
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.leases import Lookup
 from dnsproxy.firewall.elements import SetSpec
@@ -317,3 +319,40 @@ def test_refusals_are_taken_with_longer_leases_only_and_again_if_they_were_not_w
     assert taken.memo.keys() == {f"seen/{CI}"}
     journal.give_back(taken)
     assert take(journal).memo == taken.memo
+
+
+def test_a_large_name_is_stored_exactly_by_its_changed_lookups_also_after_failed_writes():
+    made, file, rng = caches(), File(), random.Random(1)
+    journal, cache = Journal(made), made.endpoints[CI]
+    pool = [number.to_bytes(4) for number in range(3000)]
+    for now in range(260):
+        if now < 150:
+            cache.learn(A, tuple(rng.sample(pool, 8)), 100, float(now))
+        cache.collect(float(now), 10_000)
+        has_failed = now % 7 == 0
+        if has_failed:
+            journal.give_back(take(journal))
+        file.write(batch := take(journal))
+        assert content(restored(file.state(), now=now)) == content(made)
+        if not has_failed:
+            assert sum(len(row[-1]) for row in chain(*batch.tables["lookups"].rows.values())) <= 72
+    assert file.rows["lookups"] == {}
+
+
+def test_only_changed_aliases_are_taken_and_expired_ones_leave_the_file():
+    aliases, file, rng = Aliases(8, owners=2), File(), random.Random(1)
+    journal = Journal(caches(), aliases=lambda: aliases)
+    for turn in range(300):
+        for _ in range(rng.choice((1, 1, 60))):
+            aliases.extend(rng.choice((CI, WEB)), rng.choice((A, B, C)), rng.choice((A, B, C)), 1.0 + turn)
+        if turn % 11 == 0:
+            aliases.forget(WEB)
+        if turn % 7 == 0:
+            journal.give_back(take(journal))
+        file.write(take(journal))
+        assert set(journals.aliases(file.state(), OFFSET, 0.0)) == set(aliases)
+        assert not take(journal)
+    aliases.extend(CI, A, B, 9000.0)
+    list(journal.take(batch := Batch(started=4000.0), OFFSET))
+    file.write(batch)
+    assert list(journals.aliases(file.state(), OFFSET, 0.0)) == list(aliases) == [(CI, A, 9000.0, B)]

@@ -1,0 +1,45 @@
+"""Makes room in the sets of an endpoint before they are full.
+
+An address takes one element for each port and protocol, so the limits on addresses do not protect a set.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.cache.zombies import Shortage
+from dnsproxy.firewall.elements import SET_SIZE
+
+if TYPE_CHECKING:
+    from dnsproxy.namemanager.plan import Plan
+
+RELIEVED: Final = SET_SIZE * 72 // 100  # elements that evictions leave in a set
+FILLING: Final = SET_SIZE * 80 // 100  # From here on, idle addresses are evicted.
+URGENT: Final = SET_SIZE * 88 // 100  # From here on, that does not wait for their notes of use.
+GROWTH: Final = SET_SIZE * 2 // 100  # further elements after which another collection comes early
+MANY_NAMES: Final = 1_000  # A few names with wide ranges of ports may nearly fill a set, and stay.
+
+
+def announce_shortages(plan: Plan) -> bool:
+    """Tell the zombies of each endpoint which room its sets lack. Return whether any does."""
+    is_short = False
+    for place in plan.places.values():
+        place.zombies.shortages = []
+        for spec in place.sets.values():
+            size = plan.kernel.size(spec)
+            if size >= FILLING:
+                is_short = True
+                size_of = partial(plan.elements_kept, place, spec)
+                shortage = Shortage(size - RELIEVED, SET_SIZE / 2, size_of, is_urgent=size >= URGENT)
+                place.zombies.shortages.append(shortage)
+    return is_short
+
+
+def limit_leases(plan: Plan) -> None:
+    """Let the oldest leases end early where a set is nearly full even after a collection."""
+    for place in plan.places.values():
+        if len(place.cache) >= MANY_NAMES:
+            for spec in place.sets.values():
+                if plan.kernel.size(spec) >= URGENT:
+                    plan.make_room(spec)
