@@ -59,3 +59,18 @@ async def test_a_change_lists_the_flows_of_the_clients_that_it_touches(monkeypat
         plan.force = after
         changed.set_for(keys)
         assert await soon(listings.get()) == expected
+
+
+async def test_all_flows_are_judged_again_without_a_change(monkeypatch):
+    listings, loop = asyncio.Queue(), asyncio.get_running_loop()
+
+    def tracked(protocol):
+        loop.call_soon_threadsafe(listings.put_nowait, protocol)
+        return []
+
+    monkeypatch.setattr(flows, "tracked", tracked)
+    monkeypatch.setattr(revocation, "SWEEP_LATEST", 0.05)
+    changed = Rejudge()
+    changed.set()
+    async with background(revocation.follow(SimpleNamespace(force=rules([A])), Settings(), changed)):
+        assert [await soon(listings.get()) for _ in range(3)] == [revocation.UDP] * 3

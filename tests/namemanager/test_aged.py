@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from fake_cluster import background
@@ -14,6 +15,7 @@ from dnsproxy.firewall.elements import address_of
 from dnsproxy.firewall.maps import USED_SECONDS
 from dnsproxy.linux.conntrack import Reading
 from dnsproxy.namemanager.tracker import Tracker
+from dnsproxy.rules.groups import Group
 from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual
@@ -92,12 +94,12 @@ async def test_an_address_goes_through_its_stages():
 
 
 async def test_sleeping_addresses_cost_one_note_an_hour_and_no_use_is_missed():
-    async with Host(grace=24 * HOUR).tracked() as host:
+    async with Host(grace=3 * HOUR).tracked() as host:
         await host.visit(500)
         await asyncio.sleep(600)
         host.notes_read, host.used[numbered(2)] = 0, host.clock()
-        await asyncio.sleep(3 * HOUR)
-        assert host.notes_read <= 3 * 1000
+        await asyncio.sleep(HOUR + 300)
+        assert host.notes_read <= 2 * 1000
         assert host.zombies.of(numbered(2)).alive_at == pytest.approx(host.used[numbered(2)])
         assert host.collector.step(host.clock(), budget=20).done
 
@@ -186,3 +188,17 @@ async def test_an_element_that_is_written_after_its_name_has_gone_leaves_with_th
         assert host.opened() == {BACKEND}
         await asyncio.sleep(60)
         assert host.opened() == set()
+
+
+async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in_the_sweep():
+    nodes = Group("nodes", "the nodes")
+    async with Host().running() as host:
+        grants = host.view().grants(from_text("backend.example"))
+        grants.grants, grants.guarded = tuple(replace(each, never=(nodes,)) for each in grants.grants), True
+        host.ask("backend.example", BACKEND)
+        await host.visit(2500, pause=0)
+        await asyncio.sleep(70)
+        assert BACKEND in host.opened()
+        nodes.members = frozenset({BACKEND})
+        await asyncio.sleep(60)
+        assert BACKEND not in host.opened()
