@@ -42,7 +42,9 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
         Recommendation("zombies", "grace", 7200.0),  # chrony polls at least every 1,024 seconds
         Recommendation("firewall", "hold_dns_at_boot", 60.0),
     ),
-    "0.5.0": (),
+    "0.5.0": (
+        Recommendation("firewall", "hold_dns_at_boot", 0.0),  # The daemon is ready before the network.
+    ),
 }
 LATEST: Final = list(BY_VERSION)[-1]
 

@@ -37,6 +37,8 @@ STATE: Final = web.AppKey("state", object)
 REGISTRY: Final = web.AppKey("registry", object)
 CLOSING: Final = web.AppKey("closing", asyncio.Event)
 
+_SERVED_WHILE_STARTING = "/v1/status", "/livez", "/readyz", "/healthz", "/metrics"
+
 log = structlog.get_logger("dnsproxy.admin")
 
 
@@ -103,6 +105,8 @@ async def _close(app: web.Application) -> None:
 def _handler(operation: Operation) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
     async def handle(request: web.Request) -> web.StreamResponse:
         call = Call(request, await _checked(operation.query, request))
+        if operation.path not in _SERVED_WHILE_STARTING:
+            _refuse_while_starting(call)
         answer = operation.handler(call)
         if isawaitable(answer):
             answer = await answer
@@ -113,6 +117,12 @@ def _handler(operation: Operation) -> Callable[[web.Request], Awaitable[web.Stre
         return await _streamed(request, answer if isinstance(answer, AsyncGenerator) else paced(answer))
 
     return handle
+
+
+def _refuse_while_starting(call: Call) -> None:
+    """Raise ApiError while a source has not named its endpoints, since any answer would be incomplete."""
+    if isinstance(call.state, State) and (awaited := call.state.awaited_sources()):
+        raise ApiError(503, f"the daemon is still starting: {'; '.join(awaited)}")
 
 
 def _warning(call: Call) -> dict[str, str]:

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from dnsproxy.observe.refused import RefusedConnections
     from dnsproxy.observe.sampling import NameCounts, SampledExchange
     from dnsproxy.proxy.exchange import Exchange
-    from dnsproxy.proxy.servers import Server
+    from dnsproxy.proxy.servers import Routes
     from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.sources.files import Loaded
@@ -113,7 +113,7 @@ class Daemon(Protocol):
     def reloader(self) -> Files:
         """The settings and policy files."""
 
-    def servers(self) -> Iterable[Server]:
+    def servers(self) -> Routes:
         """Return the upstream servers."""
 
     def broken(self) -> Mapping[str, str]:
@@ -141,6 +141,8 @@ class State:
         self.reach, self.link = reach, host.link_of
         self.clock, self.wall = time.monotonic, time.time
         self.source_problems: Callable[[], Iterable[str]] = tuple
+        self.awaited_sources: Callable[[], list[str]] = list  # what the start waits for, in sentences
+        self.awaited_server: Callable[[], str] = str
         self.rulebook: Rulebook | None = None
         self.left_out: Callable[[], list[str]] = list
         self.needs_restart: Callable[[], list[str]] = list
@@ -173,6 +175,8 @@ class State:
         self.servers, self.broken = daemon.servers, daemon.broken
         self.add, self.remove, self.grants = rules.add, rules.added.remove, rules.grants
         self.rulebook, self.source_problems = rules, rules.problems
+        self.awaited_sources = rules.awaited
+        self.awaited_server = lambda: daemon.servers().awaited
         self.backend, self.name_of, self.pod_network = rules.backend, rules.name_of, rules.pod_network
         self.left_out = lambda: [problem.file for problem in files.loaded.missing]
         self.needs_restart = lambda: files.needs_restart

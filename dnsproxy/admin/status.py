@@ -190,7 +190,8 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         state=manager["state"],
         meaning=_meaning(manager, rules),
         problems=[
-            *filter(None, [_dead(state)]),
+            *state.awaited_sources(),
+            *filter(None, [_dead(state) or state.awaited_server()]),
             *map(str, losses),
             *_faults_of_files(state.faults()),
             *state.source_problems(),
@@ -251,9 +252,10 @@ def _meaning(manager: Mapping[str, Any], rules: int | None) -> str:
 def _dead(state: State) -> str:
     """Return the problem if no upstream server answers, or ""."""
     servers = list(state.servers())
-    if all(server.is_down for server in servers):
-        return f"no upstream server answers: {', '.join(map(str, servers))}"
-    return ""
+    if not all(server.is_down for server in servers):
+        return ""
+    named = [f"{server} ({server.problem})" if server.problem else str(server) for server in servers]
+    return state.awaited_server() or f"no upstream server answers: {', '.join(named)}"
 
 
 def ready(state: State) -> ReadyRow:
@@ -268,8 +270,10 @@ def ready(state: State) -> ReadyRow:
     outages = [
         loss for loss in losses if "UDP" in loss.transports and 4 in loss.versions and not loss.managed
     ]
+    unserved = state.broken().get("listen", "")
     reasons = {
-        "listeners": "" if state.listening() else "not listening on any address yet",
+        "sources": "; ".join(state.awaited_sources()),
+        "listeners": "" if state.listening() else unserved or "not listening on any address yet",
         "sets": firewall.failure,
         "upstream": _dead(state),
         "queries": "; ".join(loss.problem for loss in outages),
@@ -277,6 +281,12 @@ def ready(state: State) -> ReadyRow:
     failing = [PartRow(part, reason) for part, reason in reasons.items() if reason]
     shown = firewall.mode is Mode.ONLY_SHOWN
     notes = ["sets are shown, not enforced: nothing in the kernel follows them"] if shown else []
+    if unserved and state.listening():
+        notes.append(unserved)
+    if state.awaited_server() and not reasons["upstream"]:  # The servers of `upstream.routes` work.
+        notes.append(state.awaited_server())
+    # This route needs no login, and an error can quote a line of a file.
+    notes += [f"keeping the previous {kind}: see `dnsproxy status` for the error" for kind in state.faults()]
     notes += [loss.problem for loss in losses if loss not in outages]
     notes += [f"DynDNS: {problem}" for problem in domains.summary(state.domains())["problems"]]
     return ReadyRow("failing" if failing else "ok", failing, notes)

@@ -58,7 +58,7 @@ def _facts(found: Row) -> dict[str, str]:
         **_audited(found.get("audited", [])),
         "process": f"{found['pid']}, version {found['version']}, started {moment(found['started-at'])}",
         "listening": ", ".join(found["listen"]) or "not yet",
-        "upstreams": ", ".join(map(_upstream, found["upstreams"])),
+        "upstreams": ", ".join(map(_upstream, found["upstreams"])) or "none yet",
         "connections": _connections(found["conntrack"]),
         "store": _store(found["store"]),
         "reload": f"{reload} {moment(found['reload']['at']) or ''}",

@@ -2,6 +2,7 @@
 
 Nothing answers before everything stands: texts checked, addresses bound, the state read, the kernel's sets
 read back and repaired. What fails on the way is one message and an exit code, and nothing is left half done.
+What time alone can mend, such as a missing address or DNS server, is waited for with the rules in force.
 
 One TaskGroup holds all tasks. Where another instance hands over to this one (see handover.py), it goes on
 serving until this one is about to write to the kernel.
@@ -26,7 +27,7 @@ from dnsproxy.admin import history
 from dnsproxy.admin.server import read_token, serve
 from dnsproxy.admin.state import State as Shown
 from dnsproxy.cache.gc import Collector
-from dnsproxy.daemon import build, clock, eventloop, logs, restart
+from dnsproxy.daemon import build, clock, eventloop, last_rules, logs, restart
 from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
@@ -82,6 +83,7 @@ if TYPE_CHECKING:
 
 TICK = 0.05  # seconds between two looks at what is overdue
 FIRST_REPAIR = 20.0  # seconds that the start waits for the first repair: enough for 10,000 endpoints
+QUIET_WAIT = 3.0  # seconds of waiting for a source, after which the admin API opens to report it
 LAST_ANSWERS = 2.0  # seconds that a stop waits for queries in flight
 
 log = structlog.get_logger("dnsproxy")
@@ -146,6 +148,9 @@ async def _open(
 ) -> tuple[Proxy, Callable[[], Coroutine[None, None, None]]]:
     """Open all that a daemon needs. Return it, and the call that runs it."""
     seen = {"policies": files.signature(watched(config))} if loaded is None else {}
+    is_standalone, error_in_files = path is not None and not embedded, None
+    if is_standalone and not take_over:
+        loaded, error_in_files = await asyncio.to_thread(last_rules.load_at_start, config)
     loaded = loaded or await asyncio.to_thread(load_documents, config)
     if problems := units.unusable(config, loaded.endpoints, os.geteuid()):
         raise DocumentError(problems)
@@ -156,12 +161,12 @@ async def _open(
     if store is not None and (embedded or path is None):
         stack.callback(store.close)  # After a failed start, the program may try again.
     handed = await asyncio.to_thread(former.prepare) if former else []
-    if former is None and path is not None and not embedded:
+    if former is None and is_standalone:
         handed = await asyncio.to_thread(restart.take_sockets, config)
     has_socket_unit = has_passed_sockets()
     awaited = awaited_addresses(config, from_systemd=not embedded)
     listening = build.open_listeners(config, handed, stack, awaited, from_systemd=not embedded)
-    upstream = build.UpstreamSource(local)
+    upstream = build.UpstreamSource(local, waits=is_standalone)
     await upstream.start(config, stack)
     seen["upstreams"] = files.signature(upstream.watched(config))
     upstream.current = upstream.routes(config)
@@ -175,6 +180,8 @@ async def _open(
     proxy = Proxy(
         config, path, sets, firewall, loaded, upstream, store, token, lock, sources, ports, embedded=embedded
     )
+    if error_in_files is not None:
+        proxy.note_stored_rules(error_in_files)
     return proxy, partial(proxy.run, listening, seen, former, awaited, has_socket_unit=has_socket_unit)
 
 
@@ -242,6 +249,8 @@ class Proxy:
             config, path, loaded, upstream, self._enforce, self._ask, rules.beside_others, self._applied,
             tells_systemd=self._standalone, prepare=self._prepare if config.has_defaults("0.4.0") else None,
         )  # fmt: skip
+        self.reloader.is_starting = True
+        self._recorder = last_rules.RuleRecorder(config, loaded)
         self.refused = RefusedConnections(
             self.plan,
             self.exchange.seen,
@@ -276,7 +285,10 @@ class Proxy:
             self._exclusive_tasks["flood limits"] = partial(self._plane.limit_floods, floods)
             self._exclusive_tasks[CHECKS] = partial(self._plane.check_names, self.plan, self.refused, floods)
         self._administration = AsyncExitStack()
+        self._is_administered = False
         self.shown = Shown(self)
+        if self._standalone:
+            self._exclusive_tasks["last rules"] = self._recorder.run
         self._exclusive_tasks["history"] = history.Recorder(self.shown, self.keeper).run
         if config.notices.log or config.notices.hook_command or config.notices.hook_url:
             from dnsproxy.daemon.notices import Notices  # noqa: PLC0415 - it loads all advice
@@ -293,6 +305,12 @@ class Proxy:
     def servers(self) -> Routes:
         """Return the upstream servers in force."""
         return self._servers.current
+
+    def note_stored_rules(self, error: DocumentError) -> None:
+        """Take note that the policies are the stored ones, because the files have this error."""
+        self.reloader.note_stored_rules(error)
+        if self._plane is not None:
+            self._plane.has_stored_rules = True
 
     # -- from start to end ------------------------------------------------------------------------------
 
@@ -314,9 +332,9 @@ class Proxy:
         await self.rules.examine_units(anew=True)
         if former is not None:
             self.manager.pause_deletions(revoke=True)
-        async with asyncio.TaskGroup() as tasks, self._companions:
+        async with asyncio.TaskGroup() as tasks, self._companions, self._administration:
             self._start_early(seen)
-            if await self._sources_known():
+            if await self._sources_known(reports=former is None):
                 if self._config.state.preload is not None:
                     from dnsproxy.state import preload  # noqa: PLC0415 - few have one
 
@@ -328,6 +346,8 @@ class Proxy:
                 await self._stop.wait()
                 # A socket unit keeps its own sockets, and could not bind them again beside stored copies.
                 await self._wind_down(self._ports.sockets if has_socket_unit else self._serving)
+                if self._standalone and self.stop_asked.is_set():  # A successor writes its own.
+                    await self._recorder.flush()
                 for task in core:
                     task.cancel()
         await self.rules.store()
@@ -363,11 +383,17 @@ class Proxy:
         self.stop_asked.set()
         self._stop.set()
 
-    async def _sources_known(self) -> bool:
-        """Wait for the sources that had nothing to restore. False if a stop comes first."""
+    async def _sources_known(self, *, reports: bool) -> bool:
+        """Wait for the sources that had nothing to restore. False if a stop comes first.
+
+        With `reports`, no other instance has the admin API, so it can say what a long wait is for.
+        """
         for source in filter(self.rules.awaits, self.rules.sources):
             log.info("waiting for a source; the rules in the kernel stay as they are", source=source.name)
             self._follow(source)
+        await first(self.rules.complete.wait(), self._stop.wait(), asyncio.sleep(QUIET_WAIT))
+        if reports and self.rules.awaited():
+            await self._administer(replace=False)
         await first(self.rules.complete.wait(), self._stop.wait())
         return self.rules.complete.is_set()
 
@@ -398,7 +424,7 @@ class Proxy:
             from dnsproxy.daemon import firewall  # noqa: PLC0415 - it loads pyroute2
 
             await firewall.leave(cast("NftSets", self.manager.writer.sets), table)
-        if former is None:
+        if former is None and not self._is_administered:
             await self._administer(replace=False)
         self.served = list(map(str, self._listening.served))
         self._answering = True
@@ -416,6 +442,9 @@ class Proxy:
             _start_collector()
             notify("READY=1", self._service_status())
             self._companions.start("service status", self._keep_service_status)
+        self.reloader.is_starting = False
+        if awaited := self.servers().awaited:
+            log.warning("names cannot be resolved yet", reason=awaited)
         if failure := enforcement(self.shown).failure:
             log.error("ready for DNS, but not enforcing", reason=failure, listen=self.served)
         else:
@@ -521,8 +550,10 @@ class Proxy:
             metrics=metrics.listen,
             per_endpoint=metrics.per_endpoint,
             replace=replace,
+            awaits_address=self._config.has_defaults("0.5.0"),
         )
         await self._administration.enter_async_context(served)
+        self._is_administered = True
 
     def _administer_again(self) -> None:
         """Serve the admin API as soon as the other instance has let go of its addresses."""
@@ -573,9 +604,9 @@ class Proxy:
         firewall = enforcement(self.shown)
         state = ": ".join(filter(None, (firewall.mode, firewall.problem)))
         losses = (loss.problem for loss in self.arrivals.losses[:1])
-        return "STATUS=" + "; ".join(filter(None, (state, self._listening.problem, *losses))).replace(
-            "\n", " "
-        )
+        faults = (f"keeping the previous {kind} because of an error" for kind in self.reloader.faults)
+        parts = state, self.servers().awaited, self._listening.problem, *faults, *losses
+        return "STATUS=" + "; ".join(filter(None, parts)).replace("\n", " ")
 
     async def _keep_service_status(self) -> None:
         """Keep the line in `systemctl status` true."""
@@ -605,18 +636,30 @@ class Proxy:
             silent = now
 
     async def _follow_addresses(self) -> None:
+        if self._config.firewall.host and self._config.kubernetes is None:  # A node can have thousands.
+            await host.follow_at_once(lambda local: self._take_addresses(local, ipvs.service_addresses()))
+            return
         async with aclosing(host.changes(log.warning)) as found:
             async for local in found:
-                if local != self._servers.local:
-                    self._servers.local = local
-                    self.rules.on_host(local, await asyncio.to_thread(ipvs.service_addresses))
-                    self.domains.look_again()
-                    self._listening.look_again()
+                self._take_addresses(local, await asyncio.to_thread(ipvs.service_addresses))
+
+    def _take_addresses(self, local: frozenset[bytes], services: frozenset[bytes]) -> None:
+        if local == self._servers.local:
+            return
+        self._servers.local = local
+        self.rules.on_host(local, services)
+        self._sockets.follow_addresses(local)
+        self.exchange.answers.failures.clear()  # The line may have been the reason.
+        self.domains.look_again()
+        self._listening.look_again()
 
     # -- changes of what is in force ----------------------------------------------------------------------
 
     def _enforce(self, section: PolicySection, loaded: Loaded) -> None:
         self.rules.change(section, loaded)
+        self._recorder.note(self.reloader.config, loaded)
+        if self._plane is not None:
+            self._plane.has_stored_rules = False
         self.domains.update(loaded.records)
 
     async def _prepare(self, endpoints: EndpointTable, policy: Policy) -> None:
@@ -633,6 +676,7 @@ class Proxy:
         if not routes.same_as(self._servers.current):
             self.exchange.answers.outdate(asyncio.get_running_loop().time())
             self.exchange.packets.clear()
+            self.domains.look_again()
         self._servers.current = routes
         self._sockets.update(tuple(routes))
         self.exchange.flights.set_routes(routes)

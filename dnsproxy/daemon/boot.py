@@ -7,8 +7,10 @@ the daemon's own record in `FILE`.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -20,7 +22,8 @@ from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.closed import for_users, is_enforced, wanted
 from dnsproxy.sources import folder
 from dnsproxy.sources.files import load_documents
-from dnsproxy.util.files import read_text
+from dnsproxy.sources.inputs import DEFAULT_CONFIG
+from dnsproxy.util.files import read_text, replace_durably
 
 if TYPE_CHECKING:
     from dnsproxy.config import Config
@@ -31,6 +34,8 @@ RULES: Final = Path("/var/lib/dnsproxy-boot")
 # The second table has its own file, since a kernel without the family "bridge" must still load the first.
 _RULE_FILES: Final = "10-closed.nft", "20-bridges.nft"
 _USERS_FILE: Final = "30-users.nft"
+# By these files, the units of a boot know without Python whether they have anything to do.
+_CLOSES_NOTHING, _HOLDS_NOTHING, _NETWORK_WAITS = "closes-nothing", "holds-nothing", "network-waits"
 _HEADER: Final = "# Written by `dnsproxy firewall save`, and loaded by dnsproxy-boot.service.\n"
 
 log = structlog.get_logger("dnsproxy")
@@ -103,7 +108,8 @@ def rule_files(config: Config) -> dict[Path, str]:
 def _file_text(firewall: ruleset.Firewall) -> str:
     # nftables.service may have loaded an old copy. A table can only be deleted if it exists.
     table = " ".join(firewall.table)
-    return f"{_HEADER}table {table}\ndelete table {table}\n{ruleset.table_text(firewall)}"
+    rules = ruleset.table_text(firewall).replace("with icmpx ", "with icmpx type ")  # nft 0.9 needs the word
+    return f"{_HEADER}table {table}\ndelete table {table}\n{rules}"
 
 
 def _users_file(config: Config) -> dict[Path, str]:
@@ -131,19 +137,48 @@ def closes_users() -> bool:
 
 def saved_files() -> dict[Path, str]:
     """Return the texts that `nft` will load at the next boot, by their paths."""
-    paths = (RULES / name for name in (*_RULE_FILES, _USERS_FILE))
+    return _present(*_RULE_FILES, _USERS_FILE)
+
+
+def _present(*names: str) -> dict[Path, str]:
+    paths = (RULES / name for name in names)
     return {path: path.read_text(errors="replace") for path in paths if path.exists()}
+
+
+def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
+    """Return the files that the conditions of the units test, by their paths."""
+    texts = {}
+    has_early_lookups = bool(config.firewall.inside or config.firewall.host)
+    if not (has_early_lookups and config.firewall.hold_dns_at_boot):
+        texts[RULES / _HOLDS_NOTHING] = ""
+    if has_early_lookups and config.has_defaults("0.5.0"):
+        texts[RULES / _NETWORK_WAITS] = ""
+    # The unit looks for changes in the usual places only.
+    if not closes and config.policy.directory == DEFAULT_CONFIG.with_name("policies.d"):
+        with suppress(OSError, ValueError, DocumentError):
+            content = DEFAULT_CONFIG.read_bytes()
+            if dict(read(content.decode(), str(DEFAULT_CONFIG))) == dict(config):
+                texts[RULES / _CLOSES_NOTHING] = f"{hashlib.sha256(content).hexdigest()}  {DEFAULT_CONFIG}\n"
+    return texts
 
 
 def save(config: Config) -> None:
     """Bring the rules for the next boot up to date. A file is replaced in one step, or stays as it was."""
     texts = rule_files(config)
+    _update((*_RULE_FILES, _USERS_FILE), texts)
+    with suppress(RightsError):  # Settings that close nothing need no root, and each start repeats this.
+        _update((_CLOSES_NOTHING, _HOLDS_NOTHING, _NETWORK_WAITS), _conditions(config, closes=bool(texts)))
+
+
+def _update(names: tuple[str, ...], texts: dict[Path, str]) -> None:
+    """Write the texts, and delete the other files with these names."""
     umask = os.umask(0o022)  # any user may run `doctor`
     try:
-        present = saved_files()
+        present = _present(*names)
         for path, text in texts.items():
             if present.get(path) != text:
-                _write(path, text)
+                RULES.mkdir(exist_ok=True)
+                replace_durably(path, text)
         for path in present.keys() - texts.keys():
             path.unlink()
     except PermissionError:
@@ -152,16 +187,6 @@ def save(config: Config) -> None:
         raise DnsproxyError(f"cannot save the rules for the boot in {RULES}: {error.strerror}") from None
     finally:
         os.umask(umask)
-
-
-def _write(path: Path, text: str) -> None:
-    path.parent.mkdir(exist_ok=True)
-    draft = path.with_suffix(".new")
-    with draft.open("w") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())  # An empty file after a power cut would leave that boot open.
-    draft.replace(path)
 
 
 def engine_bridges(config: Config) -> list[str]:

@@ -321,13 +321,18 @@ def make_listeners(
 class UpstreamSource:
     """Where the upstream servers are read from: the settings, a resolv.conf, or a zone served right here.
 
-    `local` are the packed addresses of this host, `current` the servers in force.
+    `local` are the packed addresses of this host, `current` the servers in force. With `waits`, a
+    resolv.conf without a server is a passing state, and no error.
     """
 
     current: Routes
 
-    def __init__(self, local: frozenset[bytes]) -> None:
+    def __init__(self, local: frozenset[bytes], *, waits: bool = False) -> None:
         self.local = local
+        self._waits = waits
+        self._followed: list[Path] | None = None  # the files of the last reading
+        self._last_servers: list[ServerAddress] = []
+        self._absence = ""  # why the files had no server at the last reading
         self.of_resolved = False  # the default servers are those of systemd-resolved
         self._known: dict[ServerAddress, Server] = {}
         self._zone: ServerAddress | None = None
@@ -359,10 +364,23 @@ class UpstreamSource:
         return Routes(
             [self._known[address] for address in default],
             {suffix: [self._known[address] for address in servers] for suffix, servers in routes.items()},
+            awaited="" if default else self._absence,
         )
 
     def _default(self, config: Config) -> list[ServerAddress]:
-        servers, notes, self.of_resolved = resolvconf.default_servers(config, self.local)
+        paths, self._absence = self.watched(config), ""
+        try:
+            servers, notes, self.of_resolved = resolvconf.default_servers(config, self.local)
+        except DocumentError:
+            # If a reload names another file, its author is there to read the error.
+            if not self._waits or self._followed not in (None, paths):
+                raise
+            servers, notes = self._last_servers, []
+            if servers:
+                log.warning("resolv.conf has no DNS server; keeping the previous ones", file=str(paths[0]))
+        if self._waits and paths and not servers:
+            self._absence = resolvconf.absence(paths[-1] if self.of_resolved else paths[0])
+        self._followed, self._last_servers = paths, servers
         for note in notes:
             log.warning("resolv.conf", note=str(note))
         return servers

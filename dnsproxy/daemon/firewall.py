@@ -79,6 +79,8 @@ class Plane:
         self._macs: dict[bytes, bytes] = {}
         self._machines: Callable[[], dict[bytes, bytes]] = dict
         self._was_absent = True  # connections may have been picked up without our rules
+        self.has_stored_rules = False  # The files have an error, and may restrict more units and users.
+        self._has_opened_unknown = False
         self._writing = asyncio.Lock()
         self._disguise = Disguise()
         self.arrivals = Arrivals()
@@ -134,23 +136,24 @@ class Plane:
     async def enforce(self, force: InForce) -> None:
         """Put the firewall for these rules in force; return when the kernel has it."""
         async with self._writing:
-            is_first = self._force is None
-            if is_first:
+            opens_unknown = not self.has_stored_rules and self._force is None
+            if self._force is None:
                 await asyncio.to_thread(logins.keep, force.endpoints, self._settings)
             self._force, self._macs = force, self._machines()
             await self._load(force)
-            await self._take_units(force, is_first=is_first)
+            await self._take_units(force, opens_unknown=opens_unknown)
             if self._was_absent or self._kept.was_damaged:
                 await asyncio.to_thread(midstream.mark, force, self._settings)
                 self._was_absent = self._kept.was_damaged = False
 
-    async def _take_units(self, force: InForce, *, is_first: bool = False) -> None:
+    async def _take_units(self, force: InForce, *, opens_unknown: bool) -> None:
         """Open the units and users that were closed until the kernel had these rules."""
         local = force.endpoints.local
         if local:
             gate.route_sources(present=True)
-        if self._sets is not None and (local or is_first):
-            await gate.release(self._sets, self._settings.table, local, unknown=is_first)
+        if self._sets is not None and (local or opens_unknown):
+            await gate.release(self._sets, self._settings.table, local, unknown=opens_unknown)
+        self._has_opened_unknown |= opens_unknown
 
     async def _keep_units(self, rules: Rulebook, manager: NameManager) -> None:
         """Repeat that, because a gate closes its slice whenever it cannot reach the daemon."""
@@ -158,7 +161,8 @@ class Plane:
             await asyncio.sleep(RELEASE_PERIOD)
             async with self._writing:
                 if manager.governor.follows(rules.force) and not manager.governor.paused:
-                    await self._take_units(rules.force)
+                    opens_unknown = not (self.has_stored_rules or self._has_opened_unknown)
+                    await self._take_units(rules.force, opens_unknown=opens_unknown)
 
     async def _load(self, force: InForce) -> None:
         """Write the firewall. Endpoints that need a part which the kernel refuses are closed instead."""
@@ -172,6 +176,8 @@ class Plane:
                 closed = {endpoint: self._last.shares[endpoint].closed(str(error)) for endpoint in dependents}
                 if not closed:  # all endpoints need this part
                     self.retry()
+                    if advice := version.wsl_advice():
+                        raise PartRefusedError(error.part, f"{error}. {advice}") from None
                     raise
                 self._last = replace(self._last, shares={**self._last.shares, **closed})
             else:

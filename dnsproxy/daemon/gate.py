@@ -67,13 +67,13 @@ def _kept(sets: NftSets, table: TableId) -> NftFirewall:
 
 
 async def release(sets: NftSets, table: TableId, governed: Sequence[Endpoint], *, unknown: bool) -> None:
-    """Delete the tables that close the users, and the slices of endpoints that are `governed` in the kernel.
+    """Open the users and the slices of the endpoints that are `governed` in the kernel.
 
-    With `unknown`, also delete those of slices that belong to none of these endpoints.
+    With `unknown`, also open those that belong to none of these endpoints.
     """
     _, prefix = closed.gate_table(table, "")
     names = [name for name in await _kept(sets, table).tables() if name.startswith(prefix)]
-    in_rules = {closed.USERS, *(str(endpoint.cgroup) for endpoint in governed)}
+    in_rules = {str(endpoint.cgroup) for endpoint in governed}
     for name in names:
         subject = name.removeprefix(prefix)
         is_unknown = unknown and subject not in (
@@ -81,6 +81,18 @@ async def release(sets: NftSets, table: TableId, governed: Sequence[Endpoint], *
         )
         if subject in in_rules or is_unknown:
             await _kept(sets, (table[0], name)).remove()
+        elif subject == closed.USERS:
+            await _release_users(sets, table, governed)
+
+
+async def _release_users(sets: NftSets, table: TableId, governed: Sequence[Endpoint]) -> None:
+    kept = _kept(sets, closed.gate_table(table, closed.USERS))
+    uids = {int.from_bytes(value, "little") for value in await kept.compared_values("dnsproxy/output")}
+    remaining = uids.difference(*(endpoint.uids for endpoint in governed))
+    if not remaining:
+        await kept.remove()
+    elif remaining != uids:
+        await kept.enforce(closed.for_users(table, sorted(remaining)))
 
 
 def route_sources(*, present: bool) -> None:

@@ -38,9 +38,10 @@ log = structlog.get_logger("dnsproxy")
 
 
 def awaited_addresses(config: Config, *, from_systemd: bool = True) -> list[SocketAddress]:
-    """Return the addresses of `listen` that this host lacks, and that an interface of clients may yet get.
+    """Return the addresses of `listen` that this host lacks, and that the daemon waits for.
 
-    Any other missing address counts as mistyped, and stops the start.
+    Before the defaults of 0.5.0, these are only those that an interface of clients may yet get. Any other
+    missing address then counts as mistyped, and stops the start.
     """
     if from_systemd and systemd.has_passed_sockets():
         return []
@@ -52,6 +53,8 @@ def awaited_addresses(config: Config, *, from_systemd: bool = True) -> list[Sock
 
 
 def _may_come(address: str, config: Config) -> bool:
+    if config.has_defaults("0.5.0"):
+        return True
     packed, zone = from_text(address), address.partition("%")[2]
     names = [*config.firewall.inside, *(config.docker.interfaces if config.docker else ())]
     if ip_address(address).is_loopback:

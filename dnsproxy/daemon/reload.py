@@ -83,6 +83,7 @@ class Reloader:
         self.needs_restart: list[str] = []  # settings that differed from the running ones when last read
         self.succeeded = True  # the last one
         self.ended_at = monotonic()  # the last one; the first was the start
+        self.is_starting = False  # Then systemd would take the end of a reload for the end of the start.
         self._path = path
         self.loaded = loaded
         self._upstream = upstream
@@ -97,6 +98,12 @@ class Reloader:
         self._one = asyncio.Lock()
         self._watchers: dict[str, FileWatcher] = {}
         _warn(loaded)
+
+    def note_stored_rules(self, error: DocumentError) -> None:
+        """Report an error in the files, because of which the daemon starts with the stored policies."""
+        self.faults["policies"], self.problems = str(error), error.problems
+        self.succeeded = False
+        log.error("the files have an error; starting with the policies that loaded last", faults=str(error))
 
     def tell(self, kind: str) -> None:
         """Have something read again soon: `settings`, `policies` or `upstreams`."""
@@ -125,7 +132,7 @@ class Reloader:
 
     async def follow(self, kind: str, seen: files.Signature) -> None:
         """Have `policies` or `upstreams` read again whenever their files change from what was `seen`."""
-        self._watchers[kind] = FileWatcher(partial(self._watched, kind))
+        self._watchers[kind] = FileWatcher(partial(self._watched, kind), is_urgent=kind == "upstreams")
         async for _ in self._watchers[kind].changes(seen):
             self.tell(kind)
 
@@ -133,7 +140,8 @@ class Reloader:
         return watched(self.config) if kind == "policies" else self._upstream.watched(self.config)
 
     async def _announced(self, kinds: list[str]) -> None:
-        if self._tells_systemd:
+        tells_systemd = self._tells_systemd and not self.is_starting
+        if tells_systemd:
             notify("RELOADING=1", f"MONOTONIC_USEC={clock_gettime_ns(CLOCK_MONOTONIC) // 1000}")
         for kind in kinds:
             await self._reload(kind, asked=kind == "settings")
@@ -144,7 +152,7 @@ class Reloader:
         self.ended_at = monotonic()
         for watcher in self._watchers.values():
             watcher.check_paths()
-        if self._tells_systemd:
+        if tells_systemd:
             notify("READY=1")
 
     async def _reload(self, kind: str, *, asked: bool) -> None:
@@ -160,7 +168,7 @@ class Reloader:
             coming = self._beside_others(loaded)
             await self._prepare(coming.endpoints, coming.policy)
         self.faults = {} if kind == "settings" else {k: v for k, v in self.faults.items() if k != kind}
-        self.succeeded = True
+        self.succeeded = not self.faults
         self.config = config
         if loaded is not None:
             self.loaded = loaded

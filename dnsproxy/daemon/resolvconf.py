@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.config import resolv_conf, upstreams_of
 from dnsproxy.errors import DocumentError
-from dnsproxy.util import files
+from dnsproxy.util import files, resolver_file
 from dnsproxy.wire.addresses import RESOLVED_STUBS, from_text
 
 if TYPE_CHECKING:
@@ -52,6 +52,16 @@ def default_servers(config: Config, local: Collection[bytes]) -> DefaultServers:
         servers, notes = resolv_conf(files.read_text(RESOLVED), str(RESOLVED), config.listen, local)
         return DefaultServers(servers, notes, of_resolved=True)
     return DefaultServers(servers, notes)
+
+
+def absence(path: Path) -> str:
+    """Return the sentence that says what the daemon waits for, while a resolv.conf gives it no server."""
+    try:
+        has_servers = bool(resolver_file.parse(files.read_text(path, errors="replace")).nameservers)
+        reason = "lists none that the proxy can ask" if has_servers else "lists none"
+    except DocumentError:
+        reason = "is missing or cannot be read"
+    return f"waiting for a DNS server, because {path} {reason}; if the network is up, set `upstream.servers`"
 
 
 def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]:

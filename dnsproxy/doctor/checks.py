@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from dnsproxy.doctor import probes
+from dnsproxy.doctor import clock, probes
 from dnsproxy.doctor.settings import checked_settings, unit_faults
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain import newer_defaults
@@ -21,7 +21,7 @@ from dnsproxy.firewall import capacity
 from dnsproxy.install import service
 from dnsproxy.linux import version
 from dnsproxy.sources import folder, inputs
-from dnsproxy.util import resolver_file
+from dnsproxy.util import resolver_file, tls
 from dnsproxy.util.words import counted
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import DNS_PORT
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 OK, WARN, FAIL = "ok", "warn", "fail"
 ROOT = Path("/")
 NOBODY = "203.0.113.1"  # an address that no machine has, RFC 5737
+_SET_CLOCK = "if that date is wrong, set the clock: date --set 'YYYY-MM-DD HH:MM'"
 STUBS = {"127.0.0.53": "the stub of systemd-resolved", "127.0.0.11": "Docker's resolver"}
 
 
@@ -420,6 +421,8 @@ def _as_the_daemon_sees(status: Mapping[str, Any] | None) -> Iterator[Finding]:
             yield Finding(OK, f"{where} works for the daemon")
         else:
             hint = "check that it is running, and that this host has a route to it"
+            if tls.CLOCK in server["problem"]:
+                hint = _SET_CLOCK
             why = f": {server['problem']}" if server["problem"] else ""
             yield Finding(FAIL, f"{where} has not answered the daemon's last {failures}{why}", hint)
 
@@ -433,6 +436,8 @@ def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Find
             if stream
             else "check that it is running, and that this host has a route to it"
         )
+        if tls.CLOCK in reply:
+            hint = _SET_CLOCK
         return Finding(FAIL, f"upstream {where}: {reply}", hint)
     if reply.ours:
         return Finding(
@@ -445,6 +450,23 @@ def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Find
             "check that its access rules allow this host",
         )
     return Finding(OK, f"upstream {where} answers in {reply.seconds * 1000:.0f} ms")
+
+
+def time_servers(case: Case) -> Iterator[Finding]:
+    """Check that a wrong clock cannot keep this host from finding its time servers."""
+    if case.settings is None:
+        return
+    for problem, fix in clock.problems(case.settings.upstream, ROOT):
+        if case.settings.firewall.host or _host_asks_us(case):
+            yield Finding(WARN, problem, fix)
+
+
+def _host_asks_us(case: Case) -> bool:
+    """Tell whether this host asks the proxy, or a resolver of its own that may forward to the proxy."""
+    from dnsproxy.install import machine
+
+    facts = machine.inspect()
+    return all(facts.is_local_resolver(server) or _is_us(case, server) for server in facts.asked_servers())
 
 
 def _upstreams(given: Config) -> list[ServerAddress]:
@@ -569,6 +591,7 @@ CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "conntrack": conntrack,
     "resolver": resolver,
     "upstream": upstream,
+    "clock": time_servers,
     "vpn": split_dns,
     "bypass": bypass,
     "docker": docker,

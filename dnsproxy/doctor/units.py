@@ -28,6 +28,14 @@ def problems(installation: Installation) -> Iterator[tuple[str, str]]:
                 f"/{path} has local changes, and lacks the lines that close a boot without Python",
                 f"run `{init} --root DIRECTORY`, and compare it with the copy there",
             )
+    unit = installation.read(setups.PROXY_UNIT)
+    firewall = installation.settings.firewall
+    needs_wait = installation.settings.has_defaults("0.5.0") and (firewall.inside or firewall.host)
+    if needs_wait and not firewall.hold_dns_at_boot and "dnsproxy-wait.service" not in unit:
+        yield (
+            f"lookups during a boot miss the daemon, because /{setups.PROXY_UNIT} starts after the network",
+            "update that unit, or set `firewall.hold_dns_at_boot: 60`",
+        )
     yield from _boot_problems(installation)
 
 

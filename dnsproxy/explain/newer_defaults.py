@@ -20,7 +20,7 @@ GAINS: Final = {
     "policy.follow_cnames": "a client may look up the CNAME targets of an allowed name",
     "cache.renew": "an address stays open while its name still has it",
     "zombies.grace": "an address stays open for two hours after its last use",
-    "firewall.hold_dns_at_boot": "lookups during a boot wait for the daemon",
+    "firewall.hold_dns_at_boot": "no lookup is discarded during a boot",
 }
 AUDIT_GAIN: Final = "audit mode changes no answer"  # This has no setting of its own.
 
@@ -37,6 +37,11 @@ def gains(settings: Config) -> list[str]:
     is_closed = settings.firewall.closed_at_boot or settings.has_defaults("0.4.0")
     if holds_containers and not is_closed:
         found.append("containers wait for the daemon at boot")
+    if not settings.has_defaults("0.5.0"):
+        if settings.firewall.inside or settings.firewall.host:
+            found.append("the daemon is ready before the network comes up")
+        if settings.kubernetes is None:
+            found.append("a missing address or an error in a policy does not stop a start")
     return found
 
 
@@ -60,10 +65,13 @@ def _not_followed(settings: Config) -> dict[str, Recommendation]:
         section, key, value, _ = recommendation
         if getattr(getattr(settings, section), key) != value:
             differing[f"{section}.{key}"] = recommendation
+        else:
+            differing.pop(f"{section}.{key}", None)  # An earlier version has recommended another value.
     if not (settings.firewall.inside or settings.firewall.host):
         differing.pop("firewall.hold_dns_at_boot", None)  # It would have no effect.
     return differing
 
 
 def _is_written(settings: Config, recommendation: Recommendation) -> bool:
-    return recommendation.key in getattr(settings, recommendation.section).model_fields_set
+    written = settings.with_defaults(None)  # Otherwise, the values of older defaults would count as written.
+    return recommendation.key in getattr(written, recommendation.section).model_fields_set

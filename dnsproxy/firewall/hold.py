@@ -1,8 +1,8 @@
 """The table that holds DNS queries back during a boot, until the daemon answers them.
 
-The daemon starts after the network. A program that resolved a name in between would keep an address that the
-daemon has never seen, and be cut off when the rules arrive. So the queries of endpoints that a policy selects
-get lost for that time, and their resolvers repeat them.
+The network may be up before the daemon. A program that resolved a name in between would keep an address that
+the daemon has never seen, and be cut off when the rules arrive. So the queries of endpoints that a policy
+selects get lost for that time, and their resolvers repeat them.
 
 The queries go to a queue that nobody reads. With `drop`, the kernel would report an error to a program of
 this host, and its lookup would fail at once. The hooks come before conntrack: a tracked query would keep its

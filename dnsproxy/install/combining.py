@@ -47,6 +47,10 @@ RELEASED_UNITS: Final = (
     "e901255150d36e017b1bfb746b3814bba7bd9bc128f770a5df6940c9b7095096",  # 0.3.0, dnsproxy.service
     "30646879d2a5cd14b0b1bb284f8c87862c8daaf60d1953fba68766c12e5fa9ed",  # 0.3.0, dnsproxy-boot.service
     "f5ef9d004fd8537ad7b42db4d18a3ec6fa99b5fe61dbdd216dbd025d01847e40",  # 0.3.0, dnsproxy-dyndns.service
+    "266c99be40a6429e48f88f558dfdc5f6e6cfb75dbd39e48bb70ea320ef998001",  # 0.4.0, dnsproxy.service
+    "427d00115bcc0fa3493eb50e1919ba898c16d8547210070cc7b8794a10574883",  # 0.4.0, dnsproxy-boot.service
+    "b7e0abf947b8d07cfb8de4ca55e9e160cf0dd03bdd28e8a9bfe05340413ab9e7",  # 0.4.0, dnsproxy-hold.service
+    "305309c746cd1a9a32320c9f8ed08bab247ef84e643d24c644c38d5c7a8f3f50",  # 0.4.0, dnsproxy-gate@.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"
@@ -69,6 +73,8 @@ def combine(setup: Setup, installation: Installation, machine: Machine, program:
     has_proxy = setup.serves_dns or installation.has_proxy
     if has_proxy:
         units |= _drop_ins_of_dyndns(combined, installation)
+    if is_released(installation.read(setups.GATE_UNIT), program):
+        units[setups.GATE_UNIT] = setups.gate_unit(program)
     for path, text in units.items():
         _add_unit(combined, installation, path, text, program)
     unit = "dnsproxy" if has_proxy else "dnsproxy-dyndns"
@@ -346,4 +352,7 @@ def _add_unit(
 def is_released(unit: str, program: Sequence[str]) -> bool:
     """Tell whether a text is that of an earlier release's unit, without any edits."""
     as_packaged = unit.replace(shlex.join(program).replace("%", "%%"), setups.PROGRAM)
+    # The condition of the gate has only the first word of the command, without quotes.
+    condition = f"Executable={program[0].replace('%', '%%')}\n"
+    as_packaged = as_packaged.replace(condition, f"Executable={setups.PROGRAM}\n")
     return hashlib.sha256(as_packaged.encode()).hexdigest() in RELEASED_UNITS

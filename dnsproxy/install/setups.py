@@ -255,7 +255,7 @@ def installed_program() -> list[str]:
 
 def proxy_units(program: Sequence[str]) -> dict[str, str]:
     """Return the units of the proxy by their paths."""
-    names = "dnsproxy.service", "dnsproxy-boot.service", "dnsproxy-hold.service"
+    names = "dnsproxy.service", "dnsproxy-boot.service", "dnsproxy-hold.service", "dnsproxy-wait.service"
     return {f"{UNITS}/{name}": _unit(name, program) for name in names}
 
 

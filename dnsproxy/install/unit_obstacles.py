@@ -17,7 +17,7 @@ from dnsproxy.rules import units
 if TYPE_CHECKING:
     from dnsproxy.install.machine import Machine
 
-# dnsproxy.service starts after each of these, so a unit that comes before one cannot wait for the daemon.
+# The gate, the daemon or its unit of 0.4.0 starts after each of these, so an earlier unit cannot wait for it.
 _BEFORE_DAEMON: Final = frozenset((
     "dnsproxy.service", "sysinit.target", "basic.target", "network-pre.target", "network.target",
     "network-online.target", "nftables.service", "systemd-resolved.service",

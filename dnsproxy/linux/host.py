@@ -73,6 +73,29 @@ async def changes(say: Callable[[str], None]) -> AsyncGenerator[Addresses, None]
         thread.join(JOIN)
 
 
+async def follow_at_once(take: Callable[[Addresses], None]) -> None:
+    """Pass on the addresses now and at each event, until cancelled. Unlike `changes`, it reads on the loop.
+
+    So a new address is known before the first query that a program sends from it.
+    """
+    loop = asyncio.get_running_loop()
+    with open_netlink(rtnetlink.ADDRESS_EVENTS) as events:
+
+        def read_again() -> None:
+            with suppress(OSError):  # All events are read, or some were lost.
+                while True:
+                    events.recv(1, socket.MSG_DONTWAIT)
+            take(_read())
+
+        loop.add_reader(events.fileno(), read_again)
+        try:
+            while True:
+                read_again()
+                await asyncio.sleep(RECHECK)
+        finally:
+            loop.remove_reader(events.fileno())
+
+
 def _forbidden(error: Exception, known: Addresses | None) -> str:
     kept = (
         "only loopback addresses are treated as this host"

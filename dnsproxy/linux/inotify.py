@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 POLL_SECONDS: Final = 30.0  # Some changes make no event: a new mount, or a write through another hard link.
 MAX_WATCHES: Final = 20_000  # They come from a limit that all programs of a user share.
+_URGENT_PAUSE: Final = 0.05
 _MAX_LINKS: Final = 40  # in one path, as in the kernel
 
 # The masks of inotify(7).
@@ -51,7 +52,11 @@ log = structlog.get_logger("dnsproxy")
 class FileWatcher:
     """Follows files and whole folders, through all links. Where inotify cannot, it polls each `interval`."""
 
-    def __init__(self, paths: Callable[[], Iterable[Path]], interval: float = 1.0) -> None:
+    def __init__(
+        self, paths: Callable[[], Iterable[Path]], interval: float = 1.0, *, is_urgent: bool = False
+    ) -> None:
+        """With `is_urgent`, an event is followed within about a tenth of a second."""
+        self._between_looks = _URGENT_PAUSE if is_urgent else interval
         self._paths = paths
         self._interval = interval
         self._woken = asyncio.Event()
@@ -63,7 +68,9 @@ class FileWatcher:
     async def changes(self, since: files.Signature) -> AsyncIterator[files.Signature]:
         """Yield the new signature after each change, as `files.changes` does."""
         try:
-            async for seen in files.changes(self._paths, since, interval=self._interval, idle=self._idle):
+            async for seen in files.changes(
+                self._paths, since, interval=self._between_looks, idle=self._idle
+            ):
                 yield seen
         finally:
             if self._inotify is not None:
@@ -77,7 +84,7 @@ class FileWatcher:
     async def _idle(self, pause: float) -> None:
         """Return when a look is due. Looks stay a `pause` apart, even beside a log that never rests."""
         if self._polls:
-            await asyncio.sleep(pause)
+            await asyncio.sleep(max(pause, self._interval))
             if monotonic() < self._renewed_at + POLL_SECONDS:
                 return
         elif self._inotify is not None:

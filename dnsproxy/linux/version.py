@@ -21,3 +21,14 @@ def too_old(setting: str) -> str:
     if running() >= needed:
         return ""
     return f"firewall.{setting} needs Linux {major}.{minor} or newer, but this host runs {os.uname().release}"
+
+
+def wsl_advice() -> str:
+    """Return which parts of the firewall the kernel of WSL 2 lacks, or "" on any other kernel."""
+    if "microsoft" not in os.uname().release.lower():
+        return ""
+    return (
+        "WSL 2 lacks CONFIG_NFT_FIB_INET before Linux 6.6.114, and modprobe cannot add it: run "
+        "`wsl --update` in Windows. Restricting the host or a service also needs a kernel of your own, with "
+        "CONFIG_NFT_SOCKET"
+    )

@@ -159,6 +159,10 @@ class NftFirewall:
         """Return the packets that the counters of a chain have seen; 0 if it is missing."""
         return await self._sets.run(self._main.count, chain)
 
+    async def compared_values(self, chain: str) -> list[bytes]:
+        """Return the values with which the rules of a chain compare packets."""
+        return await self._sets.run(self._main.compared_values, chain)
+
     async def remaining(self, name: str) -> dict[bytes, float]:
         """Return the keys of a set with timeouts, each with the seconds until it expires."""
         return await self._sets.aside(self._main.remaining, name)
@@ -325,6 +329,17 @@ class _Table:
         return sum(
             int.from_bytes(attributes(part[2], 0)[2]) for part in parts if text_of(part[1]) == "counter"
         )
+
+    def compared_values(self, chain: str) -> list[bytes]:
+        """Return the values with which the rules of a chain compare packets."""
+        values = []
+        for rule in self._list(GET_RULES, _read_rule, chain).values():
+            for part in nested(rule):
+                expression = attributes(part, 0)
+                if text_of(expression[1]) == "cmp":
+                    data = attributes(expression[2], 0)[3]  # NFTA_CMP_DATA
+                    values.append(attributes(data, 0)[1])  # NFTA_DATA_VALUE
+        return values
 
     def remaining(self, name: str) -> dict[bytes, float]:
         """Return the keys of a set, each with the seconds until it expires."""

@@ -50,6 +50,7 @@ _NAME: Final = 12  # where the name starts in a query
 _HEADER: Final = b"\x01\x00\x00\x01" + bytes(6)  # of a query, behind the ID
 _SOA: Final = b"\x00\x06\x00\x01"  # type and class; some servers drop queries for the NS of the root
 _CASES: Final = 1_024  # ways to write the letters, drawn once; one of them is chosen for each question
+_SERVER_WAIT: Final = 1.0  # seconds for which a query waits while resolv.conf has no server
 _NOISE: Final = Struct("2sH")  # an ID, and a number for the choice
 _RANDOM_CASE: Final = attrgetter("random_case")
 
@@ -117,6 +118,8 @@ class Flights:
         self._routes = routes
         for flight in self:
             flight.open = False
+            if not flight.servers and (servers := routes.of(flight.queries[0].name)):
+                flight.servers, flight.retry_at = servers, 0.0  # It has waited for them.
 
     def places(self, endpoint: str) -> Places:
         """Return the count of the queries in flight of an endpoint, the same for all its clients."""
@@ -162,6 +165,9 @@ class Flights:
             name = query.name.translate(case) if flight.mixed else query.name
             flight.wire = ident + wire[2:_NAME] + name + (with_our_size(wire, end) if extended else wire[-4:])
         action = self.send(flight, now)
+        if action is None and self._routes.awaited and not (servers or query.server):
+            # A program can read a new resolv.conf a moment before the daemon does.
+            action, flight.retry_at = LATER, now + _SERVER_WAIT
         if action is not None:
             if not self.waiting:
                 self.on_start()
@@ -339,7 +345,7 @@ class Flights:
     def _dismiss_late(self, flight: Flight, now: float) -> list[Query]:
         late = [query for query in flight.queries if query.deadline <= now]
         left = [query for query in flight.queries if query.deadline > now]
-        if not left or flight.retry_at <= now:
+        if flight.servers and (not left or flight.retry_at <= now):
             flight.servers[(flight.attempts - 1) % len(flight.servers)].failed(now)
         if not left:
             self.end(flight)

@@ -146,7 +146,10 @@ class Channel:
 class Routes:
     """The servers for each name. A change of the servers makes a new object."""
 
-    def __init__(self, default: Sequence[Server], routes: Mapping[bytes, Sequence[Server]]) -> None:
+    def __init__(
+        self, default: Sequence[Server], routes: Mapping[bytes, Sequence[Server]], awaited: str = ""
+    ) -> None:
+        self.awaited = awaited  # why there is no default server yet, if one may come at any moment
         self._default = tuple(default)
         self._routes = {suffix: tuple(servers) for suffix, servers in routes.items()}
 

@@ -110,6 +110,12 @@ class FileParser:
         self.files.update((parsed.name, parsed) for parsed in results)
         return results
 
+    def of_documents(self, name: str, stored: Iterable[Document]) -> ParsedFile:
+        """Return the result for a file whose documents are parsed already."""
+        parsed = ParsedFile(name, "")
+        self._check(parsed, stored, _MAX_ERRORS)
+        return parsed
+
     def _check(self, parsed: ParsedFile, new_documents: Iterable[Document], room: int) -> None:
         """Fill in the content of a file. Checking stops when there is no `room` for more errors."""
         former = self._former.get(parsed.name) or ParsedFile(parsed.name, "")

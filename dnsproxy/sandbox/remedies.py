@@ -10,14 +10,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux.version import wsl_advice
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-MODULES = (
+_MODPROBE = (
     "The kernel needs these parts; load them with `sudo modprobe -a veth nf_tables nft_ct nft_fib_inet "
     "nft_limit nft_log nfnetlink_log nft_chain_nat nft_nat nft_reject_inet nft_meta_bridge nft_tproxy`."
 )
+MODULES = f"{wsl_advice()}.\n{_MODPROBE}" if wsl_advice() else _MODPROBE
 _CONTAINER = (
     "In Docker, add `--security-opt seccomp=unconfined --security-opt apparmor=unconfined --security-opt "
     "systempaths=unconfined`, or restrict the whole container with the daemon on its host."

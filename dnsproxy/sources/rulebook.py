@@ -23,7 +23,7 @@ from dnsproxy.rules.snapshot import DnsSettings, InForce
 from dnsproxy.sources import files
 from dnsproxy.sources.api import ApiSource
 from dnsproxy.sources.grants import TimedGrants
-from dnsproxy.sources.source import Contribution, PodNetwork, ServiceDirectory, memo_key
+from dnsproxy.sources.source import Contribution, PodNetwork, ServiceDirectory, SlowSource, memo_key
 from dnsproxy.sources.strangers import HeldQueries, is_newcomer
 from dnsproxy.sources.units import LocalEndpoints
 from dnsproxy.util import times
@@ -168,6 +168,11 @@ class Rulebook:
     def awaits(self, source: Source) -> bool:
         """Tell whether nothing is known of a source's endpoints before it has run."""
         return source.name in self._awaited
+
+    def awaited(self) -> list[str]:
+        """Return a sentence for each slow source that the start still waits for."""
+        waiting = filter(self.awaits, self.sources)
+        return [source.waits_for() for source in waiting if isinstance(source, SlowSource)]
 
     async def follow(self, source: Source) -> None:
         """Run a source, and put in force what it publishes."""

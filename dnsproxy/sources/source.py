@@ -114,6 +114,14 @@ def attach(source: Source, services: DaemonServices) -> None:
 
 
 @runtime_checkable
+class SlowSource(Protocol):
+    """A source whose first `publish` can take any time."""
+
+    def waits_for(self) -> str:
+        """Return a sentence that says what is missing for it."""
+
+
+@runtime_checkable
 class ServiceDirectory(Protocol):
     """A source that knows where DNAT leads before a connection shows it."""
 

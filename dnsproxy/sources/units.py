@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pwd
 import re
 import shlex
@@ -38,6 +39,7 @@ RECHECK: Final = 30.0  # seconds after which systemd is asked again although no 
 
 RESOLVED_FOLDER: Final = Path("/run/systemd/resolve")
 NSCD_FOLDER: Final = Path("/run/nscd")
+_SYSTEM_BUS: Final = Path("/run/dbus/system_bus_socket")  # At boot, the daemon starts before it exists.
 
 _PROPERTIES: Final = (
     "LoadState", "Slice", "Requires", "PAMName", "TriggeredBy", "TemporaryFileSystem", "InaccessiblePaths",
@@ -125,7 +127,8 @@ class LocalEndpoints:
             endpoints = list(self._completed)
             running = await asyncio.to_thread(_running, endpoints)
             self._uids = await asyncio.to_thread(self._look_up_users, endpoints)
-            state = endpoints, running, self._uids, _shared_resolvers(), time.monotonic() // RECHECK
+            helpers = _shared_resolvers(), os.access(_SYSTEM_BUS, os.F_OK)
+            state = endpoints, running, self._uids, helpers, time.monotonic() // RECHECK
             if anew or state != self._examined:
                 present = [self._present(endpoint) for endpoint in endpoints]
                 self._caveats = await asyncio.to_thread(_caveats_by_key, present)

@@ -12,7 +12,7 @@ mapping. A replaced socket gets no new question. It stays open until its questio
 `DRAIN` seconds.
 
 A socket that cannot be opened is no error, because the route may come later. It is tried again, with growing
-pauses.
+pauses, and at once when a query needs it or the addresses of this host change.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ from dnsproxy.transport.sockets import enlarge, resolve
 from dnsproxy.transport.tcp import Frames, framed
 from dnsproxy.transport.udp import Datagrams
 from dnsproxy.util import tls
+from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Sequence
+    from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.proxy.servers import Server
@@ -130,6 +131,7 @@ class UpstreamSocket(Datagrams):
         self.channel = Channel(server, self, stream=False)
         self.failed = False  # the network refused a datagram; a new socket may fare better
         self.opened = loop.time()
+        self.source = sock.getsockname()[0]
         self._answers = _Answers(self.channel, exchange, complaints)
         super().__init__(sock, receiver, sender, loop)
 
@@ -201,6 +203,10 @@ class UpstreamStream(asyncio.Protocol):
             self._task.cancel()
         if self._transport is not None:
             self._transport.abort()
+
+    def was_used_since(self, moment: float) -> bool:
+        """Tell whether a query was meant for this stream after a moment."""
+        return self._used > moment
 
     def look(self, now: float) -> None:
         """Close the stream if it has been idle for long, or if no answer has come for some looks in a row.
@@ -347,6 +353,8 @@ class Upstreams:
         self._replaced = sum(old.channel.server in self._links for _, old in self._draining)
         for server, link in self._links.items():
             self._rotate(server, link, now)
+            if any(stream.was_used_since(now - MAINTAIN) for stream in link.streams):
+                link.retry_at = 0.0  # Without a socket, queries go over TCP, which some servers lack.
             self._fill(server, link, now)
             for stream in link.streams:
                 stream.look(now)
@@ -359,6 +367,16 @@ class Upstreams:
                 old.close()
                 # The two refer to each other, and the daemon does not look for cycles among old objects.
                 old.channel.sink = _Closed()
+
+    def follow_addresses(self, local: Collection[bytes]) -> None:
+        """Replace the sockets whose source is no longer among the packed addresses of this host."""
+        now = self._loop.time()
+        for server, link in self._links.items():
+            for old in list(link.sockets):
+                if from_text(old.source) not in local:
+                    self._retire(link, old, now)
+            link.retry_at = server.retry_at = 0.0
+            self._fill(server, link, now)
 
     async def close(self) -> None:
         """Close everything. Queries in flight stay unanswered."""
@@ -405,8 +423,11 @@ class Upstreams:
         except (OSError, NetworkError):
             return  # the old one is better than none
         self._add(link, new)
+        self._retire(link, old, now)
+
+    def _retire(self, link: _Link, old: UpstreamSocket, now: float) -> None:
         link.sockets.remove(old)
-        server.udp.remove(old.channel)
+        old.channel.server.udp.remove(old.channel)
         self._draining.append((now + DRAIN, old))
         self._replaced += 1
 

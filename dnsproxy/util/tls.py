@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import ssl
+import time
 from functools import cache
 from typing import Final
 
+CLOCK: Final = "this host's clock"  # in each reason that a wrong time can cause
 # Codes of OpenSSL, x509_vfy.h.
 _REASONS: Final = {
-    10: "its certificate has expired",
+    9: f"its certificate is not valid yet, so {CLOCK} is probably behind (it shows {{today}})",
+    10: f"its certificate has expired, unless {CLOCK} is ahead (it shows {{today}})",
     62: "its certificate is not valid for the name {name}",
     64: "its certificate is not valid for the address {name}",
 } | dict.fromkeys(
@@ -33,7 +36,7 @@ def reason(error: BaseException, name: str) -> str:
         return "it does not respond"
     if isinstance(error, ssl.SSLCertVerificationError):
         found = _REASONS.get(error.verify_code, f"its certificate is not accepted: {error.verify_message}")
-        return found.format(name=name)
+        return found.format(name=name, today=time.strftime("%Y-%m-%d"))
     if isinstance(error, ssl.SSLError):
         return f"the TLS handshake failed ({error.reason or error})"
     return getattr(error, "strerror", None) or str(error) or "it has closed the connection"

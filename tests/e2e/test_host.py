@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from functools import partial
 from itertools import product
 
 import dns.message
@@ -112,3 +113,11 @@ def test_the_hosts_queries_pass_an_output_filter_for_port_53_and_their_loss_is_r
         made.router.run("sh", "-ec", loss["fix"])
         wait_for(lambda: not status()["lost-queries"], "the report to end")
         assert ask(made.router, "n5.open.test", "192.0.2.53", tcp=False).answer
+
+
+def test_the_first_query_from_a_new_address_counts_as_the_hosts(place):
+    for number in range(1, 6):
+        source, query = f"10.77.0.{number}", dns.message.make_query("n2.open.test", "A")
+        place.router.run("ip", "address", "add", source, "dev", "lo")
+        reply = place.router.call(partial(dns.query.udp, query, "192.0.2.53", PATIENCE, source=source))
+        assert reply.rcode() == dns.rcode.NOERROR

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from firewall_world import Server, ask
+from local_programs import LocalProgram, running
 from patience import wait_for
 from unit_site import (
     ADDRESS,
@@ -168,6 +169,36 @@ def test_a_boot_closes_the_users_with_an_enforced_policy(place, monkeypatch):
     (place.policies / "policy.yaml").write_text(policies())
     start(place)
     assert_is_restricted(place.alice, "alice")
+
+
+def test_units_and_users_that_the_last_rules_lack_stay_closed(place, monkeypatch):
+    file = place.policies / "policy.yaml"
+    place.config.write_text(place.config.read_text().replace("0.4.0", "0.5.0"))
+    file.write_text(policies(web={"mode": "audit"}).replace(JOB, "another"))
+    start(place)
+    assert place.stop() == 0
+    command(place, "firewall", "off")
+
+    monkeypatch.setattr(boot, "RULES", place.directory / "boot")
+    file.write_text(policies(alice={"users": [ALICE_ID, ALICE_ID + 1]}))
+    boot.save(inputs.settings(place.config))
+    place.router.run("nft", "--file", str(boot.RULES / "30-users.nft"))
+    file.write_text("kind: [")
+    gate(place, WEB)
+    gate(place, JOB)
+    start(place)
+    bob = LocalProgram(place.router, uid=ALICE_ID + 1)
+    with running(bob):
+        assert_is_free(place.web)
+        assert_is_restricted(place.alice, "alice")
+        assert not reaches(place.job, "alice"), "it runs as that user, and only its gate closes the address"
+        assert not reaches(bob, "nobody")
+
+        file.write_text(policies())
+        place.admin("POST", "/v1/reload")
+        wait_for(lambda: tables(place) == ["dnsproxy"], "the gates to open")
+        assert_is_restricted(place.job, "job")
+        assert_is_free(bob)
 
 
 def test_firewall_off_frees_everybody_and_leaves_nothing_behind(place):

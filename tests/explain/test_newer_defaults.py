@@ -22,9 +22,13 @@ def doctor(text):
 @pytest.mark.parametrize(
     ("text", "gains"),
     [
-        ("", ["serverNames", "CNAME", "still has it", "last use"]),
-        ('defaults: "0.3.0"', ["CNAME", "still has it", "last use"]),
-        ("policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}", ["still has it"]),
+        ("", ["serverNames", "CNAME", "still has it", "last use", "start"]),
+        ('defaults: "0.3.0"', ["CNAME", "still has it", "last use", "start"]),
+        (
+            "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
+            ["still has it", "start"],
+        ),
+        ('defaults: "0.4.0"\nfirewall: {host: true}', ["discarded", "before the network", "start"]),
         (
             "kubernetes: {}",
             ["NetworkPolicy", "backend", "port 53", "serverNames", "CNAME", "has it", "use", "audit"],
@@ -38,7 +42,7 @@ def test_doctor_lists_the_gains_without_a_warning(text, gains):
         assert word in gain
 
 
-@pytest.mark.parametrize("more", ["", "cache: {renew: false}", "kubernetes: {}"])
+@pytest.mark.parametrize("more", ["", "cache: {renew: false}", "kubernetes: {}", "firewall: {host: true}"])
 def test_doctor_is_silent_with_the_latest_defaults(more):
     assert doctor(f'defaults: "0.5.0"\n{more}') == []
 

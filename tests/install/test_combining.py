@@ -258,3 +258,11 @@ def test_a_full_disk_at_the_last_file_undoes_the_others(run, tmp_path, monkeypat
     monkeypatch.setattr(os, "fsync", fsync)
     assert "No space left on device; nothing was written" in run("host")
     assert contents(tmp_path) == before
+
+
+def test_it_updates_the_units_of_0_4_0(run, tmp_path):
+    write(tmp_path, json.loads((TREE / "tests/releases/59c5214/init.json").read_text())["host"])
+    assert "differs from the default" not in run("host")
+    for path, text in setups.proxy_units([setups.PROGRAM]).items():
+        assert (tmp_path / path).read_text() == text
+    assert inputs.settings(tmp_path / SETTINGS).defaults == "0.4.0"

@@ -24,7 +24,8 @@ def test_its_files_load_refuse_nothing_and_are_readable_under_any_umask(run, tmp
     for path in tmp_path.rglob("*"):
         assert bool(path.stat().st_mode & 0o004) == (path != tmp_path / PASSWORD)
     for unit in (tmp_path / UNITS).glob("*.service"):
-        assert f"{Path(sys.executable).parent}/dnsproxy " in unit.read_text()
+        is_shell_only = unit.name == "dnsproxy-wait.service"
+        assert is_shell_only or f"{Path(sys.executable).parent}/dnsproxy " in unit.read_text()
     assert ("closed_at_boot: false" in (tmp_path / SETTINGS).read_text()) == ("dyndns" not in use)
     assert "wrote" not in run(use)
 

@@ -1,3 +1,5 @@
+import os
+
 import pytest
 
 from dnsproxy import config
@@ -16,3 +18,10 @@ async def test_doctor_and_the_start_say_which_kernel_the_host_firewall_needs(mon
     finding = next(checks.kernel(checks.Case(None, None, settings=settings)))
     assert finding.result == checks.FAIL
     assert finding.message in str(caught.value)
+
+
+def test_only_wsl_gets_its_advice(monkeypatch):
+    for release, is_wsl in ("6.6.87.2-microsoft-standard-WSL2", True), ("6.12.0-amd64", False):
+        name = os.uname_result(("Linux", "host", release, "", "x86_64"))
+        monkeypatch.setattr(os, "uname", lambda name=name: name)
+        assert ("wsl --update" in version.wsl_advice()) == is_wsl

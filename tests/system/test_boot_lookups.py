@@ -4,7 +4,7 @@ import json
 
 import pytest
 from system.box import Box, wait_for
-from system.systemd import TREE, Machine
+from system.systemd import DNSPROXY, TREE, Machine
 
 DNS, GOOD = "93.184.215.53", "93.184.216.1"
 DEVICES = {"tv": "192.168.1.20", "laptop": "192.168.1.21"}  # No policy selects the laptop.
@@ -36,17 +36,34 @@ ExecStart=sh -c '{RESOLVE_ONCE.format("/run/early")}'
     # It gives up after one failed lookup, as HAProxy does.
     "impatient.service": """
 [Unit]
+Wants=network-online.target
 After=network-online.target
 [Service]
 ExecStart=sh -c 'getent ahostsv4 good.example >/run/impatient.new; mv /run/impatient.new /run/impatient'
 """,
     "multi-user.target.d/programs.conf": "[Unit]\nWants=early.service impatient.service\n",
 }
+# It has the place in the boot that the network stage of cloud-init has.
+CLOUD = """
+[Unit]
+DefaultDependencies=no
+Wants=systemd-networkd-wait-online.service
+After=systemd-networkd-wait-online.service systemd-resolved.service
+Before=sysinit.target network-online.target
+[Service]
+Type=oneshot
+ExecStart=sh -c 'getent ahostsv4 good.example >/run/cloud'
+[Install]
+WantedBy=multi-user.target
+"""
+UNTIL_TOLD = "until [ -e /run/proceed ]; do sleep 0.1; done"
 SLOW_START = "/etc/systemd/system/dnsproxy.service.d/slow.conf"
 
 
 class Router(Machine):
     """A restricted host with two devices. The test decides when its daemon starts."""
+
+    more_packages = ("chrony",)
 
     def __init__(self, box):
         super().__init__(box, ("wan", "lan"), self._plug_in)
@@ -67,9 +84,10 @@ class Router(Machine):
         self.write("/etc/dnsproxy/policies.d/restricted.yaml", POLICY)
         for name, text in UNITS.items():
             self.write(f"/etc/systemd/system/{name}", text)
-        self.write(
-            SLOW_START, "[Service]\nExecStartPre=sh -c 'until [ -e /run/proceed ]; do sleep 0.1; done'\n"
-        )
+        self.write("/etc/systemd/system/cloud.service", CLOUD)
+        self.write("/etc/chrony/chrony.conf", "server good.example\n")
+        self.write("/etc/default/chrony", "DAEMON_OPTS=-x\n")  # It must not touch the clock.
+        self.write("/etc/systemd/system/chrony.service.d/test.conf", "[Unit]\nConditionCapability=\n")
         self.offline("systemctl", "enable", "dnsproxy", "dnsproxy-boot")
 
     def _plug_in(self):
@@ -78,14 +96,15 @@ class Router(Machine):
             ip route add 192.168.1.0/24 via 93.184.215.2
         """)
 
-    def power_on(self, *, listen="192.168.1.1:53", **firewall):
+    def power_on(self, *, listen="192.168.1.1:53", defaults="0.4.0", delay=UNTIL_TOLD, **firewall):
         """Boot without stored addresses, up to the start of the daemon. The devices are already trying."""
         settings = {
-            "defaults": "0.4.0",
+            "defaults": defaults,
             "listen": [listen],
             "firewall": {"inside": ["lan"], "host": True, **firewall},
         }
         self.write("/etc/dnsproxy/dnsproxy.yaml", json.dumps(settings))
+        self.write(SLOW_START, f"[Service]\nExecStartPre=sh -c '{delay}'\n")
         self.offline("rm", "-rf", "/var/lib/private/dnsproxy")
         for name in DEVICES:
             self._box.sh(f"rm -f /run/{name}; ip -n {name} neighbour flush all")
@@ -94,7 +113,7 @@ class Router(Machine):
         self.boot(target="network-online.target")
 
     def power_off(self):
-        print(self.journal("dnsproxy-hold"), self.journal())
+        print(self.journal("chrony"), self.journal("dnsproxy-hold"), self.journal())
         for name in DEVICES:
             self._box.stop(name)
         self.halt()
@@ -155,6 +174,12 @@ def test_a_lookup_does_not_fail_while_the_firewall_is_closed(router):
     router.await_lookups("early", "impatient", "tv")
     assert router.reach_the_address() == [True, True]
 
+    # As in a soft reboot, the unit finds the table that the daemon has left.
+    router.sh("systemctl stop dnsproxy; systemctl restart dnsproxy-boot")
+    assert router.reach_the_address() == [False, False]
+    router.sh("systemctl start dnsproxy")
+    assert router.reach_the_address() == [True, True]
+
 
 def test_without_the_setting_the_first_lookups_are_answered_and_missed(router):
     router.power_on(hold_dns_at_boot=0)
@@ -184,7 +209,43 @@ def test_lookups_work_when_the_holding_process_is_killed(router):
     router.await_lookups("early", "tv")
 
 
-def test_the_units_of_the_last_release_still_boot(router):
+def test_with_the_latest_defaults_no_lookup_is_held_or_missed(router):
+    router.offline("systemctl", "enable", "cloud")
+    router.power_on(defaults="0.5.0", delay="sleep 2")  # The network would win this race.
+    router.offline("rm", "/etc/systemd/system/multi-user.target.wants/cloud.service")
+    router.start_daemon()
+    router.await_lookups("early", "impatient", "cloud", "tv")
+    assert router.reach_the_address() == [True, True]
+    # After a failed lookup, chrony would pause for longer than this.
+    wait_for(lambda: GOOD in router.run("chronyc", "-n", "sources").stdout, "the server of chrony", 10)
+    assert router.show("ExecMainPID", "dnsproxy-hold") == "0"
+    assert router.show("ExecMainStatus", "dnsproxy-wait") == "0"
+
+
+def test_the_network_does_not_wait_for_a_daemon_that_has_failed(router):
+    router.power_on(defaults="0.5.0", delay="false")
+    router.await_lookups("early", "tv")
+    assert router.show("ExecMainStatus", "dnsproxy-wait") == "0", "124 would be its timeout"
+
+
+def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
+    written = json.loads((TREE / "tests/releases/59c5214/init.json").read_text())
+    router.offline("rm", "/etc/systemd/system/dnsproxy-wait.service")
+    for path, text in written["host"].items():
+        if path.endswith(".service"):
+            router.write(f"/{path}", text)
+    router.power_on(closed_at_boot=True)
+    assert router.holds()
+    assert router.show("ActiveState", "dnsproxy-boot") == "active"
+    router.start_daemon()
+    router.await_lookups("early", "impatient", "tv")
+    assert router.reach_the_address() == [True, True]
+    router.sh(f"ln -s {DNSPROXY} /usr/local/bin")
+    assert "ENFORCING" in router.init("host")
+    assert "network-online.target" not in router.show("After")
+
+
+def test_the_units_of_0_3_0_still_boot(router):
     written = json.loads((TREE / "tests/releases/3185caf/init.json").read_text())
     router.offline("rm", "/etc/systemd/system/dnsproxy-hold.service")
     for path, text in written["host"].items():

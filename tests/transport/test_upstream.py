@@ -385,6 +385,25 @@ async def test_a_server_that_cannot_be_reached_yet_is_tried_again_less_and_less(
     assert "cannot be reached yet" in caplog.text
 
 
+async def test_a_query_ends_the_pause_between_two_tries():
+    server = Server("255.255.255.255", 53)
+    async with answering() as far, asking(server) as (exchange, upstreams):
+        upstreams.maintain(asyncio.get_running_loop().time() + 2_000)
+        server.address, server.port = far.sock.getsockname()
+        forward(exchange, 1, Inbox(), stream=True)
+        upstreams.maintain(asyncio.get_running_loop().time())
+        assert server.udp
+
+
+async def test_sockets_are_replaced_only_when_their_source_address_is_gone():
+    async with answering() as far, asking(far.server, sockets=2) as (_, upstreams):
+        before = set(far.server.udp)
+        upstreams.follow_addresses({bytes([127, 0, 0, 1])})
+        assert set(far.server.udp) == before
+        upstreams.follow_addresses(set())
+        assert (len(far.server.udp), before.isdisjoint(far.server.udp)) == (2, True)
+
+
 async def test_a_stream_to_a_server_that_cannot_be_reached_is_lost():
     async with asking(Server("255.255.255.255", 53)) as (exchange, _):
         inbox = Inbox()

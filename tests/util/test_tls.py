@@ -18,7 +18,6 @@ def failed(code, text="certificate problem"):
 @pytest.mark.parametrize(
     ("error", "expected"),
     [
-        (failed(10), "its certificate has expired"),
         (failed(62), "its certificate is not valid for the name dns.test"),
         (
             failed(18),
@@ -38,3 +37,8 @@ def test_a_certificate_is_demanded_and_its_name_compared():
     context = tls.context()
     assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, True)
     assert context.minimum_version >= ssl.TLSVersion.TLSv1_2
+
+
+@pytest.mark.parametrize(("code", "words"), [(9, "clock is probably behind"), (10, "clock is ahead")])
+def test_a_certificate_of_another_time_names_the_clock(code, words):
+    assert f"{words} (it shows 20" in tls.reason(failed(code), "dns.test")

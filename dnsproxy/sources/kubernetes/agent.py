@@ -109,6 +109,17 @@ class NodeAgent:
             self._in_force = Assignment(self._draft.endpoints, policies)
         return self._last
 
+    def waits_for(self) -> str:
+        """Return what keeps the first contribution from being published."""
+        cluster = self.cluster
+        if missing := cluster.missing_lists():
+            return ": ".join(
+                [f"waiting for the API server to list {', '.join(missing)}", *cluster.errors()[:1]]
+            )
+        if cluster.node not in cluster.nodes.objects:
+            return f"waiting for the node {cluster.node}: if this node has another name, set kubernetes.node"
+        return "reading the policies of the cluster"
+
     def attach(self, services: DaemonServices) -> None:
         """Take what the reports about pods need, and the lookups that keep their connections."""
         self.observe(services.seen)

@@ -92,6 +92,11 @@ class Cluster:
         """Whether all lists that are always needed have arrived."""
         return all(watch.synced for watch in self._permanent)
 
+    def missing_lists(self) -> list[str]:
+        """Return the resources whose lists have been asked for, and have not arrived."""
+        watches = *self._permanent, *self._demanded
+        return sorted({watch.resource.plural for watch in watches if not watch.synced})
+
     def errors(self) -> list[str]:
         """Return why watches fail, each reason once."""
         errors = [watch.error for watch in self._watches if watch.error]

@@ -1,0 +1,199 @@
+"""The policies that loaded last, with which the daemon starts while the files have an error.
+
+The copy has the endpoints and policies as parsed values, with their places in the files. It has no comments
+and no other documents, since both may hold passwords. So DynDNS records always come from the files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import structlog
+
+from dnsproxy.dyndns import documents as records
+from dnsproxy.errors import DocumentError
+from dnsproxy.rules.documents import KINDS
+from dnsproxy.rules.endpoints import built_in_host
+from dnsproxy.rules.loading import assemble, joined
+from dnsproxy.rules.parsing import FileParser
+from dnsproxy.sources.files import Loaded, dropped, load_documents
+from dnsproxy.sources.units import unusable
+from dnsproxy.util import files
+from dnsproxy.util.yamldoc import Document, flat, parse
+from dnsproxy.util.yamlparse import Branch
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from dnsproxy.config import Config
+    from dnsproxy.rules.parsing import ParsedFile
+    from dnsproxy.util.yamlparse import Node
+
+FILE: Final = "last-rules.jsonl"  # in `state.directory`: a header, and one line for each document
+VERSION: Final = 1
+RETRY: Final = 5.0  # seconds until a failed write is repeated
+
+log = structlog.get_logger("dnsproxy")
+
+
+def load_at_start(config: Config) -> tuple[Loaded, DocumentError | None]:
+    """Return the documents of the files, or else the stored ones together with the error in the files.
+
+    DocumentError if the files have an error, and no rules are stored for these settings.
+    """
+    try:
+        loaded = load_documents(config)
+        if problems := unusable(config, loaded.endpoints, os.geteuid()):
+            raise DocumentError(problems)  # noqa: TRY301 - it is handled like the errors of loading
+    except DocumentError as error:
+        if stored := _stored(config):
+            return stored, error
+        raise
+    # An error in a file such as *.json only leaves that file out, which would free its endpoints.
+    if loaded.missing and (stored := _stored(config)) and (problems := dropped(stored, loaded)):
+        return stored, DocumentError(problems)
+    return loaded, None
+
+
+def _stored(config: Config) -> Loaded | None:
+    if config.state.directory is None or not config.has_defaults("0.5.0"):
+        return None
+    path = config.state.directory / FILE
+    try:
+        return _read(path, config)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, LookupError, TypeError, DocumentError) as error:
+        log.warning("cannot use the policies that loaded last", file=str(path), error=str(error))
+        return None
+
+
+def _header(config: Config) -> dict[str, object]:
+    return {"version": VERSION, "directory": str(config.policy.directory.absolute())}
+
+
+def _read(path: Path, config: Config) -> Loaded:
+    header, *rows = map(json.loads, path.read_text().splitlines())
+    if header != _header(config):
+        raise ValueError("they are from another policy.directory, or from a newer release")
+    by_file: dict[str, list[Document]] = {}
+    for row in rows:
+        document = Document(row["file"], row["value"], _node(row["places"]), tuple(row["path"]))
+        by_file.setdefault(document.file, []).append(document)
+
+    parser = FileParser(server_names=config.policy.server_names == "check")
+    parsed = [parser.of_documents(file, documents) for file, documents in by_file.items()]
+    endpoints, policy = assemble(
+        joined(parsed, lenient=True),
+        built_in_host(),
+        config.policy.enforcement,
+        inside=config.firewall.has_clients,
+        host=config.firewall.host,
+    )
+    if problems := unusable(config, endpoints, os.geteuid()):
+        raise DocumentError(problems)
+    return Loaded(endpoints, policy, _readable_records(config), notes=tuple(policy.notes))
+
+
+def _node(stored: Any) -> Node:  # noqa: ANN401 - any JSON value
+    """Return the places of a document's values. JSON has turned each Branch into a list."""
+    if not isinstance(stored, list):
+        return stored  # type: ignore[no-any-return]
+    place, is_mapping, children = stored
+    return Branch(place, is_mapping, tuple(map(_node, children)))
+
+
+def _readable_records(config: Config) -> records.Documents:
+    """Return the DynDNS records of all files that can be read."""
+    texts = []
+    try:
+        names, _ = files.walk(config.policy.directory)
+        for name in names:
+            if name.endswith(files.SUFFIXES) and (config.policy.recursive or "/" not in name):
+                path = config.policy.directory / name
+                with suppress(DocumentError):
+                    texts.append((str(path), files.read_text(path)))
+        return records.load(texts)
+    except DocumentError:
+        return records.Documents()
+
+
+class RuleRecorder:
+    """Keeps the copy in step with the policies in force. Writing it holds up neither a start nor a reload."""
+
+    def __init__(self, config: Config, loaded: Loaded) -> None:
+        self._in_force = config, loaded
+        self._lines: dict[ParsedFile, str] = {}  # so that only changed files are parsed again
+        self._is_outdated = asyncio.Event()
+        self._is_outdated.set()
+        self._writing = asyncio.Lock()
+        self._has_warned = False
+
+    def note(self, config: Config, loaded: Loaded) -> None:
+        """Take note that other documents are in force."""
+        self._in_force = config, loaded
+        self._is_outdated.set()
+
+    async def run(self) -> None:
+        """Write each change, until cancelled."""
+        while True:
+            await self._is_outdated.wait()
+            if not await asyncio.shield(self.flush()):
+                await asyncio.sleep(RETRY)
+
+    async def flush(self) -> bool:
+        """Write the copy if it is outdated. Return False if that fails."""
+        async with self._writing:
+            if not self._is_outdated.is_set():
+                return True
+            self._is_outdated.clear()
+            try:
+                await asyncio.to_thread(self._write, *self._in_force)
+            except OSError as error:
+                if not self._has_warned:
+                    log.warning("cannot save a copy of the policies; retrying", error=str(error))
+                self._has_warned = True
+                self._is_outdated.set()
+                return False
+            self._has_warned = False
+            return True
+
+    def _write(self, config: Config, loaded: Loaded) -> None:
+        if config.state.directory is None or loaded.inputs is None:  # The rules are from the copy itself.
+            return
+        path = config.state.directory / FILE
+        if not config.has_defaults("0.5.0"):
+            path.unlink(missing_ok=True)  # It would be outdated by the time that `defaults` is raised again.
+            return
+        known, self._lines = self._lines, {}
+        in_force = {statement.place.file for statement in loaded.policy.statements}
+        in_force.update(endpoint.file for endpoint in loaded.endpoints.endpoints)
+        for name, parsed in loaded.inputs.files.items():
+            if name in in_force:
+                self._lines[parsed] = known.get(parsed) or _lines_of(parsed)
+        text = json.dumps(_header(config)) + "\n" + "".join(self._lines.values())
+        if not path.exists() or path.read_text(errors="replace") != text:
+            files.replace_durably(path, text, mode=0o600)
+
+
+def _lines_of(parsed: ParsedFile) -> str:
+    lines = []
+    for document in parse(parsed.text, parsed.name):
+        for part in flat(document):
+            if str(part.value.get("kind")) in KINDS:
+                value = _without_foreign_annotations(part.value)
+                row = {"file": part.file, "path": part.at, "value": value, "places": part.node}
+                lines.append(json.dumps(row, separators=(",", ":")) + "\n")
+    return "".join(lines)
+
+
+def _without_foreign_annotations(value: dict[str, Any]) -> dict[str, Any]:
+    """Return a document without the annotations of other tools, which may hold tokens."""
+    metadata = value.get("metadata") or {}
+    annotations = metadata.get("annotations") or {}
+    ours = {key: text for key, text in annotations.items() if key.startswith("dnsproxy")}
+    return value | {"metadata": metadata | {"annotations": ours}}
