@@ -177,7 +177,8 @@ class Passes:
     `started_at` is when the last completed pass started, and `next_at` an estimate for people, both in
     monotonic seconds. `observing` is False if the table cannot be read; zombies then live for a fixed time.
 
-    `prompt` says that a pass is made soon if one is asked for. `wanted` is the serial that a limit waits for.
+    `prompt` says that a pass is made soon if one is asked for. `wanted` is the serial that was asked for,
+    and `demanded` the one that a limit or an order waits for.
     `reads_notes` says that a pass also learns of the connections that have ended since the previous one.
     """
 
@@ -190,6 +191,7 @@ class Passes:
         self.observing = True
         self.prompt = False
         self.wanted = 0
+        self.demanded = 0
         self.reads_notes = False
 
     def ask(self) -> bool:
@@ -198,6 +200,11 @@ class Passes:
             self.wanted = self.begun + 1
             return True
         return False
+
+    def demand(self) -> bool:
+        """Ask as `ask` does, for a pass that must not wait even if the table is large."""
+        self.demanded = self.begun + 1
+        return self.ask()
 
     def begin(self) -> int:
         """Begin a pass; return its serial."""
@@ -544,7 +551,7 @@ class Zombies(Journaled):
             if stay.stage == "renewed":
                 return min(until, self.renewals.schedule(name, zombie.address, now))
             if stay == AWAITING_SCAN and name in self.renewals.ended(zombie.address):
-                self.passes.ask()  # With a long grace, passes are minutes apart.
+                self.passes.demand()  # With a long grace, passes are minutes apart.
         return until
 
     def _count_alive(self, zombie: Zombie, *, is_alive: bool) -> None:
@@ -586,7 +593,7 @@ class Zombies(Journaled):
                     yield [], 1
                     continue
                 is_unknown = self.passes.seen(zombie) == "new" or self.passes.has_unread_note(zombie)
-                if waits and is_unknown and self.passes.ask():
+                if waits and is_unknown and self.passes.demand():
                     self._next_victims.add(zombie.address)
                     self._watch_first(heap, len(pool()) - bound + self._chunk)
                     return
@@ -609,7 +616,7 @@ class Zombies(Journaled):
                 continue
             if self.passes.seen(zombie) != "idle" and (self.passes.observing or zombie.is_alive):
                 if self.passes.seen(zombie) == "new":
-                    self.passes.ask()
+                    self.passes.demand()
                 continue
             size = shortage.size_of(zombie)
             if not size or (is_needed and needed <= shortage.reserved):
@@ -617,7 +624,7 @@ class Zombies(Journaled):
             excess -= size
             if is_needed:
                 needed -= size
-            if not shortage.is_urgent and self.passes.has_unread_note(zombie) and self.passes.ask():
+            if not shortage.is_urgent and self.passes.has_unread_note(zombie) and self.passes.demand():
                 self._next_victims.add(zombie.address)
             else:
                 yield from self._evict(zombie, now)

@@ -31,6 +31,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from itertools import groupby
 from operator import itemgetter
+from sys import intern
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.firewall.elements import Element, SetSpec, address_of
@@ -253,6 +254,8 @@ class Kernel:
         for at in range(0, len(keys), KEYS):
             live = {} if certain else self.applied.get(spec, {})
             for key in keys[at : at + KEYS]:
+                if key in content:
+                    content[key] = intern(content[key])  # Many elements have the same name.
                 if key in live:
                     content.pop(key, None)
                 elif not any(key in each for each in before):

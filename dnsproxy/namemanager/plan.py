@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import accumulate, chain, islice
+from sys import intern
 from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakKeyDictionary
 
@@ -620,7 +621,7 @@ class Plan:
         if place is not None and keys:
             most = ADDRESSES * len(set(map(address_of, keys))) // len(keys)
             place.cache.max_addresses = min(place.cache.max_addresses, most)
-        self.caches.passes.ask()
+        self.caches.passes.demand()
 
     def _sharing(self, spec: SetSpec) -> Sequence[Place]:
         """Return the endpoints that may open elements of a set."""
@@ -687,7 +688,7 @@ def _inert_groups(grants: Grants, address: bytes) -> list[Group]:
 
 def _elements(name: bytes, permitted: Mapping[bytes, Slots]) -> list[Element]:
     """Return the elements that addresses of a name open."""
-    text = comment_of(name)
+    text = intern(comment_of(name))  # Many endpoints have elements with the same name.
     return [
         _new_tuple(Element, (spec, address + port, text))  # half the time of Element(...)
         for address, slots in permitted.items()

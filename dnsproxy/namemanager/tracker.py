@@ -20,7 +20,8 @@ The note of a sleeping zombie is read only once an hour, which is before the ker
 nothing. The interval is then a tenth of the grace, within the same bounds.
 
 *Early passes.* If a limit is about to evict addresses that no pass has looked for, the next pass comes after
-this rest, however long the interval is.
+this rest, however long the interval is. Other requests come all the time, as when a renewal has lost an
+address. They wait for longer if the table is large.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ COUNTED: Final = 1000  # zombies per turn of the loop
 MANY_IDLE, FEW_IDLE = 0.25, 0.05  # shares of zombies without a connection
 FASTEST, SLOWER = 0.9, 1.5  # the interval shrinks by at most this share, and grows by this factor
 PASS_RESTS: Final = 10  # the rest between two passes, in times of the last pass
+ENTRY_REST: Final = 0.003  # further seconds of rest for each connection, unless a pass is demanded
 PASSES_IN_GRACE: Final = 10
 NOTES: Final = 100  # addresses whose notes are read at once; a change of the firewall may wait for that
 SWEEP: Final = USED_SECONDS // 2  # seconds between two readings of all notes of an endpoint
@@ -155,8 +157,11 @@ class Tracker:
             return POLL
         if self._passes.next_at is None:
             return 0.0
-        early = self._passes.wanted > self._passes.begun
-        return min(POLL, (self._rested_at if early else self._passes.next_at) - self._clock())
+        passes, due_at = self._passes, self._passes.next_at
+        if passes.wanted > passes.begun:
+            delay = 0.0 if passes.demanded > passes.begun else ENTRY_REST * self.entries
+            due_at = min(due_at, self._rested_at + delay)
+        return min(POLL, due_at - self._clock())
 
     async def _mark(
         self, serial: int, started: float, live: Mapping[str, set[bytes]]

@@ -367,7 +367,7 @@ def _lookups(stored: Stored, offset: float, now: float) -> Iterator[tuple[str, R
 def aliases(stored: Stored, offset: float, now: float) -> Iterator[Alias]:
     """Walk over aliases. Impossible times are corrected."""
     for endpoint, target, expiry, owner in stored.tables.get("aliases", ()):
-        yield endpoint, target, min(expiry - offset, now + ALIAS_LIFE), owner
+        yield endpoint, _copy(target), min(expiry - offset, now + ALIAS_LIFE), _copy(owner)
 
 
 def claims(stored: Stored) -> Iterator[Claim]:

@@ -451,3 +451,17 @@ async def test_zombies_that_last_get_a_pass_in_each_tenth_of_their_grace(grace, 
         start = world.clock()
         await asyncio.sleep(3 * 3600)
     assert len(world.since(start)) == 3 * 3600 / interval
+
+
+async def test_a_large_table_is_read_early_only_on_demand():
+    world = World(grace=7200)
+    world.seen = {"entries": 100_000}
+    world.put_up(ONE)
+    async with world.running():
+        await asyncio.sleep(10)
+        world.passes.ask()
+        await asyncio.sleep(100)
+        assert len(world.reads) == 1
+        world.passes.demand()
+        await asyncio.sleep(2)
+        assert len(world.reads) == 2
