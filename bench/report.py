@@ -156,11 +156,7 @@ def _growth(results: Results) -> Iterable[Check]:
             continue
         text = f"CPU for a query with few or many {kind}: the highest, as a multiple of the lowest"
         medians = [_cost(loads) for loads in sizes]
-        # With many names, the rounds are slow while the sets are compared with the kernel's.
-        # So only their best rounds can fail.
-        yield Check(text, max(medians) / min(medians), 1.15, released=None if kind == "names" else 0)
-        lowest = [min(load.cost for load in loads) for loads in sizes]
-        yield Check(f"{text}, in the best rounds", max(lowest) / min(lowest), 1.15)
+        yield Check(text, max(medians) / min(medians), 1.15)
 
 
 def _on_this_machine(results: Results, time: float) -> float | None:

@@ -1,0 +1,323 @@
+"""What the daemon costs after a week: `python bench/aged.py [--release 59c5214] [SITE...]`, as root.
+
+The daemon starts from the stored state of aged_model.py, on a router with real queries and nftables. Its
+clocks move by a second whenever it is idle, so five minutes take only as long as their work.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import mmap
+import selectors
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from aged_model import AAAA, HOUR, STREAM_SERVERS, STREAMS, TXT, A, Model, answer, name_of, query
+from measure import Tree, process_time
+from page import print_table
+
+from dnsproxy.demo.lab import Lab
+from dnsproxy.errors import DnsproxyError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+HERE = Path(__file__).resolve().parent
+SITES = {
+    "home": Model(30),
+    "smartdns": Model(30),
+    "audit": Model(30, is_audited=True),
+    "node": Model(110, is_node=True),
+    "office": Model(300),
+}
+ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
+SECONDS = 300  # that are measured; each timer of minutes fires at least once
+FLOWS = 100_000
+PATIENCE = 300  # real seconds
+COLUMNS = CORE, WRITTEN, ASKED, MEMORY, RESTART, SCRAPE, WAIT = (
+    "% of a core",
+    "MB written an hour",
+    "upstream queries a second",
+    "MB of memory",
+    "restart, CPU s",
+    "scrape, CPU s",
+    "longest wait, s",
+)
+Row = tuple[str, dict[str, float]]
+
+
+class Site:
+    """Clients, a router and its upstream server. This process plays all but the program on the router."""
+
+    process: subprocess.Popen[str]
+
+    def __init__(self, stack: ExitStack, model: Model) -> None:
+        self.model = model
+        self.forwarded = self.answered = 0
+        lab = stack.enter_context(Lab())
+        self.directory = lab.directory
+        self.lan, self.router, wan = map(lab.namespace, ("lan", "router", "wan"))
+        addresses = [model.address(number) for number in range(model.endpoints)]
+        lab.link(self.lan, self.router, [f"{address}/16" for address in addresses], [f"{ROUTER[0]}/16"])
+        lab.link(wan, self.router, ["192.0.2.2/24"], ["192.0.2.1/24"])
+        self.lan.route("default", ROUTER[0])
+        self.router.route("default", "192.0.2.2")
+        self.router.forward()
+        self._clients = self.lan.call(lambda: [_bound((address, 0)) for address in addresses])
+        self._upstream = self.router.call(lambda: _bound(UPSTREAM))
+        self._selector = stack.enter_context(selectors.DefaultSelector())
+        for sock in (self._upstream, *self._clients):
+            self._selector.register(stack.enter_context(sock), selectors.EVENT_READ, sock)
+        (self.directory / "clock").write_bytes(bytes(8))
+        with (self.directory / "clock").open("r+b") as file:
+            self._added = memoryview(mmap.mmap(file.fileno(), 8)).cast("d")
+
+    def cpu(self) -> float:
+        """Return the CPU seconds of the program."""
+        return process_time(self.process.pid)
+
+    def start(self, command: list[str]) -> float:
+        """Start a program. Return its CPU seconds until the first answer, once it is idle."""
+        self.process = self.router.popen(*command, log=self.directory / "log")
+        answered = self.answered
+
+        def has_answered() -> bool:
+            if self.answered == answered:
+                self._clients[0].sendto(query(name_of(10), A), ROUTER)
+                time.sleep(0.05)
+            return self.answered > answered
+
+        self._serve_until(has_answered)
+        seconds = self.cpu()
+        self.skip(0)
+        return seconds
+
+    def ask(self, lookups: list[tuple[int, bytes]]) -> None:
+        """Send queries, and wait until all have succeeded."""
+        expected = self.answered + len(lookups)
+        for endpoint, wire in lookups:
+            self._clients[endpoint].sendto(wire, ROUTER)
+        self._serve_until(lambda: self.answered >= expected)
+
+    def ask_for_all(self, query_type: int) -> None:
+        """Have each device ask for all names of its week."""
+        for numbers in zip(*map(self.model.sites, range(self.model.endpoints)), strict=True):
+            self.ask([(device, query(name_of(number), query_type)) for device, number in enumerate(numbers)])
+
+    def skip(self, seconds: float, *, waits: bool = True) -> None:
+        """Move the daemon's clocks, wake it with a datagram that is no query, and wait until it is idle."""
+        self._added[0] += seconds
+        self._clients[0].sendto(b"\0", ROUTER)
+        if waits:
+            self._serve_until(self._is_idle)
+
+    def _is_idle(self) -> bool:
+        before = self.cpu()
+        if self._selector.select(0.003):
+            return False
+        for thread in Path(f"/proc/{self.process.pid}/task").iterdir():
+            with suppress(OSError):
+                if (thread / "stat").read_text().rpartition(")")[2].split()[0] != "S":
+                    return False
+        return self.cpu() == before
+
+    def _serve_until(self, is_done: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + PATIENCE
+        while not is_done():
+            if self.process.poll() is not None or time.monotonic() > deadline:
+                raise DnsproxyError(f"the program has ended or hangs: {(self.directory / 'log').read_text()}")
+            for key, _ in self._selector.select(0.002):
+                with suppress(BlockingIOError):
+                    for _ in range(1000):
+                        self._receive(key.data)
+
+    def _receive(self, sock: socket.socket) -> None:
+        wire, peer = sock.recvfrom(4096, socket.MSG_DONTWAIT)
+        if sock is self._upstream:
+            self.forwarded += 1
+            sock.sendto(answer(wire), peer)
+        elif wire[3] & 15:  # As a resolver does, the client asks again after SERVFAIL.
+            end = wire.index(0, 12) + 1
+            sock.sendto(query(wire[12:end], wire[end + 1]), ROUTER)
+        else:
+            self.answered += 1
+
+
+def _bound(address: tuple[str, int]) -> socket.socket:
+    sock = socket.socket(type=socket.SOCK_DGRAM)
+    sock.bind(address)
+    return sock
+
+
+def daemon_command(site: Site, release: str | None) -> list[str]:
+    """Write the settings, policies and state. Return the command for this checkout or for a release."""
+    directory, code = site.directory, HERE.parent
+    if release:
+        archive, code = code / "tests/releases" / release / "source.tar.xz", directory
+        subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", code / "dnsproxy"], check=True)
+    python = ["env", f"PYTHONPATH={code}", sys.executable, "-P"]
+    version = site.router.run(*python, "-c", "import dnsproxy; print(dnsproxy.__version__)").stdout.strip()
+    (directory / "policy").mkdir()
+    (directory / "policy/all.yaml").write_text("\n---\n".join(map(json.dumps, site.model.documents())))
+    settings = {
+        "defaults": version,
+        "listen": [f"{ROUTER[0]}:{ROUTER[1]}"],
+        "upstream": {"servers": [f"{UPSTREAM[0]}:{UPSTREAM[1]}"]},
+        "firewall": {"inside": ["lan"]},
+        "policy": {"directory": str(directory / "policy")},
+        "state": {"directory": str(directory / "state")},
+        "admin": {"socket": str(directory / "admin.sock")},
+    }
+    config = directory / "config.yaml"
+    config.write_text(json.dumps(settings))
+    site.model.store(directory / "state")
+    return [*python, str(HERE / "moved_clock.py"), str(directory / "clock"), "run", "--config", str(config)]
+
+
+def settle(site: Site) -> None:
+    """Let the scans and the wave of renewals after a start pass, as far as ten minutes do that."""
+    for _ in range(3):
+        site.skip(301)
+    quiet = 0
+    for _ in range(600):
+        forwarded = site.forwarded
+        site.skip(1)
+        quiet = quiet + 1 if site.forwarded == forwarded else 0
+        if quiet == 5:
+            return
+
+
+def everyday(site: Site) -> dict[str, float]:
+    """Return the cost of the usual queries."""
+
+    def written() -> int:
+        return int(Path(f"/proc/{site.process.pid}/io").read_text().split("wchar:")[1].split()[0])
+
+    cpu, octets, forwarded, began = site.cpu(), written(), site.forwarded, time.monotonic()
+    skipped = 0.0
+    for second in range(SECONDS):
+        site.ask(list(site.model.lookups(second)))
+        left = max(0.0, second + 1 - skipped - (time.monotonic() - began))  # Real time passes as well.
+        site.skip(left)
+        skipped += left
+    return {
+        CORE: 100 * (site.cpu() - cpu) / SECONDS,
+        WRITTEN: (written() - octets) / 1e6 * HOUR / SECONDS,
+        ASKED: (site.forwarded - forwarded) / SECONDS,
+        MEMORY: Tree(site.process.pid).resident(),
+    }
+
+
+def scrape(site: Site) -> float:
+    """Return the CPU seconds for one scrape of the metrics."""
+    before = site.cpu()
+    admin = str(site.directory / "admin.sock")
+    site.router.run("curl", "-fsS", "--unix-socket", admin, "http://localhost/metrics", timeout=PATIENCE)
+    return site.cpu() - before
+
+
+def with_flows(site: Site) -> dict[str, float]:
+    """Open many UDP flows. Return the usual cost, and the longest wait for a new name as they are judged."""
+
+    def send() -> None:
+        for port in range(10_000, 10_000 + FLOWS // len(STREAM_SERVERS)):
+            with _bound((site.model.address(0), port)) as sock:
+                for server in STREAM_SERVERS:
+                    sock.sendto(b"x", (socket.inet_ntoa(server), 443))
+
+    site.router.sysctl("net.netfilter.nf_conntrack_udp_timeout", HOUR)
+    site.ask([(0, query(STREAMS, A))])
+    site.lan.call(send)
+    site.skip(60, waits=False)
+    longest = 0.0
+    for number in range(100):
+        time.sleep(0.1)
+        began = time.monotonic()
+        site.ask([(1, query(name_of(10**7 + 2 * number), A))])
+        longest = max(longest, time.monotonic() - began)
+    site.skip(0)
+    return everyday(site) | {WAIT: longest}
+
+
+def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
+    """Yield the rows of one site."""
+    command = daemon_command(site, release)
+    site.start(command)  # This fills the kernel's sets.
+    site.process.kill()
+    site.process.wait()
+    figures = {RESTART: site.start(command)}
+    if name == "office":  # Its wave of renewals would take too long.
+        yield name, figures | {MEMORY: Tree(site.process.pid).resident()}
+        return
+    if site.model.is_audited:
+        site.ask_for_all(TXT)  # This fills the audit record, and changes no lease.
+    settle(site)
+    label = "home, audited" if site.model.is_audited else name
+    yield label, figures | everyday(site) | {SCRAPE: scrape(site)}
+    if name == "home":
+        yield f"home, {FLOWS:,} UDP flows", with_flows(site)
+
+
+def measure_smartdns(site: Site) -> Iterator[Row]:
+    """Yield the row of SmartDNS, which puts the addresses of the same week into one pair of sets."""
+    sets = "table inet smart { set v4 { type ipv4_addr; }; set v6 { type ipv6_addr; }; }"
+    site.router.run("nft", "-f", "-", stdin=sets + "\n")
+    config = site.directory / "smartdns.conf"
+    settings = [
+        f"bind {ROUTER[0]}:{ROUTER[1]}",
+        f"server {UPSTREAM[0]}:{UPSTREAM[1]}",
+        "cache-persist no",
+        "speed-check-mode none",
+        "dualstack-ip-selection no",
+        "log-level fatal",
+        f"log-file {site.directory}/smartdns.log",
+        "nftset /aged.test/#4:inet#smart#v4,#6:inet#smart#v6",
+    ]
+    config.write_text("\n".join(settings) + "\n")
+    restart = site.start(["smartdns", "-f", "-c", str(config), "-p", str(site.directory / "pid")])
+    for query_type in (A, AAAA):
+        site.ask_for_all(query_type)
+    yield "home, SmartDNS", everyday(site) | {RESTART: restart}
+
+
+def _cell(figure: float | None) -> str:
+    if figure is None:
+        return ""
+    return f"{figure:,.0f}" if figure >= 10 else f"{figure:.2f}"
+
+
+def main() -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(description="Measure what the daemon costs after a week.")
+    parser.add_argument("sites", nargs="*", metavar="SITE", help=f"of {', '.join(SITES)} (all)")
+    parser.add_argument(
+        "--release", help="measure the code in this folder of tests/releases (0.4.0 or later)"
+    )
+    options = parser.parse_args()
+    if unknown := set(options.sites) - SITES.keys():
+        parser.error(f"no site {', '.join(sorted(unknown))}; choose from {', '.join(SITES)}")
+    rows = []
+    for name in options.sites or SITES:
+        if name == "smartdns" and not shutil.which("smartdns"):
+            print("smartdns is not installed, so it is left out", file=sys.stderr)
+            continue
+        with ExitStack() as stack:
+            site = Site(stack, SITES[name])
+            is_ours = name != "smartdns"
+            measured = measure_daemon(name, site, options.release) if is_ours else measure_smartdns(site)
+            for label, figures in measured:
+                rows.append([label, *(_cell(figures.get(column)) for column in COLUMNS)])
+            site.process.kill()
+    print_table(["after a week", *COLUMNS], rows)
+
+
+if __name__ == "__main__":
+    main()
