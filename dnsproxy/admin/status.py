@@ -93,6 +93,15 @@ class EventsRow(Row):
 
 
 @dataclass
+class EvictionRow(Row):
+    """The addresses past their lease that an endpoint has lost to a limit since the daemon started."""
+
+    endpoint_id: str
+    addresses: int
+    last_at: Time | None
+
+
+@dataclass
 class StatusRow(Row):
     """The whole state. `problem` says why nothing is enforced, `broken` which parts beside DNS failed.
 
@@ -130,6 +139,7 @@ class StatusRow(Row):
     lost_queries: list[LossRow] = field(default_factory=list)
     audited: list[str] = field(default_factory=list)
     floods: list[FloodRow] = field(default_factory=list)
+    evictions: list[EvictionRow] = field(default_factory=list)
 
 
 @dataclass
@@ -228,7 +238,16 @@ def status(state: State, rules: int | None = None) -> StatusRow:
             each.key for each in state.endpoints().endpoints if state.plan.policy.selection(each).audited
         ],
         floods=_floods(state),
+        evictions=_evictions(state),
     )
+
+
+def _evictions(state: State) -> list[EvictionRow]:
+    rows = []
+    for key, zombies in state.plan.caches.zombies.items():
+        if zombies.evicted:
+            rows.append(EvictionRow(key, zombies.evicted, state.time(zombies.evicted_at)))
+    return sorted(rows, key=lambda row: -row.addresses)
 
 
 def _floods(state: State) -> list[FloodRow]:

@@ -63,6 +63,7 @@ def _facts(found: Row) -> dict[str, str]:
         "store": _store(found["store"]),
         "reload": f"{reload} {moment(found['reload']['at']) or ''}",
         "learned": _learned(found),
+        **_evicted(found.get("evictions", [])),
         "sets": _sets(found["sets"]),
         "queries": f"{_nonzero(found['queries'], 'queries', 'denied')}, {found['in-flight']} in flight",
         **_strangers(found["queries"]["strangers"]),
@@ -75,6 +76,17 @@ def _audited(keys: list[str]) -> dict[str, str]:
     if len(keys) > AUDITED_SHOWN:
         told += f" and {len(keys) - AUDITED_SHOWN} more: see `dnsproxy endpoints list`"
     return {"audited": told} if keys else {}
+
+
+def _evicted(rows: list[Row]) -> dict[str, str]:
+    """Return a line if limits have closed addresses. The first endpoint has lost the most."""
+    if not rows:
+        return {}
+    count = counted(rows[0]["addresses"], "old address", "old addresses")
+    told = f"{count} of {rows[0]['endpoint-id']} to make room, the last one {moment(rows[0]['last-at'])}"
+    if len(rows) > 1:
+        told += f"; `dnsproxy status -o yaml` lists all {len(rows)} endpoints"
+    return {"evicted": told}
 
 
 def _strangers(queries: int) -> dict[str, str]:

@@ -83,6 +83,7 @@ if TYPE_CHECKING:
 
 TICK = 0.05  # seconds between two looks at what is overdue
 FIRST_REPAIR = 20.0  # seconds that the start waits for the first repair: enough for 10,000 endpoints
+QUICK_REPAIR = 0.5  # seconds that the first answer waits for it; a week of addresses takes far longer
 QUIET_WAIT = 3.0  # seconds of waiting for a source, after which the admin API opens to report it
 LAST_ANSWERS = 2.0  # seconds that a stop waits for queries in flight
 
@@ -414,12 +415,16 @@ class Proxy:
         self, sockets: list[socket.socket], former: Handover | None, former_tables: set[TableId]
     ) -> None:
         """Put the rules in force, and answer queries."""
-        if former is None:
+        # A former table may go only when ours has all elements.
+        waits_for_repair = former is None and bool(former_tables)
+        if waits_for_repair:
             await self._until_enforcing()
         else:
             # Queries are waiting. Until the sets are read back, each answer writes its elements again.
             with suppress(DnsproxyError, OSError):
                 await asyncio.wait_for(self.manager.in_force(), FIRST_REPAIR)
+                if former is None:
+                    await asyncio.wait_for(self.manager.ready.wait(), QUICK_REPAIR)
         for table in former_tables if former is None and self.manager.writer.sets.enforces else ():
             from dnsproxy.daemon import firewall  # noqa: PLC0415 - it loads pyroute2
 
@@ -432,6 +437,7 @@ class Proxy:
         await self._listeners.serve(all_sockets)
         if former is not None:
             former.confirm(all_sockets)
+        if not waits_for_repair:
             await self._until_enforcing()
         if self._standalone and self._plane is not None:
             from dnsproxy.daemon import hold  # noqa: PLC0415 - it loads pyroute2

@@ -273,6 +273,7 @@ def make_keeper(store: Store, plan: Plan, exchange: Exchange) -> Keeper:
             plan.caches,
             aliases=lambda: exchange.aliases,
             claims=plan.kernel.claims,
+            changed_claims=plan.kernel.take_changed_claims,
             sets=plan.kernel.sets,
             seen=exchange.seen,
         ),

@@ -65,6 +65,7 @@ class Kernel:
         self.pending: set[SetSpec] = set()
         self._opened = opened
         self._claimed: dict[SetSpec, set[tuple[bytes, str]]] = {}
+        self._changed_claims: dict[Claim, bool] | None = None  # None until a journal asks for them
         self._left_over: dict[SetSpec, None] = {}  # sets of an earlier process, until they are read
         self._reading = False
         self._claimed_since: dict[SetSpec, set[tuple[bytes, str]]] = {}  # since `reading` began
@@ -103,7 +104,7 @@ class Kernel:
 
     def forget(self, spec: SetSpec, *, relied_on: bool = True) -> None:
         """Forget the elements of a set that is gone. If they are `relied_on`, no address counts as open."""
-        self._claimed.pop(spec, None)
+        self._note_claims(spec, self._claimed.pop(spec, ()), exist=False)
         self._left_over.pop(spec, None)
         self.doubted.pop(spec, None)
         if self.applied.pop(spec, None) and relied_on:
@@ -173,6 +174,7 @@ class Kernel:
         for spec, key, name in adds:
             if not spec.ours:
                 self._claimed.setdefault(spec, set()).add((key, name))
+                self._note_claims(spec, ((key, name),), exist=True)
                 if self._reading:
                     self._claimed_since.setdefault(spec, set()).add((key, name))
 
@@ -189,7 +191,9 @@ class Kernel:
             if self.applied.get(spec, {}).pop(key, None) is not None:
                 self._opened.remove(address_of(key))
             self.doubted.get(spec, {}).pop(key, None)
-            self._claimed.get(spec, set()).discard((key, name))
+            if spec in self._claimed:
+                self._claimed[spec].discard((key, name))
+                self._note_claims(spec, ((key, name),), exist=False)
             if self._reading:
                 self._written_since.setdefault(spec, {})[key] = None
         for spec, some in groupby(adds, itemgetter(0)):
@@ -282,7 +286,9 @@ class Kernel:
                     self.applied.get(spec, {}).pop(key, None)
                     self._opened.remove(address_of(key))
             yield
-        claimed &= ours | self._claimed_since.get(spec, set())
+        ended = claimed - ours - self._claimed_since.get(spec, set())
+        claimed -= ended
+        self._note_claims(spec, ended, exist=False)
         if not claimed:
             self._claimed.pop(spec, None)
         if spec in self.required:
@@ -312,8 +318,19 @@ class Kernel:
             for key, name in list(pairs):
                 yield spec, key, name
 
+    def take_changed_claims(self) -> dict[Claim, bool]:
+        """Return the claims that have begun (True) or ended (False) since the last call."""
+        changed, self._changed_claims = self._changed_claims, {}
+        return changed or {}
+
+    def _note_claims(self, spec: SetSpec, pairs: Iterable[tuple[bytes, str]], *, exist: bool) -> None:
+        if self._changed_claims is not None:
+            for key, name in pairs:
+                self._changed_claims[spec, key, name] = exist
+
     def restore(self, claims: Iterable[Claim], sets: Iterable[SetSpec]) -> None:
         """Take over the claims of an earlier process, and the sets that may hold elements of it."""
         for spec, key, name in claims:
             self._claimed.setdefault(spec, set()).add((key, name))
+            self._note_claims(spec, ((key, name),), exist=True)
         self._left_over.update(dict.fromkeys(sets))

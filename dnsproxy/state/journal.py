@@ -3,7 +3,7 @@
 *Taking.* Caches and zombies note the names and addresses that changed in their sets `changed`.
 `Journal.take` empties these sets in bounded steps into a `Batch`, which has the present rows of each name or
 address, or none if it is gone. Most names change only by longer leases, which are not urgent. These names are
-in `extended`, and only some batches take them. Aliases note their changes too. Claims and sets are compared
+in `extended`, and only some batches take them. Aliases and claims note their changes too. Sets are compared
 with those taken last. Answers arrive between two steps: a name is taken as it is at that moment, and a later
 change is in the next batch. A pair leaves the cache *before* it becomes a zombie, so lookups are taken before
 zombies. The pair is then in one batch or the other, at worst in both.
@@ -119,7 +119,7 @@ class Journal:
 
     `aliases`, `claims` and `sets` return all present ones. The results are walked in steps, so they must
     bear changes meanwhile. `sets` are those that may hold elements of ours. Refusals (`seen`) are not urgent
-    either.
+    either. With `changed_claims`, only a whole batch walks over all claims.
     """
 
     def __init__(
@@ -130,6 +130,7 @@ class Journal:
         claims: Callable[[], Iterable[Claim]] = tuple,
         sets: Callable[[], Iterable[SetSpec]] = tuple,
         seen: Seen | None = None,
+        changed_claims: Callable[[], dict[Claim, bool]] | None = None,
     ) -> None:
         self._caches = caches
         self._watched: dict[str, dict[str, Any]] = {"lookups": {}, "zombies": {}}  # by table, then endpoint
@@ -140,6 +141,8 @@ class Journal:
         self._alias_endpoints: set[str] = set()  # the endpoints that may have aliases on disk
         self._large: dict[str, dict[bytes, _Lookups]] = {}  # as taken last, by endpoint and name
         self._claims = claims
+        self._changed_claims = changed_claims
+        self._unwritten_claims: dict[Row, list[Row]] = {}
         self._sets = sets
         self._seen = seen
 
@@ -149,7 +152,7 @@ class Journal:
         yield from self._take(batch, "lookups", partial(self._lookup_changes, offset))
         yield from self._take(batch, "zombies", partial(_zombie_changes, offset))
         yield from self._take_aliases(batch, offset)
-        yield from self._compare(batch, "claims", self._claims(), _claim_row)
+        yield from self._take_claims(batch)
         lasting = (spec for spec in self._sets() if not spec.until)  # the others empty themselves
         yield from self._compare(batch, "sets", lasting, _set_row)
         if batch.extended and self._seen is not None:
@@ -175,6 +178,8 @@ class Journal:
         if isinstance(aliases, Aliases) and (changes.rows or changes.cleared):
             aliases.changed = None
             self._alias_endpoints.update(changes.cleared)
+        if self._changed_claims is not None:
+            self._unwritten_claims.update(batch.tables["claims"].rows)
         for table in self._taken:
             former = batch.tables[table].former
             if former is not None:
@@ -257,6 +262,16 @@ class Journal:
                 self._alias_endpoints.add(endpoint)
             if count % ROWS == 0:
                 yield
+
+    def _take_claims(self, batch: Batch) -> Iterator[None]:
+        changes = batch.tables["claims"]
+        if self._changed_claims is not None:
+            changes.rows, self._unwritten_claims = self._unwritten_claims, {}
+            for claim, exists in self._changed_claims().items():
+                row = _claim_row(claim)
+                changes.rows[row] = [row] if exists else []
+        if self._changed_claims is None or batch.whole:
+            yield from self._compare(batch, "claims", self._claims(), _claim_row)
 
     def _compare(
         self, batch: Batch, table: str, found: Iterable[Any], row_of: Callable[[Any], Row]

@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 from dnsproxy.cache.aliases import Aliases
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.leases import Lookup
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.firewall.elements import Element, SetSpec
+from dnsproxy.namemanager.applied import Kernel
+from dnsproxy.namemanager.opened import Opened
 from dnsproxy.proxy.seen import Seen
 from dnsproxy.state import journal as journals
 from dnsproxy.state.journal import ROWS, Batch, Journal, Stored, restore
@@ -356,3 +358,22 @@ def test_only_changed_aliases_are_taken_and_expired_ones_leave_the_file():
     list(journal.take(batch := Batch(started=4000.0), OFFSET))
     file.write(batch)
     assert list(journals.aliases(file.state(), OFFSET, 0.0)) == list(aliases) == [(CI, A, 9000.0, B)]
+
+
+def test_claims_are_stored_by_their_changes():
+    kernel, file, rng = Kernel(Opened()), File(), random.Random(1)
+    journal = Journal(caches(), claims=kernel.claims, changed_claims=kernel.take_changed_claims)
+    kernel.restore([(SET, TWO, "b.example.")], ())
+    for turn in range(100):
+        added, deleted = (Element(SET, rng.randrange(9).to_bytes(4), "a.example.") for _ in range(2))
+        kernel.claim([added])
+        kernel.acknowledged([deleted], [])
+        if turn % 13 == 5:
+            list(kernel.found(SET, {added.key: added.name}))
+        if turn % 17 == 9:
+            kernel.forget(SET)
+        if turn % 3 == 1:
+            journal.give_back(take(journal))
+            continue
+        file.write(take(journal, whole=turn % 20 == 0))
+        assert set(journals.claims(file.state())) == set(kernel.claims())
