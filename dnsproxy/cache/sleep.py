@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from dnsproxy.cache.zombies import Zombie
+    from dnsproxy.cache.passes import Zombie
 
 SLOT: Final = 600  # seconds of wake-up times that share a dict; one for each would take more memory
 

@@ -6,16 +6,33 @@ state. zombies.py explains the rules.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
 
 from dnsproxy.cache.renewals import LIFE
 
 if TYPE_CHECKING:
-    from dnsproxy.cache.zombies import Reason, Zombie, Zombies
+    from dnsproxy.cache.passes import Passes, Zombie
+    from dnsproxy.cache.renewals import Renewals
 
+# Why a pair is gone: its connection is over; `unobserved` is over, and nobody could look; a limit; a limit
+# although the last pass had seen its connection; an order; its endpoint is gone; zombies are switched off.
+Reason: TypeAlias = Literal["idle", "unobserved", "limit", "evicted live", "forced", "dropped", "off"]
 Stage: TypeAlias = Literal[
     "leased", "in use", "recently used", "unobserved", "sibling in use", "renewed", "awaiting scan", "closing"
 ]
+
+
+class Terms(Protocol):
+    """What holds for all zombies of an endpoint. `Zombies` provides it."""
+
+    passes: Passes
+    renewals: Renewals | None
+    grace: float
+    unobserved: float
+
+    @property
+    def is_off(self) -> bool:
+        """Whether addresses close with their leases."""
 
 
 class Stay(NamedTuple):
@@ -35,21 +52,21 @@ SIBLING_IN_USE: Final = Stay("sibling in use")
 AWAITING_SCAN: Final = Stay("awaiting scan")
 
 
-def stay_of(zombies: Zombies, zombie: Zombie, name: bytes, now: float) -> Stay:
+def stay_of(terms: Terms, zombie: Zombie, name: bytes, now: float) -> Stay:
     """Return why one name of a zombie keeps its address open, and until when."""
-    renewals = zombies.renewals
-    if zombies.is_off:
+    renewals = terms.renewals
+    if terms.is_off:
         return Stay("closing", cause="off")
     if renewals is not None and name in renewals.ended(zombie.address):
-        return stay_for_use(zombies, zombie, now, grace=0.0) or Stay("closing", cause="forced")
-    return stay_for_use(zombies, zombie, now, zombies.grace) or _stay_while_idle(zombies, zombie, name, now)
+        return stay_for_use(terms, zombie, now, grace=0.0) or Stay("closing", cause="forced")
+    return stay_for_use(terms, zombie, now, terms.grace) or _stay_while_idle(terms, zombie, name, now)
 
 
-def stay_for_use(zombies: Zombies, zombie: Zombie, now: float, grace: float) -> Stay | None:
+def stay_for_use(terms: Terms, zombie: Zombie, now: float, grace: float) -> Stay | None:
     """Return the stage that an address has for its own connections, or None if these count as over."""
-    passes = zombies.passes
+    passes = terms.passes
     if not passes.observing:
-        end = zombie.last_sign + zombies.unobserved
+        end = zombie.last_sign + terms.unobserved
         return Stay("unobserved", end) if now < end else None
     if passes.seen(zombie) == "live":
         return IN_USE
@@ -63,8 +80,8 @@ def stay_for_use(zombies: Zombies, zombie: Zombie, now: float, grace: float) -> 
     return None
 
 
-def _stay_while_idle(zombies: Zombies, zombie: Zombie, name: bytes, now: float) -> Stay:
-    passes, renewals, last_sign = zombies.passes, zombies.renewals, zombie.last_sign
+def _stay_while_idle(terms: Terms, zombie: Zombie, name: bytes, now: float) -> Stay:
+    passes, renewals, last_sign = terms.passes, terms.renewals, zombie.last_sign
     if zombie.has_live_sibling:
         return SIBLING_IN_USE
     if renewals is not None and now < last_sign + LIFE:

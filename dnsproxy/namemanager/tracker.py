@@ -113,7 +113,7 @@ class Tracker:
         self._rested_at = -inf  # no pass before it
         self._one_at_a_time = asyncio.Lock()
         self._last_uses = last_uses
-        self._notes_read_at = clock()
+        self._notes_read_at = clock() - SWEEP  # The first pass reads all notes.
         self._passes.reads_notes = last_uses is not None
         if grace is not None:
             self._interval = min(max(shortest, grace / PASSES_IN_GRACE), longest)

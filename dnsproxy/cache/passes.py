@@ -1,0 +1,117 @@
+"""A single zombie, and what the passes over the table of connections have seen of it (see zombies.py)."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Literal, TypeAlias
+
+from dnsproxy.cache.leases import FEW
+
+Seen: TypeAlias = Literal["idle", "new", "recent", "live"]
+
+
+class Zombie:
+    """One address, with the names that it was put up with, the oldest first."""
+
+    __slots__ = (
+        "address", "alive_at", "has_live_sibling", "is_alive", "marked", "names", "note_read", "pending_at",
+        "since", "turn", "wakes_at",
+    )  # fmt: skip
+
+    def __init__(self, address: bytes) -> None:
+        self.address = address
+        self.names: tuple[bytes, ...] | dict[bytes, None] = ()  # A tuple of a few takes far less memory.
+        self.alive_at = -inf  # when it was put up last, or when the last pass that saw it began
+        self.pending_at = -inf  # when it was put up last
+        self.since = 0  # the newest pass at the time when it was put up last
+        self.turn = 0  # counts the times at which a zombie was put up, since a round puts up many at once
+        self.marked = 0  # the last pass that saw it, 0 none
+        self.note_read = 0  # the last pass that read its note of use
+        self.wakes_at = inf  # belongs to SleepSchedule
+        self.is_alive = False  # whether it counts in `Zombies.alive`
+        self.has_live_sibling = False
+
+    @property
+    def last_sign(self) -> float:
+        """The time of its last known use, or the end of its lease if that is later."""
+        return max(self.alive_at, self.pending_at)
+
+    def add_name(self, name: bytes) -> None:
+        """Add a name that it does not have yet."""
+        if isinstance(self.names, dict):
+            self.names[name] = None
+        elif len(self.names) < FEW:
+            self.names = (*self.names, name)
+        else:
+            self.names = dict.fromkeys((*self.names, name))
+
+    def remove_name(self, name: bytes) -> None:
+        """Remove one of its names."""
+        if isinstance(self.names, dict):
+            del self.names[name]
+        else:
+            self.names = tuple(each for each in self.names if each != name)
+
+
+class Passes:
+    """The passes over the kernel's table of connections. All endpoints share this object.
+
+    `begun` is the serial of the newest pass, `completed` that of the last completed one, and `previous` that
+    of the completed one before it; 0 is none. A pass that fails has begun and is never completed.
+    `started_at` is when the last completed pass started, and `next_at` an estimate for people, both in
+    monotonic seconds. `observing` is False if the table cannot be read; zombies then live for a fixed time.
+
+    `prompt` says that a pass is made soon if one is asked for. `wanted` is the serial that was asked for,
+    and `demanded` the one that a limit or an order waits for.
+    `reads_notes` says that a pass also learns of the connections that have ended since the previous one.
+    """
+
+    def __init__(self) -> None:
+        self.begun = 0
+        self.completed = 0
+        self.previous = 0
+        self.started_at = -inf
+        self.next_at: float | None = None
+        self.observing = True
+        self.prompt = False
+        self.wanted = 0
+        self.demanded = 0
+        self.reads_notes = False
+
+    def ask(self) -> bool:
+        """Ask for a pass that begins from now on. Tell whether it will be made soon."""
+        if self.prompt and self.observing:
+            self.wanted = self.begun + 1
+            return True
+        return False
+
+    def demand(self) -> bool:
+        """Ask as `ask` does, for a pass that must not wait even if the table is large."""
+        self.demanded = self.begun + 1
+        return self.ask()
+
+    def begin(self) -> int:
+        """Begin a pass; return its serial."""
+        self.begun += 1
+        return self.begun
+
+    def complete(self, serial: int, started_at: float, next_at: float | None = None) -> None:
+        """Note that a pass has read the whole table, after all connections that it saw have been marked."""
+        self.previous, self.completed = self.completed, serial
+        self.started_at, self.next_at = started_at, next_at
+
+    def seen(self, zombie: Zombie) -> Seen:
+        """Return how recently a pass saw a connection of a zombie. "new": no whole pass has looked yet."""
+        if zombie.marked and zombie.marked >= self.completed:
+            return "live"
+        if zombie.marked and zombie.marked >= self.previous:
+            return "recent"
+        return "new" if zombie.since >= self.completed else "idle"
+
+    def has_unread_note(self, zombie: Zombie) -> bool:
+        """Tell whether the last pass may have missed a use of a zombie, because that was asleep."""
+        return self.reads_notes and self.observing and max(zombie.note_read, zombie.marked) < self.completed
+
+    def may_use(self, zombie: Zombie) -> bool:
+        """Tell whether a connection may use a zombie. Without observation any zombie may be in use."""
+        return not self.observing or self.seen(zombie) != "idle"
