@@ -9,7 +9,7 @@ from functools import partial
 from importlib import import_module
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from dnsproxy.sources.rulebook import Rulebook
 
 
+T = TypeVar("T")  # Unused, but a released name.
 CONTROL_GROUP = Path("/proc/self/cgroup")
 SERVICE = "system.slice/dnsproxy.service"  # its control group, for people who read the rules
 COUNT_PERIOD = 2.0  # seconds between two readings of the counters

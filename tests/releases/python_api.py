@@ -58,8 +58,6 @@ def _defined_names(statements):
                 # Fields are covered as arguments of the class.
                 members = [member for member in statement.body if not isinstance(member, ast.AnnAssign)]
                 yield from (f"{name}.{member}" for member in _defined_names(members))
-            case ast.Assign(_, ast.Call(ast.Name("TypeVar" | "ParamSpec"))):
-                pass
             case ast.Assign(targets):
                 nodes = (node for target in targets for node in getattr(target, "elts", [target]))
                 yield from (node.id for node in nodes if isinstance(node, ast.Name) and node.id != "log")
