@@ -86,6 +86,7 @@ class Provider:
     requests: list[tuple[float, str, str]] = field(default_factory=list)
     passwords: dict[str, str] = field(default_factory=dict)  # host -> the right one, if it is not any
     out: Code | None = None  # the trouble that it has at the moment
+    unreachable: Code | None = None  # the failure that ends each attempt before its request
     deaf: set[str] = field(default_factory=set)  # hosts whose requests hang for ever
     delay: float = 0.5  # seconds until it acts
     late: float = 0.0  # seconds from then until it answers
@@ -94,6 +95,8 @@ class Provider:
     useless: list[tuple[float, str]] = field(default_factory=list)  # requests for what is held, and told
 
     async def publish(self, request):
+        if self.unreachable:
+            return Reply(self.unreachable, "no connection", sent=False)
         host = request.hostname
         self.requests.append((self.clock(), host, request.myip))
         if request.myip == self.told.get(host) and host not in self.unsure:
@@ -166,6 +169,8 @@ class World:
     disk: Disk | None = field(default_factory=Disk)
     wall_ahead: float = 1.7e9
     boot: str = "boot"
+    booted_at: float = 0.0
+    synchronised: bool = False
     keys: dict[str, object] = field(default_factory=dict)  # of places: Password or Missing
     hooks: list = field(default_factory=list)
     sync: Sync | None = None
@@ -173,6 +178,12 @@ class World:
 
     def now(self) -> float:
         return asyncio.get_running_loop().time()
+
+    def uptime(self) -> float:
+        return self.now() - self.booted_at
+
+    def reboot(self) -> None:
+        self.boot, self.booted_at, self.synchronised = f"boot at {self.now()}", self.now(), False
 
     async def password(self, place):
         return self.keys[place.name]
@@ -185,7 +196,9 @@ class World:
             self.password,
             self.disk,
             **more,
-            clocks=Clocks(self.now, lambda: self.now() + self.wall_ahead, self.boot),
+            clocks=Clocks(
+                self.uptime, lambda: self.now() + self.wall_ahead, self.boot, lambda: self.synchronised
+            ),
             chance=chance,
             in_thread=at_once,
         )

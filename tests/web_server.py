@@ -154,11 +154,11 @@ class Authority:
     context: ssl.SSLContext
 
 
-def authority(directory) -> Authority:
+def authority(directory, *names) -> Authority:
     import trustme  # noqa: PLC0415 - takes a while, and few tests need it
 
     ca = trustme.CA()
     ca.cert_pem.write_to_path(str(directory / "ca.pem"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    ca.issue_cert("localhost", "127.0.0.1", "::1").configure_cert(context)
+    ca.issue_cert("localhost", "127.0.0.1", "::1", *names).configure_cert(context)
     return Authority(str(directory / "ca.pem"), context)

@@ -40,6 +40,7 @@ from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain.enforcement import enforcement
+from dnsproxy.explain.own_lookups import explain_denial
 from dnsproxy.linux import host, ipvs, memory
 from dnsproxy.linux.suspend import SleepMeter
 from dnsproxy.linux.systemd import has_passed_sockets, notify, reassure_watchdog, store_sockets
@@ -244,7 +245,9 @@ class Proxy:
         self._first_answers = FirstAnswers(self.exchange, self.plan)
         self.rules.after_change = self._first_answers.learn
         storage = SharedStorage(self.keeper) if self.keeper else None
-        self.domains = Domains(lambda: make_sync(config, storage))
+        self.domains = Domains(
+            lambda: make_sync(config, storage, explain_denial=partial(explain_denial, self.shown))
+        )
         self.domains.update(loaded.records)
         self.reloader = Reloader(
             config, path, loaded, upstream, self._enforce, self._ask, rules.beside_others, self._applied,
@@ -656,7 +659,7 @@ class Proxy:
         self.rules.on_host(local, services)
         self._sockets.follow_addresses(local)
         self.exchange.answers.failures.clear()  # The line may have been the reason.
-        self.domains.look_again()
+        self.domains.on_addresses(local)
         self._listening.look_again()
 
     # -- changes of what is in force ----------------------------------------------------------------------

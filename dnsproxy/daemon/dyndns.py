@@ -102,8 +102,8 @@ async def _read(config: Config, domains: Domains, reading: asyncio.Lock) -> list
 
 async def _follow_addresses(domains: Domains) -> None:
     async with aclosing(host.changes(log.warning)) as found:
-        async for _ in found:
-            domains.look_again()
+        async for addresses in found:
+            domains.on_addresses(addresses)
 
 
 async def administer(config: Config, sync: Callable[[], Sync | None], reload: Reload | None = None) -> None:

@@ -18,7 +18,7 @@ address, an interface has the stable one, and both have the same prefix.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
@@ -40,6 +40,7 @@ class Fault:
 
     reason: str
     absent: bool = False  # the router says that it has no IPv4 address
+    unreachable: bool = field(default=False, compare=False)  # the request did not get to the source
 
 
 class Prefix(NamedTuple):

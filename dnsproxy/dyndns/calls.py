@@ -15,7 +15,7 @@ from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Password, R
 from dnsproxy.util.histogram import Histogram
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from dnsproxy.dyndns.documents import Domain, PasswordPlace
     from dnsproxy.dyndns.outcomes import Request, Search
@@ -39,6 +39,8 @@ class Publisher(Protocol):
 
 
 ReadPassword: TypeAlias = "Callable[[PasswordPlace], Awaitable[Password | Missing]]"
+# Takes URLs, and returns a sentence if this host's own policy has refused their names, or else "".
+ExplainDenial: TypeAlias = "Callable[[Iterable[str]], str]"
 
 
 class Calls:

@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.dyndns import agreement
 from dnsproxy.dyndns.agreement import Answer, Fault, Poll, Standing
-from dnsproxy.dyndns.outcomes import Found, Search, Wanted
+from dnsproxy.dyndns.outcomes import Finding, Found, Search, Unavailable, Wanted, Why
+from dnsproxy.dyndns.pacing import FAMILY_WAIT
 from dnsproxy.dyndns.sources import (
     NoAddressError,
     SourceError,
+    UnreachableError,
     echo,
     gateway,
     interface,
@@ -29,7 +32,10 @@ from dnsproxy.util.http_client import Limits
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-ANSWER_KEPT: Final = 20.0  # seconds, for other records; less than any pause between checks
+    from dnsproxy.dyndns.calls import ExplainDenial
+
+ANSWER_KEPT: Final = 20.0  # seconds, for other records, and to spare the services while a record polls
+BRIEFLY_KEPT: Final = 1.0  # seconds, for an answer that may change at any moment
 
 # By the length of an address. Neighbours in the list are of different operators and, if possible, kinds.
 BUILT_IN: Final[Mapping[int, tuple[str, ...]]] = {
@@ -59,7 +65,7 @@ class _Heard:
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     answer: Answer | None = None
-    at: float = 0.0
+    expires: float = 0.0
 
 
 class Detector:
@@ -73,11 +79,20 @@ class Detector:
         services: Mapping[str, resolvers.Service] = resolvers.SERVICES,
         cafile: str | None = None,
         kept: float = ANSWER_KEPT,
+        explain_denial: ExplainDenial | None = None,
     ) -> None:
         self._limits, self._built_in, self._services, self._cafile = limits, built_in, services, cafile
         self._kept = kept
+        self._explain_denial = explain_denial
         self._standing = {length: Standing() for length in agreement.FAMILIES}
         self._heard: dict[tuple[int, str], _Heard] = {}
+        self._changed_at = -inf
+
+    def network_changed(self) -> None:
+        """Forget all answers and failures, because they belong to the former network."""
+        self._changed_at = asyncio.get_running_loop().time()
+        self._standing = {length: Standing() for length in agreement.FAMILIES}
+        self._heard = {}
 
     async def find(self, search: Search) -> Found:
         """Search for each managed family. Failures outside are findings, not exceptions."""
@@ -85,9 +100,18 @@ class Detector:
             ipv4 = tasks.create_task(self._poll(4, search.ipv4, search))
             ipv6 = tasks.create_task(self._poll(16, search.ipv6, search))
         poll = ipv4.result()
-        return Found(
-            agreement.found(poll), agreement.found(ipv6.result()), cgnat=poll is not None and poll.cgnat
-        )
+        return Found(self._finding(poll), self._finding(ipv6.result()), cgnat=poll is not None and poll.cgnat)
+
+    def _finding(self, poll: Poll | None) -> Finding:
+        """Return the finding of a poll. If our own policy has refused its sources, that is the reason."""
+        finding = agreement.found(poll)
+        if poll is None or self._explain_denial is None:
+            return finding
+        if not isinstance(finding, Unavailable) or finding.why is Why.REJECTED:
+            return finding
+        if denial := self._explain_denial(sorted(poll.behind)):
+            return Unavailable(finding.why, f"cannot detect the address, because {denial}")
+        return finding
 
     async def _poll(self, length: int, wanted: Wanted | None, search: Search) -> Poll | None:
         if wanted is None:
@@ -116,21 +140,31 @@ class Detector:
         loop = asyncio.get_running_loop()
         heard = self._heard.setdefault((length, source), _Heard())
         async with heard.lock:
-            if heard.answer is None or loop.time() - heard.at >= self._kept:
+            if heard.answer is None or loop.time() >= heard.expires:
                 heard.answer = await self._asked(length, source)
-                heard.at = loop.time()
+                heard.expires = loop.time() + self._lifetime(source, heard.answer, loop.time())
             return heard.answer
+
+    def _lifetime(self, source: str, answer: Answer, now: float) -> float:
+        """Return for how many seconds an answer is used again."""
+        is_local = agreement.is_witness(source) or source.startswith("file:")
+        is_unreachable = isinstance(answer, Fault) and answer.unreachable
+        if is_local or is_unreachable or now < self._changed_at + FAMILY_WAIT:
+            return min(self._kept, BRIEFLY_KEPT)
+        return self._kept
 
     async def _asked(self, length: int, source: str) -> Answer:
         try:
             async with asyncio.timeout(self._limits.total):
                 return await self._ask(length, source)
         except TimeoutError:
-            return Fault(f"no response within {self._limits.total:g} s")
+            return Fault(f"no response within {self._limits.total:g} s", unreachable=True)
+        except UnreachableError as error:
+            return Fault(str(error), unreachable=True)
         except SourceError as error:
             return Fault(str(error), absent=isinstance(error, NoAddressError))
         except OSError as error:
-            return Fault(f"cannot be reached: {error.strerror or 'no network'}")
+            return Fault(f"cannot be reached: {error.strerror or 'no network'}", unreachable=True)
 
     async def _ask(self, length: int, source: str) -> bytes | agreement.Prefix:
         kind, _, where = source.partition(":")

@@ -114,6 +114,13 @@ def of_reply(state: RecordState, target: Target, reply: Reply) -> Iterator[Notic
         yield of_hold(state.hold, state.text)
 
 
+def of_unsent(code: Code, problem: str) -> Notice:
+    """Return the notice that an attempt has ended before its request left."""
+    return Notice(
+        "hold", f"unsent {code.value}", "DynDnsUpdateFailed", "Warning", f"{problem}; retrying shortly"
+    )
+
+
 def of_hold(hold: UpdateHold, text: str) -> Notice:
     """Return the notice that nothing is sent for a while, or until a person acts."""
     code, sentence = hold.code.value, advice(hold.code, text)

@@ -205,13 +205,14 @@ class Reply:
 
     `text` is the printable answer or a sentence about the failure; the password is never in it.
     `retry_after`: seconds from now that the server asks us to wait. `stored`: the addresses that a `good` or
-    `nochg` listed.
+    `nochg` listed. `sent` is False if the attempt provably ended before the request left.
     """
 
     code: Code
     text: str = ""
     retry_after: float | None = None
     stored: tuple[bytes, ...] = ()
+    sent: bool = field(default=True, compare=False)
 
 
 def printable(text: str) -> str:

@@ -13,12 +13,13 @@ target differs from the accepted one and nothing forbids it:
 *Doubt.* After a timeout, a broken connection or a crash, the provider may have acted or not. The target is
 then sent again even if it equals the accepted one, but no sooner than after any other failure, and once an
 hour at most after three `nochg` in a day. `begin` is stored before the request leaves, so a process that dies
-in between starts in doubt.
+in between starts in doubt. An attempt that provably sent nothing is taken back, and counts for no limit.
 
 *Time* is monotonic here. A row on disk has both clocks and the boot they belong to. In the same boot the
-times stay valid, even if somebody sets the wall clock. After a reboot they are moved by the difference of the
-clocks. The wall clock may have jumped in between, so two bounds make waiting longer and never shorter: a time
-in the future becomes now, and the last request counts as sent at the boot or later.
+times stay valid, even if somebody sets the wall clock. After a reboot, the limits count only the time that
+has provably passed (reboots.py). Between the machines of a cluster, times are moved by the difference of the
+clocks, with two bounds: a time in the future becomes now, and the last request counts as sent at the boot or
+later.
 
 States are values: each function returns the next one.
 """
@@ -31,6 +32,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from dnsproxy.dyndns.outcomes import Code, Found, Known, Password, Reply, Request, Unavailable, Why, printable
+from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire.addresses import from_text, to_text
 
 if TYPE_CHECKING:
@@ -328,7 +330,8 @@ def settle(
     state = replace(state, pending=False, text=printable(reply.text))
     if rule.kind is Kind.SUCCESS:
         return _accepted(state, target, reply, now)
-    again = state.failures and state.code is not None and RULES[state.code].kind is rule.kind
+    previous = state.hold.code if state.hold else state.code  # An unsent attempt changes only `code`.
+    again = state.failures and previous is not None and RULES[previous].kind is rule.kind
     strikes = state.strikes + 1 if again else 1
     halts = rule.kind is Kind.FATAL or (stop_on_abuse and rule.kind is Kind.BLOCKED)
     until = None if halts else now + _pause(rule, strikes, reply)
@@ -339,6 +342,19 @@ def settle(
         hold=UpdateHold(reply.code, now, until),
         failures=state.failures + 1,
         strikes=strikes,
+    )
+
+
+def take_back(state: RecordState, before: RecordState, reply: Reply) -> RecordState:
+    """Return the state after an attempt that sent no request. `before` is the state before `begin`."""
+    return replace(
+        state,
+        attempt_at=before.attempt_at,
+        pending=before.pending,
+        force=state.force or before.force,
+        code=reply.code,
+        text=printable(reply.text),
+        failures=state.failures + 1,
     )
 
 
@@ -389,20 +405,26 @@ def retry_check(tries: int, interval: float, now: float) -> float:
 
 # --- rows
 
+# In a row, this follows the boot ID. Releases up to 0.4.0 would discard a row that has a new key.
+_SYNCHRONISED: Final = " synchronised"
 
+
+@new_fields_from("synchronised")
 class Clock(NamedTuple):
     """The time on both clocks, and the boot that `now` belongs to (empty: unknown)."""
 
     now: float
     wall: float
     boot: str
+    synchronised: bool = False  # a time service has set the wall clock
 
 
 def to_row(state: RecordState, clock: Clock) -> bytes:
     """Return a state as JSON, without any password."""
+    boot = clock.boot + _SYNCHRONISED if clock.synchronised else clock.boot
     row: dict[str, Any] = asdict(state) | {
         "code": state.code.value if state.code else None,
-        "clock": list(clock),
+        "clock": [clock.now, clock.wall, boot],
     }
     if state.hold is not None:
         row["hold"]["code"] = state.hold.code.value
@@ -422,19 +444,31 @@ def from_row(row: bytes | None, clock: Clock) -> RecordState:
         return RecordState(attempt_at=clock.now)
 
 
-def parse_row(text: bytes, clock: Clock) -> RecordState:
-    """Return the state in a row as `from_row` does, but raise if it is damaged."""
-    row = json.loads(text)
-    written = Clock(*row.pop("clock"))
-    same = bool(clock.boot) and clock.boot == written.boot
-    shift = 0.0 if same else (clock.now - clock.wall) - (written.now - written.wall)
+def clock_of(row: bytes) -> Clock:
+    """Return the time at which a row was written; raise if it is damaged."""
+    now, wall, boot = json.loads(row)["clock"]
+    return Clock(now, wall, boot.removesuffix(_SYNCHRONISED), boot.endswith(_SYNCHRONISED))
 
-    def moved(time: float) -> float:
+
+def parse_row(text: bytes, clock: Clock, proven: float | None = None) -> RecordState:
+    """Return the state in a row as `from_row` does, but raise if it is damaged.
+
+    If `proven` seconds have passed since the row was written, the limits count these, and not the wall clock.
+    """
+    row, written = json.loads(text), clock_of(text)
+    del row["clock"]
+    same = bool(clock.boot) and clock.boot == written.boot
+    wall_shift = 0.0 if same else (clock.now - clock.wall) - (written.now - written.wall)
+    limit_shift = wall_shift if proven is None else clock.now - proven - written.now
+
+    def moved(time: float, shift: float = limit_shift) -> float:
         return min(float(time) + shift, clock.now)
 
-    for key in ("accepted_at", "changed_at", "attempt_at", "forced_at", "missing_since"):
+    for key in ("accepted_at", "changed_at", "missing_since"):
+        row[key] = None if row.get(key) is None else moved(row[key], min(wall_shift, limit_shift))
+    for key in ("attempt_at", "forced_at"):
         row[key] = None if row.get(key) is None else moved(row[key])
-    if not same and row["attempt_at"] is not None:
+    if not same and proven is None and row["attempt_at"] is not None:
         row["attempt_at"] = max(row["attempt_at"], 0.0)  # when this host started
     row["nochg"] = tuple(map(moved, row["nochg"]))
     row["returns"] = tuple(map(moved, row.get("returns", ())))

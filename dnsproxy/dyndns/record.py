@@ -14,30 +14,34 @@ import asyncio
 import os
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import structlog
 
-from dnsproxy.dyndns import notices, plan
+from dnsproxy.dyndns import notices, pacing, plan
 from dnsproxy.dyndns.documents import Missing
 from dnsproxy.dyndns.plan import Phase, Rest, Target
-from dnsproxy.dyndns.status import Event, trouble
+from dnsproxy.dyndns.status import Event, advice, trouble
+from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from dnsproxy.dyndns.announcer import Announcer
-    from dnsproxy.dyndns.calls import Calls
+    from dnsproxy.dyndns.calls import Calls, ExplainDenial
     from dnsproxy.dyndns.documents import Domain
     from dnsproxy.dyndns.notices import Notice
-    from dnsproxy.dyndns.outcomes import Found, Password
+    from dnsproxy.dyndns.outcomes import Found, Password, Reply
     from dnsproxy.dyndns.plan import UpdateHold
     from dnsproxy.dyndns.states import Clocks, States
     from dnsproxy.dyndns.status import RecordView
 
 TURN: Final = 2.0  # seconds between the requests of two records
+SHORTEST_SLEEP: Final = 0.001  # seconds; a shorter time may be rounded to none
 LONGEST_SLEEP: Final = 60.0  # seconds, after which the clocks are compared
 SUSPENDED: Final = 60.0  # seconds that the wall clock gains on the monotonic one when the machine slept
+SEARCH_RESTARTS: Final = 10  # in one pass, so that a search ends even if the addresses never stop changing
 
 log = structlog.get_logger("dnsproxy")
 
@@ -58,6 +62,7 @@ class Turns:
         return self._given
 
 
+@new_fields_from("explain_denial")
 class Shared(NamedTuple):
     """The objects that all records share.
 
@@ -74,6 +79,7 @@ class Shared(NamedTuple):
     in_thread: Callable[..., Awaitable[Any]]
     looked: asyncio.Event
     on_pass: Callable[[RecordView], None] | None = None
+    explain_denial: ExplainDenial | None = None
 
 
 class Record:
@@ -85,7 +91,10 @@ class Record:
         self._now = shared.clocks.now
         self._stored = view.state
         self._wake = asyncio.Event()
-        self._failed_searches = 0  # in a row
+        self._pacing = pacing.Pacing()
+        self._second_look = inf  # the time of one more pass after a change of the network
+        self._search_timeout: asyncio.Timeout | None = None  # interrupts the running search
+        self._waits_for_families = True
         self._refused: Password | None = None  # by the provider, since this process started
 
     # --- requests of people
@@ -93,6 +102,18 @@ class Record:
     def wake(self) -> None:
         """Start the next pass now."""
         self._wake.set()
+
+    def expect_network(self) -> None:
+        """Try again quickly for a while, because the network may still be coming up."""
+        self._pacing.network_changed(self._now())
+
+    def network_changed(self) -> None:
+        """Search anew, without the pause that earlier failures have built up. A hold or a halt stays."""
+        self.expect_network()
+        self._second_look = self._now() + pacing.SECOND_LOOK
+        if self._search_timeout is not None and not self._search_timeout.expired():
+            self._search_timeout.reschedule(0)
+        self.wake()
 
     def change(self, domain: Domain) -> None:
         """Use another document from now on."""
@@ -137,12 +158,15 @@ class Record:
                 await self._store()
             except Exception as error:  # a bug must not end the other records
                 upcoming = self._report_bug(error)
+            if self._second_look > self._now():
+                upcoming = min(upcoming, self._second_look)
             self._shared.looked.set()
             if self._shared.on_pass is not None and self.view.domain is domain:
                 self._shared.on_pass(replace(self.view, next_run=upcoming))
 
     async def once(self) -> None:
         """Make one pass, and a second one if the first search missed an address."""
+        self._waits_for_families = False
         for _ in range(2):
             self._show(next_run=await self._pass())
             await self._store()
@@ -150,22 +174,39 @@ class Record:
                 return
 
     async def _sleep(self, until: float) -> None:
-        """Sleep until a time, until woken, or until the machine comes back from a suspend."""
-        ahead = self._wall_ahead()
-        while (left := until - self._now()) > 0 and not self._wake.is_set():
+        """Sleep until a time, until woken, or until a suspend or a time service has changed the clock."""
+        before = self._shared.clocks.read()
+        while self._now() < until and not self._wake.is_set():
+            step = LONGEST_SLEEP
+            if self._pacing.is_polling(self._now()) and self.view.phase is not Phase.IN_SYNC:
+                step = pacing.POLL_INTERVAL  # It may be waiting for the clock.
+            left = max(min(until, self._next_checkpoint()) - self._now(), SHORTEST_SLEEP)
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(left, LONGEST_SLEEP)):
+                async with asyncio.timeout(min(left, step)):
                     await self._wake.wait()
-            if self._wall_ahead() - ahead > SUSPENDED:
+            if self._now() >= self._next_checkpoint():
+                await self._store()
+            clock = self._shared.clocks.read()
+            gained = (clock.wall - clock.now) - (before.wall - before.now)
+            if self._count_downtime() or abs(gained) > SUSPENDED:
                 return
 
-    def _wall_ahead(self) -> float:
-        clock = self._shared.clocks.read()
-        return clock.wall - clock.now
+    def _next_checkpoint(self) -> float:
+        time = self._shared.states.next_checkpoint(self.view.domain.hostname, self.view.state)
+        return inf if time is None else time
+
+    def _count_downtime(self) -> bool:
+        """Shorten the limits by the time that the machine was off; return whether that has become known."""
+        state = self._shared.states.count_downtime(self.view.domain.hostname, self.view.state)
+        if state is self.view.state:
+            return False
+        self._show(state=state)
+        return True
 
     async def _pass(self) -> float:
         domain = self.view.domain
         self._show(last_loop=self._now())
+        self._count_downtime()
         self._tell([notices.of_enabled(enabled=domain.enabled)])
         if not domain.enabled:
             return self._rest_disabled()
@@ -195,7 +236,7 @@ class Record:
     async def _search(self, domain: Domain, password: Password) -> float:
         """Find the addresses and publish them if needed; return the time of the next pass."""
         accepted = self.view.state.accepted
-        found = await self._shared.calls.find(domain, accepted.packed if accepted else ())
+        found = await self._find(domain, accepted.packed if accepted else ())
         if self.view.domain is not domain:
             return self._now()  # the document has changed during the search
         addresses = plan.addresses(found, self.view.found, accepted)
@@ -207,10 +248,32 @@ class Record:
         self._tell([notices.of_search(why), notices.of_loss(why, since, now)])
         if not addresses:
             return self._rest_without_address(found)
-        self._failed_searches = 0
-        return await self._reach(
-            Target(domain.endpoint, domain.hostname, domain.username, addresses), password
-        )
+        target = Target(domain.endpoint, domain.hostname, domain.username, addresses)
+        upcoming = await self._reach(target, password)
+        if self.view.phase is Phase.IN_SYNC and self.view.problem and self._pacing.is_polling(self._now()):
+            return self._now() + pacing.POLL_INTERVAL  # One of the published families is still missing.
+        return upcoming
+
+    async def _find(self, domain: Domain, accepted: tuple[bytes, ...]) -> Found:
+        """Search for the addresses. A change of the network restarts that, as it may hang on a dead line."""
+        for _ in range(SEARCH_RESTARTS):
+            try:
+                async with asyncio.timeout(None) as self._search_timeout:
+                    return await self._shared.calls.find(domain, accepted)
+            except TimeoutError:
+                continue
+            finally:
+                self._search_timeout = None
+        return await self._shared.calls.find(domain, accepted)
+
+    def _wait_for_family(self) -> float | None:
+        """Return when to search again if the other family may follow. A second update would have to wait."""
+        search, found = self.view.domain.search, self.view.found
+        if not self._waits_for_families or search.ipv4 is None or search.ipv6 is None:
+            return None
+        if found is None or not pacing.family_may_follow(found, self.view.state.accepted):
+            return None
+        return self._pacing.wait_for_family(self._now())
 
     async def _reach(self, target: Target, password: Password) -> float:
         """Publish the target if that is due and allowed; return the time of the next pass."""
@@ -220,25 +283,41 @@ class Record:
             [notices.of_target(self.view.state.accepted, target), notices.of_flapping(flapping=flapping)]
         )
         decision = plan.decide(self.view.state, target, self._now(), domain.refresh)
+        next_search = self._wait_for_family()  # This wait runs beside the spacing or a hold.
         if isinstance(decision, Rest):
+            self._pacing.succeeded()
             if decision.phase is Phase.IN_SYNC:
+                self._pacing.end_family_wait()
                 self._tell([notices.of_no_update(target)])
                 if self.view.state.missing_since is None:
                     self._tell(notices.of_recovery(self.view.state.told, target))
             return self._rest(decision)
+        if next_search is not None:
+            return self._rest(Rest(Phase.SPACED, next_search))
         if (turn := self._shared.turns.take(self._now())) is not None:
             return self._rest(Rest(Phase.SPACED, turn))
+        return await self._publish(target, password)
+
+    async def _publish(self, target: Target, password: Password) -> float:
+        """Make one attempt; return the time of the next pass."""
+        domain, before = self.view.domain, self.view.state
         if not await self._store_attempt():
             problem = f"no update is sent, because the attempt cannot be saved: {self._shared.states.problem}"
             self._show(phase=Phase.PENDING, problem=problem)
             return self._now() + plan.SPACING
         reply = await self._shared.calls.publish(target.request(password))
+        if not reply.sent:
+            self._show(state=plan.take_back(self.view.state, before, reply))
+            return self._rest_unsent(reply)
+        self._pacing.succeeded()
         state = plan.settle(self.view.state, target, reply, self._now(), stop_on_abuse=domain.stop_on_abuse)
         state = replace(state, attempt_at=self._now())  # a slow request may have arrived only now
         if (halt := plan.halt(state)) is not None:
             self._refused = password
             sealed = await self._shared.in_thread(password.sealed, os.urandom(16))
             state = replace(state, hold=replace(halt, document=domain.fingerprint, password=sealed))
+        if state.hold is None:
+            self._pacing.end_family_wait()
         self._show(state=state)
         self._tell(notices.of_reply(state, target, reply))
         after = plan.decide(self.view.state, target, self._now(), domain.refresh)
@@ -254,7 +333,8 @@ class Record:
 
     async def _store(self) -> None:
         state = self.view.state
-        if state != self._stored and await self._shared.states.save(self.view.domain.hostname, state):
+        is_due = state != self._stored or self._now() >= self._next_checkpoint()
+        if is_due and await self._shared.states.save(self.view.domain.hostname, state):
             self._stored = state
 
     # --- ends of a pass
@@ -266,10 +346,17 @@ class Record:
         return self._now() + self.view.domain.interval
 
     def _rest_without_address(self, found: Found) -> float:
-        self._failed_searches += 1
         why = trouble(found, None)
         self._show(phase=Phase.NO_ADDRESS, problem=why.reason if why else "no address family is configured")
-        return plan.retry_check(self._failed_searches, self.view.domain.interval, self._now())
+        return self._pacing.after_failed_search(self.view.domain.interval, self._now())
+
+    def _rest_unsent(self, reply: Reply) -> float:
+        domain, problem = self.view.domain, advice(reply.code, self.view.state.text)
+        if self._shared.explain_denial is not None:
+            problem = self._shared.explain_denial([domain.endpoint]) or problem
+        self._show(phase=Phase.RETRYING, problem=problem)
+        self._tell([notices.of_unsent(reply.code, problem)])
+        return self._pacing.after_unsent_request(domain.interval, self._now())
 
     def _rest(self, rest: Rest) -> float:
         found = self.view.found

@@ -7,6 +7,7 @@ imported with the first Domain document, because most users have none.
 from __future__ import annotations
 
 import asyncio
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -15,7 +16,7 @@ from dnsproxy.dyndns.documents import Documents
 from dnsproxy.util import times
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from dnsproxy.config import Config
     from dnsproxy.dyndns.calls import Publisher
@@ -39,6 +40,7 @@ class Domains:
         self._allowed = asyncio.Event()
         self._allowed.set()
         self._keeping: asyncio.Task[None] | None = None
+        self._addresses: frozenset[bytes] | None = None  # of this host, without link-local ones
 
     def update(self, found: Documents) -> None:
         """Replace the list of records. One whose document has an error keeps its last good version."""
@@ -47,6 +49,16 @@ class Domains:
             self._due.set()
         if self.sync is not None:
             self.sync.update(found)
+
+    def on_addresses(self, addresses: Iterable[bytes]) -> None:
+        """Take note of this host's addresses after a change."""
+        routable = frozenset(address for address in addresses if not ip_address(address).is_link_local)
+        if routable != self._addresses:
+            self._addresses = routable
+            self.look_again()
+        elif self.sync is not None:
+            # Each container brings a link-local address. The sources' recent answers stay valid then.
+            self.sync.wake_all()
 
     def look_again(self) -> None:
         """Search for our addresses now, because this host's own have changed."""
@@ -94,12 +106,17 @@ def make_sync(
     from dnsproxy.dyndns.states import Clocks  # noqa: PLC0415
     from dnsproxy.dyndns.strato import Provider  # noqa: PLC0415
     from dnsproxy.dyndns.sync import Sync  # noqa: PLC0415
+    from dnsproxy.linux.timesync import is_synchronised  # noqa: PLC0415
     from dnsproxy.util.hook import Heartbeat, Hook  # noqa: PLC0415
 
     section = config.dyndns
     hook = Hook(section.hook_command, section.hook_url) if section.hook_command or section.hook_url else None
     heartbeat = Heartbeat(section.heartbeat_url) if section.heartbeat_url else None
-    usual = {"detector": Detector(), "read_password": Passwords().read, "clocks": Clocks(boot=times.boot())}
+    usual = {
+        "detector": Detector(explain_denial=parts.get("explain_denial")),
+        "read_password": Passwords().read,
+        "clocks": Clocks(boot=times.boot(), is_synchronised=is_synchronised),
+    }
     arguments: dict[str, Any] = usual | parts
     return Sync(
         publisher=publisher or Provider(), storage=storage, hook=hook, heartbeat=heartbeat, **arguments

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 
-from dnsproxy.dyndns import plan
+from dnsproxy.dyndns import plan, reboots
 from dnsproxy.dyndns.plan import Clock, RecordState
 
 if TYPE_CHECKING:
@@ -40,10 +40,13 @@ class Clocks:
     now: Callable[[], float] = time.monotonic
     wall: Callable[[], float] = time.time  # seconds since 1970
     boot: str = ""
+    is_synchronised: Callable[[], bool] | None = None
 
     def read(self) -> Clock:
         """Return the time on both clocks."""
-        return Clock(self.now(), self.wall(), self.boot)
+        # This is asked first, so that a time from before a step of the clock never counts as synchronised.
+        synchronised = self.is_synchronised is not None and self.is_synchronised()
+        return Clock(self.now(), self.wall(), self.boot, synchronised)
 
 
 class States:
@@ -56,6 +59,10 @@ class States:
         self._clocks = clocks
         self._rows: dict[str, bytes] = {}
         self._loaded = False
+        self._stored_at: dict[str, float] = {}  # by host name
+        # For the rows that an earlier boot wrote with a synchronised clock: how far the wall clock would be
+        # ahead of the monotonic one if the machine had been off for no time.
+        self._offsets: dict[str, float] = {}
 
     async def load(self, wanted: Container[str]) -> None:
         """Read all states, and delete old ones of hosts that are not wanted any more."""
@@ -86,7 +93,39 @@ class States:
         row = self._rows.get(KEY_PREFIX + hostname)
         if row is None and not self._loaded:
             return RecordState(attempt_at=self._started)
-        return plan.from_row(row, self._clocks.read())
+        clock = self._clocks.read()
+        if row is not None and clock.boot:
+            with suppress(ValueError, TypeError, KeyError, AttributeError):  # `from_row` handles damage
+                return self._restore(hostname, row, clock)
+        return plan.from_row(row, clock)
+
+    def _restore(self, hostname: str, row: bytes, clock: Clock) -> RecordState:
+        written = plan.clock_of(row)
+        if written.boot == clock.boot:
+            self._stored_at[hostname] = float(written.now)
+            return plan.parse_row(row, clock)
+        proven = reboots.proven_uptime(written, clock, self._started)
+        state = plan.parse_row(row, clock, proven)
+        self._stored_at[hostname] = clock.now - proven
+        if written.synchronised:
+            self._offsets[hostname] = written.wall + proven - clock.now
+        return state
+
+    def count_downtime(self, hostname: str, state: RecordState) -> RecordState:
+        """Count the time that the machine was off towards the limits, once the clock is synchronised."""
+        if hostname not in self._offsets:
+            return state
+        clock = self._clocks.read()
+        if not clock.synchronised:
+            return state
+        downtime = clock.wall - clock.now - self._offsets.pop(hostname)
+        return reboots.with_downtime(state, max(downtime, 0.0), self._started)
+
+    def next_checkpoint(self, hostname: str, state: RecordState) -> float | None:
+        """Return when to store a state although it is unchanged, so that its uptime survives a power cut."""
+        if self._storage is None or not self._clocks.boot or hostname not in self._stored_at:
+            return None
+        return reboots.next_checkpoint(state, self._stored_at[hostname])
 
     def put(self, hostname: str, state: RecordState) -> bytes:
         """Keep a state in memory, and return its row."""
@@ -101,6 +140,7 @@ class States:
         row = self.put(hostname, state)
         if self._storage is None:
             return True
+        self._stored_at[hostname] = self._clocks.now()  # A failed write, too, waits for the next checkpoint.
         try:
             await self._storage.remember(KEY_PREFIX + hostname, row)
         except Exception as error:  # a record goes on without a disk

@@ -64,7 +64,7 @@ class Provider:
         """Send one update, once. A failure is a Reply, too; ValueError if the request must never be sent."""
         answer = await fetch(replace(question(request), may_send=self.may_send), self.limits, self.cafile)
         if isinstance(answer, Failure):
-            return Reply(_TROUBLE[answer.trouble], answer.reason)
+            return Reply(_TROUBLE[answer.trouble], answer.reason, sent=answer.sent)
         return understood(answer, request, time.time())
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from dnsproxy.dyndns.announcer import Hook
-    from dnsproxy.dyndns.calls import Detector, Publisher, ReadPassword
+    from dnsproxy.dyndns.calls import Detector, ExplainDenial, Publisher, ReadPassword
     from dnsproxy.dyndns.documents import Documents, Domain
     from dnsproxy.dyndns.states import Storage
     from dnsproxy.errors import Problem
@@ -49,7 +49,8 @@ class Sync:
 
     Without a `storage` each start waits for as long as two requests have to be apart. `events` has the last
     events; `updates`, `checks` and `seconds` are the numbers of `Calls`. `on_event` gets each event, and
-    `on_pass` the view of a record after each of its passes.
+    `on_pass` the view of a record after each of its passes. With `polls`, a new record tries again quickly
+    for a while (pacing.py).
     """
 
     def __init__(
@@ -66,13 +67,26 @@ class Sync:
         in_thread: Callable[..., Awaitable[Any]] = asyncio.to_thread,
         on_event: Callable[[Event], None] | None = None,
         on_pass: Callable[[RecordView], None] | None = None,
+        explain_denial: ExplainDenial | None = None,
+        polls: bool = True,
     ) -> None:
+        self._detector = detector
+        self._polls = polls
         calls, announcer = Calls(detector, publisher, read_password, clocks.now), Announcer(hook, on_event)
         self.states = States(storage, clocks)
         self.events = announcer.events
         self.updates, self.checks, self.seconds = calls.updates, calls.checks, calls.seconds
         self._shared = Shared(
-            calls, self.states, announcer, clocks, Turns(), chance, in_thread, asyncio.Event(), on_pass
+            calls,
+            self.states,
+            announcer,
+            clocks,
+            Turns(),
+            chance,
+            in_thread,
+            asyncio.Event(),
+            on_pass,
+            explain_denial,
         )
         self._heartbeat = heartbeat
         self._changed = asyncio.Event()
@@ -93,9 +107,21 @@ class Sync:
         self._faults = found.faults
         self._wanted = {domain.hostname: domain for domain in found.domains}
         self._changed.set()
+        if self._shared.explain_denial is not None:  # The same reload may have allowed a missing name.
+            for record in self._records.values():
+                if record.view.phase in (Phase.RETRYING, Phase.NO_ADDRESS):
+                    record.wake()
 
     def look_again(self) -> None:
         """Search for our addresses now, because this host's own have changed."""
+        # The released protocol of a detector has only `find`.
+        if forget_answers := getattr(self._detector, "network_changed", None):
+            forget_answers()
+        for record in self._records.values():
+            record.network_changed()
+
+    def wake_all(self) -> None:
+        """Start the next pass of each record now."""
         for record in self._records.values():
             record.wake()
 
@@ -191,6 +217,8 @@ class Sync:
                 self._records[hostname].change(domain)
                 continue
             record = Record(self._shared, RecordView(domain, self.states.get(hostname)))
+            if self._polls:
+                record.expect_network()
             self._records[hostname] = record
             task = tasks.create_task(record.run(), name=f"dyndns {hostname}")
             self._tasks[hostname] = task

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from socket import AF_UNSPEC, AddressFamily
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -78,17 +78,19 @@ class Failure:
 
     trouble: Trouble
     reason: str
+    sent: bool = field(default=True, compare=False)  # False: it is certain that no byte of the request left
 
 
 async def fetch(question: Question, limits: Limits, cafile: str | None = None) -> Response | Failure:
     """Make one request; `cafile` replaces the system's store of certificates."""
+    gate = _SendGate(question.may_send)
     try:
-        return await _fetch(question, limits, cafile)
+        return await _fetch(question, limits, cafile, gate)
     except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
-        return _failure(error, limits)
+        return replace(_failure(error, limits), sent=gate.passed)
 
 
-async def _fetch(question: Question, limits: Limits, cafile: str | None) -> Response:
+async def _fetch(question: Question, limits: Limits, cafile: str | None, gate: _SendGate) -> Response:
     context = await asyncio.to_thread(tls.new_context, cafile)
     connector = aiohttp.TCPConnector(
         family=question.family, ssl=context, force_close=True, resolver=aiohttp.ThreadedResolver()
@@ -100,7 +102,7 @@ async def _fetch(question: Question, limits: Limits, cafile: str | None) -> Resp
         auto_decompress=False,
         trust_env=False,
         middlewares=(_once(),),
-        trace_configs=[_last_check(question.may_send)] if question.may_send else None,
+        trace_configs=[gate.trace],
     )
     headers = {"User-Agent": USER_AGENT, "Accept": "*/*", "Accept-Encoding": "identity", **question.headers}
     async with (
@@ -116,14 +118,19 @@ async def _fetch(question: Question, limits: Limits, cafile: str | None) -> Resp
         return Response(response.status, response.headers, await _body(response.content))
 
 
-def _last_check(may_send: Callable[[], bool]) -> aiohttp.TraceConfig:
-    async def check(*_: object) -> None:
-        if not may_send():
-            raise aiohttp.ClientConnectionError
+class _SendGate:
+    """The last step before a request is written to its connection. `passed` tells whether it got that far."""
 
-    trace = aiohttp.TraceConfig()
-    trace.on_request_headers_sent.append(check)  # despite its name, it runs just before they are written
-    return trace
+    def __init__(self, may_send: Callable[[], bool] | None) -> None:
+        self.passed = False
+        self._may_send = may_send
+        self.trace = aiohttp.TraceConfig()
+        self.trace.on_request_headers_sent.append(self._check)  # Despite its name, it runs before the write.
+
+    async def _check(self, *_: object) -> None:
+        if self._may_send is not None and not self._may_send():
+            raise aiohttp.ClientConnectionError
+        self.passed = True
 
 
 def _once() -> aiohttp.ClientMiddlewareType:

@@ -136,9 +136,10 @@ async def test_each_time_that_addresses_are_lost_the_first_searches_come_quickly
             world.sync.look_again()
             world.home.ipv4 = V4
             await minutes(1)
+            await minutes(10)  # the polling after that change
             searches = world.home.searches
             world.home.ipv4 = None
-            world.sync.look_again()
+            world.sync.wake_all()
             await minutes(4)
             assert world.home.searches - searches == 4, round_  # at once, after 30, 60 and 120 s
             world.home.ipv4 = V4

@@ -259,6 +259,14 @@ async def test_without_a_trusted_certificate_nothing_is_sent(ca):
         answer = await Provider().publish(request(f"https://localhost:{web.port}/"))
     assert (answer.code, web.seen) == (Code.TLS, [])
     assert "certificate" in answer.text
+    assert not answer.sent
+
+
+@pytest.mark.parametrize("answer", [HANG_UP, SILENCE, b"nonsense\r\n\r\n"])
+async def test_a_failure_counts_as_sent_only_if_there_was_a_connection(ca, answer):
+    async with serving(answer, ca.context) as web:
+        assert (await publish(web, ca, Limits(5.0, 2.0))).sent
+    assert not (await publish(web, ca)).sent
 
 
 def test_a_text_is_one_short_printable_line_and_never_a_format():

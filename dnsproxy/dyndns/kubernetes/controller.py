@@ -92,6 +92,7 @@ class Controller:
             in_thread=self._in_thread,
             on_event=self._on_event,
             on_pass=self._on_pass,
+            polls=False,  # Each pass reads a Secret and writes a status.
         )
 
     async def run(self) -> None:
@@ -161,7 +162,7 @@ class Controller:
             before = current
 
     def _on_new_address(self) -> None:
-        self.sync.look_again()
+        self.sync.wake_all()
 
     async def _in_thread(self, call: Callable[..., Any], *arguments: object) -> object:
         async with self._hashing:  # each hash of a password takes 16 MB

@@ -15,6 +15,10 @@ class NoAddressError(SourceError):
     """A router says that it has no IPv4 address."""
 
 
+class UnreachableError(SourceError):
+    """The request did not reach the source, so it costs the source nothing if we try again soon."""
+
+
 def read_address(text: str) -> bytes:
     """Return the address in a text; SourceError for anything else, also for an address with a zone."""
     text = text.strip()

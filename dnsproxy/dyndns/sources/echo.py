@@ -10,7 +10,7 @@ from __future__ import annotations
 from socket import AF_INET, AF_INET6
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.dyndns.sources import SourceError, read_address
+from dnsproxy.dyndns.sources import SourceError, UnreachableError, read_address
 from dnsproxy.util.http_client import Failure, Limits, Question, fetch
 
 if TYPE_CHECKING:
@@ -23,6 +23,8 @@ async def ask(url: str, length: int, limits: Limits, cafile: str | None = None) 
     """Return the packed address from which a service sees a socket of this family."""
     response = await fetch(Question(url, family=SOCKETS[length]), limits, cafile)
     if isinstance(response, Failure):
+        if not response.sent:
+            raise UnreachableError(response.reason)
         raise SourceError(response.reason)
     if response.status != 200:
         raise SourceError(f"returned HTTP {response.status}")

@@ -65,10 +65,13 @@ def _rank(entry: Entry) -> tuple[bool, bool, bool, int, int, bytes]:
 def _read(name: str) -> list[Entry]:
     try:
         link = socket.if_nametoindex(name)
+    except OSError as error:  # Some versions of Python give this error no number and no `strerror`.
+        raise SourceError(f"cannot be read: {error.strerror or 'there is no such interface'}") from None
+    try:
         return [
             Entry(entry.address, entry.prefix_length, entry.flags, entry.preferred_seconds, entry.created)
             for entry in rtnetlink.addresses()
             if entry.link == link
         ]
     except OSError as error:
-        raise SourceError(f"cannot be read: {error.strerror}") from None
+        raise SourceError(f"cannot be read: {error.strerror or error}") from None

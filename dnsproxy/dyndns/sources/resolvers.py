@@ -18,7 +18,7 @@ import dns.rdataclass
 import dns.rdatatype
 from dns.rdtypes.ANY.TXT import TXT
 
-from dnsproxy.dyndns.sources import SourceError, read_address
+from dnsproxy.dyndns.sources import SourceError, UnreachableError, read_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -77,7 +77,7 @@ async def ask(service: Service, length: int, patience: float) -> bytes:
         except dns.exception.DNSException as error:
             raise SourceError(f"{server} returned an invalid response ({type(error).__name__})") from None
         return _address(reply, query)
-    raise SourceError(f"no response from {' and '.join(servers)} within {patience:g} s")
+    raise UnreachableError(f"no response from {' and '.join(servers)} within {patience:g} s")
 
 
 def _address(reply: dns.message.Message, query: dns.message.Message) -> bytes:

@@ -106,5 +106,5 @@ async def test_a_real_kernel_in_a_network_namespace():
 
 @pytest.mark.kernel
 async def test_an_interface_that_is_not_there():
-    with network_namespace(), pytest.raises(SourceError, match="cannot be read"):
+    with network_namespace(), pytest.raises(SourceError, match=r"cannot be read: .*o such"):
         await interface.ask("ppp7", 4)
