@@ -315,6 +315,7 @@ def main() -> None:
             measured = measure_daemon(name, site, options.release) if is_ours else measure_smartdns(site)
             for label, figures in measured:
                 rows.append([label, *(_cell(figures.get(column)) for column in COLUMNS)])
+                print("measured:", " | ".join(rows[-1]), file=sys.stderr, flush=True)
             site.process.kill()
     print_table(["after a week", *COLUMNS], rows)
 

@@ -78,6 +78,16 @@ def test_the_page_shows_what_is_refused_and_allows_it(gateway):
         assert page.context.faults == []
 
 
+def test_an_endpoint_shows_why_an_address_is_still_open(gateway):
+    assert ask(gateway.client, "www.open.test") == [WWW]
+    with open_connection(gateway.client, WWW), chromium(gateway) as browser:
+        gateway.dnsproxy("cache", "clean", "--force", "--config", str(gateway.config))
+        gateway.look()
+        page = log_in(gateway, browser)
+        page.evaluate("showEndpoint('default/client')")
+        page.get_by_text(f"keeps www.open.test: {WWW} (in use)").wait_for()
+
+
 def test_a_refused_server_name_has_its_own_line_and_is_allowed_with_the_check(gateway):
     (gateway.policies / "policy.yaml").write_text(POLICY.replace("443/TCP", "443/TLS"))
     gateway.admin("POST", "/v1/reload")
