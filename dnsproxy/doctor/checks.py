@@ -394,6 +394,22 @@ def _our_address(case: Case) -> str:
     return f"write `nameserver {found}` there"
 
 
+def lookup(case: Case) -> Iterator[Finding]:
+    """Make a lookup as this host's programs do, if the firewall brings theirs to the proxy."""
+    if case.settings is None or not case.settings.firewall.host or case.status is None:
+        return
+    from dnsproxy.doctor import host_lookup
+
+    usual = host_lookup.usual_servers()
+    silent = host_lookup.silent_servers([*usual, *case.settings.dns.servers], _probe_name())
+    answering = [server for server in usual if server not in silent]
+    if answering:
+        yield Finding(OK, f"this host's programs get replies when they ask {', '.join(answering)}")
+    for server, reason in silent.items():
+        result = FAIL if server in usual and not answering else WARN
+        yield Finding(result, f"this host's programs get no reply from {server}: {reason}", host_lookup.HINT)
+
+
 def upstream(case: Case) -> Iterator[Finding]:
     """Ask every upstream server, over UDP and TCP.
 
@@ -590,6 +606,7 @@ CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
     "kernel": kernel,
     "conntrack": conntrack,
     "resolver": resolver,
+    "lookup": lookup,
     "upstream": upstream,
     "clock": time_servers,
     "vpn": split_dns,

@@ -99,7 +99,8 @@ def _asked(server: ServerAddress, query: Message, *, stream: bool, mark: int, ne
         sock.settimeout(REPLY)
         if mark:
             _mark(sock, mark)
-        sock.connect(server[:2])
+        # Only getaddrinfo keeps the interface of a link-local address, as in fe80::1%eth0.
+        sock.connect(socket.getaddrinfo(*server[:2], family, kind, flags=socket.AI_NUMERICHOST)[0][4])
         if server.certificate:
             with tls.context().wrap_socket(sock, server_hostname=server.certificate) as secured:
                 return _streamed(secured, query)

@@ -6,6 +6,9 @@ back. Conntrack has its entry before the first, and the socket is looked up afte
 filters between them see a difference.
 
 A firewall that was set up for the real port keeps seeing it: see `Settings.undisguised`.
+
+A reply to this host's own query has the server's address, but arrives on the loopback. Tailscale and wg-quick
+drop such a packet as forged, so it shows a loopback address to the filters.
 """
 
 from __future__ import annotations
@@ -60,7 +63,24 @@ def chains(settings: Settings) -> dict[str, Chain]:
         # These queries pass NAT twice, since they come in again by the loopback.
         host_ports = [port for port in ports if (HOST_INTERFACE, port) not in settings.undisguised]
         found["dnsproxy/host-disguise"] = _chain(_disguise(settings, host_ports), "output", _AFTER_NAT)
+        found["dnsproxy/host-replies"] = Chain(
+            tuple(_local_replies(settings)), hook=Hook("filter", "postrouting", AFTER_FILTERS)
+        )
     return found
+
+
+def _local_replies(settings: Settings) -> Iterator[Rule]:
+    """Yield the rules that give our replies to this host's programs a loopback address as their source.
+
+    No rule has to undo that: on input, NAT writes the server's address once more, after the filters.
+    """
+    yield Match("oifname", f'"{HOST_INTERFACE}"', differs=True), ACCEPT
+    yield _NOT_INTERCEPTED
+    yield Match("ct direction", "original"), ACCEPT
+    sources = Rewrite("ip saddr", "127.0.0.1"), Rewrite("ip6 saddr", "::1")
+    for port in settings.redirect_ports:
+        for zone, field, source in product(settings.zones(port), ("udp sport", "tcp sport"), sources):
+            yield zone, Match("ct status", "dnat"), Match(field, str(DNS_PORT)), source, ACCEPT
 
 
 def _chain(rules: Iterable[Rule], place: str, priority: int) -> Chain:

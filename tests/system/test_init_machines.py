@@ -146,6 +146,9 @@ def test_tailscale_without_systemd_resolved(site):
         ip netns add tailnet; ip link add tailscale0 up type veth peer tun netns tailnet
         ip address add 100.100.100.1/24 dev tailscale0
         ip -n tailnet address add 100.100.100.100/24 dev tun; ip -n tailnet link set tun up
+        iptables -I INPUT ! -i tailscale0 -s 100.64.0.0/10 -j DROP
+        iptables -I INPUT -i lo -s 100.100.100.1 -j ACCEPT
+        iptables -I INPUT -s 100.64.0.7 -j ACCEPT  # The stand-in has no tunnel to the NAS.
         systemd-run -u tailscaled /opt/dnsproxy/bin/python /opt/magic_dns.py
     """)
     site.assert_host_keeps(PUBLIC, "nas")
