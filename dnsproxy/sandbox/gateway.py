@@ -8,8 +8,9 @@ import os
 from contextlib import AsyncExitStack
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from dnsproxy import defaults
 from dnsproxy.config import Config
 from dnsproxy.daemon import app, eventloop, logs
 from dnsproxy.errors import DnsproxyError
@@ -48,6 +49,12 @@ if TYPE_CHECKING:
 
 # Seconds that an answer may wait for the kernel. The C library tries twice, and waits 5 s each time.
 _CLIENTS_PATIENCE = 10
+# A run cannot choose its defaults, so raise this version only if that breaks no command.
+_DEFAULTS = "0.4.0"
+_UNUSED_DEFAULTS = (
+    ("policy", "server_names"),  # the option --server-names decides
+    ("firewall", "hold_dns_at_boot"),  # the command starts after the daemon
+)
 
 
 class Gateway:
@@ -60,7 +67,7 @@ class Gateway:
         self._record = Record()
         self._failed = FailedLookups()
         self._results = Results(options, self._record, self._failed)
-        self._settings = {
+        self._settings: dict[str, Any] = {
             "listen": list(GATEWAY[: len(network.families)]),
             "upstream": {"servers": list(upstreams.ADDRESSES), "resolv_conf": None},
             "dns": {"strict": options.dns_strict, "budget": options.dns_budget},
@@ -69,13 +76,15 @@ class Gateway:
                 "enforcement": "audit" if options.learn else "always",
             },
             "firewall": {"inside": [INSIDE], "log_rate": 1000},
-            "cache": {"answers": 1000, "names_per_endpoint": ENTRIES, "renew": True},
+            "cache": {"answers": 1000, "names_per_endpoint": ENTRIES},
             "state": {"directory": None},
             "admin": {"socket": None, "listen": None},
             "log": {"level": "error"},
             "sets": {"hold": _CLIENTS_PATIENCE},
-            "zombies": {"grace": 7200},
         }
+        for default in defaults.recommendations(_DEFAULTS, kubernetes=False):
+            if (default.section, default.key) not in _UNUSED_DEFAULTS:
+                self._settings.setdefault(default.section, {})[default.key] = default.value
 
     def run(self, command: Command) -> int:
         """Start the command when the rules are in the kernel; report at its end, and return its exit code."""

@@ -129,6 +129,22 @@ def test_deny_wins_over_allow_and_the_report_names_it(host):
     assert [row["allow"] for row in rows] == [None] * 4
 
 
+def test_the_target_of_an_allowed_alias_can_be_looked_up_but_is_no_tls_name(host):
+    probes = {
+        "udp git.example.test 7000": "gaierror",
+        "tls alias.example.test alias.example.test": "TLSv1.3",
+        "tls git.example.test alias.example.test": "TLSv1.3",
+        "tls git.example.test git.example.test": RESET,
+        "tcp git.example.test 7000": REFUSED,
+    }
+    host.probe("--allow alias.example.test:443", probes)
+
+
+def test_the_lookup_of_such_a_target_is_no_refusal(host):
+    probes = {"tcp alias.example.test 7000": "hello", "tcp git.example.test 7000": "hello"}
+    assert host.probe("--allow alias.example.test --fail-on-refusal", probes) == []
+
+
 def test_entries_with_a_check_hold_on_any_port_and_without_the_usual_check(host):
     options = "--no-tls-check --allow www.example.test:443/TLS --allow www.example.test:7003/HTTP"
     probes = {
