@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import sys
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -38,7 +39,15 @@ class _Wrapper(click.Command):
             return []
         from dnsproxy.cli import options_file
 
-        return [word for path in paths for word in options_file.read(Path(path), ctx)]
+        words = []
+        places = ctx.params.setdefault("entry_places", {})
+        for path in paths:
+            for number, of_line in options_file.read(Path(path), ctx):
+                words += of_line
+                # Entries are checked later, after the large imports.
+                for option_and_value in pairwise(of_line):
+                    places.setdefault(option_and_value, (path, number))
+        return words
 
 
 def _network(text: str) -> str:

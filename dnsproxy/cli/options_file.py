@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import shlex
 from string import Template
@@ -10,31 +11,66 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.sandbox.messages import say
 from dnsproxy.util import files
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 OPTION = "--options-file"
 
 
-def read(path: Path, context: click.Context) -> list[str]:
-    """Return the words of a file of options. UsageError names the line of a mistake."""
+def read(path: Path, context: click.Context) -> Iterator[tuple[int, list[str]]]:
+    """Yield the number and the words of each line of a file. UsageError names the line of a mistake."""
     try:
         text = files.read_input(path)
     except DocumentError as error:
         raise click.UsageError(str(error), context) from None
-    words = []
-    for number, line in enumerate(text.splitlines(), 1):
+    lines = enumerate(text.splitlines(), 1)
+    for number, line in lines:
         try:
-            of_line = _split(line)
+            of_line = [_expanded(word) for word in _split(_joined(line, lines))]
             _check(of_line, context)
         except ValueError as error:
             raise click.UsageError(f"{path}:{number}: {error}", context) from None
         except click.UsageError as error:
             raise click.UsageError(f"{path}:{number}: {error.format_message()}", context) from None
-        words += of_line
-    return words
+        yield number, _with_hidden_matches(of_line)
+
+
+def _joined(line: str, following: Iterator[tuple[int, str]]) -> str:
+    """Return a line together with those that continue it after a backslash."""
+    while line.endswith("\\"):
+        try:
+            _split(line)
+        except ValueError:
+            _, continuation = next(following, (0, ""))
+            line = line[:-1] + continuation
+        else:  # The backslash is escaped, or in a comment.
+            break
+    return line
+
+
+def _with_hidden_matches(words: list[str]) -> list[str]:
+    """Replace each pattern after --hide with one such option for each match."""
+    result: list[str] = []
+    for word in words:
+        if result[-1:] != ["--hide"]:
+            result.append(word)
+            continue
+        result.pop()
+        result += (f"--hide={match}" for match in _matches(word))
+    return result
+
+
+def _matches(pattern: str) -> list[str]:
+    matches = sorted(glob.glob(pattern))  # noqa: PTH207 - unlike Path.glob, it matches as a shell does
+    if not os.path.lexists(pattern):
+        return matches or [pattern]
+    if set(matches) - {pattern}:  # An earlier command may have made that file, to uncover the others.
+        say(f"warning: --hide {pattern} hides only the file with that very name, not the others that match")
+    return [pattern]
 
 
 def _split(line: str) -> list[str]:
@@ -47,7 +83,7 @@ def _split(line: str) -> list[str]:
         if word is None:
             break
         words += word.split("=", 1) if word.startswith("--") else [word]
-    return [_expanded(word) for word in words]
+    return words
 
 
 def _expanded(word: str) -> str:

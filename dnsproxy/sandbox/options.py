@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
 FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127  # exit codes, as those of env(1)
@@ -46,3 +46,4 @@ class Options(NamedTuple):
     dns_budget: int | None = None
     strict_write: bool = False
     option_files: Sequence[Path] = ()  # their options are among the others
+    entry_places: Mapping[tuple[str, str], tuple[str, int]] = {}  # file and line there, by option and entry

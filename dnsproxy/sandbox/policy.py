@@ -49,7 +49,7 @@ def load(options: Options) -> tuple[Contribution, set[str]]:
     entries = list(_entries(options))
     # This one is always there, so that no file can leave the command unrestricted by default.
     own = allowing("allow", endpoint, entries)
-    own += _denying(endpoint, options.deny)
+    own += _denying(endpoint, options)
     notes += _loopback_hints(entries, options.host_ports)
     notes += _ping_notes(entries)
     return Contribution((endpoint,), (*own, *policies), errors=tuple(notes)), missing
@@ -60,11 +60,11 @@ def allowing(name: str, endpoint: Endpoint, entries: Iterable[tuple[str, int, st
     return _policy(name, endpoint, "--allow", {"allow": _checked(entries, documents.Allow)})
 
 
-def _denying(endpoint: Endpoint, entries: Sequence[str]) -> list[Statement]:
+def _denying(endpoint: Endpoint, options: Options) -> list[Statement]:
     """Return the policy of the option --deny, if it is given."""
-    if not entries:
+    if not options.deny:
         return []
-    given = ((_origin(DENY_OPTION, entry), 0, entry) for entry in entries)
+    given = ((*_place(options, DENY_OPTION, entry), entry) for entry in options.deny)
     return _policy("deny", endpoint, DENY_OPTION, {"deny": _checked(given, documents.Deny)})
 
 
@@ -156,13 +156,18 @@ def selected_by(policies: Sequence[Statement]) -> Endpoint:
 def _entries(options: Options) -> Iterator[tuple[str, int, str]]:
     """Yield the origin, the line and the text of each entry."""
     for entry in options.allow:
-        yield _origin("--allow", entry), 0, entry
+        yield *_place(options, "--allow", entry), entry
     budget = Budget()
     for path in options.allow_files:
         for number, line in enumerate(io.StringIO(files.read_input(path)), 1):
             if entry := _COMMENT.sub("", line).strip():
                 budget.spend(1, 1, str(path))
                 yield str(path), number, _LIST_ITEM.sub(r"\2", entry)
+
+
+def _place(options: Options, option: str, entry: str) -> tuple[str, int]:
+    """Return the file of options and the line that have an entry, or else its words on the command line."""
+    return options.entry_places.get((option, entry), (_origin(option, entry), 0))
 
 
 def _origin(option: str, entry: str) -> str:
