@@ -21,6 +21,7 @@ import os
 import signal
 import socket
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.options import Options
 
 _PR_SET_PDEATHSIG = 1
+_BEFORE_SIGTERM, _BEFORE_SIGKILL = 0.1, 2.0  # seconds for the processes that outlive the command
 _variables: dict[bytes, bytes] = {}  # that the supervisor has set
 
 
@@ -71,6 +73,7 @@ def main(
             threading.Thread(target=_wait_for, args=[b"", channel, view], daemon=True).start()
             view.keep()
             code = _watch(command, channel, alarm)
+            _end_background_processes()
             for line in view.discarded():
                 channel.send(os.fsencode(f"discarded {line}"))
             channel.send(b"exited %d" % code)
@@ -161,3 +164,27 @@ def _watch(command: int, channel: socket.socket, alarm: int) -> int:
                 os.write(alarm, b"1")
         else:
             return os.waitstatus_to_exitcode(status)
+
+
+def _end_background_processes() -> None:
+    """Let them clean up before the kernel kills them. Git packs in the background, and would leave a lock."""
+    # A process that has only just detached may not be ready for the signal yet.
+    if _wait_for_children(_BEFORE_SIGTERM):
+        return
+    with suppress(ProcessLookupError):
+        os.kill(-1, signal.SIGTERM)  # all others in this PID namespace
+        os.kill(-1, signal.SIGCONT)
+    _wait_for_children(_BEFORE_SIGKILL)
+
+
+def _wait_for_children(seconds: float) -> bool:
+    """Reap children until none is left. False if that takes too long."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        try:
+            child, _ = os.waitpid(-1, os.WNOHANG)
+        except ChildProcessError:
+            return True
+        if not child:
+            time.sleep(0.005)
+    return False

@@ -96,3 +96,35 @@ def test_a_path_does_not_pass_if_a_later_command_could_turn_it_elsewhere(tmp_pat
 
 def test_a_message_has_no_password_and_no_control_character():
     assert listed(["url.https://ann:secret@a.test/.insteadof", "a.\x1b.b"]) == r"url.*.insteadof, $'a.\x1b.b'"
+
+
+def test_only_an_existing_remote_becomes_a_promisor_and_none_stops_being_one():
+    partial = {"remote.origin.promisor": "true", "remote.origin.partialclonefilter": "blob:limit=1m"}
+    assert allowed(partial) == list(partial)
+    assert allowed({"remote.fork.url": URL, "remote.fork.promisor": "true"}) == ["remote.fork.url"]
+    assert allowed({"remote.origin.promisor": None}) == allowed({"remote.origin.promisor": "false"}) == []
+
+
+@pytest.mark.parametrize(
+    ("files", "passing"),
+    [
+        (["refs/heads/main"], [None, "files"]),
+        (["refs/heads/main", "reftable/tables.list"], [None, "files"]),
+        (["refs/heads", "reftable/tables.list"], ["reftable"]),
+        (["refs/heads"], []),
+    ],
+)
+def test_the_format_of_refs_passes_only_if_the_data_has_it(tmp_path, files, passing):
+    for name in files:
+        (tmp_path / ".git" / name).parent.mkdir(parents=True)
+        (tmp_path / ".git" / name).touch()
+    values = None, "files", "reftable", "reftable:///elsewhere"
+    assert [value for value in values if allowed({"extensions.refstorage": value}, tmp_path)] == passing
+
+
+def test_preferences_pass_only_in_a_new_repository():
+    harmless = {"core.autocrlf": ("input",), "commit.gpgsign": ("false",), "advice.detachedhead": ("false",)}
+    others = {"core.fsmonitor": ("./run",), "advice.a.b": ("true",), "remote.pushdefault": ("fork",)}
+    key_filter = KeyFilter([Path("/project")], (), ())
+    assert key_filter.allowed(harmless | others, Path("/project/.git"), None) == harmless
+    assert key_filter.allowed(harmless, Path("/project/.git"), PRESENT) == {}

@@ -94,6 +94,8 @@ class Discarded:
 
     def _matters(self, layer: Layer, path: Path, change: Change) -> bool:
         """Most programs leave files in /tmp. There, only repositories and changes of older files count."""
+        if layer.has_hooks:
+            return True
         if layer.original is None or (self._home and path.is_relative_to(self._home)):
             return not self._caches.has(path)
         if change is Change.NEW_FOLDER:
@@ -103,6 +105,8 @@ class Discarded:
         return change is Change.CHANGED
 
     def _advice(self, layer: Layer, path: Path, change: Change) -> str:
+        if layer.has_hooks:
+            return "(run husky outside the sandbox to update its hooks)"
         if layer.original is None:
             return f"(in --hide {quoted(layer.folder)})"
         # Naming the folder also lets programs save by renaming. But the whole home directory is too much.

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import libc, mounts
 from dnsproxy.sandbox.files.fileplan import Access
-from dnsproxy.sandbox.git.repositories import folder_of_copy
+from dnsproxy.sandbox.git.repositories import LINK_TO_COPY, folder_of_copy
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 _UNSUPPORTED: Final = (errno.ENOSYS, errno.ENODEV, errno.EINVAL, errno.EPERM)
 _DETACH: Final = 2  # MNT_DETACH
-_LINK: Final = ".link"
 _PERIOD: Final = 1000  # milliseconds between two looks at the mounts, if the kernel reports no change
 # Without these, ssh could not check a server, and git could not sign with a key in the agent.
 _PUBLIC_SSH_FILES: Final = ("known_hosts", "known_hosts2", "allowed_signers", "*.pub")
@@ -64,6 +63,8 @@ def apply(plan: FilePlan, layers: Layers) -> None:
                     _pin(path, access)
         for path in plan.copied:
             _mount_copy(path)
+        for path in plan.generated_hooks:
+            layers.copy_hooks(path)
     except OSError as error:
         remedy = "\n--write needs Linux 5.12 with overlayfs." if error.errno in _UNSUPPORTED else ""
         raise DnsproxyError(f"cannot protect the files at {path}: {error.strerror}{remedy}") from None
@@ -75,7 +76,7 @@ def apply(plan: FilePlan, layers: Layers) -> None:
 
 def close_hidden_folders(plan: FilePlan, layers: Layers) -> None:
     """Make writes to hidden folders fail, apart from those to caches. Call it after all other mounts."""
-    for folder, store, original in layers.mounted:
+    for folder, store, original, _ in layers.mounted:
         if original is not None or plan.caches.has(folder):
             continue
         for cache in plan.caches.folders:
@@ -129,13 +130,13 @@ def _mount_copy(path: Path) -> None:
     folder = folder_of_copy(path)
     mounts.tmpfs(folder, 0o700)
     (folder / path.name).write_bytes(path.read_bytes())
-    (folder / _LINK).symlink_to(f"{folder.name}/{path.name}")
-    _pin(folder / _LINK, Access.PROTECTED)
+    (folder / LINK_TO_COPY).symlink_to(f"{folder.name}/{path.name}")
+    _pin(folder / LINK_TO_COPY, Access.PROTECTED)
     _lead_to_copy(path)
 
 
 def _lead_to_copy(path: Path) -> None:
-    mounts.attach(mounts.clone(folder_of_copy(path) / _LINK), path)
+    mounts.attach(mounts.clone(folder_of_copy(path) / LINK_TO_COPY), path)
 
 
 def _hide(path: Path, original: Path, layers: Layers) -> None:

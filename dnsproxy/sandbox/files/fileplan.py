@@ -13,7 +13,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import mounts
 from dnsproxy.sandbox.files.caches import Caches, folder_in_variable
 from dnsproxy.sandbox.git import repositories
-from dnsproxy.sandbox.paths import is_closed, is_within, quoted, steps
+from dnsproxy.sandbox.paths import is_closed, is_within, quoted, resolved, steps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -49,6 +49,7 @@ class FilePlan:
         self.caches = Caches(self.home)
         self.access: dict[Path, Access] = {}
         self.notes: list[str] = []
+        self._husky_folders: set[Path] = set()
         self._writable = [path.resolve() for path in options.write]
         self.git: GitGuard | None = None
         if self._writable:
@@ -74,6 +75,12 @@ class FilePlan:
     def copied(self) -> list[Path]:
         """The protected files of git's configuration that the command edits as copies."""
         return self.git.copied if self.git else []
+
+    @property
+    def generated_hooks(self) -> list[Path]:
+        """The folders that husky writes again at each install. The command gets a copy of each."""
+        unnamed = self._husky_folders - self.access.keys()  # --write and --hide keep their meaning
+        return sorted(path for path in unnamed if self.access.get(path.parent) is Access.PROTECTED)
 
     def _having(self, access: Access) -> set[Path]:
         return {path for path, planned in self.access.items() if planned is access}
@@ -145,14 +152,27 @@ class FilePlan:
             self._protect(repositories.closed_folders(folder))
         for repository in self.git.repositories:
             self._protect_repository(repository)
+        for path in repositories.user_configuration():
+            if not is_within(resolved(path), self._writable):
+                self._protect_configuration(repositories.included_by([path]))
+            elif os.path.lexists(path):  # It stays writable, for `git config --global`.
+                self.notes.append(f"the command can change {quoted(path)}, and so what git runs later")
 
-    def _protect_repository(self, repository: repositories.Repository) -> None:
-        for path in repository.configuration():
+    def _protect_configuration(self, paths: Iterable[Path]) -> None:
+        for path in paths:
             self._create(path, is_folder=False)
             self._protect([path])
+
+    def _protect_repository(self, repository: repositories.Repository) -> None:
+        self._protect_configuration(repository.configuration())
         for path in repository.hook_folders():
             self._create(path, is_folder=True)
             self._protect([path, *_links(path, "*")])
+            generated = resolved(path) / "_"
+            is_husky = path.name == ".husky" or os.path.lexists(generated / "husky.sh")
+            if is_husky and resolved(generated) == generated:
+                self._create(generated, is_folder=True)
+                self._husky_folders.add(generated)
         self._protect(repository.files())
 
     def _create(self, path: Path, *, is_folder: bool) -> None:

@@ -23,6 +23,7 @@ class Layer(NamedTuple):
     folder: Path
     store: Path
     original: Path | None
+    has_hooks: bool = False
 
 
 class Layers:
@@ -38,6 +39,15 @@ class Layers:
     def cover(self, folder: Path, original: Path) -> None:
         """Cover a folder with one that has the same content."""
         self._cover(folder, original, storage=_open_tmpfs(folder, 0o700))
+
+    def copy_hooks(self, folder: Path) -> None:
+        """Cover a small folder with a copy. Unlike an overlay, that works for the files of any group."""
+        if not os.access(f"{folder}/", os.R_OK | os.X_OK):  # it may be in a hidden folder
+            return
+        original = mounts.path_of(os.open(folder, os.O_PATH))
+        storage = _open_tmpfs(folder, 0o700)
+        self.mounted.append(Layer(folder, _open_tmpfs(folder, 0o755), original, has_hooks=True))
+        self._copy_entries(original, folder, storage)
 
     def hide(self, folder: Path) -> None:
         """Cover a folder with an empty one."""
@@ -58,9 +68,7 @@ class Layers:
             # In a user namespace, the kernel refuses an overlay on a folder with mounts in it. So each entry
             # gets its own.
             self.mounted.append(Layer(folder, _open_tmpfs(folder, mode), original))
-            for source in original.iterdir():
-                with suppress(FileNotFoundError, PermissionError):
-                    self._copy_entry(source, folder / source.name, storage)
+            self._copy_entries(original, folder, storage)
             return
         number = next(self._numbers)
         upper, work = storage / f"upper{number}", storage / f"work{number}"
@@ -75,6 +83,11 @@ class Layers:
         if self._home and folder.is_relative_to(self._home):
             self._overlays_in_home.append(mounts.path_of(os.open(folder, os.O_PATH)))
 
+    def _copy_entries(self, original: Path, folder: Path, storage: Path) -> None:
+        for source in original.iterdir():
+            with suppress(FileNotFoundError, PermissionError):
+                self._copy_entry(source, folder / source.name, storage)
+
     def _copy_entry(self, source: Path, target: Path, storage: Path) -> None:
         status = source.lstat()
         if stat.S_ISLNK(status.st_mode):
@@ -86,7 +99,8 @@ class Layers:
             else:
                 self._cover(target, source, storage)
         elif stat.S_ISREG(status.st_mode):
-            target.touch(stat.S_IMODE(status.st_mode) | stat.S_IWUSR)
+            target.touch()
+            target.chmod(stat.S_IMODE(status.st_mode) | stat.S_IWUSR)
             if status.st_size <= _LARGEST_COPY and os.access(source, os.R_OK):
                 target.write_bytes(source.read_bytes())
             else:

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.sandbox.git.repositories import git_folder_of
+from dnsproxy.sandbox.git.repositories import git_folder_of, ref_format
 from dnsproxy.sandbox.paths import differs_by_process, is_within, quoted, resolved, steps
 
 if TYPE_CHECKING:
@@ -16,9 +16,10 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.git.program import Settings
 
 _BOOLEAN: Final = "(?i:true|false|yes|no|on|off|1|0)"
+_NUMBER: Final = "-?[0-9]{1,10}[kmgKMG]?"
 _TEXT: Final = r"[^\x00-\x1f\x7f]*"
 _REF: Final = r"[^\x00-\x20\x7f:^~\\]+"
-_REMOTE_NAME: Final = re.compile(r"\w[\w.-]*")
+REMOTE_NAME: Final = re.compile(r"\w[\w.-]*")
 # Ssh takes a word that begins with a hyphen as an option, and passes user and host to a shell for a proxy.
 _SERVER: Final = r"(\w[\w.+-]*@)?(\w[\w.-]*|\[[0-9A-Fa-f:.]+\])"
 # Other schemes, and `NAME::ADDRESS`, start a helper. Git could take an `@` in the path for the end of a user.
@@ -34,16 +35,21 @@ _ALLOWED: Final = {
     "branch.*.merge": f"refs/{_REF}",
     "branch.*.rebase": f"{_BOOLEAN}|merges",
     "branch.*.remote": _TEXT,
-    "core.repositoryformatversion": "1",  # `git sparse-checkout` raises it, for the extension below
+    "core.repositoryformatversion": "1",  # `git sparse-checkout` raises it, for an extension below
     "core.sparsecheckout": _BOOLEAN,
     "core.sparsecheckoutcone": _BOOLEAN,
     "core.worktree": _TEXT,
+    "extensions.refstorage": "files|reftable",
+    "extensions.relativeworktrees": "true",
     "extensions.worktreeconfig": "true",
     "index.sparse": _BOOLEAN,
+    "lfs.repositoryformatversion": "0",
     "pull.ff": f"{_BOOLEAN}|only",
     "pull.rebase": f"{_BOOLEAN}|merges",
     "push.autosetupremote": _BOOLEAN,
     "remote.*.fetch": rf"\+?refs/{_REF}:refs/{_REF}",
+    "remote.*.partialclonefilter": r"[\w:=+]+",
+    "remote.*.promisor": "true",
     "remote.*.tagopt": "--tags|--no-tags",
     "remote.*.url": _TEXT,
     "submodule.active": r"\.",
@@ -59,15 +65,54 @@ _ALLOWED_IF_NEW: Final = {
     "core.ignorecase": _BOOLEAN,
     "core.logallrefupdates": _BOOLEAN,
     "core.repositoryformatversion": "0|1",
+    "core.sharedrepository": "0|1|2",
     "core.symlinks": _BOOLEAN,
     "extensions.objectformat": "sha1|sha256",
-    "extensions.refstorage": "files|reftable",
     "extensions.relativeworktrees": _BOOLEAN,
     "extensions.worktreeconfig": _BOOLEAN,
-    "lfs.repositoryformatversion": "0",
+    "receive.denynonfastforwards": _BOOLEAN,
     "remote.*.mirror": _BOOLEAN,
-    "remote.*.partialclonefilter": r"[\w:=+]+",
     "remote.*.promisor": _BOOLEAN,
+}
+# What scripts often set in their clones. In an existing repository, these choices are the user's.
+_PREFERENCES: Final = {
+    "advice.*": _BOOLEAN,
+    "color.*": f"{_BOOLEAN}|auto|always|never",
+    "commit.gpgsign": _BOOLEAN,
+    "core.autocrlf": f"{_BOOLEAN}|input",
+    "core.compression": _NUMBER,
+    "core.eol": "lf|crlf|native",
+    "core.fsmonitor": "false",  # other values start a program
+    "core.longpaths": _BOOLEAN,
+    "core.precomposeunicode": _BOOLEAN,
+    "core.preloadindex": _BOOLEAN,
+    "core.quotepath": _BOOLEAN,
+    "core.safecrlf": f"{_BOOLEAN}|warn",
+    "core.untrackedcache": f"{_BOOLEAN}|keep",
+    "core.whitespace": r"[\w,= -]+",
+    "diff.algorithm": "default|myers|minimal|patience|histogram",
+    "diff.renames": f"{_BOOLEAN}|copy|copies",
+    "feature.manyfiles": _BOOLEAN,
+    "fetch.parallel": _NUMBER,
+    "fetch.prune": _BOOLEAN,
+    "fetch.recursesubmodules": f"{_BOOLEAN}|on-demand",
+    "gc.auto": _NUMBER,
+    "gc.autodetach": _BOOLEAN,
+    "http.postbuffer": _NUMBER,
+    "index.version": "2|3|4",
+    "init.defaultbranch": _REF,
+    "maintenance.auto": _BOOLEAN,
+    "maintenance.autodetach": _BOOLEAN,
+    "merge.conflictstyle": "merge|diff3|zdiff3",
+    "merge.ff": f"{_BOOLEAN}|only",
+    "pack.threads": _NUMBER,
+    "protocol.version": "0|1|2",
+    "push.default": "nothing|current|upstream|simple|matching",
+    "push.followtags": _BOOLEAN,
+    "rebase.autosquash": _BOOLEAN,
+    "rebase.autostash": _BOOLEAN,
+    "rerere.enabled": _BOOLEAN,
+    "tag.gpgsign": _BOOLEAN,
 }
 _NAMED_KEYS: Final = 10  # in a message
 
@@ -77,7 +122,8 @@ class KeyFilter:
 
     `protected` are the paths that the command could not change. `checked` are the repositories in the
     `writable` paths whose hooks are known to be the user's. `work_trees` gets each folder that an allowed
-    `core.worktree` names, since git may look for hooks there.
+    `core.worktree` names, since git may look for hooks there. `refused_promisors` gets, by git folder, the
+    remotes whose key `promisor` has not passed.
     """
 
     def __init__(
@@ -85,14 +131,16 @@ class KeyFilter:
     ) -> None:
         self._writable, self._protected, self._checked = writable, protected, checked
         self.work_trees: set[Path] = set()
+        self.refused_promisors: dict[Path, set[str]] = {}
 
     def allowed(self, changes: Settings, git_folder: Path, present: Settings | None) -> Settings:
         """Return the safe changes. `present` are the settings in force; None for a new repository."""
-        patterns = _ALLOWED if present is not None else _ALLOWED | _ALLOWED_IF_NEW
+        patterns = _ALLOWED if present is not None else _ALLOWED | _ALLOWED_IF_NEW | _PREFERENCES
         present = present or {}
         allowed = {}
         for key, values in changes.items():
-            pattern = patterns.get(_generic(key))
+            whole_section = f"{key.rpartition('.')[0]}.*"
+            pattern = patterns.get(_generic(key)) or patterns.get(whole_section)
             if pattern is None or not _name(key).isprintable():
                 continue
             is_well_formed = all(re.fullmatch(pattern, value) for value in values)
@@ -105,17 +153,23 @@ class KeyFilter:
                 if main in changes and not (main in allowed and _has_target(main, allowed, present)):
                     del allowed[key]
         self.work_trees.update(resolved(git_folder / value) for value in allowed.get("core.worktree", ()))
+        self.refused_promisors.setdefault(git_folder, set()).update(promisors(changes) - promisors(allowed))
         return allowed
 
     def _is_safe(self, key: str, values: tuple[str, ...], git_folder: Path, present: Settings) -> bool:
         match _generic(key):
             case "remote.*.url":
                 # A remote's name takes the place of a URL or a path that is spelled the same.
-                is_new = _REMOTE_NAME.fullmatch(_name(key)) and _name(key) not in _remotes(present)
+                is_new = REMOTE_NAME.fullmatch(_name(key)) and _name(key) not in remotes(present)
                 return bool(is_new) and len(values) == 1 and self._is_safe_url(values[0])
             case "remote.*.fetch":
                 own_refs = f"refs/remotes/{_name(key)}/", "refs/tags/"
                 return not present or all(value.partition(":")[2].startswith(own_refs) for value in values)
+            case "remote.*.promisor" | "remote.*.partialclonefilter":
+                # Git fetches from such a remote unasked, so an existing repository must have had it before.
+                return not present or (bool(values) and _name(key) in remotes(present))
+            case "extensions.refstorage":
+                return (values or ("files",)) == (ref_format(git_folder),)
             case "submodule.*.url":
                 return not values or (key not in present and all(map(self._is_safe_url, values)))
             case "core.repositoryformatversion" | "extensions.worktreeconfig":
@@ -171,13 +225,21 @@ def _has_target(key: str, allowed: Settings, present: Settings) -> bool:
     """Tell whether a key is not `branch.*.remote`, or names a remote. Git takes another word as a path."""
     if _generic(key) != "branch.*.remote":
         return True
-    remotes = _remotes(present) | {"."}
+    targets = remotes(present) | {"."}
     if key not in present:  # otherwise a new remote would take the pushes of an existing branch
-        remotes |= _remotes(allowed)
-    return remotes.issuperset(allowed[key])
+        targets |= remotes(allowed)
+    return targets.issuperset(allowed[key])
 
 
-def _remotes(settings: Settings) -> set[str]:
+def promisors(settings: Settings) -> set[str]:
+    """Return the names of the remotes from which a partial clone fetches its missing objects."""
+    return {
+        _name(key) for key in settings if _generic(key) == "remote.*.promisor" and "true" in settings[key]
+    }
+
+
+def remotes(settings: Settings) -> set[str]:
+    """Return the names of the remotes that have a URL."""
     return {_name(key) for key in settings if _generic(key) in ("remote.*.url", "remote.*.pushurl")}
 
 

@@ -70,6 +70,9 @@ class ConfigCopy:
         if not os.path.lexists(self._copy):  # The command has tried to remove the repository.
             return
         changes = self._changes(read_untrusted(self._copy))
+        if changes.get("core.repositoryformatversion") == ("0",):
+            # Git lowers it when it removes the last extension. Version 1 works without one too.
+            del changes["core.repositoryformatversion"]
         if not changes:
             return
         with _locked(self.path, attempts=_LOCK_ATTEMPTS):
@@ -106,7 +109,7 @@ class ConfigCopy:
     def _in_force(self) -> Settings:
         settings: Settings = {}
         for path in (*user_configuration(), self.path.with_name("config"), self.path):
-            if path.is_file():
+            if os.access(path, os.R_OK) and path.is_file():
                 settings |= self._git.read_with_includes(path)
         return settings
 

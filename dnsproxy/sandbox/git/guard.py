@@ -2,7 +2,7 @@
 
 before   find the repositories, so that fileplan.py protects their hooks and configuration
 during   keep the copies of the configuration up to date
-after    check new repositories, save the allowed keys of the copies, and name stale files
+after    check new repositories, save the allowed keys of the copies, and name missing keys and stale files
 """
 
 from __future__ import annotations
@@ -12,19 +12,20 @@ import threading
 import time
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.sandbox.git import repositories, stale
+from dnsproxy.sandbox.git import needed_keys, repositories, stale
 from dnsproxy.sandbox.git.allowed_keys import KeyFilter
 from dnsproxy.sandbox.git.config_copy import ConfigCopy
 from dnsproxy.sandbox.git.history import History
+from dnsproxy.sandbox.git.hook_managers import HookManagers
 from dnsproxy.sandbox.git.new_repositories import NewRepositories, fingerprint, hooks_in
 from dnsproxy.sandbox.git.program import GITLINK, Git
 from dnsproxy.sandbox.paths import is_closed, is_within, quoted, resolved
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
-    from pathlib import Path
 
     from dnsproxy.sandbox.git.repositories import Repository
     from dnsproxy.sandbox.git.stale import Index
@@ -39,9 +40,10 @@ class GitGuard:
         self._writable, self._git = writable, Git(writable)
         self._indexes: dict[Repository, Index] = {}
         self._unread: dict[Repository, str] = {}  # why an index could not be read
-        self.repositories = list(self._reachable(self._indexes))
+        self.repositories = list(self._reachable(self._near_the_top(), self._indexes))
         self._parts = {each: stale.parts_of(each) for each in self.repositories}
         self._histories = {each: History(self._git, each) for each in self.repositories}
+        self._managers = {each: HookManagers(each.top, index) for each, index in self._indexes.items()}
         self._submodule_files = {
             each: stale.checked_out_files(each.top, index)
             for each, index in self._indexes.items()
@@ -107,20 +109,23 @@ class GitGuard:
                 with self._editing, suppress(OSError):  # the next look tries again
                     copy.follow()
 
+    def _near_the_top(self) -> list[Repository]:
+        """Return the repositories in the first levels of each writable folder, and the one around it."""
+        found: list[Repository] = []
+        for folder in self._writable:
+            if outer := repositories.around(folder):  # It may have its hooks in the folder.
+                found.append(outer)
+            found += repositories.inside(folder)
+        return found
+
     def _reachable(
-        self, indexes: dict[Repository, Index], new_since: float | None = None
+        self, found: Iterable[Repository], indexes: dict[Repository, Index]
     ) -> Iterator[Repository]:
-        """Yield the repositories near the top of each writable folder, with their submodules and work trees.
+        """Yield some repositories, with their submodules and work trees.
 
         The index of a repository is read only after the caller has had it, and is left in `indexes`.
-        Repositories that were made after the time `new_since` are found at any depth.
         """
-        pending: list[Repository | None] = []
-        for folder in self._writable:
-            # The repository around the folder may have its hooks in it.
-            pending += repositories.around(folder), *repositories.inside(folder)
-            if new_since is not None:
-                pending += repositories.made_since(folder, new_since)
+        pending: list[Repository | None] = list(found)
         for repository in pending:
             if repository is None or repository in indexes:
                 continue
@@ -154,7 +159,7 @@ class GitGuard:
         return False
 
     def _finish(self, scratch: int) -> Iterator[str]:
-        checked = {path for each in self.repositories for path in (each.top, each.git_folder)}
+        checked: set[Path] = set()  # filled below, before the first remote is judged
         key_filter = KeyFilter(self._writable, self._protected | self._hidden, checked)
         new = NewRepositories(self._git, scratch, key_filter, self._is_open, self._known_hooks())
         indexes: dict[Repository, Index] = {}
@@ -163,7 +168,11 @@ class GitGuard:
         for folder in sorted(self._git_folders):
             yield from _attempt(folder, new.check_redirection(folder))
             yield from _attempt(folder, new.check_configuration(folder, "config.worktree"))
-        for repository in self._reachable(indexes, new_since=self._began):
+        found = self._near_the_top()
+        for folder in self._writable:
+            found += repositories.made_since(folder, self._began, self._is_open)
+        checked.update(self._safe_remotes([*self.repositories, *found]))
+        for repository in self._reachable(found, indexes):
             yield from _attempt(repository.top, self._check(repository, new))
         for repository, reason in self._unread.items():
             if self._git.program:
@@ -173,7 +182,23 @@ class GitGuard:
         for top in sorted(key_filter.work_trees - {each.top for each in indexes}):
             if unlisted := repositories.at(top):
                 yield from _attempt(top, self._check(unlisted, new))
+        for folder in sorted({each.git_folder for each in indexes}):
+            refused = key_filter.refused_promisors.get(folder, ())
+            yield from _attempt(
+                folder, needed_keys.missing_promisors(self._git, folder, refused, self._began)
+            )
+            yield from needed_keys.missing_ref_format(folder)
+        for repository, managers in self._managers.items():
+            yield from managers.changes(indexes.get(repository, {}))
         yield from self._half_done(indexes)
+
+    def _safe_remotes(self, checked: Iterable[Repository]) -> Iterator[Path]:
+        """Yield the paths at which a push finds no other repository than a protected or checked one."""
+        places = {path for each in checked for path in (each.top, each.top / ".git", each.git_folder)}
+        for place in places:
+            also_tried = {Path(f"{place}{suffix}") for suffix in ("/.git", ".git", ".git/.git")}
+            if not any(os.path.lexists(path) and self._is_open(path) for path in also_tried - places):
+                yield place
 
     def _half_done(self, indexes: dict[Repository, Index]) -> Iterator[str]:
         for repository, before in self._indexes.items():

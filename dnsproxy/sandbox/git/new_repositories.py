@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -82,6 +83,7 @@ class NewRepositories:
         path = git_folder / name
         if not self._was_written(path):
             return
+        self._replace_copied_link(path)
         try:
             settings = self._git.parse(read_untrusted(path))
         except OSError as error:
@@ -111,6 +113,16 @@ class NewRepositories:
             if self._was_written(hook) and (known is None or known not in self._known_hooks):
                 moved = self._move_aside(hook, git_folder)
                 yield f"moved the hook {quoted(hook)} to {quoted(moved)}: review it before you put it back"
+
+    def _replace_copied_link(self, path: Path) -> None:
+        """Replace our link with its file. `cp -r` takes both along from a protected repository."""
+        folder = repositories.folder_of_copy(path)
+        copy = folder / path.name
+        with suppress(OSError):  # It is no link. Whatever is there afterwards gets checked.
+            if path.parent / path.readlink() == copy and not folder.is_symlink() and self._was_written(copy):
+                copy.replace(path)
+                (folder / repositories.LINK_TO_COPY).unlink()
+                folder.rmdir()
 
     def _was_written(self, path: Path) -> bool:
         return os.path.lexists(path) and self._is_open(path)

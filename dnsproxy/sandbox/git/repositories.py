@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -12,13 +13,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.sandbox.paths import differs_by_process, is_closed, resolved
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+LINK_TO_COPY: Final = ".link"  # in `folder_of_copy`; it is mounted over the real file
 _SECTION: Final = re.compile(r"\s*\[(\w+)[^]]*\]")
 _SETTING: Final = re.compile(r'\s*(\w+)\s*=\s*"?([^"#;\0]*[^"#;\s\0])')
 _HEAD: Final = re.compile(r"ref: refs/|[0-9a-f]{40}")
 _LARGEST: Final = 1 << 24  # bytes that are read of a file
 _INCLUDES: Final = ("include.path", "includeif.path")
+_OWN_ENTRIES: Final = ("HEAD", "branches", "config", "description", "hooks", "info", "objects", "refs")
 _MOST_FILES: Final = 100  # of configuration, which may include each other
 _DEPTH: Final = 2  # levels of folders in which a writable folder is searched for repositories
 _MOST_FOLDERS: Final = 20_000  # that are searched for new repositories, in a fraction of a second
@@ -44,8 +47,9 @@ class Repository(NamedTuple):
 
     def configuration(self) -> list[Path]:
         """Return its files of configuration, and those that they include. Some may not exist."""
-        own = [folder / "config" for folder in self.git_folders() if not _read(folder / "commondir")]
-        return _with_includes(own)
+        folders = self.git_folders()
+        own = [folder / "config" for folder in folders if not _read(folder / "commondir")]
+        return _with_includes(own) + included_by([folder / "config.worktree" for folder in folders])
 
     def hook_folders(self) -> Iterator[Path]:
         """Yield the folders in which git looks for hooks. Some may not exist."""
@@ -104,21 +108,38 @@ def inside(folder: Path, depth: int = _DEPTH) -> Iterator[Repository]:
             yield from inside(child, depth - 1)
 
 
-def made_since(folder: Path, time: float) -> Iterator[Repository]:
-    """Yield the repositories below a folder that are newer than a time. The nearest folders are searched."""
+def made_since(folder: Path, time: float, is_open: Callable[[Path], bool]) -> Iterator[Repository]:
+    """Yield the repositories below a folder that are newer than a time. The nearest folders are searched.
+
+    `is_open` tells whether the command could write a path.
+    """
     pending = [folder]
     for each in islice(pending, _MOST_FOLDERS):
-        for child in _subfolders(each):
-            if child.name != ".git":
-                pending.append(child)
-            elif _is_newer(child, time) and (repository := at(each)):
+        pending += (child for child in _subfolders(each) if child.name != ".git")
+        if os.path.lexists(f"{each}/.git") or os.path.lexists(f"{each}/HEAD"):
+            repository = at(each)
+            if repository and _is_new(repository, time, is_open):
                 yield repository
 
 
-def _is_newer(git_folder: Path, time: float) -> bool:
-    """Tell whether all entries of a folder have changed since a time. In an older one, some never do."""
-    with suppress(OSError), os.scandir(git_folder) as entries:
-        return all(entry.stat(follow_symlinks=False).st_ctime >= time - _CLOCK_STEP for entry in entries)
+def _is_new(repository: Repository, time: float, is_open: Callable[[Path], bool]) -> bool:
+    marker = repository.top / ".git"
+    if _is_newer(repository.git_folder, time):
+        return True
+    # The check of a new work tree includes its repository. An older, open one would lose the user's settings.
+    if repository.own_folder != marker and is_open(repository.git_folder / "config"):
+        return False
+    return _is_newer(marker, time)
+
+
+def _is_newer(path: Path, time: float) -> bool:
+    """Tell whether a file, or every entry of a git folder, has changed since a time."""
+    with suppress(OSError):
+        if path.is_symlink() or not path.is_dir():
+            entries = [path]
+        else:  # A bare repository can be made in a folder that has other files.
+            entries = [entry for entry in path.iterdir() if path.name == ".git" or entry.name in _OWN_ENTRIES]
+        return all(entry.lstat().st_ctime >= time - _CLOCK_STEP for entry in entries)
     return False
 
 
@@ -132,12 +153,25 @@ def closed_folders(folder: Path, depth: int = _DEPTH + 1) -> Iterator[Path]:
 
 
 def user_configuration() -> list[Path]:
-    """Return the user's own files of configuration. Some may not exist."""
+    """Return the files of configuration that count for all of the user's repositories. Some may not exist."""
     home = os.environ.get("HOME", "/")
-    return [
+    files = [
+        Path("/etc/gitconfig"),
         Path(home, ".gitconfig"),
         Path(os.environ.get("XDG_CONFIG_HOME") or f"{home}/.config", "git/config"),
     ]
+    if program := shutil.which("git"):  # A git outside /usr has the system's file in its own prefix.
+        files.append(Path(program).absolute().parent.parent / "etc/gitconfig")
+    # These replace the usual files, but perhaps not in the shell in which the user runs git next.
+    for variable in "GIT_CONFIG_SYSTEM", "GIT_CONFIG_GLOBAL":
+        if named := os.environ.get(variable):
+            files.append(Path(named).absolute())  # noqa: PERF401
+    return files
+
+
+def included_by(files: list[Path]) -> list[Path]:
+    """Return the files that some files of configuration include, also indirectly. Some may not exist."""
+    return _with_includes(files)[len(files) :]
 
 
 def _with_includes(files: list[Path]) -> list[Path]:
@@ -194,6 +228,22 @@ def common_folder(git_folder: Path) -> Path:
     named = resolved(named_common_folder(git_folder))
     # The command may have named any folder, and files of ordinary ones must not be taken for git's.
     return named if all(os.path.lexists(named / name) for name in ("objects", "refs")) else git_folder
+
+
+def ref_format(git_folder: Path) -> str | None:
+    """Return the format in which a repository really has its branches; None if it has neither."""
+    branches = git_folder / "refs/heads"
+    if os.path.isdir(branches):
+        return "files"
+    # Git leaves a file in the place of that folder, so that older versions keep out.
+    if os.path.lexists(branches) and os.path.lexists(git_folder / "reftable/tables.list"):
+        return "reftable"
+    return None
+
+
+def configured_ref_format(git_folder: Path) -> str:
+    """Return the format in which git expects the branches of a repository."""
+    return dict(_settings(git_folder / "config")).get("extensions.refstorage", "files")
 
 
 def nested_links(git_folder: Path) -> list[Path]:
