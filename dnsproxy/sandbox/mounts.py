@@ -21,7 +21,7 @@ from dnsproxy.sandbox.paths import steps
 from dnsproxy.sandbox.resolver import RESOLV_CONF
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 _RUN = Path("/run")
 _COPIES = _RUN / "dnsproxy-exec"
@@ -29,6 +29,7 @@ _NOSUID_NODEV_NOEXEC = 0xE  # MS_*, linux/mount.h
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446  # Landlock's system calls
 _REFER, _RESOLVE_UNIX = 1 << 13, 1 << 16  # LANDLOCK_ACCESS_FS_*
 _SSH_SUFFIX = re.compile(r"\.[0-9A-Za-z]{16}")
+_GNUPG_SOCKETS = ("S.gpg-agent", "S.gpg-agent.extra", "S.gpg-agent.ssh", "S.keyboxd")
 
 
 def host_sockets() -> set[Path]:
@@ -105,6 +106,8 @@ def isolate(
     if _RUN.is_dir():  # a small image may lack it
         _empty_run(links)
     _own_tmux_folder()
+    for path in shared:
+        _lead_gnupg_to(path, shared)
     for path, handle in handles.items():
         _bind(mounts.path_of(handle), path.resolve())
         os.close(handle)
@@ -166,6 +169,20 @@ def _own_tmux_folder() -> None:
         if any(os.access(f"{programs}/tmux", os.X_OK) for programs in os.get_exec_path()):
             folder.mkdir(0o700, exist_ok=True)
         mounts.tmpfs(folder, 0o700)
+
+
+def _lead_gnupg_to(socket: Path, shared: Collection[Path]) -> None:
+    """Let GnuPG find one of its shared sockets. It looks in the user's folder in /run, if that exists."""
+    if socket.name not in _GNUPG_SOCKETS or not _RUN.is_dir():
+        return
+    folder = _user_folder() / "gnupg"
+    folder.mkdir(0o700, exist_ok=True)  # it ignores a folder that others can enter
+    if socket.parent.parent == folder:  # each $GNUPGHOME has a folder there
+        folder = socket.parent
+        folder.mkdir(0o700, exist_ok=True)
+    expected = folder / socket.name.removesuffix(".extra")
+    if expected not in shared and not expected.is_symlink():
+        expected.symlink_to(socket)
 
 
 def set_resolver(resolv_conf: str) -> None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.sandbox.paths import is_within
+from dnsproxy.sandbox.paths import is_within, resolved
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -20,6 +20,8 @@ _FOLDERS: Final = {
     ".cargo": ("cargo",),
     ".gradle": ("gradle", "java"),
     ".local/share/pnpm/store": ("pnpm",),
+    ".local/share/uv/python": ("uv",),
+    ".local/share/uv/tools": ("uv",),
     ".m2": ("mvn", "java"),
     ".npm": ("npm",),
     ".nuget/packages": ("dotnet",),
@@ -34,6 +36,19 @@ _EXCEPTIONS: Final = (
     ".gradle/gradle.properties",
     ".m2/settings.xml",
 )
+# Even `uvx` takes a lock in these. What is installed beside uv's own hidden files is no cache.
+_INSTALLATIONS: Final = (".local/share/uv/python", ".local/share/uv/tools")
+# The variables with which users move these folders.
+_VARIABLES: Final = {
+    "CARGO_HOME": ".cargo",
+    "GOPATH": "go",
+    "GRADLE_USER_HOME": ".gradle",
+    "NPM_CONFIG_CACHE": ".npm",
+    "npm_config_cache": ".npm",
+    "UV_PYTHON_INSTALL_DIR": ".local/share/uv/python",
+    "UV_TOOL_DIR": ".local/share/uv/tools",
+    "XDG_DATA_HOME": ".local/share",
+}
 
 
 def folder_in_variable(name: str) -> Path | None:
@@ -45,15 +60,27 @@ def folder_in_variable(name: str) -> Path | None:
     return None if folder == Path("/") else folder
 
 
+def _places(home: Path, *names: str) -> Iterator[Path]:
+    """Yield the usual places of some paths in the home directory, and those to which variables move them."""
+    for name in map(Path, names):
+        yield resolved(home / name)
+        for variable, usual in _VARIABLES.items():
+            if name.is_relative_to(usual) and (moved := folder_in_variable(variable)):
+                yield resolved(moved / name.relative_to(usual))
+
+
 class Caches:
     """The resolved `folders` of the user's caches. Some may not exist."""
 
     def __init__(self, home: Path | None) -> None:
         self._programs: dict[Path, tuple[str, ...]] = {}
         self._exceptions: list[Path] = []
+        self._installations: list[Path] = []
         if home:
-            self._programs = {Path(os.path.realpath(home / name)): used for name, used in _FOLDERS.items()}
-            self._exceptions = [home / name for name in _EXCEPTIONS]
+            for name, programs in _FOLDERS.items():
+                self._programs |= dict.fromkeys(_places(home, name), programs)
+            self._exceptions += _places(home, *_EXCEPTIONS)
+            self._installations += _places(home, *_INSTALLATIONS)
         if chosen := folder_in_variable("XDG_CACHE_HOME"):
             self._programs[chosen] = ()
         self.folders = list(self._programs)
@@ -69,8 +96,13 @@ class Caches:
 
     def has(self, path: Path) -> bool:
         """Tell whether a path belongs to a cache."""
+        for folder in self._installations:
+            if folder in path.parents:
+                return path.relative_to(folder).parts[0].startswith(".")
         return is_within(path, self.folders) and not is_within(path, self._exceptions)
 
     def is_mixed(self, folder: Path) -> bool:
         """Tell whether a folder can have both parts of a cache and other files."""
+        if folder in self._installations:
+            return True
         return any(folder in path.parents for path in (*self.folders, *self._exceptions))

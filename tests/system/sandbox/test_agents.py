@@ -39,7 +39,7 @@ AGENTS = {
 @pytest.fixture
 def project(host, request):
     project = Project(host, request.node.name)
-    project.outside(f"mkdir -p ~/.aws; {OPTIONS_FILE}")
+    project.outside(f"mkdir -p ~/.aws ~/.gnupg/private-keys-v1.d; {OPTIONS_FILE}")
     return project
 
 
