@@ -5,6 +5,7 @@ import signal
 
 import pytest
 from exec_host import Host, Project, ask
+from exec_shared import SharedRun, shares_a_run
 
 from dnsproxy.demo.lab import Lab, wait_for
 
@@ -47,16 +48,33 @@ def host():
         yield host
 
 
-@pytest.fixture
-def project(host, request):
-    """A clone with an upstream, whose submodule is not checked out yet."""
-    project = Project(host, request.node.name)
+def make_project(host, name):
+    """Return a clone with an upstream, whose submodule is not checked out yet."""
+    project = Project(host, name)
     project.outside("""
         rm -f ~/ran; git submodule -q add ~/library vendor/a/library; git add .; git commit -qm first
         git submodule -q deinit --all; rm -rf .git/modules
         git init -q --bare $PWD.git; git remote add origin $PWD.git; git push -qu origin main
     """)
     return project
+
+
+@pytest.fixture(scope="module")
+def shared_run(host, request):
+    return SharedRun(host, request, make_project)
+
+
+@pytest.fixture
+def project(host, request):
+    if "done" in request.fixturenames:
+        return request.getfixturevalue("shared_run").projects[request.node.name]
+    return make_project(host, request.node.name)
+
+
+@pytest.fixture
+def done(shared_run, request):
+    """The result of the script in `shares_a_run`. Tests that plant something have runs of their own."""
+    return shared_run.results[request.node.name]
 
 
 def inside(project, script, options=OPTIONS):
@@ -228,32 +246,34 @@ def test_the_advice_does_not_overwrite_the_users_own_changes(project):
     assert "restore" not in done.stderr
 
 
-def test_the_advice_repairs_a_commit_of_a_stale_hook(project):
-    project.outside(HOOKS)
-    done = project.inside(OPTIONS, "git switch -q main; echo work >file; git add -A; git commit -qm work")
+@shares_a_run(before=HOOKS, script="git switch -q main; echo work >file; git add -A; git commit -qm work")
+def test_the_advice_repairs_a_commit_of_a_stale_hook(project, done):
     paste(project, done)
     assert project.outside("git show main:.husky/pre-commit main:file") == "old\nwork\n"
 
 
 @pytest.mark.parametrize("pull", ["--ff-only", "--rebase", "--no-rebase"])
-def test_after_the_advice_a_pull_that_changes_a_hook_works_outside(project, pull):
-    project.outside(f"{HOOKS} git push -q origin other:main; git switch -q main; git branch -qD other")
-    if pull != "--ff-only":
-        project.outside("git commit -q --allow-empty -m local")
-    paste(project, project.inside(OPTIONS, f"git pull -q --no-edit {pull}"))
+@shares_a_run(
+    before=f"""{HOOKS} git push -q origin other:main; git switch -q main; git branch -qD other
+        [ {{pull}} = --ff-only ] || git commit -q --allow-empty -m local""",
+    script="git pull -q --no-edit {pull}",
+)
+def test_after_the_advice_a_pull_that_changes_a_hook_works_outside(project, done, pull):
+    paste(project, done)
     project.outside(f"git pull -q --no-edit {pull}")
     assert project.outside("git status --short; cat .husky/pre-commit file") == "new\nnew\n"
 
 
-def test_the_advice_brings_back_a_stash_with_a_changed_hook(project):
-    project.outside(f"{HOOKS} echo mine | tee file >.husky/pre-commit")
-    paste(project, project.inside(OPTIONS, "git stash -q; git stash pop -q"))
+@shares_a_run(
+    before=f"{HOOKS} echo mine | tee file >.husky/pre-commit", script="git stash -q; git stash pop -q"
+)
+def test_the_advice_brings_back_a_stash_with_a_changed_hook(project, done):
+    paste(project, done)
     assert project.outside("git stash list; cat .husky/pre-commit file") == "mine\nmine\n"
 
 
-def test_the_advice_finishes_the_removal_of_an_older_clone(project):
-    project.outside("git clone -q ~/repo build/dep")
-    done = project.inside(OPTIONS, "rm -rf build")
+@shares_a_run(before="git clone -q ~/repo build/dep", script="rm -rf build")
+def test_the_advice_finishes_the_removal_of_an_older_clone(project, done):
     assert "cannot save" not in done.stderr
     paste(project, done)
     project.outside("git clone -q ~/repo build/dep")
@@ -274,27 +294,30 @@ def test_the_removal_of_an_older_submodule_can_be_repeated_outside(project, comm
 @pytest.mark.parametrize(
     "removal", ["rm -rf vendor", "git -C vendor/a/library read-tree --empty; rm -rf vendor"]
 )
-def test_the_advice_brings_back_the_files_of_an_older_submodule(project, removal):
-    project.outside("git submodule -q update --init")
-    paste(project, project.inside(OPTIONS, removal))
+@shares_a_run(before="git submodule -q update --init", script="{removal}")
+def test_the_advice_brings_back_the_files_of_an_older_submodule(project, done, removal):
+    paste(project, done)
     assert project.outside("git status --short") == ""
 
 
-def test_the_advice_keeps_what_was_staged_in_an_older_submodule(project):
-    library = "vendor/a/library"
-    project.outside(f"git submodule -q update --init; cd {library}; echo mine >staged; git add staged")
-    paste(project, project.inside(OPTIONS, "rm -rf vendor"))
-    assert project.outside(f"cat {library}/staged") == "mine\n"
+@shares_a_run(
+    before="git submodule -q update --init; cd vendor/a/library; echo mine >staged; git add staged",
+    script="rm -rf vendor",
+)
+def test_the_advice_keeps_what_was_staged_in_an_older_submodule(project, done):
+    paste(project, done)
+    assert project.outside("cat vendor/a/library/staged") == "mine\n"
 
 
-def test_the_advice_keeps_the_files_of_a_repository_that_has_lost_its_history(project):
-    project.outside("git clone -q ~/repo dep; echo mine >dep/notes")
-    paste(project, project.inside(OPTIONS, "rm -rf dep/.git"))
+@shares_a_run(before="git clone -q ~/repo dep; echo mine >dep/notes", script="rm -rf dep/.git")
+def test_the_advice_keeps_the_files_of_a_repository_that_has_lost_its_history(project, done):
+    paste(project, done)
     assert project.outside("ls -A dep") == "hello\nnotes\n"
 
 
-def test_the_advice_does_not_remove_a_repository_that_still_has_its_history(project):
-    done = inside(project, "rm .git/HEAD")
+@shares_a_run(script="rm .git/HEAD")
+def test_the_advice_does_not_remove_a_repository_that_still_has_its_history(project, done):
+    assert done.returncode == 0, done.stderr
     assert "has lost its file HEAD" in done.stderr
     assert "rm -r" not in done.stderr
 
@@ -316,19 +339,25 @@ def test_a_submodule_that_has_left_the_index_gets_no_settings_of_a_work_tree(hos
     assert not (host.home / "ran").exists()
 
 
-def test_the_advice_finishes_the_renaming_of_a_remote(project):
-    project.outside("git remote add fork git@git.example.test:ann/app.git")
-    paste(project, inside(project, "git remote rename fork upstream"))
+@shares_a_run(
+    before="git remote add fork git@git.example.test:ann/app.git", script="git remote rename fork upstream"
+)
+def test_the_advice_finishes_the_renaming_of_a_remote(project, done):
+    assert done.returncode == 0, done.stderr
+    paste(project, done)
     assert project.outside("git remote") == "origin\nupstream\n"
 
 
-def test_a_link_into_a_closed_folder_does_not_stop_the_start(project):
-    project.outside("ln -sf /proc/1/root/file .gitmodules")
-    assert inside(project, "true").stderr == ""
+@shares_a_run(before="ln -sf /proc/1/root/file .gitmodules", script="true")
+def test_a_link_into_a_closed_folder_does_not_stop_the_start(project, done):
+    assert done.returncode == 0, done.stderr
+    assert done.stderr == ""
 
 
-def test_a_sparse_checkout_lasts(project):
-    assert inside(project, "git sparse-checkout set ci").stderr == ""
+@shares_a_run(script="git sparse-checkout set ci")
+def test_a_sparse_checkout_lasts(project, done):
+    assert done.returncode == 0, done.stderr
+    assert done.stderr == ""
     assert project.outside("git sparse-checkout list") == "ci\n"
 
 
@@ -340,9 +369,8 @@ def test_a_new_clone_is_checked_at_any_depth_and_an_older_one_is_left_alone(proj
     assert project.outside("git -C a/b/c/old config alias.mine") == "status\n"
 
 
-def test_the_end_tells_how_to_finish_the_removal_of_an_older_work_tree(project):
-    project.outside("git worktree add -q tree")
-    done = project.inside(OPTIONS, "git worktree remove tree")
+@shares_a_run(before="git worktree add -q tree", script="git worktree remove tree")
+def test_the_end_tells_how_to_finish_the_removal_of_an_older_work_tree(project, done):
     assert "only partly removed" in done.stderr
     project.outside(done.stderr.splitlines()[-1])
     assert len(project.outside("git worktree list").splitlines()) == 1
