@@ -1,5 +1,7 @@
 """Everyday tools under the options of the guide for agents: husky, a recent git, uv and GnuPG."""
 
+import hashlib
+import random
 import re
 import shlex
 import zipfile
@@ -89,8 +91,23 @@ def test_husky_installs_into_a_copy_and_a_change_for_lint_staged_is_named(develo
     assert developer.outside("ls -A .husky/_") == ""
 
 
+def counted_blob(seed):
+    """Return data that is slow to pack. Git counts it as 256 loose objects, since it samples `objects/17`."""
+    generator = random.Random(seed)
+    data = generator.randbytes(500_000)
+    start = hashlib.sha1(b"blob %d\0%b" % (len(data) + 4, data), usedforsecurity=False)
+    while True:
+        end, digest = generator.randbytes(4), start.copy()
+        digest.update(end)
+        if digest.hexdigest().startswith("17"):
+            return data + end
+
+
 def test_maintenance_in_the_background_leaves_no_lock(developer):
-    developer.outside("""mkdir ~/many; cd ~/many; head -c 30000000 /dev/urandom | split -a4 -b4000
+    developer.outside("mkdir ~/many")
+    for seed in range(40):
+        (developer.home / f"many/{seed}").write_bytes(counted_blob(seed))
+    developer.outside("""cd ~/many
         export GIT_DIR=~/work/app/.git GIT_INDEX_FILE=~/index; git add .; git tag many $(git write-tree)""")
     developer.outside("dnsproxy exec -- sh -ec 'git fetch; test -e .git/objects/maintenance.lock'")
     assert developer.outside(IS_WHOLE) == ""
