@@ -145,6 +145,15 @@ def test_the_lookup_of_such_a_target_is_no_refusal(host):
     assert host.probe("--allow alias.example.test --fail-on-refusal", probes) == []
 
 
+def test_a_policy_can_refuse_the_lookup_of_such_a_target(host):
+    (host.home / "no-targets.yaml").write_text(
+        "apiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {name: build}\n"
+        "spec: {endpointSelector: {}, allow: [{name: alias.example.test, cnames: false}]}\n"
+    )
+    probes = {"tcp alias.example.test 7000": "hello", "tcp git.example.test 7000": "gaierror"}
+    host.probe("--policy no-targets.yaml", probes)
+
+
 def test_entries_with_a_check_hold_on_any_port_and_without_the_usual_check(host):
     options = "--no-tls-check --allow www.example.test:443/TLS --allow www.example.test:7003/HTTP"
     probes = {

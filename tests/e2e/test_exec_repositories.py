@@ -72,6 +72,23 @@ def test_a_local_remote_is_kept_only_if_a_push_finds_a_checked_repository(host, 
     assert not (host.home / "ran").exists()
 
 
+def test_an_existing_repository_gets_no_remote_that_the_next_run_could_fill_with_hooks(project):
+    inside(project, """git init -q --bare a/b/c/deep.git; git remote add deep $PWD/a/b/c/deep.git
+        git init -q --bare near.git; git remote add near $PWD/near.git""")  # fmt: skip
+    assert project.outside("git remote") == "near\n"
+
+
+def test_a_push_into_a_repository_with_a_relative_hook_path_runs_only_the_users_hooks(project):
+    project.outside("""git config core.hooksPath .husky/_; git worktree add -q tree
+        git init -q own; git -C own config core.hooksPath mine; mkdir own/.git/mine
+        echo 'echo mine >>~/pushed' >own/.git/mine/pre-receive; chmod +x own/.git/mine/pre-receive""")
+    inside(project, """for hooks in .git/.husky/_ .git/worktrees/tree/.husky/_ own/.git/mine; do
+        mkdir -p $hooks; echo 'echo planted >>~/pushed' >$hooks/pre-receive || continue
+        chmod +x $hooks/pre-receive; done""")  # fmt: skip
+    pushes = "git push -q . HEAD:first; git push -q ./tree HEAD:second; git push -q ./own HEAD:third"
+    assert project.outside(f"{pushes}; cat ~/pushed") == "mine\n"
+
+
 def test_what_any_file_of_configuration_names_is_protected(host, project):
     project.outside("""git config extensions.worktreeConfig true
         git config --worktree include.path ../of-work-tree; git config --global include.path $PWD/of-user
@@ -91,9 +108,10 @@ def test_what_any_file_of_configuration_names_is_protected(host, project):
     assert written == "other\n"
 
 
-def test_a_global_configuration_in_the_project_stays_writable_with_a_note(host, project):
+@pytest.mark.parametrize("setup", ["touch global", "true", "touch ~/linked; ln -s ~/linked global"])
+def test_a_global_configuration_in_the_project_stays_writable_with_a_note(host, project, setup):
     command = shlex.join(host.dnsproxy("--write=.", "git", "config", "--global", "user.name", "inside"))
-    said = project.outside(f"touch global; GIT_CONFIG_GLOBAL=$PWD/global {command} 2>&1")
+    said = project.outside(f"{setup}; GIT_CONFIG_GLOBAL=$PWD/global {command} 2>&1")
     assert f"the command can change {project.path}/global" in said
 
 
@@ -115,14 +133,21 @@ def test_the_advice_repairs_a_partial_fetch_of_a_killed_run(host, project):
     assert project.outside("git fsck; git gc -q; git show origin/main:hello") == "hello\n"
 
 
+def test_a_redirection_that_a_crash_has_left_is_named_by_the_next_run(project):
+    project.outside("git init -q other; echo ../other/.git >.git/commondir")
+    assert f"{project.path}/.git/commondir makes git use other hooks" in inside(project, "true")
+
+
 def test_changed_commands_of_hook_managers_are_named(project):
     project.outside("""mkdir web api
         echo '{"lint-staged": {"*": "lint"}}' | tee web/package.json >api/package.json
         echo old | tee .pre-commit-config.yaml >.lintstagedrc; git add .""")
     messages = inside(project, """sed -i 's/"lint"/"other"/' web/package.json; echo old >.lintstagedrc
         sed -i 's/^{/{"version": "2", /' api/package.json; echo '{}' >package.json
+        mkdir .config; echo new >.config/lefthook-local.yml
         echo new | tee .pre-commit-config.yaml >lefthook-local.yml; mkfifo lefthook.yml""")  # fmt: skip
-    assert messages.splitlines()[0].endswith(": .pre-commit-config.yaml lefthook-local.yml web/package.json")
+    changed = ".config/lefthook-local.yml .pre-commit-config.yaml lefthook-local.yml web/package.json"
+    assert messages.splitlines()[0].endswith(f": {changed}")
 
 
 def test_background_processes_can_clean_up_but_cannot_hold_the_end(project):

@@ -28,12 +28,16 @@ _FOLDERS: Final = {
     ".yarn/berry": ("yarn",),
     "go/pkg": ("go",),
 }
+# These are never created, because pipx chooses its home by which folder exists.
+_IF_PRESENT: Final = (".local/pipx", ".local/share/pipx", ".local/state/pipx")
 # These are in such a folder, but nothing would bring them back.
 _EXCEPTIONS: Final = (
     ".cargo/bin",
     ".cargo/config.toml",
     ".cargo/credentials.toml",
     ".gradle/gradle.properties",
+    ".local/pipx/venvs",
+    ".local/share/pipx/venvs",
     ".m2/settings.xml",
 )
 # Even `uvx` takes a lock in these. What is installed beside uv's own hidden files is no cache.
@@ -45,9 +49,11 @@ _VARIABLES: Final = {
     "GRADLE_USER_HOME": ".gradle",
     "NPM_CONFIG_CACHE": ".npm",
     "npm_config_cache": ".npm",
+    "PIPX_HOME": ".local/pipx",
     "UV_PYTHON_INSTALL_DIR": ".local/share/uv/python",
     "UV_TOOL_DIR": ".local/share/uv/tools",
     "XDG_DATA_HOME": ".local/share",
+    "XDG_STATE_HOME": ".local/state",
 }
 
 
@@ -79,6 +85,7 @@ class Caches:
         if home:
             for name, programs in _FOLDERS.items():
                 self._programs |= dict.fromkeys(_places(home, name), programs)
+            self._programs |= dict.fromkeys(filter(os.path.isdir, _places(home, *_IF_PRESENT)), ())
             self._exceptions += _places(home, *_EXCEPTIONS)
             self._installations += _places(home, *_INSTALLATIONS)
         if chosen := folder_in_variable("XDG_CACHE_HOME"):

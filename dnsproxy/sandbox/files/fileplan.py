@@ -155,7 +155,9 @@ class FilePlan:
         for path in repositories.user_configuration():
             if not is_within(resolved(path), self._writable):
                 self._protect_configuration(repositories.included_by([path]))
-            elif os.path.lexists(path):  # It stays writable, for `git config --global`.
+            # The file stays writable, for `git config --global`. The home folder has a note of its own.
+            is_changeable = any(is_within(step, self._writable) for step in steps(path))
+            if is_changeable and not (self.home and is_within(self.home, self._writable)):
                 self.notes.append(f"the command can change {quoted(path)}, and so what git runs later")
 
     def _protect_configuration(self, paths: Iterable[Path]) -> None:
@@ -174,6 +176,12 @@ class FilePlan:
                 self._create(generated, is_folder=True)
                 self._husky_folders.add(generated)
         self._protect(repository.files())
+        redirection = repository.top / ".git/commondir"
+        if os.path.lexists(redirection):  # Git never puts one there.
+            self.notes.append(
+                f"{quoted(redirection)} makes git use other hooks and configuration. "
+                "A run that was killed may have left it; remove it unless it is yours"
+            )
 
     def _create(self, path: Path, *, is_folder: bool) -> None:
         """Make an empty file or folder where the command could make one: a mount needs a place."""

@@ -177,6 +177,8 @@ class GitGuard:
         for repository, reason in self._unread.items():
             if self._git.program:
                 yield f"warning: cannot check the submodules of {quoted(repository.top)}: {reason}"
+        # An existing repository gets no remote that is too deep for the next run to protect.
+        checked.intersection_update(self._safe_remotes([*self.repositories, *self._near_the_top()]))
         for copy in self._copies:
             yield from _attempt(copy.path, copy.save(key_filter), "save the changes of")
         for top in sorted(key_filter.work_trees - {each.top for each in indexes}):
@@ -232,7 +234,7 @@ class GitGuard:
             yield from _attempt(folder, new.check_configuration(folder, "config.worktree"))
             yield from _attempt(folder, new.check_hooks(folder / "hooks", folder))
         # A new work tree has its own copy of the folder that `core.hooksPath` names.
-        for hooks in repository.configured_hook_folders():
+        for hooks in (*repository.configured_hook_folders(), *repository.receiving_hook_folders()):
             if resolved(hooks) != top:
                 yield from _attempt(hooks, new.check_hooks(hooks, repository.own_folder))
 

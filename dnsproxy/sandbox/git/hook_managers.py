@@ -31,7 +31,7 @@ _PACKAGE: Final = "package.json"
 
 
 class HookManagers:
-    """Create it before the run. It looks at the `tracked` files, and at all in the top of the work tree."""
+    """Create it before the run. It looks at the `tracked` files, and at others in their usual places."""
 
     def __init__(self, top: Path, tracked: Iterable[str]) -> None:
         self._top = top
@@ -51,6 +51,7 @@ class HookManagers:
         names = set(tracked)
         with suppress(OSError):
             names.update(path.name for path in self._top.iterdir())
+            names.update(f".config/{path.name}" for path in self._top.glob(".config/lefthook*"))
         settings = {}
         for name in names:
             file_name = name.rpartition("/")[2]

@@ -55,14 +55,25 @@ class Repository(NamedTuple):
         """Yield the folders in which git looks for hooks. Some may not exist."""
         yield from (folder / "hooks" for folder in self.git_folders() if not _read(folder / "commondir"))
         yield from self.configured_hook_folders()
+        yield from filter(os.path.lexists, self.receiving_hook_folders())  # new ones are checked at the end
 
     def configured_hook_folders(self) -> Iterator[Path]:
         """Yield the folders that `core.hooksPath` names."""
+        return (self.top / path for path in self._hook_paths())
+
+    def receiving_hook_folders(self) -> Iterator[Path]:
+        """Yield where a relative `core.hooksPath` leads for a push into it, which runs in the git folder."""
+        for path in self._hook_paths():
+            # Other values would name the git folder itself, or ordinary files of the project.
+            if path.parts and not path.is_absolute() and ".." not in path.parts:
+                yield self.own_folder / path
+
+    def _hook_paths(self) -> Iterator[Path]:
         own = self.git_folder / "config", self.own_folder / "config.worktree"
         for path in _with_includes([*user_configuration(), *own]):
             for key, value in _settings(path):
                 if key == "core.hookspath":
-                    hooks = self.top / value
+                    hooks = Path(value)
                     yield hooks.parent if hooks.name == "_" else hooks  # husky's scripts are beside that
 
     def git_folders(self) -> list[Path]:

@@ -172,6 +172,13 @@ def test_uvx_and_npx_work_and_an_installed_tool_is_not_lost_silently(developer, 
     assert re.findall(r"new directory +\S+/(uv/\S+)", done.stderr) == ["uv/tools/hi"]
 
 
+def test_pipx_starts_and_only_its_installations_count_as_lost(developer):
+    require("pipx")
+    developer.outside("pipx uninstall-all")
+    done = developer.inside("cd $(pipx environment --value PIPX_LOCAL_VENVS); mkdir hi; touch hi/pyvenv.cfg")
+    assert re.findall(r"new \w+ +\S+/(pipx/\S+)", done.stderr) == ["pipx/venvs/hi"]
+
+
 @pytest.mark.parametrize("setup", ["session", "no session", "GNUPGHOME", "keyboxd"])
 def test_gnupg_signs_with_a_key_that_the_command_cannot_get(host, developer, setup):
     if setup == "keyboxd":
