@@ -179,7 +179,8 @@ def _faults_of_files(faults: Mapping[str, str]) -> Iterator[str]:
     """Yield a sentence for each fault. Settings and policies have the same one if both were read again."""
     for text in dict.fromkeys(faults.values()):
         kinds = " and ".join(kind for kind, each in faults.items() if each == text)
-        yield f"keeping the previous {kinds} because of an error: {text}"
+        for line in text.split("\n"):
+            yield f"keeping the previous {kinds} because of an error: {line}"
 
 
 def sets_status(state: State) -> dict[str, Any]:

@@ -94,6 +94,15 @@ def test_it_starts_with_the_last_rules_until_the_files_are_mended(daemon, broken
     assert allowed(daemon) == ["www"]
 
 
+def test_status_gives_each_error_a_line_of_its_own(daemon):
+    daemon.policy.write_text(POLICY.replace("metadata", "metdata"))
+    assert run("reload", "-c", daemon.config).returncode == 3
+    lines = run("status", "-c", daemon.config).stdout.splitlines()
+    places = [line.count("policy.yaml:") for line in lines if line.startswith("ERROR")]
+    assert len(places) > 1
+    assert set(places) == {1}
+
+
 def test_a_typo_in_an_optional_file_frees_nobody(daemon):
     endpoint, policy = yaml.safe_load_all(POLICY)
     daemon.policy.write_text(json.dumps(endpoint))
