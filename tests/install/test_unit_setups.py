@@ -164,6 +164,7 @@ def test_a_mount_namespace_comes_only_with_a_helper_to_hide(run, tmp_path):
         ("unit nginx*.timer", {}, {}, "invalid unit name"),
         ("unit multi-user.target", {}, {}, "is not a service"),
         ("unit nginx dnsproxy", {}, {}, "a part of dnsproxy"),
+        ("unit dnsproxy-wait", {}, {}, "a part of dnsproxy"),
         ("unit nginx", {"LoadState": "masked"}, {}, "(masked)"),
         ("unit nginx", {"DefaultDependencies": "no"}, {}, "has DefaultDependencies=no"),
         ("unit nginx", {"Slice": "limited.slice"}, {}, "has Slice=limited.slice"),
