@@ -11,6 +11,7 @@ import hashlib
 import json
 import os
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -35,7 +36,9 @@ RULES: Final = Path("/var/lib/dnsproxy-boot")
 _RULE_FILES: Final = "10-closed.nft", "20-bridges.nft"
 _USERS_FILE: Final = "30-users.nft"
 # By these files, the units of a boot know without Python whether they have anything to do.
-_CLOSES_NOTHING, _HOLDS_NOTHING, _NETWORK_WAITS = "closes-nothing", "holds-nothing", "network-waits"
+_CLOSES_NOTHING, _HOLDS_NOTHING = "closes-nothing", "holds-nothing"
+_NETWORK_WAITS, _DAEMON_WAITS = "network-waits", "daemon-waits"
+_CONDITION_FILES: Final = _CLOSES_NOTHING, _HOLDS_NOTHING, _NETWORK_WAITS, _DAEMON_WAITS
 _HEADER: Final = "# Written by `dnsproxy firewall save`, and loaded by dnsproxy-boot.service.\n"
 
 log = structlog.get_logger("dnsproxy")
@@ -153,6 +156,8 @@ def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
         texts[RULES / _HOLDS_NOTHING] = ""
     if has_early_lookups and config.has_defaults("0.5.0"):
         texts[RULES / _NETWORK_WAITS] = ""
+    if _fails_without_network(config):
+        texts[RULES / _DAEMON_WAITS] = ""
     # The unit looks for changes in the usual places only.
     if not closes and config.policy.directory == DEFAULT_CONFIG.with_name("policies.d"):
         with suppress(OSError, ValueError, DocumentError):
@@ -162,12 +167,24 @@ def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
     return texts
 
 
+def _fails_without_network(config: Config) -> bool:
+    """Tell whether a start before the network would end because one of its addresses is still missing."""
+    if config.has_defaults("0.5.0"):
+        return False
+    # With any defaults, a router waits for the addresses of its inside interfaces.
+    listeners = [] if config.firewall.inside else list(config.listen)
+    if config.metrics.listen is not None:
+        listeners.append(config.metrics.listen)
+    addresses = (ip_address(listener.address) for listener in listeners)
+    return not all(address.is_loopback or address.is_unspecified for address in addresses)
+
+
 def save(config: Config) -> None:
     """Bring the rules for the next boot up to date. A file is replaced in one step, or stays as it was."""
     texts = rule_files(config)
     _update((*_RULE_FILES, _USERS_FILE), texts)
     with suppress(RightsError):  # Settings that close nothing need no root, and each start repeats this.
-        _update((_CLOSES_NOTHING, _HOLDS_NOTHING, _NETWORK_WAITS), _conditions(config, closes=bool(texts)))
+        _update(_CONDITION_FILES, _conditions(config, closes=bool(texts)))
 
 
 def _update(names: tuple[str, ...], texts: dict[Path, str]) -> None:

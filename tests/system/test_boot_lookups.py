@@ -228,6 +228,17 @@ def test_the_network_does_not_wait_for_a_daemon_that_has_failed(router):
     assert router.show("ExecMainStatus", "dnsproxy-wait") == "0", "124 would be its timeout"
 
 
+def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
+    late = "/etc/systemd/system/systemd-networkd.service.d/late.conf"
+    router.write(late, "[Service]\nExecStartPre=sleep 4\n")  # The daemon would win this race.
+    router.power_on(listen="93.184.215.2:53", inside=[], delay="true")
+    router.offline("rm", late)
+    router.start_daemon()
+    assert (router.show("ActiveState"), router.show("NRestarts")) == ("active", "0")
+    router.await_lookups("early")
+    assert router.reach_the_address()[0]
+
+
 def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
     written = json.loads((TREE / "tests/releases/59c5214/init.json").read_text())
     router.offline("rm", "/etc/systemd/system/dnsproxy-wait.service")
