@@ -133,6 +133,7 @@ class Caches:
         cache = self.endpoints.pop(key, None)
         if cache is not None:
             zombies = self.zombies.pop(key)
+            zombies.spells_out = None  # It would keep the endpoint and its policy in memory.
             self.dropped.append((key, cache, zombies))
             self._evicted += zombies.evicted
             self._evicted_live += zombies.evicted_live
