@@ -1,5 +1,6 @@
 """A week's state opens whole after SIGKILL, whether this version or 0.4.0 has written it or reads it."""
 
+import lzma
 import os
 import random
 import subprocess
@@ -16,7 +17,9 @@ HERE = Path(__file__).parent
 @pytest.fixture(scope="module")
 def code(tmp_path_factory):
     release = tmp_path_factory.mktemp("release")
-    subprocess.run(["tar", "-xf", HERE.parent / "releases/59c5214/source.tar.xz", "-C", release], check=True)
+    archive = HERE.parent / "releases/59c5214/source.tar.xz"
+    # A minimal system has no program xz.
+    subprocess.run(["tar", "-xC", release], input=lzma.decompress(archive.read_bytes()), check=True)
     return {"0.4.0": release, "ours": HERE.parents[1]}
 
 
