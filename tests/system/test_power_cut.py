@@ -344,7 +344,9 @@ def test_dns_over_tls_waits_for_the_clock(router):
     assert "this host's clock is probably behind" in router.status(1)
 
     # If the router itself asks the proxy, it needs the route that `doctor` prints.
-    router.write("/etc/resolv.conf", f"nameserver {ROUTER}\n")
+    # The file is read-only, because dhcpcd may still write it for a router advertisement.
+    router.write("/etc/resolv.own", f"nameserver {ROUTER}\n")
+    router.run("mount", "--bind", "--read-only", "/etc/resolv.own", "/etc/resolv.conf")
     assert not router.succeeds("getent", "ahostsv4", "0.pool.ntp.org")
     route = re.search(r"routes: \{.*?\}", " ".join(router.sh("dnsproxy doctor", 1).split()))[0]
     router.edit(SETTINGS, "upstream:\n", f"upstream:\n  {route}\n")
