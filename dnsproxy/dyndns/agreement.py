@@ -157,6 +157,7 @@ class Poll:
         self._rejected: dict[str, bytes] = {}
         self._faults: dict[str, str] = {}
         self._absent: list[str] = []  # witnesses without an address
+        self._unreachable: set[str] = set()
 
     def ask(self) -> tuple[str, ...]:
         """Return the sources to ask now: all witnesses, and as many others as the quorum still needs."""
@@ -177,6 +178,8 @@ class Poll:
         if isinstance(found, Fault):
             self._faults[source] = found.reason
             self._absent += [source] if found.absent else []
+            if found.unreachable:
+                self._unreachable.add(source)
         elif is_publishable(found, self._allow):
             self._said[source] = found
         else:
@@ -204,6 +207,14 @@ class Poll:
         far = {address for source, address in self._said.items() if not is_witness(source)}
         differ = bool(near and far) and near.isdisjoint(far)
         return self._length == 4 and (differ or bool(self._carriers()))
+
+    @property
+    def offline(self) -> bool:
+        """Whether the line seems to be down. No service outside has answered then, not even with an error."""
+        if isinstance(self.outcome, Known):
+            return False
+        outside = {source for source in self._sources if not is_witness(source)}
+        return outside <= self._unreachable and bool(self._unreachable or self._absent)
 
     @property
     def right(self) -> frozenset[str]:

@@ -100,16 +100,23 @@ class Detector:
             ipv4 = tasks.create_task(self._poll(4, search.ipv4, search))
             ipv6 = tasks.create_task(self._poll(16, search.ipv6, search))
         poll = ipv4.result()
-        return Found(self._finding(poll), self._finding(ipv6.result()), cgnat=poll is not None and poll.cgnat)
+        polls = [each for each in (poll, ipv6.result()) if each is not None]
+        return Found(
+            self._finding(poll),
+            self._finding(ipv6.result()),
+            cgnat=poll is not None and poll.cgnat,
+            offline=all(each.offline and not self._denial(each) for each in polls),
+        )
+
+    def _denial(self, poll: Poll) -> str:
+        return self._explain_denial(sorted(poll.behind)) if self._explain_denial else ""
 
     def _finding(self, poll: Poll | None) -> Finding:
         """Return the finding of a poll. If our own policy has refused its sources, that is the reason."""
         finding = agreement.found(poll)
-        if poll is None or self._explain_denial is None:
+        if poll is None or not isinstance(finding, Unavailable) or finding.why is Why.REJECTED:
             return finding
-        if not isinstance(finding, Unavailable) or finding.why is Why.REJECTED:
-            return finding
-        if denial := self._explain_denial(sorted(poll.behind)):
+        if denial := self._denial(poll):
             return Unavailable(finding.why, f"cannot detect the address, because {denial}")
         return finding
 
@@ -141,7 +148,12 @@ class Detector:
         heard = self._heard.setdefault((length, source), _Heard())
         async with heard.lock:
             if heard.answer is None or loop.time() >= heard.expires:
+                former = heard.answer
                 heard.answer = await self._asked(length, source)
+                if agreement.is_witness(source) and isinstance(former, bytes) and heard.answer != former:
+                    # The line has changed. Beside this answer, older ones would look like a carrier's NAT.
+                    for other in self._heard.values():
+                        other.expires = -inf
                 heard.expires = loop.time() + self._lifetime(source, heard.answer, loop.time())
             return heard.answer
 

@@ -148,6 +148,7 @@ class Found:
     ipv4: Finding
     ipv6: Finding
     cgnat: bool = False
+    offline: bool = field(default=False, compare=False)  # The line seems to be down for all families.
 
 
 # --- one update

@@ -3,6 +3,8 @@
 After a start or a change of this host's addresses, the route, DNS, the IPv6 prefix and the right time arrive
 one after another, and most of them without an event. So a record polls for a while. Nothing here lets a
 request leave earlier than `plan.py` allows.
+
+A host behind a router gets no event at all when the line returns, so it also polls while the line is down.
 """
 
 from __future__ import annotations
@@ -23,6 +25,8 @@ POLL_INTERVAL: Final = 2.0
 CONNECT_INTERVAL: Final = 10.0  # the longest pause between two connections to the provider in that period
 SECOND_LOOK: Final = 5.0  # after a change; a new IPv6 address is usable only after duplicate detection
 FAMILY_WAIT: Final = 10.0
+OFFLINE_INTERVAL: Final = 4.0
+OFFLINE_PERIOD: Final = plan.DAY  # A source that is unreachable for longer is probably mistyped or blocked.
 
 
 class Pacing:
@@ -33,11 +37,24 @@ class Pacing:
         self._failures = 0  # in a row, since the polling period
         self._unsent = 0  # attempts in the polling period
         self._family_deadline: float | None = None
+        self._offline_since: float | None = None
 
     def network_changed(self, now: float) -> None:
         """Forget the failures, and begin a polling period."""
         self._changed_at = now
         self.succeeded()
+
+    def track_line(self, now: float, *, offline: bool) -> bool:
+        """Take note of a search. Return whether the line has just returned, which begins a polling period."""
+        if self._changed_at == -inf:  # This record does not poll.
+            return False
+        if offline and self._offline_since is None:
+            self._offline_since = now
+        elif not offline and self._offline_since is not None:
+            self._offline_since = None
+            self.network_changed(now)
+            return True
+        return False
 
     def succeeded(self) -> None:
         """Let the next failure begin with the shortest pause."""
@@ -52,6 +69,8 @@ class Pacing:
         self.end_family_wait()
         if self.is_polling(now):
             return now + POLL_INTERVAL
+        if self._offline_since is not None and now < self._offline_since + OFFLINE_PERIOD:
+            return now + OFFLINE_INTERVAL
         return self._back_off(interval, now)
 
     def after_unsent_request(self, interval: float, now: float) -> float:

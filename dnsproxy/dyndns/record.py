@@ -236,7 +236,10 @@ class Record:
     async def _search(self, domain: Domain, password: Password) -> float:
         """Find the addresses and publish them if needed; return the time of the next pass."""
         accepted = self.view.state.accepted
-        found = await self._find(domain, accepted.packed if accepted else ())
+        known = accepted.packed if accepted else ()
+        found = await self._find(domain, known)
+        if self._pacing.track_line(self._now(), offline=found.offline):
+            found = await self._find(domain, known)  # Some sources were asked while the line was still down.
         if self.view.domain is not domain:
             return self._now()  # the document has changed during the search
         addresses = plan.addresses(found, self.view.found, accepted)

@@ -6,11 +6,12 @@ import asyncio
 from socket import AF_INET, AF_INET6
 
 import pytest
-from dyndns_world import OTHER, V4, V6, World, domain, gaps, minutes
+from dyndns_world import OTHER, V4, V6, World, domain, gaps, minutes, packed
 
+from dnsproxy.dyndns import pacing
 from dnsproxy.dyndns.detect import Detector
 from dnsproxy.dyndns.outcomes import Code
-from dnsproxy.dyndns.sources import echo
+from dnsproxy.dyndns.sources import NoAddressError, echo, router
 from dnsproxy.util.http_client import Failure, Response, Trouble
 
 pytestmark = pytest.mark.virtual
@@ -19,6 +20,8 @@ OTHER6 = "2a01:238:2::1"
 SOURCES = "{ipv4: ['https://echo.test'], ipv6: ['https://echo.test']}"
 IPV4_ONLY = domain(sources=SOURCES)
 DUAL_STACK = domain(sources=SOURCES, families="[ipv4, ipv6]")
+SERVICES = "'https://a.test', 'https://b.test'"
+WITH_ROUTER = f"{{ipv4: [fritzbox, {SERVICES}], ipv6: [{SERVICES}]}}"
 
 
 class Line:
@@ -39,11 +42,17 @@ class Line:
         await asyncio.sleep(0.1)
         return Response(self.status, {}, address.encode())
 
+    async def ask_router(self, *_):
+        if self.addresses[AF_INET] is None:
+            raise NoAddressError("has no IPv4 address")
+        return packed(self.addresses[AF_INET])
+
 
 @pytest.fixture
 def line(monkeypatch):
     made = Line()
     monkeypatch.setattr(echo, "fetch", made.fetch)
+    monkeypatch.setattr(router, "ask", made.ask_router)
     return made
 
 
@@ -75,6 +84,51 @@ async def test_a_line_that_comes_after_the_start_needs_no_event(world, line, del
         line.addresses[AF_INET] = V4
         await asyncio.sleep(3)
     assert world.sent() == [V4]
+
+
+@pytest.mark.parametrize("sources", [SOURCES, WITH_ROUTER, "{ipv4: [fritzbox]}"])
+@pytest.mark.parametrize("hang_time", [0, 9])
+async def test_a_line_behind_a_router_is_found_after_a_long_outage(world, line, sources, hang_time):
+    line.hang_time = hang_time
+    async with world.running(domain(sources=sources)):
+        for number in range(3):
+            await minutes(21)
+            line.addresses[AF_INET] = None
+            await asyncio.sleep(700 + 5 * number)
+            line.addresses[AF_INET] = f"93.184.217.{number}"
+            await asyncio.sleep(15)
+            assert world.sent()[-1] == line.addresses[AF_INET]
+    assert not any("CGNAT" in event.message for event in world.events)
+
+
+async def test_a_provider_that_is_reachable_a_little_after_the_line_gets_its_update(world, line):
+    line.addresses[AF_INET], world.provider.unreachable = None, Code.NETWORK
+    async with world.running(IPV4_ONLY):
+        await minutes(30)
+        line.addresses[AF_INET] = V4
+        await asyncio.sleep(8)
+        world.provider.unreachable = None
+        await asyncio.sleep(7)
+    assert world.sent() == [V4]
+
+
+async def test_sources_that_stay_unreachable_are_tried_at_the_interval_in_the_end(world, line, monkeypatch):
+    monkeypatch.setattr(pacing, "OFFLINE_PERIOD", 900)
+    line.addresses[AF_INET], line.hang_time = None, 9
+    async with world.running(IPV4_ONLY):
+        await minutes(30)
+        searches = world.sync.checks.total()
+        await minutes(60)
+        assert world.sync.checks.total() - searches <= 12
+
+
+async def test_old_answers_do_not_make_a_dead_line_look_like_a_carriers_nat(world, line):
+    async with world.running(domain(sources=WITH_ROUTER, families="[ipv4, ipv6]")):
+        await minutes(5.1)  # The services have answered some seconds ago.
+        line.addresses = {AF_INET: None, AF_INET6: None}
+        world.sync.wake_all()
+        await minutes(1)
+    assert world.sent() == [f"{V4},{V6}"]
 
 
 async def test_an_address_that_is_usable_only_after_its_event_is_found(world, line):
