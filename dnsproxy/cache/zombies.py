@@ -30,10 +30,12 @@ If the cache or a set of an endpoint is nearly full (`Shortage`), zombies go aft
 looked for them in vain, without grace.
 
 Zombies are evicted in this order: idle zombies, which the last pass looked for in vain; new ones, which no
-whole pass has looked for; the *needed* ones of these two kinds; recent ones, which the pass before the last
-one saw; live ones, which the last or the running pass saw. A zombie is needed if it was used after its lease,
-or if a policy spells out one of its names. Within each kind the longest idle goes first, then the one with
-fewer names, then the one put up earlier.
+whole pass has looked for; recent ones, which the pass before the last one saw; live ones, which the last or
+the running pass saw. Within each kind the longest idle goes first, then the one with fewer names, then the
+one put up earlier.
+
+An idle or new zombie is *needed* if it was used after its lease, or if a policy spells out one of its names.
+It goes last of its kind. A needed idle one also waits for a pass, which may find new ones to go in its place.
 
 The pairs have a limit as well, NAMES for each zombie on average. Without it, an endless connection to an
 address that serves ever new names would collect them all. A zombie with more than an equal share loses its
@@ -82,7 +84,7 @@ TOLD: Final = 8  # names of one address in `departed`
 
 EVICTION_ORDER: Final[tuple[Seen, ...]] = ("idle", "new", "recent", "live")
 NEW: Final = EVICTION_ORDER.index("new")
-_NEEDED: Final = 2  # places by which a needed zombie moves back in that order, as do recent and live ones
+_IDLE: Final = EVICTION_ORDER.index("idle")
 _RELIEVED: Final = 0.8  # the share of a nearly full cache that is in use after evictions
 
 
@@ -125,7 +127,8 @@ class Departed(NamedTuple):
 
 
 Work: TypeAlias = "Iterator[tuple[list[Gone], int]]"  # per step: pairs gone for good, units of work spent
-Rank: TypeAlias = tuple[int, float, float, int, int, bytes]  # the lowest goes first; the last is the address
+# The lowest goes first. It begins with the kind and whether the zombie is needed, and ends with the address.
+Rank: TypeAlias = tuple[int, bool, float, float, int, int, bytes]
 
 
 class Zombies(Journaled):
@@ -478,13 +481,18 @@ class Zombies(Journaled):
         while len(pool()) > bound:
             serial = self.passes.completed  # The end of a pass changes the ranks.
             heap = yield from self._ranked(pool())
+            kinds = Counter(rank[:2] for rank in heap)
+            # Even in a flood there may be room to wait, once the ordinary idle zombies are gone.
+            has_room = waits or len(self) - kinds[_IDLE, False] <= 2 * self._maximum
+            substitutes = kinds[NEW, False] if has_room else 0
             while len(pool()) > bound and heap and serial == self.passes.completed:
+                may_be_spared = heap[0][:2] == (_IDLE, True) and len(pool()) - bound <= substitutes
                 zombie = self._pop_victim(heap)
                 if zombie is None or zombie.address not in pool():
                     yield [], 1
                     continue
                 is_unknown = self.passes.seen(zombie) == "new" or self.passes.has_unread_note(zombie)
-                if waits and is_unknown and self.passes.demand():
+                if (may_be_spared or (waits and is_unknown)) and self.passes.demand():
                     self._next_victims.add(zombie.address)
                     self._watch_first(heap, len(pool()) - bound + self._chunk)
                     return
@@ -495,13 +503,13 @@ class Zombies(Journaled):
         """Evict idle zombies by rank until there is room. Ask for a pass if it may find more of them."""
         heap = yield from self._ranked(self._zombies)
         excess, needed = shortage.excess, 0
-        for place, *_, address in heap:
-            if _NEEDED <= place <= _NEEDED + NEW and address in self._zombies:
+        for _kind, is_needed, *_, address in heap:
+            if is_needed and address in self._zombies:
                 needed += shortage.size_of(self._zombies[address])
                 yield [], COST
         while excess > 0 and heap:
             yield [], COST
-            is_needed = heap[0][0] >= _NEEDED
+            is_needed = heap[0][1]
             zombie = self._pop_victim(heap)
             if zombie is None:
                 continue
@@ -606,10 +614,9 @@ class Zombies(Journaled):
 
 
 def _rank(passes: Passes, zombie: Zombie, spells_out: Callable[[bytes], bool] | None) -> Rank:
-    place = EVICTION_ORDER.index(passes.seen(zombie))
-    if place > NEW or _is_needed(zombie, spells_out):
-        place += _NEEDED
-    return place, zombie.alive_at, zombie.pending_at, len(zombie.names), zombie.turn, zombie.address
+    kind = EVICTION_ORDER.index(passes.seen(zombie))
+    is_needed = kind <= NEW and _is_needed(zombie, spells_out)
+    return kind, is_needed, zombie.alive_at, zombie.pending_at, len(zombie.names), zombie.turn, zombie.address
 
 
 def _is_needed(zombie: Zombie, spells_out: Callable[[bytes], bool] | None) -> bool:

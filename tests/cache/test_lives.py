@@ -182,8 +182,8 @@ class Specification:
             state = 1
         else:
             state = 0
-        goes_last = state >= 2 or undead.alive > undead.put_up
-        return (goes_last, state), undead.alive, undead.put_up, len(undead.names), self.turns[place]
+        is_reused = state < 2 and undead.alive > undead.put_up
+        return state, is_reused, undead.alive, undead.put_up, len(undead.names), self.turns[place]
 
     # A round
 
@@ -242,7 +242,7 @@ class Specification:
         first = sorted(pool, key=self.rank)[: max(0, len(pool) - bound)]
         told = set()
         for place in first:
-            told |= self.end(place, "evicted live" if self.rank(place)[0] == (True, 3) else "limit")
+            told |= self.end(place, "evicted live" if self.rank(place)[0] == 3 else "limit")
         return told
 
     def end(self, place, cause):

@@ -347,7 +347,7 @@ def test_the_states_are_what_the_last_passes_say():
     assert states() == ["idle", "live", "recent", "idle"]
 
 
-def test_idle_ones_are_evicted_before_new_before_reused_before_recent_before_live_ones():
+def test_idle_ones_are_evicted_before_new_before_recent_before_live_ones():
     these = zombies(maximum=4, grace=1000.0)
     idle_long, idle, recent, live = (bytes((10, 0, 0, n)) for n in (9, 8, 7, 6))
     for name, address in ((A, live), (A, recent), (A, idle), (A, idle_long)):
@@ -360,8 +360,45 @@ def test_idle_ones_are_evicted_before_new_before_reused_before_recent_before_liv
     for maximum in (4, 3, 2, 1, 0):
         these._maximum = maximum or 1
         order += sorted({pair.address for pair in collect(these, 5.0)})
-    assert order == [idle_long, ONE, idle, recent]
+    assert order == [idle_long, idle, ONE, recent]
     assert (these.evicted, these.evicted_live) == (4, 0)
+
+
+def with_listed_names(maximum, *, idle=0, unscanned):
+    """Return zombies of which ONE and TWO are idle, the oldest, and have a name that the policy lists."""
+    these = zombies(maximum=maximum, per_name=0, grace=1000.0)
+    these.passes.prompt, these.spells_out = True, A.__eq__
+    these.add(A, ONE, 0.0)
+    these.add(A, TWO, 0.0)
+    for number in range(idle):
+        these.add(B, number.to_bytes(4), 1.0)
+    scan(these, 2.0)
+    for number in range(unscanned):
+        these.add(C, number.to_bytes(16), 3.0)
+    return these
+
+
+def test_a_flood_evicts_every_idle_address_before_one_that_may_have_a_connection():
+    these = with_listed_names(10, unscanned=300)
+    collect(these, 4.0)
+    assert (len(these), len(these.addresses(C))) == (10, 10)
+
+
+@pytest.mark.parametrize(("idle", "unscanned"), [(0, 600), (498, 900)])
+def test_a_listed_name_stays_while_a_scan_can_find_other_idle_addresses(idle, unscanned):
+    these = with_listed_names(500, idle=idle, unscanned=unscanned)
+    collect(these, 4.0)
+    assert these.passes.wanted > these.passes.begun
+    connected = bytes(16)
+    scan(these, 5.0, connected)
+    collect(these, 6.0)
+    assert len(these) == 500
+    assert {(A, ONE), (A, TWO), (C, connected)} <= pairs(these)
+
+
+def test_listed_names_beyond_the_limit_do_not_wait_for_a_scan_that_cannot_save_them():
+    these = with_listed_names(1, unscanned=1)
+    assert collect(these, 4.0) == gone("limit", (A, ONE))
 
 
 def test_an_evicted_live_one_is_told_as_such_and_counted():
