@@ -14,13 +14,13 @@ class Zombie:
     """One address, with the names that it was put up with, the oldest first."""
 
     __slots__ = (
-        "address", "alive_at", "has_live_sibling", "is_alive", "marked", "names", "note_read", "pending_at",
+        "address", "alive_at", "fqdns", "has_live_sibling", "is_alive", "marked", "note_read", "pending_at",
         "since", "turn", "wakes_at",
     )  # fmt: skip
 
     def __init__(self, address: bytes) -> None:
         self.address = address
-        self.names: tuple[bytes, ...] | dict[bytes, None] = ()  # A tuple of a few takes far less memory.
+        self.fqdns: tuple[bytes, ...] | dict[bytes, None] = ()  # A tuple of a few takes far less memory.
         self.alive_at = -inf  # when it was put up last, or when the last pass that saw it began
         self.pending_at = -inf  # when it was put up last
         self.since = 0  # the newest pass at the time when it was put up last
@@ -32,25 +32,32 @@ class Zombie:
         self.has_live_sibling = False
 
     @property
+    def names(self) -> dict[bytes, None]:
+        """Its names as the keys of a dict, which is the released form."""
+        if isinstance(self.fqdns, dict):
+            return self.fqdns
+        return dict.fromkeys(self.fqdns)
+
+    @property
     def last_sign(self) -> float:
         """The time of its last known use, or the end of its lease if that is later."""
         return max(self.alive_at, self.pending_at)
 
     def add_name(self, name: bytes) -> None:
         """Add a name that it does not have yet."""
-        if isinstance(self.names, dict):
-            self.names[name] = None
-        elif len(self.names) < FEW:
-            self.names = (*self.names, name)
+        if isinstance(self.fqdns, dict):
+            self.fqdns[name] = None
+        elif len(self.fqdns) < FEW:
+            self.fqdns = (*self.fqdns, name)
         else:
-            self.names = dict.fromkeys((*self.names, name))
+            self.fqdns = dict.fromkeys((*self.fqdns, name))
 
     def remove_name(self, name: bytes) -> None:
         """Remove one of its names."""
-        if isinstance(self.names, dict):
-            del self.names[name]
+        if isinstance(self.fqdns, dict):
+            del self.fqdns[name]
         else:
-            self.names = tuple(each for each in self.names if each != name)
+            self.fqdns = tuple(each for each in self.fqdns if each != name)
 
 
 class Passes:

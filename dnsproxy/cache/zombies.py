@@ -199,7 +199,7 @@ class Zombies(Journaled):
             zombie = self._zombies[address] = Zombie(address)
             self.families[len(address)] += 1
         for name in names:
-            if name not in zombie.names:
+            if name not in zombie.fqdns:
                 zombie.add_name(name)
                 self._by_name.link((name,), zombie.address)
                 self.pairs += 1
@@ -271,12 +271,12 @@ class Zombies(Journaled):
     def holds(self, name: bytes, address: bytes) -> bool:
         """Tell whether a pair is among the zombies."""
         zombie = self._zombies.get(address)
-        return zombie is not None and name in zombie.names
+        return zombie is not None and name in zombie.fqdns
 
     def record(self, zombie: Zombie) -> ZombieRecord:
         """Return a zombie as it is stored. What was forced out must not be renewed after a restart."""
         ended = () if self.renewals is None else self.renewals.ended(zombie.address)
-        names = tuple(zombie.names)
+        names = tuple(zombie.fqdns)
         if len(ended) == len(names):
             # It looks too old for grace and renewal, but a connection still keeps it.
             return ZombieRecord(zombie.address, names, zombie.alive_at - LIFE, zombie.pending_at - LIFE)
@@ -303,7 +303,7 @@ class Zombies(Journaled):
     def forget(self, name: bytes, address: bytes, now: float) -> bool:
         """Force one pair out, also with a live connection. Tell whether it was here."""
         zombie = self._zombies.get(address)
-        if zombie is None or name not in zombie.names:
+        if zombie is None or name not in zombie.fqdns:
             return False
         self._forced += self._give_names_up(zombie, [name], now, "forced")
         return True
@@ -317,10 +317,10 @@ class Zombies(Journaled):
         """
         for zombie in self:
             if zombie.pending_at <= now and (connections or not self.passes.may_use(zombie)):
-                for piece in _cut(zombie.names, self._chunk):
+                for piece in _cut(zombie.fqdns, self._chunk):
                     yield sum(self.forget(name, zombie.address, now) for name in piece if matches(name))
             elif self.renewals is not None:
-                for piece in _cut(zombie.names, self._chunk):
+                for piece in _cut(zombie.fqdns, self._chunk):
                     for name in filter(matches, piece):
                         self.end_renewal(name, zombie.address)
                     yield 0
@@ -385,10 +385,10 @@ class Zombies(Journaled):
         for zombie in list(self._schedule.awake):
             # A new zombie only may have a connection. A name that rotates always has a new one.
             is_live = self.passes.seen(zombie) == "live" and self._may_be_used(zombie, now)
-            for piece in _cut(zombie.names, self._chunk):
+            for piece in _cut(zombie.fqdns, self._chunk):
                 learned = cache.holders(zombie.address)
                 for name in piece:
-                    if name in learned and name in zombie.names:
+                    if name in learned and name in zombie.fqdns:
                         self._take(zombie, name)
                     if is_live and by_name.is_shared(name):
                         living.add(name)
@@ -409,12 +409,12 @@ class Zombies(Journaled):
 
     def _bury(self, zombie: Zombie, now: float) -> Work:
         """Give up the names of a zombie that nothing keeps, and let it sleep until its next decision."""
-        pieces = _cut(zombie.names, self._chunk)
+        pieces = _cut(zombie.fqdns, self._chunk)
         has_live_sibling = False
         for piece in pieces:
             has_live_sibling = has_live_sibling or not self._living.isdisjoint(piece)
             yield [], len(piece)
-        if not zombie.names:
+        if not zombie.fqdns:
             return
         zombie.has_live_sibling = has_live_sibling
         self._count_alive(zombie, is_alive=self._may_be_used(zombie, now))
@@ -427,9 +427,9 @@ class Zombies(Journaled):
                 stay = stay_of(self, zombie, name, now)
                 if stay.cause is None:
                     wakes_at = min(wakes_at, self._prepare_decision(zombie, name, stay, now))
-                elif name in zombie.names:
+                elif name in zombie.fqdns:
                     gone += self._give_names_up(zombie, (name,), now, stay.cause)
-            if zombie.names and zombie not in self._schedule.awake:
+            if zombie.fqdns and zombie not in self._schedule.awake:
                 if wakes_at <= now or self.passes.seen(zombie) == "live":
                     self._schedule.wake(zombie)
                 else:
@@ -570,8 +570,8 @@ class Zombies(Journaled):
         bound = NAMES * self._maximum
         share = bound // max(1, len(self))
         for at, zombie in enumerate(self if self.pairs > bound else (), 1):
-            surplus = min(len(zombie.names) - share, self.pairs - bound)
-            for piece in _cut(list(zombie.names)[: max(0, surplus)], self._chunk):
+            surplus = min(len(zombie.fqdns) - share, self.pairs - bound)
+            for piece in _cut(list(zombie.fqdns)[: max(0, surplus)], self._chunk):
                 yield self._give_names_up(zombie, piece, now, "limit"), len(piece)
             if at % self._chunk == 0:
                 yield [], self._chunk
@@ -580,13 +580,13 @@ class Zombies(Journaled):
 
     def _give_up(self, zombie: Zombie, cause: Reason, now: float, holds: Callable[[], object]) -> Work:
         """Give a zombie up, a piece of its names at a time, as long as the reason holds."""
-        while zombie.names and holds():
-            piece = [name for name, _ in zip(reversed(zombie.names), range(self._chunk), strict=False)]
+        while zombie.fqdns and holds():
+            piece = [name for name, _ in zip(reversed(zombie.fqdns), range(self._chunk), strict=False)]
             yield self._give_names_up(zombie, piece, now, cause), COST + len(piece)
 
     def _give_names_up(self, zombie: Zombie, names: Iterable[bytes], now: float, cause: Reason) -> list[Gone]:
         """Remove names of a zombie, and remember some of them for the question why an address is gone."""
-        gone = [name for name in names if name in zombie.names]
+        gone = [name for name in names if name in zombie.fqdns]
         for name in gone:
             self._take(zombie, name)
         before = self.departed.pop(zombie.address, None)
@@ -603,7 +603,7 @@ class Zombies(Journaled):
         self.pairs -= 1
         if self.renewals is not None:
             self.renewals.forget(name, zombie.address)
-        if not zombie.names:
+        if not zombie.fqdns:
             del self._zombies[zombie.address]
             self.families[len(zombie.address)] -= 1
             self._schedule.remove(zombie)
@@ -616,14 +616,14 @@ class Zombies(Journaled):
 def _rank(passes: Passes, zombie: Zombie, spells_out: Callable[[bytes], bool] | None) -> Rank:
     kind = EVICTION_ORDER.index(passes.seen(zombie))
     is_needed = kind <= NEW and _is_needed(zombie, spells_out)
-    return kind, is_needed, zombie.alive_at, zombie.pending_at, len(zombie.names), zombie.turn, zombie.address
+    return kind, is_needed, zombie.alive_at, zombie.pending_at, len(zombie.fqdns), zombie.turn, zombie.address
 
 
 def _is_needed(zombie: Zombie, spells_out: Callable[[bytes], bool] | None) -> bool:
     """Tell whether an address was used after its lease, or a policy spells out one of its oldest names."""
     if zombie.alive_at > zombie.pending_at:
         return True
-    return spells_out is not None and any(map(spells_out, islice(zombie.names, CHUNK)))
+    return spells_out is not None and any(map(spells_out, islice(zombie.fqdns, CHUNK)))
 
 
 def _cut(items: Iterable[bytes], size: int) -> list[list[bytes]]:

@@ -401,6 +401,12 @@ def test_listed_names_beyond_the_limit_do_not_wait_for_a_scan_that_cannot_save_t
     assert collect(these, 4.0) == gone("limit", (A, ONE))
 
 
+def test_the_names_of_a_zombie_are_a_dict_as_released():
+    these = zombies()
+    these.add(A, ONE, 0.0)
+    assert these.of(ONE).names == {A: None}
+
+
 def test_an_evicted_live_one_is_told_as_such_and_counted():
     these = zombies(maximum=1)
     these.add(A, ONE, 0.0)
