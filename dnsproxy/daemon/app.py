@@ -1,7 +1,7 @@
 """The composition root: builds every object, starts every task, and handles signals.
 
-Nothing answers before everything stands: texts checked, addresses bound, the state read, the kernel's sets
-read back and repaired. What fails on the way is one message and an exit code, and nothing is left half done.
+Nothing answers before everything stands: texts checked, addresses bound, the state read, and the chains
+put in force. What fails on the way is one message and an exit code, and nothing is left half done.
 What time alone can mend, such as a missing address or DNS server, is waited for with the rules in force.
 
 One TaskGroup holds all tasks. Where another instance hands over to this one (see handover.py), it goes on
@@ -440,6 +440,8 @@ class Proxy:
         await self._listeners.serve(all_sockets)
         if former is not None:
             former.confirm(all_sockets)
+        if self.keeper is not None:  # What answers teach from now on must survive a crash.
+            self._companions.start("state", self.keeper.run)
         if not waits_for_repair:
             await self._until_enforcing()
         if self._standalone and self._plane is not None:
@@ -488,7 +490,6 @@ class Proxy:
         )
         self._start_exclusive()
         if self.keeper is not None and self._succession is not None:
-            start("state", self.keeper.run)
             start("handover", partial(self._succession.offer, sockets, self._stop.set))
             if former is not None:
                 start("former", partial(self._succession.outlive, former))

@@ -1,5 +1,6 @@
 """Evictions, and a start that answers before the sets are read back: the daemon, NSD and the kernel."""
 
+import signal
 import sys
 from contextlib import suppress
 
@@ -8,20 +9,25 @@ import dns.message
 import dns.query
 import pytest
 from patience import PATIENCE, wait_for
-from sites import LEARNED, open_connection, site
+from sites import LEARNED, POLICY, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 FIRST, SECOND, THIRD = (f"198.51.100.{number}" for number in range(1, 4))
-# Reading the sets back never ends, as if they were huge.
-ENDLESS_REPAIR = """
+# Reading the sets back lasts until SIGWINCH, as if they were huge.
+SLOW_REPAIR = """
 import asyncio
+import signal
 from dnsproxy.daemon import app
 from dnsproxy.namemanager.reconciler import Reconciler
 
+may_read, read_at_once = asyncio.Event(), Reconciler.read_back
+
 async def read_back(self, specs):
-    if list(specs):
-        await self._courier.while_answers_pass(asyncio.Event().wait())
+    asyncio.get_running_loop().add_signal_handler(signal.SIGWINCH, may_read.set)
+    if specs := list(specs):
+        await self._courier.while_answers_pass(may_read.wait())
+        await read_at_once(self, specs)
 
 Reconciler.read_back = read_back
 app.FIRST_REPAIR = 3600
@@ -66,17 +72,28 @@ def test_status_and_why_tell_of_an_eviction(place):
     assert output(place, "cache", "list").count("recently used") == 2
 
 
-def test_an_answer_before_the_first_repair_has_its_address_in_the_kernel(place):
+def test_answers_before_the_first_repair_are_open_and_stored_and_follow_a_tightened_policy(place):
     def is_answered():
         with suppress(dns.exception.Timeout, OSError):
             return resolve(place, "a", timeout=0.5)
+
+    def is_stored(name):
+        return any(name in file.read_bytes() for file in (place.directory / "state").glob("state.db*"))
 
     resolve(place, "a")
     resolve(place, "b")
     place.stop()
     # The stored state has an address that the kernel has lost.
     place.router.run("nft", f"delete element inet dnsproxy {LEARNED} {{ {FIRST} . tcp . 443 }}")
-    place.router.popen(sys.executable, "-c", ENDLESS_REPAIR, "run", "--config", str(place.config))
+    tightened = POLICY.replace('"*.open.test:443/TCP"', '"a.open.test:443/TCP", "c.open.test:443/TCP"')
+    (place.policies / "policy.yaml").write_text(tightened)
+    daemon = place.router.popen(sys.executable, "-c", SLOW_REPAIR, "run", "--config", str(place.config))
     wait_for(is_answered, "the first answer")
     open_connection(place.client, FIRST).close()
-    assert "state STARTING" in output(place, "status")
+    assert not resolve(place, "b")
+    assert resolve(place, "c")
+    wait_for(lambda: is_stored(b"\1c\4open\4test"), "the new name in the stored state")
+    assert place.admin("GET", "/v1/status")["state"] == "starting"
+    daemon.send_signal(signal.SIGWINCH)
+    wait_for(lambda: place.admin("GET", "/v1/status")["state"] == "enforcing", "the first repair")
+    assert place.addresses() == {FIRST, THIRD}
