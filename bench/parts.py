@@ -23,7 +23,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "notes": (),
     "units": (),
     "renewal": (),
-    "aged": (),
+    "aged": ("home", "smartdns", "node"),
     "flood": (),
     "reload": (),
     "checks": (),

@@ -42,7 +42,7 @@ REMOVED: dict[tuple[str, ...], str] = {
     (
         "sets",
         "repair_interval",
-    ): "the sets are checked once a minute, and immediately when another program changes them",
+    ): "the sets are checked regularly, and immediately when another program changes them",
 }
 
 _ZONE = re.compile(r"[\w.@-]{1,15}", re.ASCII)  # the name of an interface
