@@ -178,6 +178,8 @@ class Plan:
         self.leaving: dict[SetSpec, bool] = {}
         # The groups that names must not open, each with the members that the sets were last compared for.
         self.exclusions: WeakKeyDictionary[Group, Members] = WeakKeyDictionary()
+        # Members that were opened since then. If they have joined again, their group looks unchanged.
+        self.left_exclusions: set[bytes] = set()
         self.worklist = Worklist()
         self.under_way = Worklist()  # what the manager has taken from there, and not finished
         # All that the places were made for.
@@ -315,7 +317,9 @@ class Plan:
         anywhere, inner = name_may_open(address, self.force.private), ip.judged(address)
         for grant in grants.grants:
             for group in grant.never:
-                self.exclusions.setdefault(group, group.members)
+                former = self.exclusions.setdefault(group, group.members)
+                if inner in former and inner not in group.members:
+                    self.left_exclusions.add(inner)
         return tuple(
             at
             for at, grant in enumerate(grants.grants)

@@ -10,6 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.groups import Kind
+from dnsproxy.wire.addresses import with_nat64
 
 if TYPE_CHECKING:
     from dnsproxy.namemanager.plan import Plan
@@ -62,14 +63,17 @@ class Sweep:
     def _with_changed_exclusions(self) -> list[str]:
         """Return the endpoints with an address that has joined or left a group that names must not open."""
         plan = self._plan
-        concerned: list[str] = []
+        moved, plan.left_exclusions = plan.left_exclusions, set()
+        concerns_all = False
         for group, former in list(plan.exclusions.items()):
             if group.members is former:
                 continue
             plan.exclusions[group] = group.members
-            moved = set(former).symmetric_difference(group.members)
-            if moved and group.kind is not Kind.ADDRESSES:
-                concerned += plan.places
-            else:
-                concerned += (key for key, place in plan.places.items() if any(map(place.names, moved)))
-        return concerned
+            if group.kind is Kind.ADDRESSES:
+                moved |= set(former).symmetric_difference(group.members)
+            elif group.members != former:
+                concerns_all = True
+        if concerns_all:
+            return list(plan.places)
+        addresses = [form for address in moved for form in with_nat64(address)]
+        return [key for key, place in plan.places.items() if any(map(place.names, addresses))]

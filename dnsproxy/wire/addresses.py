@@ -60,6 +60,13 @@ def judged(address: bytes) -> bytes:
     return address
 
 
+def with_nat64(address: bytes) -> tuple[bytes, ...]:
+    """Return an address, and for an IPv4 address also the NAT64 address that leads there."""
+    if len(address) == 4:
+        return address, _NAT64 + address
+    return (address,)
+
+
 def is_own(address: bytes) -> bool:
     """Tell whether packets to an address stay on the sender's machine or link.
 

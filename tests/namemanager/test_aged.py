@@ -190,15 +190,27 @@ async def test_an_element_that_is_written_after_its_name_has_gone_leaves_with_th
         assert host.opened() == set()
 
 
-async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in_the_sweep():
+@pytest.mark.parametrize(
+    "address", [BACKEND, bytes.fromhex("0064ff9b") + bytes(8) + BACKEND], ids=["4", "nat64"]
+)
+async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in_the_sweep(address):
     nodes = Group("nodes", "the nodes")
     async with Host().running() as host:
         grants = host.view().grants(from_text("backend.example"))
         grants.grants, grants.guarded = tuple(replace(each, never=(nodes,)) for each in grants.grants), True
-        host.ask("backend.example", BACKEND)
-        await host.visit(2500, pause=0)
+        host.ask("backend.example", address)
+        await host.visit(5000, pause=0)
         await asyncio.sleep(70)
-        assert BACKEND in host.opened()
+        assert address in host.opened()
         nodes.members = frozenset({BACKEND})
         await asyncio.sleep(60)
-        assert BACKEND not in host.opened()
+        assert address not in host.opened()
+
+        # It leaves the group and joins it again between two repairs.
+        nodes.members = frozenset()
+        host.ask("backend.example", address)
+        await asyncio.sleep(1)
+        assert address in host.opened()
+        nodes.members = frozenset({BACKEND})
+        await asyncio.sleep(60)
+        assert address not in host.opened()
