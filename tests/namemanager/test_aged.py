@@ -210,6 +210,7 @@ async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in
         nodes.members = frozenset()
         host.ask("backend.example", address)
         await asyncio.sleep(1)
+        await host.manager.collect()
         assert address in host.opened()
         nodes.members = frozenset({BACKEND})
         await asyncio.sleep(60)
