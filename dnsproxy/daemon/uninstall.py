@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from dnsproxy.config import Config
-from dnsproxy.daemon import boot, firewall
+from dnsproxy.daemon import boot, firewall, last_rules
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.kube import cni_gate, credentials, placement
 from dnsproxy.kube.client import ApiError, Client, Resource
@@ -54,7 +54,9 @@ def clean_node(config: Config) -> None:
             except NetworkError:  # it still has the table
                 time.sleep(0.05)
     if folder:
-        for path in (*folder.glob(f"{FILE}*"), folder / boot.FILE, folder / "nft.lock"):
+        rules = folder / last_rules.FILE
+        rules_and_draft = rules, rules.with_suffix(".new")
+        for path in (*folder.glob(f"{FILE}*"), *rules_and_draft, folder / boot.FILE, folder / "nft.lock"):
             path.unlink(missing_ok=True)
     cni_gate.withdraw()
 
