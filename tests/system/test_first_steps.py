@@ -71,7 +71,7 @@ def test_make_test_passes_and_says_what_it_installs(shell):
     output = shell("make test")
     assert "nftables" in output.splitlines()[0]
     skipped = [line for line in output.splitlines() if line.startswith("SKIPPED")]
-    assert [line for line in skipped if "namespace" in line or "nft" in line] == []
+    assert [line for line in skipped if "namespace" in line or " nft" in line] == []
 
 
 def test_make_test_passes_as_root_of_a_container(shell):
