@@ -15,7 +15,16 @@ os.environ["PATH"] = f"{Path(sys.executable).parent}:{CACHE}/conda/bin:{os.envir
 
 HERE = Path(__file__).parent
 # These start first, so that no worker is left alone with a long group at the end. A run prints all times.
-LONGEST_GROUPS = "kubernetes", "test_chart.py", "programs", "test_units.py", "sandbox", "test_soak.py"
+LONGEST_GROUPS = (
+    "kubernetes",
+    "test_chart.py",
+    "programs",
+    "test_units.py",
+    "test_containers.py",
+    "sandbox",
+    "test_server.py",
+    "test_soak.py",
+)
 
 
 def group_of(item):

@@ -264,4 +264,4 @@ def test_the_units_of_0_3_0_still_boot(router):
             router.write(f"/{path}", text)
     router.power_on()
     router.start_daemon()
-    assert router.show("StatusText") == "enforcing"
+    router.wait_until_all_is_well()

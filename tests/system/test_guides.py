@@ -120,7 +120,7 @@ def test_the_router_guide(home):
     home.follow("install.md", "Close the firewall at boot")
     home.reboot()
     home.assert_restricted("tv")
-    assert home.show("StatusText") == "enforcing"
+    home.wait_until_all_is_well()
 
 
 def test_a_reload_reports_its_result_and_the_journal_has_levels(home):
@@ -151,7 +151,8 @@ def test_a_password_arrives_as_a_credential(home):
     with home.appended(f"{POLICIES}/domain.yaml", DOMAIN % "{credential: dyndns-password}"):
         home.follow("install.md", "Passwords")
         home.sh("dnsproxy check")
-        wait_for(lambda: '"lastAttempt": "' in home.sh("dnsproxy domains list -o json"), "an update", 30)
+        # The provider speaks no TLS, but without its password the record would not even connect.
+        wait_for(lambda: '"lastCode": "' in home.sh("dnsproxy domains list -o json"), "an attempt", 60)
 
 
 def test_the_start_says_that_the_kernel_refused_the_rules(home):

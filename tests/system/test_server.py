@@ -118,7 +118,7 @@ def assert_all_are_restricted(site):
     site.assert_restricted("host", OF_HOST, OF_JOB)
     site.assert_restricted("docker/job", OF_JOB, OF_TV)
     assert site.fetch("docker/free", *SITES) == ["ok"] * 3, "a container without a label notices nothing"
-    assert site.show("StatusText") == "enforcing"
+    site.wait_until_all_is_well()
     assert "another table" not in site.sh("dnsproxy check; dnsproxy status; dnsproxy doctor")
 
 
