@@ -88,7 +88,7 @@ class OfEndpoint(Parameters):
 class OfSeen(OfEndpoint):
     """The refusals to list."""
 
-    most: Annotated[int, Field(ge=1, description="names of each endpoint, and as many connections")] = 10_000
+    most: Annotated[int, Field(ge=1, description="names of each endpoint, and as many connections")] = 100_000
     allowed: Annotated[
         Literal["true", "false"], Field(description="only those that are allowed by now, or only the others")
     ] | None = None  # fmt: skip

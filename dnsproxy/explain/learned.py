@@ -14,7 +14,7 @@ from dnsproxy.explain.changed_answers import ChangedAnswers, server_warnings
 from dnsproxy.explain.homes import Home
 from dnsproxy.explain.proposal import address_warnings
 from dnsproxy.explain.senders import SenderRemarks
-from dnsproxy.proxy.seen import ENTRIES
+from dnsproxy.proxy.seen import AUDIT_ENTRIES, ENTRIES
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.sources import inputs
@@ -71,7 +71,9 @@ def learn_rules(
     answers = answers or ChangedAnswers()
     audited = [*audited, *answers.stripped]
     is_silent = not audited
-    is_truncated = len(audited) + len(refused) >= ENTRIES
+    limit = AUDIT_ENTRIES if audited else ENTRIES
+    connections = sum(seen.port is not None for seen in (*audited, *refused))
+    is_truncated = max(connections, len(audited) + len(refused) - connections) >= limit
     variants = variants or {}
     searched = [seen for seen in audited if seen.subjects[0] in variants]
     audited = [seen for seen in audited if seen.subjects[0] not in variants]
@@ -122,7 +124,7 @@ def learn_rules(
         warnings.append(NOTHING_SEEN)
     if is_truncated:
         warnings.append(
-            f"Only the last {ENTRIES:,} names and connections are remembered: earlier ones may be missing."
+            f"Only the last {limit:,} names and connections are remembered: earlier ones may be missing."
         )
     return LearnedRules(
         path=path,

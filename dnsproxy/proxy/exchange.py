@@ -54,7 +54,7 @@ from dnsproxy.proxy.limiter import Limiter, Refusal
 from dnsproxy.proxy.queries import Answer, Client, Query, fills_shared_sets
 from dnsproxy.proxy.reader import Reader
 from dnsproxy.proxy.ready import ReadyReplies
-from dnsproxy.proxy.seen import INVALID, Seen
+from dnsproxy.proxy.seen import AUDIT_ENTRIES, INVALID, Seen
 from dnsproxy.proxy.senders import QuerySenders, Sender
 from dnsproxy.rules import containers
 from dnsproxy.rules.fields import PROTOCOLS
@@ -201,7 +201,7 @@ class Exchange:
         self._learner = Learner(plan, alias_ttl)
         self.links = self._learner.links
         self.aliases = self._learner.aliases
-        self.seen = Seen()
+        self.seen = Seen(audited_entries=AUDIT_ENTRIES)
         self.senders = QuerySenders()
         self.audit = AuditRecord(plan, self.seen)
         self.floods = Floods()

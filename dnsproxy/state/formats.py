@@ -21,6 +21,7 @@ VERSIONS: Final = {
     "history": 1,
     "preload": 1,
     "seen": 1,
+    "seen-update": 1,
     "senders": 1,
     "servers": 1,
     "source/docker": 1,
