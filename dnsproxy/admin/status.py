@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dnsproxy import __version__
 from dnsproxy.admin import domains
 from dnsproxy.admin.state import Row, State, Time
-from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, enforcement
+from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
 from dnsproxy.wire.addresses import to_text
 
@@ -102,6 +103,21 @@ class EvictionRow(Row):
 
 
 @dataclass
+class ModesRow(Row):
+    """The number of endpoints in each mode, while the firewall is in place.
+
+    An `unfiltered` one has a policy, but its packets do not pass the daemon's firewall. With
+    `strangers-blocked`, that firewall refuses the clients that have no endpoint.
+    """
+
+    enforced: int = 0
+    audited: int = 0
+    free: int = 0
+    unfiltered: int = 0
+    strangers_blocked: bool = False
+
+
+@dataclass
 class StatusRow(Row):
     """The whole state. `problem` says why nothing is enforced, `broken` which parts beside DNS failed.
 
@@ -140,6 +156,7 @@ class StatusRow(Row):
     audited: list[str] = field(default_factory=list)
     floods: list[FloodRow] = field(default_factory=list)
     evictions: list[EvictionRow] = field(default_factory=list)
+    modes: ModesRow = field(default_factory=ModesRow)
 
 
 @dataclass
@@ -240,6 +257,22 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         ],
         floods=_floods(state),
         evictions=_evictions(state),
+        modes=_modes(state),
+    )
+
+
+def _modes(state: State) -> ModesRow:
+    firewall, endpoints = state.settings.firewall, state.endpoints().endpoints
+    counts = Counter(endpoint_mode(state, firewall, endpoint) for endpoint in endpoints)
+    covered_families: set[int] = set()
+    for endpoint in endpoints:
+        covered_families.update(prefix.version for prefix in endpoint.prefixes if prefix.prefixlen == 0)
+    return ModesRow(
+        enforced=counts["enforced"],
+        audited=counts["audited"],
+        free=counts["free"],
+        unfiltered=counts["unfiltered"],
+        strangers_blocked=bool(firewall.inside) and covered_families != {4, 6},
     )
 
 

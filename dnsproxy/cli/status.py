@@ -26,7 +26,8 @@ FINE = ("enforcing", "auditing", "sets only", SHOWN)
 def status(admin: Admin, output: str) -> int:
     """Show the state of the daemon.
 
-    The first line says whether it is enforcing. JSON and YAML include all counters.
+    The first line says whether it is enforcing, and the second counts the enforced, audited and free
+    endpoints. JSON and YAML include all counters.
 
     Exits with 0 if it works as configured. Exits with 1 if it fails to enforce, no upstream server responds,
     queries do not reach it, a file has errors or is left out, or a background task has failed.
@@ -34,7 +35,9 @@ def status(admin: Admin, output: str) -> int:
     found = admin.get("/v1/status")
     fine = found["state"] in FINE
     if output == "table":
-        _line("state", f"{found['state'].upper()}: {found['meaning']}", "green" if fine else "red")
+        _line("state", _state(found), "green" if fine else "red")
+        if "modes" in found:  # An older daemon lacks that key.
+            _line("endpoints", _modes(found))
         for problem in found["problems"]:
             _line("ERROR", problem, "red")
         for flood in found.get("floods", [])[:FLOODS]:
@@ -50,6 +53,34 @@ def status(admin: Admin, output: str) -> int:
 
 def _line(word: str, told: str, colour: str = "") -> None:
     print(paint(wrapped(printable(f"{word:11}   {told}"), indent=14), colour))
+
+
+def _state(found: Row) -> str:
+    """Return the first line. Scripts look for its first word, so that changes only where it is untrue."""
+    state, meaning, modes = found["state"], found["meaning"], found.get("modes")
+    if modes is not None and not found["problem"]:
+        if state == "enforcing" and not (
+            modes["enforced"] or modes["unfiltered"] or modes["strangers-blocked"]
+        ):
+            return "NOTHING RESTRICTED: the firewall is in place, but no policy restricts an endpoint"
+        if state == "auditing" and modes["enforced"]:
+            audited = counted(modes["audited"], "endpoint", "endpoints")
+            enforced = counted(modes["enforced"], "other is", "others are")
+            meaning = f"only {audited}; {enforced} enforced"
+    return f"{state.upper()}: {meaning}"
+
+
+def _modes(found: Row) -> str:
+    modes = found["modes"]
+    others = f"{modes['audited']} audited, {modes['free']} free"
+    if found["state"] not in ("enforcing", "auditing"):
+        return f"{modes['enforced'] + modes['unfiltered']} with a policy to enforce, {others}"
+    told = f"{modes['enforced']} enforced, {others}"
+    if modes["unfiltered"]:
+        told += f", {modes['unfiltered']} with a policy but outside the firewall"
+    if modes["strangers-blocked"]:
+        told += "; clients without an Endpoint are blocked"
+    return told
 
 
 def _facts(found: Row) -> dict[str, str]:

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 if TYPE_CHECKING:
+    from dnsproxy.config import FirewallSection
     from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.rules.endpoints import Endpoint
+
+# "unfiltered": a policy restricts the endpoint, but its packets do not pass the daemon's firewall.
+EndpointMode: TypeAlias = Literal["enforced", "audited", "free", "unfiltered"]
 
 NOT_VERIFIED: Final = "the sets have not been verified yet"
 _GAPS_SHOWN: Final = 3
@@ -65,3 +70,22 @@ def enforcement(daemon: Daemon, *, endpoint_gaps: bool = True) -> Enforcement:
     if policy.audits:
         return Enforcement(Mode.AUDITING, problem)
     return Enforcement(Mode.ENFORCING, problem)
+
+
+def endpoint_mode(daemon: Daemon, firewall: FirewallSection, endpoint: Endpoint) -> EndpointMode:
+    """Return what the policies do to an endpoint while the firewall is in place."""
+    selection = daemon.plan.policy.selection(endpoint)
+    if selection.audited:
+        return "audited"
+    if not (selection.restricted or selection.refuses_names or selection.connections.denied):
+        return "free"
+    return "enforced" if is_filtered(daemon, firewall, endpoint) else "unfiltered"
+
+
+def is_filtered(daemon: Daemon, firewall: FirewallSection, endpoint: Endpoint) -> bool:
+    """Tell whether the packets of an endpoint pass the daemon's own firewall."""
+    if endpoint.caveat is not None and endpoint.caveat.gap:
+        return False
+    if endpoint is daemon.endpoints().host:
+        return firewall.host
+    return endpoint.is_local or firewall.has_clients

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
-from admin_world import World, plain
+from admin_world import POLICY, World, plain
 
 from dnsproxy.admin.status import status
+from dnsproxy.config import read
 
 STATUS = plain(status(World(now=12.0).state))
 DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": ""}
@@ -77,3 +78,49 @@ def test_it_fits_on_a_screen_and_has_no_raw_numbers(dnsproxy, daemon):
     _, lines = told(dnsproxy, daemon, store=None, sets=FINE["sets"] | {"state": "shown, not enforced"})
     assert lines["sets"].strip().startswith("0 elements shown")
     assert lines["store"].strip().startswith("none")
+
+
+EVERYBODY = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: everybody}
+spec: {addresses: [0.0.0.0/0, "::/0"]}
+"""
+WEB_LIST = 'allow: ["**.example.org"]'
+ONE_AUDITED = POLICY.replace(WEB_LIST, f"{WEB_LIST}\n  mode: audit")
+ONE_DENIES = POLICY.replace(WEB_LIST, "deny: [ads.example.org]")
+ROUTER, STRANGERS = "inside: [br0]", "; clients without an Endpoint are blocked"
+
+
+@pytest.mark.parametrize(
+    ("documents", "firewall", "state", "first", "second"),
+    [
+        (f"{POLICY}---{EVERYBODY}", ROUTER, "enforcing", "ENFORCING: ", "2 enforced, 0 audited, 2 free"),
+        (ONE_DENIES, ROUTER, "enforcing", "ENFORCING: ", f"2 enforced, 0 audited, 1 free{STRANGERS}"),
+        (
+            ONE_AUDITED,
+            ROUTER,
+            "auditing",
+            "AUDITING: only 1 endpoint; 1 other is enforced",
+            f"1 enforced, 1 audited, 1 free{STRANGERS}",
+        ),
+        (EVERYBODY, ROUTER, "enforcing", "NOTHING RESTRICTED: ", "0 enforced, 0 audited, 2 free"),
+        ("", ROUTER, "enforcing", "ENFORCING: ", f"0 enforced, 0 audited, 1 free{STRANGERS}"),
+        (
+            POLICY,
+            "host: true",
+            "enforcing",
+            "ENFORCING: ",
+            "0 enforced, 0 audited, 1 free, 2 with a policy but outside the firewall",
+        ),
+        (POLICY, "", "sets only", "SETS ONLY: ", "2 with a policy to enforce, 0 audited, 1 free"),
+    ],
+    ids=["router", "only deny", "mixed", "all free", "only strangers", "outside", "sets only"],
+)
+def test_the_top_counts_the_endpoints(dnsproxy, daemon, documents, firewall, state, first, second):
+    world = World(documents)
+    world.state.settings = read(f"firewall: {{{firewall}}}", "dnsproxy.yaml")
+    code, lines = told(dnsproxy, daemon, state=state, modes=plain(status(world.state))["modes"])
+    assert (code, list(lines)[:2]) == (0, ["state", "endpoints"])
+    assert lines["state"].strip().startswith(first)
+    assert lines["endpoints"].strip() == second
