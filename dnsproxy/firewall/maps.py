@@ -63,7 +63,9 @@ TRANSLATIONS = {version: f"dnsproxy/translations{version}" for version in VERSIO
 ORIGINAL_ADDRESSES = {version: f"dnsproxy/original-address{version}" for version in VERSIONS}
 ORIGINAL_PORTS = {version: f"dnsproxy/original-port{version}" for version in VERSIONS}
 ORIGINALS = (*TRANSLATIONS.values(), *ORIGINAL_ADDRESSES.values(), *ORIGINAL_PORTS.values())
-DYNAMIC_SIZE, DYNAMIC_SECONDS = 65_535, 5
+# The kernel takes the low 16 bits of a size for the expected number of elements, and reserves their memory at
+# once: 2 MB for 65,535. With a multiple of 65,536, a set starts small and grows.
+DYNAMIC_SIZE, DYNAMIC_SECONDS = 65_536, 5
 
 # The kernel notes here by which ways queries were sent to the proxy, and by which they arrived (arrivals.py).
 SENT = {version: f"dnsproxy/sent{version}" for version in VERSIONS}
