@@ -208,10 +208,11 @@ def everyday(site: Site) -> dict[str, float]:
         left = max(0.0, second + 1 - skipped - (time.monotonic() - began))  # Real time passes as well.
         site.skip(left)
         skipped += left
+    seconds = skipped + time.monotonic() - began  # more than SECONDS if the program was too busy
     return {
-        CORE: 100 * (site.cpu() - cpu) / SECONDS,
-        WRITTEN: (written() - octets) / 1e6 * HOUR / SECONDS,
-        ASKED: (site.forwarded - forwarded) / SECONDS,
+        CORE: 100 * (site.cpu() - cpu) / seconds,
+        WRITTEN: (written() - octets) / 1e6 * HOUR / seconds,
+        ASKED: (site.forwarded - forwarded) / seconds,
         MEMORY: Tree(site.process.pid).resident(),
     }
 
