@@ -78,6 +78,28 @@ def test_the_page_shows_what_is_refused_and_allows_it(gateway):
         assert page.context.faults == []
 
 
+def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gateway):
+    searches = []
+
+    def delay(route):
+        searches.append(route)
+        time.sleep(1)  # as for a month of audit
+        route.continue_()
+
+    assert ask(gateway.client, "www.shut.test") == []
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        refusal(page, "www.shut.test").wait_for()
+        page.route(re.compile("allowed=true"), delay)
+        page.evaluate("getLists()")
+        searches.clear()
+        page.evaluate("getLists({routine: true})")
+        assert searches == []
+        (gateway.policies / "policy.yaml").write_text(POLICY.replace("open.test", "shut.test"))
+        gateway.admin("POST", "/v1/reload")
+        refusal(page, "www.shut.test").wait_for(state="detached")
+
+
 def test_an_endpoint_shows_why_an_address_is_still_open(gateway):
     assert ask(gateway.client, "www.open.test") == [WWW]
     with open_connection(gateway.client, WWW), chromium(gateway) as browser:

@@ -32,6 +32,7 @@ function receive({events, status, lists, past, refused}) {
   }
   if (status || lists) showClients();
   if (status) {
+    reloadedAt = status.reload.at;
     showState(status);
     showUpstreams(status);
     sample(status);
@@ -58,12 +59,25 @@ async function followState(signal) {
   }
 }
 
-async function getLists() {
+async function getLists({routine} = {}) {
   const askedAt = Date.now();
-  const [endpoints, clients, domains, grants, totals, allowed] = await Promise.all([
-    ...["endpoints", "clients", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)), get("/v1/seen", {allowed: true, most: 10 * LINES}),
-  ]);
-  return {lists: {endpoints, clients, domains, grants, totals, allowed, askedAt}};
+  const [endpoints, clients, domains, grants, totals] = await Promise.all(
+    ["endpoints", "clients", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)));
+  const rules = `${reloadedAt} ${grants.map(grant => grant.number)}`;
+  const isKnown = routine && rules === lastSearch.rules && performance.now() < lastSearch.validUntil;
+  const settled = isKnown ? allowed : await findAllowedRefusals(rules);
+  return {lists: {endpoints, clients, domains, grants, totals, allowed: settled, askedAt}};
+}
+
+let reloadedAt = null, lastSearch = {};
+
+// For this the daemon judges each refusal again, and a long audit has many thousands. So the search is repeated after
+// a reload or a grant. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 % of the time.
+async function findAllowedRefusals(rules) {
+  const began = performance.now();
+  const rows = await get("/v1/seen", {allowed: true, most: 10 * LINES});
+  lastSearch = {rules, validUntil: began + 100 * (performance.now() - began)};
+  return rows;
 }
 
 async function followHistory(signal) {
@@ -77,7 +91,7 @@ async function followHistory(signal) {
 // Long lists are read less often, so that the daemon spends little time on them. A new device gets its name sooner.
 async function followLists(signal) {
   for (;;) {
-    share(await getLists());
+    share(await getLists({routine: true}));
     await pause(5 * (endpoints.length + clients.length));
     for (let waits = 0; waits < 5 && (waits === 0 || !hasNewDevice()); waits++) await pause(PERIOD);
     signal.throwIfAborted();
