@@ -84,7 +84,7 @@ def _wanted_names(state: Daemon, key: str, endpoint: str) -> Collection[bytes]:
     """Return the names in a record, without those that only a search list has made."""
     refused = {
         each.name: search_list.Asked(each.first, each.last)
-        for each in reversed(state.exchange.seen.names(key))
+        for each in reversed(state.exchange.seen.names(key)[: variants.LATEST])
     }
     if endpoint in state.plan.places:
         return refused.keys() - variants.wanted_names(state, endpoint).keys()

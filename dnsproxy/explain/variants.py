@@ -19,13 +19,14 @@ if TYPE_CHECKING:
     from dnsproxy.explain.refusals import Refusal
     from dnsproxy.rules.endpoints import Endpoint
 
+LATEST: Final = 2_000  # names that are searched; a whole month of audit would delay answers by 0.2 seconds
 AT_ONCE: Final = 50  # lookups of our own
 PATIENCE: Final = 3.0  # seconds for all of them
 
 
-def wanted_names(state: Daemon, key: str) -> dict[bytes, bytes]:
-    """Return the name that the program wanted, for each variant among the names that it was refused."""
-    place, seen = state.plan.places.get(key), state.exchange.seen.names(key)
+def wanted_names(state: Daemon, key: str, latest: int | None = LATEST) -> dict[bytes, bytes]:
+    """Return the name that the program wanted, for each variant among the `latest` refused names."""
+    place, seen = state.plan.places.get(key), state.exchange.seen.names(key)[:latest]
     if place is None or not seen:
         return {}
     endpoint = place.view.endpoint
@@ -84,7 +85,8 @@ async def needless_variants(state: Daemon, endpoint: Endpoint) -> dict[bytes, by
     connected: set[bytes] = set()
     for connection in seen.connections(key):
         connected.update(connection.names)
-    variants = {name: wanted for name, wanted in wanted_names(state, key).items() if name not in connected}
+    candidates = wanted_names(state, key, latest=None)
+    variants = {name: wanted for name, wanted in candidates.items() if name not in connected}
     in_doubt = []
     for name, wanted in variants.items():
         search_went_on = wanted in entries and entries[name].first < entries[wanted].first
