@@ -17,7 +17,7 @@ from pydantic import Field, PlainValidator, PrivateAttr, field_validator, model_
 
 from dnsproxy.defaults import checked_version, filled_in, includes
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.util import resolver_file, yamldoc
+from dnsproxy.util import lenient, resolver_file, yamldoc
 from dnsproxy.util.yamldoc import FaultError
 from dnsproxy.wire import addresses, names
 from dnsproxy.wire.addresses import DNS_PORT, ServerAddress
@@ -493,6 +493,7 @@ class Config(yamldoc.Model):
     @model_validator(mode="before")
     @classmethod
     def _with_defaults(cls, values: object) -> object:
+        values = lenient.normalized(values, cls)
         return filled_in(values) if isinstance(values, dict) else values
 
     @field_validator("listen")
@@ -529,6 +530,11 @@ class Config(yamldoc.Model):
     def has_defaults(self, version: str) -> bool:
         """Tell whether `defaults` is `version` or a later one. This chooses behaviour that has no setting."""
         return includes(self.defaults, version)
+
+    @property
+    def folder(self) -> Path:
+        """The directory of the settings file, or the working directory if there is no file."""
+        return Path(self._document.file).parent if self._document else Path()
 
     @property
     def notes(self) -> list[Problem]:

@@ -268,7 +268,7 @@ REFUSED = [
         "upstream: {servers: ['https://a.test/']}",
         "1:22: upstream.servers[0]: DNS over HTTPS is not supported; use tls://ADDRESS#NAME",
     ),
-    ("cache:", "1:7: cache: expected a mapping, found nothing"),
+    ("cache: 5", "1:8: cache: expected a mapping, found a number"),
     ("log: {level: verbose}", "1:14: log.level: expected 'debug', 'info', 'warning' or 'error'"),
     (
         "log: {level: info}\n---\nlog: {level: info}",

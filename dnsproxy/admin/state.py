@@ -151,6 +151,7 @@ class State:
         self.settings = Config()  # as at the start, so only for those that need a restart
         self.surroundings = Surroundings()
         self.history: list[Row] = []  # history.py fills it
+        self.failed_hooks: dict[str, str] = {}  # the reason, by the name of the setting
         self.totals = Totals()
         self.take_names: Callable[[], NameCounts] = Counter
         self.device_names = DeviceNames()

@@ -124,6 +124,7 @@ class StatusRow(Row):
     `meaning` explains the state, and `problems` are all that need attention, as sentences for people. `rules`
     is the number of firewall rules that name the sets, where the daemon keeps none of its own. `left-out`
     names the files that are meant as policies and are not in force. `audited` endpoints are in audit mode.
+    `failed-hooks` has the reason for each hook whose last call failed, by the name of its setting.
     """
 
     version: str
@@ -157,6 +158,7 @@ class StatusRow(Row):
     floods: list[FloodRow] = field(default_factory=list)
     evictions: list[EvictionRow] = field(default_factory=list)
     modes: ModesRow = field(default_factory=ModesRow)
+    failed_hooks: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
@@ -258,6 +260,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         floods=_floods(state),
         evictions=_evictions(state),
         modes=_modes(state),
+        failed_hooks=dict(state.failed_hooks),
     )
 
 

@@ -40,6 +40,8 @@ def status(admin: Admin, output: str) -> int:
             _line("endpoints", _modes(found))
         for problem in found["problems"]:
             _line("ERROR", problem, "red")
+        for setting, reason in found.get("failed-hooks", {}).items():
+            _line("hook", f"the last call of {setting} failed: {reason}", "yellow")
         for flood in found.get("floods", [])[:FLOODS]:
             _line("flood", flood["problem"], "yellow")
         for word, told in _facts(found).items():

@@ -246,7 +246,12 @@ class Proxy:
         self.rules.after_change = self._first_answers.learn
         storage = SharedStorage(self.keeper) if self.keeper else None
         self.domains = Domains(
-            lambda: make_sync(config, storage, explain_denial=partial(explain_denial, self.shown))
+            lambda: make_sync(
+                config,
+                storage,
+                failed_hooks=self.shown.failed_hooks,
+                explain_denial=partial(explain_denial, self.shown),
+            )
         )
         self.domains.update(loaded.records)
         self.reloader = Reloader(

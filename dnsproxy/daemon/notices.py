@@ -33,7 +33,13 @@ class Notices:
         if section.hook_command or section.hook_url:
             from dnsproxy.util import hook  # noqa: PLC0415 - it loads aiohttp
 
-            self._hook = hook.Hook(section.hook_command, section.hook_url, section="notices")
+            self._hook = hook.Hook(
+                section.hook_command,
+                section.hook_url,
+                section="notices",
+                folder=state.settings.folder,
+                failures=state.failed_hooks,
+            )
         self._news = News(state.exchange.seen.key_of)
         state.exchange.seen.on_new = self._news.add
         self._unsent: dict[str, deque[Notice]] = {}  # by the key of a record, in the order of their turns

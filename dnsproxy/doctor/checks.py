@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from dnsproxy.doctor import clock, probes
+from dnsproxy.doctor import clock, hooks, probes
 from dnsproxy.doctor.settings import checked_settings, unit_faults
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain import newer_defaults
@@ -92,6 +92,7 @@ def settings(case: Case) -> Iterator[Finding]:
         yield from map(_fault, error.problems)
         return
     yield from map(_fault, faults)
+    yield from (Finding(WARN, str(note)) for note in hooks.notes(case.settings))
     if not faults:
         files, there = len(texts), len(case.endpoints.endpoints)
         yield Finding(
@@ -121,6 +122,8 @@ def daemon(case: Case) -> Iterator[Finding]:
         return
     yield Finding(OK, f"process {found['pid']} is listening at {admin.path}")
     yield from (Finding(FAIL, problem) for problem in found["problems"])
+    for setting, reason in found.get("failed-hooks", {}).items():
+        yield Finding(WARN, f"the last call of {setting} failed: {reason}")
 
 
 def firewall(case: Case) -> Iterator[Finding]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.doctor import hooks
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.sources import inputs
 
@@ -21,7 +22,7 @@ def checked_settings(settings: Config) -> tuple[list[Problem], list[Problem]]:
     faults: list[Problem] = []
     notes = list(settings.notes)
     steps: list[Callable[[Config], Iterable[Problem] | None]] = [
-        _check_loops, _check_zone, _check_resolv_conf, _check_users, _check_units,
+        _check_loops, _check_zone, _check_resolv_conf, _check_users, _check_units, hooks.notes,
     ]  # fmt: skip
     for (section, key), (right, step) in PRIVATE.items():
         path = getattr(getattr(settings, section), key)

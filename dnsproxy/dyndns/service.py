@@ -98,6 +98,8 @@ def make_sync(
     config: Config,
     storage: Storage | None,
     publisher: Publisher | None = None,
+    *,
+    failed_hooks: dict[str, str] | None = None,
     **parts: Any,  # noqa: ANN401 - arguments of Sync
 ) -> Sync:
     """Return the records with their connections to the world. `publisher` and `parts` replace usual ones."""
@@ -110,8 +112,10 @@ def make_sync(
     from dnsproxy.util.hook import Heartbeat, Hook  # noqa: PLC0415
 
     section = config.dyndns
-    hook = Hook(section.hook_command, section.hook_url) if section.hook_command or section.hook_url else None
-    heartbeat = Heartbeat(section.heartbeat_url) if section.heartbeat_url else None
+    hook = None
+    if section.hook_command or section.hook_url:
+        hook = Hook(section.hook_command, section.hook_url, folder=config.folder, failures=failed_hooks)
+    heartbeat = Heartbeat(section.heartbeat_url, failures=failed_hooks) if section.heartbeat_url else None
     usual = {
         "detector": Detector(explain_denial=parts.get("explain_denial")),
         "read_password": Passwords().read,

@@ -14,7 +14,8 @@ import json
 import os
 import shutil
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from urllib.parse import urlsplit
 
@@ -22,10 +23,11 @@ from yarl import URL
 
 from dnsproxy import __version__
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.util.hook_paths import located
 from dnsproxy.util.http_client import Failure, Limits, Question, fetch
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 HOOK_LIMIT: Final = 30.0  # seconds for the program, and for the service
 ENVIRONMENT: Final = ("PATH", "HOME", "LANG", "TZ")  # variables that the program gets
@@ -52,7 +54,10 @@ class Event(Protocol):
 
 
 class Hook:
-    """Sends events to a program, to the URL of a service, or to both. `section` is that of its settings."""
+    """Sends events to a program, to the URL of a service, or to both. `section` is that of its settings.
+
+    `folder` has the settings file. `failures` gets the reason for each setting whose last call has failed.
+    """
 
     def __init__(
         self,
@@ -61,7 +66,11 @@ class Hook:
         timeout: float = HOOK_LIMIT,
         *,
         section: str = "dyndns",
+        folder: Path = Path(),
+        failures: dict[str, str] | None = None,
     ) -> None:
+        self._folder = folder
+        self._failures = {} if failures is None else failures
         self._section = section
         self._command = tuple(command)
         self._url = url
@@ -70,10 +79,24 @@ class Hook:
     async def __call__(self, event: Event) -> None:
         """Send an event; DnsproxyError if that fails."""
         body = json.dumps(event.row()).encode()
+        errors = []
+        for send in self._send_to_program, self._send_to_service:
+            try:
+                await send(body)
+            except (DnsproxyError, OSError) as error:
+                errors.append(str(error))
+        if errors:
+            raise DnsproxyError("; ".join(errors))
+
+    async def _send_to_program(self, body: bytes) -> None:
         if self._command:
-            await _run(self._command, body, self._timeout, self._section)
+            with _recording(self._failures, f"{self._section}.hook_command"):
+                await _run(located(self._command, self._folder), body, self._timeout, self._section)
+
+    async def _send_to_service(self, body: bytes) -> None:
         if self._url is not None:
-            await _request("POST", _encoded(self._url, self._section), body, self._timeout)
+            with _recording(self._failures, f"{self._section}.hook_url"):
+                await _request("POST", _encoded(self._url, self._section), body, self._timeout)
 
 
 class Heartbeat:
@@ -82,14 +105,29 @@ class Heartbeat:
     In trouble it asks URL/fail as Healthchecks wants it, or for Uptime Kuma with `status=down` in the query.
     """
 
-    def __init__(self, url: str, timeout: float = HOOK_LIMIT) -> None:
+    def __init__(
+        self, url: str, timeout: float = HOOK_LIMIT, *, failures: dict[str, str] | None = None
+    ) -> None:
+        self._failures = {} if failures is None else failures
         self._url = url
         self._timeout = timeout
 
     async def __call__(self, *, well: bool) -> None:
         """Send one sign of life; DnsproxyError if that fails."""
-        url = _encoded(self._url, "dyndns")
-        await _request("GET", url if well else _failure_url(url), None, self._timeout)
+        with _recording(self._failures, "dyndns.heartbeat_url"):
+            url = _encoded(self._url, "dyndns")
+            await _request("GET", url if well else _failure_url(url), None, self._timeout)
+
+
+@contextmanager
+def _recording(failures: dict[str, str], setting: str) -> Iterator[None]:
+    """Keep the reason if the call in the block fails, and forget the former one if it succeeds."""
+    try:
+        yield
+    except (DnsproxyError, OSError) as error:
+        failures[setting] = str(error)
+        raise
+    failures.pop(setting, None)
 
 
 def _encoded(url: str, section: str) -> str:
@@ -106,9 +144,11 @@ def _failure_url(url: str) -> str:
     return parts._replace(path=f"{parts.path.rstrip('/')}/fail").geturl()
 
 
-async def _run(command: tuple[str, ...], body: bytes, limit: float, section: str) -> None:
+async def _run(command: Sequence[str], body: bytes, limit: float, section: str) -> None:
     name = command[0]
     if shutil.which(name) is None:
+        if " " in name:  # This may be a whole command line, with a password.
+            name = f"'{name.partition(' ')[0]} ...'"
         raise DnsproxyError(
             f"cannot run {name}: the file does not exist or is not executable; check {section}.hook_command"
         )

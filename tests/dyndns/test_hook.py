@@ -6,6 +6,7 @@ import sys
 
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from dnsproxy import config
 from dnsproxy.dyndns.status import Event
@@ -147,3 +148,34 @@ async def test_a_url_that_cannot_be_parsed_is_reported_without_its_token(url):
     with pytest.raises(DnsproxyError) as of_heartbeat:
         await Heartbeat(url)(well=False)
     assert "s3cret" not in f"{of_hook.value} {of_heartbeat.value}"
+
+
+@pytest.mark.parametrize("command", [["./notify.sh"], ["sh", "./notify.sh"]])
+async def test_a_script_beside_the_settings_runs_unless_the_working_directory_has_one(
+    tmp_path, monkeypatch, command
+):
+    for name in "etc", "cwd":
+        (tmp_path / name).mkdir()
+    monkeypatch.chdir(tmp_path / "cwd")
+    hook = Hook(command, folder=config.read("log:", str(tmp_path / "etc/dnsproxy.yaml")).folder)
+    for name in "etc", "cwd":
+        script = tmp_path / name / "notify.sh"
+        script.write_text(f"#!/bin/sh\necho {name} >>{tmp_path}/ran\n")
+        script.chmod(0o755)
+        await hook(EVENT)
+    assert (tmp_path / "ran").read_text().split() == ["etc", "cwd"]
+
+
+async def test_the_service_is_called_although_the_program_fails():
+    bodies, failures = [], {}
+
+    async def receive(request):
+        bodies.append(await request.json())
+        return web.Response()
+
+    async with RawTestServer(receive) as server:
+        with pytest.raises(DnsproxyError, match="cannot run"):
+            await Hook(["curl -u me:secret"], str(server.make_url("/")), failures=failures)(EVENT)
+    assert bodies == [EVENT.row()]
+    assert list(failures) == ["dyndns.hook_command"]
+    assert "secret" not in str(failures)

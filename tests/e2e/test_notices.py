@@ -78,3 +78,21 @@ def test_neither_a_flood_nor_a_hook_that_hangs_silences_another_endpoint():
         first, *others = logged(home, "default/guest")
         assert (first["target"], len(others)) == ("n0.flood.test", BURST - 1)
         assert any(notice.get("skipped") for notice in (first, *others))
+
+
+def test_status_and_doctor_name_a_hook_until_it_works_again():
+    with make_home() as home:
+        home.apply(APP, notices={"hook_command": ["./notify.sh"]})
+        assert ask(home.app, "first.test", PROXY) == "NXDOMAIN"
+        wait_for(lambda: home.admin("GET", "/v1/status")["failed-hooks"], "the failure")
+        for command in "status", "doctor":
+            said = home.dnsproxy(command, "--config", str(home.config), check=command == "status").stdout
+            assert "the last call of notices.hook_command failed: cannot run ./notify.sh" in " ".join(
+                said.split()
+            )
+
+        script = home.directory / "notify.sh"
+        script.write_text("#!/bin/sh\n")
+        script.chmod(0o755)
+        assert ask(home.app, "second.test", PROXY) == "NXDOMAIN"
+        wait_for(lambda: not home.admin("GET", "/v1/status")["failed-hooks"], "a call that works")
