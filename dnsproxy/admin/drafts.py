@@ -109,12 +109,5 @@ async def write(state: State, made: DraftRow) -> list[str]:
     await asyncio.to_thread(homes.write, file, made.text)
     faults = list(await state.reload())
     if faults:
-        await asyncio.to_thread(_restore, file, before)
+        await asyncio.to_thread(homes.restore, file, before)
     return faults
-
-
-def _restore(file: Path, text: str | None) -> None:
-    if text is None:
-        file.unlink(missing_ok=True)
-    else:
-        homes.write(file, text)

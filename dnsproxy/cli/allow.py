@@ -1,4 +1,4 @@
-"""`dnsproxy allow` and `grants`: names that are allowed for a time."""
+"""`dnsproxy allow` and `grants`: names that are allowed for a time, or for good."""
 
 from __future__ import annotations
 
@@ -37,13 +37,15 @@ _with_port = re.compile(r"([^:]+):(\d+)").fullmatch
 @click.argument("name", metavar="NAME[:PORT]")
 @click.option("--for", "lasting", metavar="TIME", type=Duration(), default="10m", show_default=True,
               help="How long to allow it, such as 90s, 10m or 8h. At most 24h.")  # fmt: skip
+@click.option("--save", is_flag=True, help="Allow it for good: add it to the endpoint's policy file.")
 @options.endpoint
 @options.asks_daemon_or_sandbox
-def allow(admin: Admin, name: str, lasting: float, endpoint: str | None) -> None:
-    """Allow a name temporarily.
+def allow(admin: Admin, name: str, lasting: float, endpoint: str | None, *, save: bool = False) -> None:
+    """Allow a name, temporarily or for good.
 
     \b
       dnsproxy allow api.example.com:443 --for 10m --endpoint ci-runner
+      dnsproxy allow api.example.com:443 --save --endpoint ci-runner
       dnsproxy allow api.example.com:443/TLS  also check the TLS name
       dnsproxy allow '**.example.com'         for all endpoints and ports
       dnsproxy allow 10.0.0.5:5432/tcp --exec agent
@@ -51,19 +53,39 @@ def allow(admin: Admin, name: str, lasting: float, endpoint: str | None) -> None
     The grant expires even if dnsproxy is killed, and its open connections end with it. `dnsproxy grants`
     lists and revokes grants. With --exec, you can give any entry that `exec --allow` takes, and without --for
     it lasts until the command exits.
+
+    --save also takes addresses and entries in braces, and shows its change. If the policy selects other
+    endpoints too, it writes a new one for this endpoint alone. For a pod or a container with dnsproxy labels,
+    it prints what to apply, and exits with 1.
     """
     from dnsproxy.cli.sandboxes import Sandbox
 
+    if save:
+        _allow_for_good(admin, name, endpoint)
+        return
     if isinstance(admin, Sandbox):
         _allow_in_sandbox(admin, name, lasting, endpoint)
         return
     if lasting > UNITS["d"]:
-        message = "must be at most 24h: to allow the name for longer, add it to a policy"
+        message = "must be at most 24h: to allow the name for longer, add it to a policy with --save"
         raise click.BadParameter(message, param_hint="--for")
     found = _with_port(name)
     name, port = found.groups() if found else (name, None)
     row = admin.post("/v1/grants", endpoint=endpoint, name=name, port=port, seconds=int(lasting))
     _tell(f"grant {row['number']}, ends {moment(row['until'])}", row)
+
+
+def _allow_for_good(admin: Admin, entry: str, endpoint: str | None) -> None:
+    from dnsproxy.cli.save import save
+
+    context = click.get_current_context()
+    if context.params["sandbox"]:
+        raise click.UsageError("--save cannot be used with --exec: add the entry to the options of `exec`")
+    if context.get_parameter_source("lasting") is not ParameterSource.DEFAULT:
+        raise click.UsageError("--save cannot be used with --for: a saved entry does not expire")
+    if endpoint is None:
+        raise click.UsageError("--save needs --endpoint: see `dnsproxy endpoints list`")
+    save(admin, context.params["config"], entry, endpoint)
 
 
 def _allow_in_sandbox(sandbox: Admin, entry: str, lasting: float, endpoint: str | None) -> None:

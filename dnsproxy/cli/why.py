@@ -35,6 +35,7 @@ def why(
       dnsproxy why 192.0.2.1:443 -e ci-runner  may this client connect there?
       dnsproxy why 192.0.2.1:ping              may clients ping it?
       dnsproxy why ci-runner                   this client's last refusal
+      dnsproxy why shop/web                    the same for a Compose service
       dnsproxy why                             the last refusal of any client
 
     The first line is the answer, and the second is the command or policy line that fixes it. The rest is
@@ -67,7 +68,7 @@ def _show(found: Row) -> None:
     print(paint(wrapped(printable(found["answer"])), "green" if found["fine"] else "red"))
     print(printable(found["advice"]))
     for line in found["evidence"]:
-        is_for_pasting = line.startswith(("for now", "policy", " "))
+        is_for_pasting = line.startswith(("for now", "for good", "policy", " "))
         print(printable(line) if is_for_pasting else wrapped(printable(line), indent=9))
 
 

@@ -15,7 +15,16 @@ from dnsproxy.cache.stages import stay_of
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import detours, judge, network_policies, newer_defaults, query_limits, server_names
 from dnsproxy.explain.asking import ask_as
-from dnsproxy.explain.causes import Finding, MissingRule, Target, explain, new_policy, on_port, opening_rules
+from dnsproxy.explain.causes import (
+    Finding,
+    MissingRule,
+    Target,
+    explain,
+    new_policy,
+    on_port,
+    opening_rules,
+    saving_command,
+)
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.facts import (
     DnsFacts,
@@ -196,6 +205,7 @@ class Case:
         evidence = [
             *(f"error    {text}" for text in errors),
             *([f"for now  {grant}"] if grant else []),
+            *saving_command(finding, endpoint),
             *new_policy(finding, state.plan.policy, endpoint),
             *self._evidence(),
         ]

@@ -107,15 +107,23 @@ def namesakes(table: EndpointTable, text: str) -> list[str]:
     return [each.key for each in table.endpoints if each.name == text]
 
 
+def containers_of(table: EndpointTable, text: str) -> list[Endpoint]:
+    """Return the containers of the Compose services that a text names."""
+    return [endpoint for endpoint in table.endpoints if containers.is_service(endpoint.labels, text)]
+
+
+def replicas_of(table: EndpointTable, text: str) -> list[Endpoint]:
+    """Return the containers of one Compose service. ValueError if several projects have such a service."""
+    found = containers_of(table, text)
+    services = sorted(set(map(containers.workload_key, found)))
+    if len(services) > 1:
+        raise ValueError(f"ambiguous name {text!r}: choose one of {', '.join(services)}")
+    return found
+
+
 def where_to_look(table: EndpointTable, text: str) -> str:
-    """Return a hint for a text that names no endpoint. It may name a Compose service, which `learn` takes."""
-    keys = []
-    for endpoint in table.endpoints:
-        if found := containers.service_of(endpoint.labels):
-            project, service = found
-            if text in (service, f"{project}/{service}"):
-                keys.append(endpoint.key)
-    if keys:
+    """Return a hint for a text that names no endpoint. It may name a Compose service."""
+    if keys := [endpoint.key for endpoint in containers_of(table, text)]:
         return f"for the Compose service, name one of its containers: {', '.join(keys)}"
     return "see `dnsproxy endpoints list`"
 
@@ -269,6 +277,12 @@ def _missing_rule(answer: str, facts: Facts) -> Finding:
 def on_port(port: Port) -> str:
     """Return `on port 443/tcp`, or `for ping`."""
     return f"{'on port' if has_number(port) else 'for'} {port_text(*port, port[1])}"
+
+
+def saving_command(finding: Finding, endpoint: Endpoint) -> Iterator[str]:
+    """Yield the command that saves a proposed line, as evidence, if the endpoint's rules are in files."""
+    if isinstance(finding, MissingRule) and homes.home_of(endpoint) is homes.Home.FILE:
+        yield f"for good {finding.proposal.as_saving_command(endpoint.key)}"
 
 
 def new_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator[str]:
@@ -656,6 +670,7 @@ def by_policy(
     finding = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
     verb = "denies" if decision.allowed else "opens"
     return finding, [
+        *saving_command(finding, endpoint),
         *new_policy(finding, policy, endpoint),
         *opening_rules(policy, endpoint, target.name),
         *(f"unless   its address is one that {rule_place(rule)} {verb}: {rule.text}" for rule in exceptions),

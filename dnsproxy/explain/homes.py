@@ -14,6 +14,8 @@ from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.explain import workloads
 from dnsproxy.rules import containers
 from dnsproxy.rules.documents import CLUSTER_VERSION, EgressPolicy, read
+from dnsproxy.rules.statements import ENDPOINT_LABEL
+from dnsproxy.util import yamledit
 from dnsproxy.util.files import read_text
 from dnsproxy.util.yamldoc import parse
 
@@ -24,11 +26,11 @@ if TYPE_CHECKING:
     from dnsproxy.explain.proposal import Proposal
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.statements import Statement
 
 NO_POLICY: Final = "an EgressPolicy that selects it"
-# Only comments may follow it, such as those in which `exec --learn` lists the names that do not exist.
-_EMPTY_LIST_AT_END: Final = re.compile(r"allow: \[\](?= *(#.*)?(\n *(#.*)?)*\Z)")
-_REMARK_COLUMN: Final = 60  # longer entries do not move the remarks of the others
+ALLOW_PATH: Final = "spec", "allow"
+_GENERATED: Final = "learned-", "saved-", "allowed-"  # the beginnings of the names of our policies
 
 
 class Home(Enum):
@@ -51,13 +53,27 @@ def policy_of(policy: Policy, endpoint: Endpoint) -> str:
     home = home_of(endpoint)
     if home is Home.LABEL:
         return containers.PLACE
-    native = [statement for statement in policy.selecting(endpoint) if statement.allow_line]
-    native.sort(key=lambda statement: not statement.audit)  # one in audit mode is often shared, and temporary
-    if native:
-        return f"{native[-1].place.file}:{native[-1].allow_line}"
+    if statement := statement_for_entries(policy, endpoint):
+        return f"{statement.place.file}:{statement.allow_line}"
     if home is Home.CLUSTER:
         return f"an EgressPolicy for this pod in the namespace {endpoint.namespace}"
     return NO_POLICY
+
+
+def statement_for_entries(policy: Policy, endpoint: Endpoint) -> Statement | None:
+    """Return the EgressPolicy of an endpoint that is the best place for further entries."""
+    native = [statement for statement in policy.selecting(endpoint) if statement.allow_line]
+    # A policy in audit mode is often temporary.
+    native.sort(key=lambda statement: (not statement.audit, not is_shared(policy, statement, endpoint)))
+    return native[-1] if native else None
+
+
+def is_shared(policy: Policy, statement: Statement, endpoint: Endpoint) -> bool:
+    """Tell whether a statement is for other endpoints too. The replicas of a Compose service count as one."""
+    if statement.one_label() is None:  # It is written for a whole class, even if that has one member so far.
+        return True
+    own = containers.workload_key(endpoint)
+    return any(containers.workload_key(other) != own for other in policy.selected_by(statement))
 
 
 def as_advice(proposal: Proposal, home: Home, where: str) -> str:
@@ -169,6 +185,20 @@ def saved_head(endpoint: Endpoint, *, audit: bool) -> str:
     return f"# Saved in the dashboard. New lines are added at the end.\n{policy}"
 
 
+def allowed_place(folder: Path, endpoint: Endpoint) -> Path:
+    """Return the file of the policy that `allow --save` writes for one endpoint alone."""
+    return folder / f"allowed_{endpoint.namespace}_{endpoint.name}.yaml"
+
+
+def allowed_head(endpoint: Endpoint, *, audit: bool) -> str:
+    """Return the beginning of that file. It selects by name too, because others may have the same labels."""
+    labels = containers.lasting_labels(endpoint)
+    if endpoint.source != containers.SOURCE:
+        labels[ENDPOINT_LABEL] = endpoint.name
+    policy = egress_policy(_object_name(f"allowed-{endpoint.name}"), endpoint.namespace, labels, audit=audit)
+    return f"# Written by `dnsproxy allow --save`. Change it as you like.\n{policy}"
+
+
 def alike(endpoint: Endpoint, others: Iterable[Endpoint]) -> list[str]:
     """Return the keys of all endpoints that get the learned policy of one, because they have its labels."""
     labels = selector(endpoint).items() if endpoint.labels else endpoint.labels.items()
@@ -204,37 +234,24 @@ def as_learned_policy(
     `allow:`. DocumentError says that the file was changed so that lines cannot be added to it.
     """
     lines = [(proposal.as_entry(), reason) for proposal, reason in entries]
-    exists = home_of(endpoint) is not Home.CLUSTER and path.exists()
-    if exists:
-        before = read_text(path)
+    if home_of(endpoint) is Home.CLUSTER or not path.exists():
+        head = head or learned_head(endpoint, [entry for entry, _ in lines], audit=audit)
+        return yamledit.append(head, 0, ALLOW_PATH, lines)
+    text = read_text(path)
+    with suppress(DocumentError, yamledit.EditError, IndexError):  # or there is no document any more
+        last = read(parse(text, str(path))[-1])[-1]
+        if isinstance(last.model, EgressPolicy) and last.model.metadata.name.startswith(_GENERATED):
+            return yamledit.append(text, -1, (*last.document.at, *ALLOW_PATH), lines)
+    message = "was edited, and no longer ends with the policy that dnsproxy wrote: add the lines yourself"
+    raise DocumentError.of(path, message)
+
+
+def restore(path: Path, text: str | None) -> None:
+    """Undo a `write`. Without a text, the file did not exist."""
+    if text is None:
+        path.unlink(missing_ok=True)
     else:
-        before = head or learned_head(endpoint, [entry for entry, _ in lines], audit=audit)
-    width = min(max((len(entry) for entry, _ in lines), default=0), _REMARK_COLUMN)
-    beginning = before.rstrip("\n")
-    if lines:
-        beginning = _EMPTY_LIST_AT_END.sub("allow:", beginning)
-    elif beginning.endswith("allow:"):
-        beginning += " []"  # Without the brackets it would be null, which is no list.
-    text = f"{beginning}\n" + "".join(f"  - {entry:{width}}  # {why}\n" for entry, why in lines)
-    if exists and not _has_added(text, before, len(lines), str(path)):
-        message = "was edited, and no longer ends with its `allow` list: add the lines yourself"
-        raise DocumentError.of(path, message)
-    return text
-
-
-def _has_added(text: str, before: str, lines: int, file: str) -> bool:
-    """Tell whether the lines that a text has more than before are in the list `allow` of its last policy."""
-    with suppress(DocumentError, IndexError):  # or there is no document any more
-        return _allowed(text, file) == _allowed(before, file) + lines
-    return False
-
-
-def _allowed(text: str, file: str) -> int:
-    """Return the number of entries in the last document of a text, -1 if it is no learned policy."""
-    last = read(parse(text, file)[-1])[-1].model
-    if isinstance(last, EgressPolicy) and last.metadata.name.startswith(("learned-", "saved-")):
-        return len(last.spec.allow or ())
-    return -1
+        write(path, text)
 
 
 def write(path: Path, text: str) -> None:
@@ -245,12 +262,32 @@ def write(path: Path, text: str) -> None:
             path.parent.mkdir()
             path.parent.chmod(0o755)  # for the user of the service, whatever the umask
         beside.unlink(missing_ok=True)  # somebody else may have left a link there
-        with beside.open("x") as file:
+        with beside.open("x", encoding="utf-8", newline=_line_end(path)) as file:
+            _copy_permissions(path, file.fileno())
             file.write(text)
             file.flush()
             os.fsync(file.fileno())  # after a power cut, an empty policy file would stop the daemon
-        beside.chmod(path.stat().st_mode if path.exists() else 0o644)
         beside.replace(path)
     except OSError as error:
         message = f"cannot be written: {error.strerror}; run as root, or copy the text there yourself"
         raise DocumentError.of(path, message) from None
+
+
+def _line_end(path: Path) -> str:
+    if not path.is_file():
+        return "\n"
+    with path.open("rb") as file:
+        return "\r\n" if file.readline(4096).endswith(b"\r\n") else "\n"
+
+
+def _copy_permissions(path: Path, descriptor: int) -> None:
+    """Give a new file the mode and the owner of the one that it replaces, so that the daemon can read it."""
+    if not path.exists():
+        os.fchmod(descriptor, 0o644)
+        return
+    former = path.stat()
+    os.fchmod(descriptor, former.st_mode & 0o777)
+    # Only root may give a file away.
+    if os.geteuid() == 0 and (former.st_uid, former.st_gid) != (0, os.getegid()):
+        with suppress(OSError):
+            os.fchown(descriptor, former.st_uid, former.st_gid)

@@ -79,7 +79,7 @@ def learn_rules(
     audited = [seen for seen in audited if seen.subjects[0] not in variants]
     refused = [seen for seen in refused if seen.subjects[0] not in variants]
     home, path = homes.home_of(endpoint), homes.place(settings.policy.directory, endpoint)
-    texts = _policy_texts(settings, endpoint)
+    texts = policy_texts(settings, endpoint)
     table, policy = inputs.load(list(texts.items()), settings, lenient=True)
     needs = partial(
         learn.needs,
@@ -145,7 +145,7 @@ def _are_ports_known(settings: Config, endpoint: Endpoint) -> bool:
     return settings.firewall.host if endpoint.key == HOST_KEY else settings.firewall.has_clients
 
 
-def _policy_texts(settings: Config, endpoint: Endpoint) -> dict[str, str]:
+def policy_texts(settings: Config, endpoint: Endpoint) -> dict[str, str]:
     """Return the policy files, and a text that stands for the endpoint's policies outside of them."""
     home, texts = homes.home_of(endpoint), dict(inputs.policies(settings))
     if home is Home.LABEL:

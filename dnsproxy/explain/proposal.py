@@ -1,6 +1,6 @@
 """The one answer to "which rule would allow this?", for `why`, `learn`, the dashboard and `exec`.
 
-    Blocked --propose--> Proposal ---> as_entry, as_label_entry, as_option, as_grant
+    Blocked --propose--> Proposal ---> as_entry, as_label_entry, as_option, as_grant, as_saving_command
                      `-> NoProposal
 
 A new kind of entry is a field of `Proposal`, its branch in `propose`, and its text in `as_entry`. `homes.py`
@@ -98,22 +98,30 @@ class Proposal:
         # A grant's port is one of TCP and UDP. One for every port would open more than the entry does.
         if number == PING or protocol == "SCTP":
             return None
-        is_port_known = protocol in ("TCP", "UDP") or number == DNS_PORT
-        subject = f"{self.subject}:{number}" if is_port_known else self.subject
+        subject = f"{self.subject}:{number}" if number else self.subject
         if protocol in Check.__members__:
             subject = self._short_form()
         if is_pod:  # the daemon runs on its node, where the user has no shell
             separator = ["--"] if subject.startswith("-") else []
             return shlex.join(["kubectl", "dnsproxy", endpoint, "allow", *separator, subject])
-        if subject.startswith("-"):
-            return shlex.join(["dnsproxy", "allow", "-e", endpoint, "--", subject])
-        return shlex.join(["dnsproxy", "allow", subject, "-e", endpoint])
+        return _allow_command(subject, "-e", endpoint)
+
+    def as_saving_command(self, endpoint: str) -> str:
+        """Return the command that adds the entry to the policy of an endpoint."""
+        entry = self._short_form() if self.is_short else self.as_entry()
+        return _allow_command(entry, "-e", endpoint, "--save")
 
     def _short_form(self) -> str:
         if self.ports is None:
             return self.subject
         host = f"[{self.subject}]" if ":" in self.subject else self.subject
         return f"{host}:{self.ports[0]}"
+
+
+def _allow_command(entry: str, *options: str) -> str:
+    if entry.startswith("-"):
+        return shlex.join(["dnsproxy", "allow", *options, "--", entry])
+    return shlex.join(["dnsproxy", "allow", entry, *options])
 
 
 @dataclass(frozen=True, slots=True)

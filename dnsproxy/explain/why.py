@@ -16,6 +16,7 @@ from dnsproxy.explain.causes import (
     no_such_endpoint,
     read_client,
     read_target,
+    replicas_of,
     where_to_look,
 )
 from dnsproxy.explain.homes import Home, home_of
@@ -31,6 +32,7 @@ from dnsproxy.explain.refusals import (
 from dnsproxy.explain.variants import wanted_refusals
 from dnsproxy.explain.workloads import full_name
 from dnsproxy.proxy.seen import SeenName
+from dnsproxy.rules import containers
 from dnsproxy.util.times import relative
 from dnsproxy.wire import addresses
 
@@ -59,6 +61,8 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
     Without a target, or if it is itself a client, the last refusal is explained.
     """
     who = read_client(state.endpoints(), client) if client else _client_in(state, text)
+    if who is None and not namesakes(state.endpoints(), client or text):
+        who = _container_of_service(state, client or text)
     if isinstance(who, str):
         return _explained(explain(Facts(client=who, known=False)))
     if client and who is None:
@@ -136,6 +140,17 @@ def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
         return who
     address = addresses.from_text(text)
     return who if any(each.source == address for each in state.exchange.clients.of(who)) else None
+
+
+def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
+    """Return the container that stands for a Compose service. All replicas share one record of refusals."""
+    workloads = state.exchange.seen.workloads.known
+    if replicas := replicas_of(state.endpoints(), text):
+        preferred = {workload.endpoint for workload in workloads.values()}
+        return max(replicas, key=lambda replica: replica.key in preferred)
+    if any(containers.is_service(workload.labels, text) for workload in workloads.values()):
+        raise ValueError(f"the Compose service {text} has no container at present: start it, and ask again")
+    return None
 
 
 def _strangers(state: Daemon) -> Iterator[Client]:

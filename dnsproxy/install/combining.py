@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy import config
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError
-from dnsproxy.install import host_dns, installed, setups, yamledit
+from dnsproxy.install import host_dns, installed, setups
 from dnsproxy.install.setups import (
     DYNDNS_UNIT,
     FIRST_POLICY,
@@ -30,6 +30,7 @@ from dnsproxy.install.setups import (
     ChoiceError,
     Setup,
 )
+from dnsproxy.util import yamledit
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.install.installed import Installation
     from dnsproxy.install.machine import Machine
-    from dnsproxy.install.yamledit import KeyPath
+    from dnsproxy.util.yamledit import KeyPath
 
 # SHA-256 of the units of earlier releases. Such a file has no edits, so it is brought up to date.
 RELEASED_UNITS: Final = (

@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING
 from dnsproxy import config
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError
-from dnsproxy.install import yamledit
 from dnsproxy.install.setups import DYNDNS_UNIT, PROXY_UNIT, SETTINGS
 from dnsproxy.rules import loading
 from dnsproxy.sources import folder
-from dnsproxy.util import files
+from dnsproxy.util import files, yamledit
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:

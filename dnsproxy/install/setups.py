@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.config import socket_address
 from dnsproxy.defaults import LATEST
 from dnsproxy.firewall.settings import HOST_INTERFACE
-from dnsproxy.install import host_dns, yamledit
+from dnsproxy.install import host_dns
 from dnsproxy.install.engines import PODMAN_SOCKET, bridges
 from dnsproxy.install.errors import ChoiceError as ChoiceError  # noqa: PLC0414 - a released name
 from dnsproxy.linux import interfaces
+from dnsproxy.util import yamledit
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.install.engines import DockerDaemon
     from dnsproxy.install.machine import Machine
-    from dnsproxy.install.yamledit import KeyPath
+    from dnsproxy.util.yamledit import KeyPath
 
 SETTINGS: Final = "etc/dnsproxy/dnsproxy.yaml"
 POLICIES: Final = "etc/dnsproxy/policies.d"

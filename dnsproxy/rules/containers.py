@@ -36,6 +36,14 @@ def service_of(labels: Mapping[str, str]) -> tuple[str, str] | None:
     return (project, service) if _is_compose_name(project) and _is_compose_name(service) else None
 
 
+def is_service(labels: Mapping[str, str], text: str) -> bool:
+    """Tell whether a text names the Compose service of a container, with or without its project."""
+    if (found := service_of(labels)) is None:
+        return False
+    project, service = found
+    return text in (service, f"{project}/{service}", f"{SOURCE}/{project}/{service}")
+
+
 def workload_key(endpoint: Endpoint) -> str:
     """Return `docker/PROJECT/SERVICE` for a container of Compose, and else the container's own key."""
     service = service_of(endpoint.labels)

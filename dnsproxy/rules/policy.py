@@ -608,6 +608,11 @@ class Policy:
         """Return the statements that select an endpoint, in document order."""
         return self.selection(endpoint).statements
 
+    def selected_by(self, statement: Statement) -> list[Endpoint]:
+        """Return the endpoints that a statement selects."""
+        selections = dict(self._selections)
+        return [endpoint for endpoint, selection in selections.items() if statement in selection.statements]
+
     @property
     def audits(self) -> bool:
         """Whether an endpoint is in audit mode."""

@@ -197,7 +197,9 @@ def out_of_reach(statements: Iterable[Statement], endpoints: Iterable[Endpoint])
     return [
         endpoint
         for endpoint in endpoints
-        if values.isdisjoint((endpoint.namespace, *endpoint.labels.values(), *endpoint.inherited.values()))
+        if values.isdisjoint(
+            (endpoint.namespace, endpoint.name, *endpoint.labels.values(), *endpoint.inherited.values())
+        )
     ]
 
 

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.query_limits import QueryLimits
     from dnsproxy.util.yamldoc import Path
 
+ENDPOINT_LABEL = "dnsproxy/endpoint"  # selects an endpoint by its name, unless it is a pod or a container
 NAMESPACE_LABEL = "io.kubernetes.pod.namespace"
 NAMESPACE_NAME_LABEL = "io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name"
 SERVER_NAMES = "serverNames"
@@ -163,6 +164,8 @@ def labels_of(endpoint: Endpoint) -> Labels:
     """Return the labels of an endpoint under every form of the key: `app`, `any:app`, `k8s:app`."""
     found: dict[str, tuple[str, ...]] = {}
     implied = dict.fromkeys((NAMESPACE_LABEL, NAMESPACE_NAME_LABEL), endpoint.namespace)
+    if endpoint.source in ("files", "api"):
+        implied[ENDPOINT_LABEL] = endpoint.name
     own = {key: value for key, value in endpoint.labels.items() if key.rpartition(":")[2] not in implied}
     for key, value in (own | implied).items():
         source, _, bare = key.rpartition(":")

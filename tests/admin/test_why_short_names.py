@@ -68,7 +68,6 @@ async def test_a_compose_service_leads_to_its_containers():
     ]
     world.enforce(replace(world.force, endpoints=EndpointTable(endpoints, world.endpoints.host)))
     hint = f"for the Compose service, name one of its containers: {CI}"
-    assert hint in (await why(world.state, "front")).evidence[0]
     for text in "front", "shop/front":
         with pytest.raises(ApiError, match=hint):
             find_endpoint(world.state, text)
@@ -91,7 +90,7 @@ async def test_a_name_that_is_no_service_of_the_pod_stays():
 
 
 @pytest.mark.parametrize(
-    ("target", "words"), [("evil.test:443", "evil.test:443"), ("-evil.test", "-- -evil.test")]
+    ("target", "words"), [("evil.test:443", "evil.test:443"), ("-evil.test", "-- -evil.test:443")]
 )
 async def test_a_pod_gets_its_temporary_rule_through_kubectl(target, words):
     evidence = (await why(with_pod().state, target, CI)).evidence

@@ -19,7 +19,7 @@ from structlog.testing import capture_logs
 
 from dnsproxy import config
 from dnsproxy.daemon import app, build
-from dnsproxy.explain import compose
+from dnsproxy.explain import compose, homes
 from dnsproxy.nftables.show import ShowSets
 from dnsproxy.sources.docker import networks
 from dnsproxy.sources.docker.endpoints import Translator
@@ -71,6 +71,12 @@ class Host:
     @asynccontextmanager
     async def running(self):
         async with app.running(self._settings, [FixedSource("docker", Contribution())]) as self.proxy:
+            yield self
+
+    @asynccontextmanager
+    async def running_with_files(self):
+        sources = [FixedSource("docker", Contribution())]
+        async with app.embedded(self._settings, None, None, sources) as self.proxy:
             yield self
 
     async def has(self, *containers):
@@ -364,3 +370,54 @@ async def test_status_and_the_list_name_the_audited_endpoints(host):
             ["docker/held", "yes", "no"],
             ["docker/watched", "yes", "yes"],
         ]
+
+
+async def test_why_takes_the_name_of_a_service(host):
+    labels = {ALLOW: "a.test:443"}
+    replicas = service("shop/web", 2, labels), service("shop/web", 3, labels, suffix="2")
+    async with host.running():
+        await host.has(*replicas)
+        assert not await host.answers(3, "b.test")
+        for words in ["web"], ["shop/web"], ["docker/shop/web"], ["b.test", "-e", "web"]:
+            code, out, _ = await host.run("why", *words)
+            assert code == 1
+            assert out.startswith("b.test is denied to docker/shop-web-")
+        await host.has(*replicas, service("blog/web", 4, labels))
+        assert "choose one of docker/blog/web, docker/shop/web" in (await host.run("why", "web"))[2]
+        await host.has()
+        assert "has no container at present" in (await host.run("why", "shop/web"))[2]
+
+
+async def test_allow_save_prints_the_label_of_a_container(host):
+    async with host.running():
+        await host.has(service("shop/web", 2, {ALLOW: "a.test:443"}))
+        code, out, err = await host.run("allow", "b.test:443", "-e", "web", "--save")
+        assert (code, yaml.safe_load(out)) == (1, {ALLOW: "a.test:443, b.test:443"})
+        assert "Set this label" in err
+        assert not list((host.folder / "policies.d").iterdir())
+
+
+async def test_allow_save_gives_a_name_to_one_service_and_its_later_containers(host):
+    labels = {"tier": "front"}
+    shared = homes.egress_policy("front", "docker", labels, allow="[]")
+    (host.folder / "policies.d/front.yaml").write_text(shared)
+    async with host.running_with_files():
+        await host.has(service("shop/web", 2, labels), service("shop/api", 3, labels))
+        code, _, err = await host.run("allow", "b.test:443", "-e", "web", "--save")
+        assert (code, err) == (0, "")
+        await host.has(service("shop/web", 4, labels, suffix="2"), service("shop/api", 3, labels))
+        assert await host.answers(4, "b.test")
+        assert not await host.answers(3, "b.test")
+
+
+async def test_allow_save_puts_the_file_back_if_the_reload_fails(host):
+    path, text = (
+        host.folder / "policies.d/job.yaml",
+        homes.egress_policy("job", "docker", {"app": "job"}, allow="[]"),
+    )
+    path.write_text(text)
+    async with host.running():  # This daemon reads no files.
+        await host.has(container("job", 2, {"app": "job"}))
+        code, out, _ = await host.run("allow", "b.test:443", "-e", "job", "--save")
+        assert (code, path.read_text()) == (3, text)
+        assert f"+++ {path}" in out

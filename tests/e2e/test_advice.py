@@ -154,7 +154,7 @@ class Device:
         self.denial = self.text = ""
 
     def reset(self, mode):
-        for path in self.gateway.policies.glob("learned_*"):
+        for path in (*self.gateway.policies.glob("learned_*"), *self.gateway.policies.glob("allowed_*")):
             path.unlink()
         self.denial = DENIAL.replace("NAMESPACE", self.namespace) if mode == "enforce" else ""
         self.text = POLICY.replace("NAMESPACE", self.namespace).replace("MODE", mode)
@@ -378,7 +378,19 @@ def make_a_rule(who, use):
     who.accept(who.gateway.admin("GET", route), route)
 
 
-@pytest.mark.parametrize("adviser", [follow_why, make_a_rule])
+def allow_for_good(who, use):
+    entry = who.why(use)["entry"].strip('"')
+    options = "--config", who.gateway.config, "--endpoint", who.key, "--save"
+    done = who.gateway.dnsproxy("allow", *options, "--", entry, check=False)
+    assert done.stdout, done.stderr
+    if isinstance(who, Pod):
+        who.apply(done.stdout)
+    elif isinstance(who, Container):
+        who.labels |= yaml.safe_load(done.stdout)
+        who.save()
+
+
+@pytest.mark.parametrize("adviser", [follow_why, make_a_rule, allow_for_good])
 @pytest.mark.parametrize("kind", HELPED)
 def test_the_proposal_opens_the_connection(who, kind, adviser):
     use = HELPED[kind]

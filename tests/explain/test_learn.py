@@ -301,9 +301,17 @@ def test_new_lines_are_added_to_the_file_and_keep_changes_of_its_owner(job, tmp_
     assert all(allows(*enforced(text), need) for need in job.needs)
 
 
-@pytest.mark.parametrize(
-    "end", ["  resolve: [a.example.com]\n", "  resolve:\n  - a.example.com\n", f"---{AUDIT}", "]\n"]
-)
+@pytest.mark.parametrize("end", ["  resolve: [a.example.com]\n", "  resolve:\n  - a.example.com\n"])
+def test_new_lines_go_under_allow_if_another_list_follows(job, tmp_path, end):
+    job.use("a.example.com", WEB)
+    write(place(tmp_path, job.endpoint()), job.learned(tmp_path)[2] + end)
+    job.use("b.example.com", WEB, at="93.184.216.35")
+    text = job.learned(tmp_path)[2]
+    assert text.endswith(end)
+    assert all(allows(*enforced(text), need) for need in job.needs)
+
+
+@pytest.mark.parametrize("end", [f"---{AUDIT}", "]\n"])
 def test_a_file_whose_end_was_changed_is_left_alone(job, tmp_path, end):
     path = place(tmp_path, job.endpoint())
     job.use("a.example.com", WEB)

@@ -7,6 +7,7 @@ and change only the characters there. Anchors can defeat that, so each result is
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from copy import deepcopy
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 KeyPath: TypeAlias = tuple[str, ...]
+
+_COMMENT_COLUMN = 60  # Longer items do not move the comments of the others.
 
 
 class EditError(DnsproxyError):
@@ -57,6 +60,61 @@ def put(text: str, path: KeyPath, value: object, source: str) -> str:
     except (yaml.YAMLError, DocumentError):
         pass
     raise EditError(f"cannot edit {'.'.join(path)} automatically: set it to {json.dumps(value)} yourself")
+
+
+def append(text: str, document: int, path: yamldoc.Path, items: Sequence[tuple[str, str]]) -> str:
+    """Return the text with more items in a list, which may be missing. Each item is YAML, with a comment.
+
+    `document` counts the documents that are not empty. A list in brackets has no room for the comments.
+    """
+    with suppress(yaml.YAMLError, DocumentError, LookupError):
+        expected = [_unshared(each.value) for each in yamldoc.parse(text, "")]
+        roots = [root for root in yaml.compose_all(text, yaml.SafeLoader) if not root.tag.endswith(":null")]
+        section, node = expected[document], roots[document]
+        for part in path[:-1]:
+            section = section[part]
+            node = node.value[part] if isinstance(part, int) else _entries(node, (part,))[0][1]
+        key = str(path[-1])
+        section[key] = [*(section.get(key) or ()), *(values(item) for item, _ in items)]
+        edited = _appended(text, node, key, items)
+        if [each.value for each in yamldoc.parse(edited, "")] == expected:
+            return edited
+    raise EditError(f"cannot add to `{path[-1]}` without changing something else")
+
+
+def _unshared(value: Any) -> Any:  # noqa: ANN401 - any value of YAML
+    """Return a copy in which an alias and its anchor are separate objects."""
+    if isinstance(value, dict):
+        return {key: _unshared(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_unshared(item) for item in value]
+    return value
+
+
+def _appended(text: str, mapping: yaml.Node, key: str, items: Sequence[tuple[str, str]]) -> str:
+    assert isinstance(mapping, yaml.MappingNode)
+    bare = [item for item, _ in items]
+    in_brackets = f"[{', '.join(bare)}]"
+    width = min(max(map(len, bare), default=0), _COMMENT_COLUMN)
+    lines = [f"- {item:{width}}  # {comment}" for item, comment in items]
+    entries = _entries(mapping, (key,))
+    if not entries and mapping.flow_style:
+        return _extend_flow(text, mapping, [f"{json.dumps(key)}: {in_brackets}"])
+    if not entries:
+        return _extend_block(text, mapping, [f"{key}:", *lines])
+    key_node, node = entries[0]
+    if isinstance(node, yaml.SequenceNode) and not node.flow_style:
+        return _extend_block(text, node, lines)
+    start, end = node.start_mark.index, node.end_mark.index
+    if isinstance(node, yaml.SequenceNode) and text[start:end] != "[]":
+        return _extend_flow(text, node, bare)
+    # The value is null or `[]`, and is replaced.
+    before = text[:start].rstrip(" ")
+    if mapping.flow_style or not items:
+        return f"{before} {in_brackets}{text[end:]}"
+    rest_of_line, _, after = text[end:].partition("\n")
+    indentation = " " * key_node.start_mark.column
+    return f"{before}{rest_of_line}\n" + "".join(f"{indentation}{line}\n" for line in lines) + after
 
 
 def _edited(text: str, path: KeyPath, expected: dict[str, Any], source: str) -> str:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dnsproxy.install import yamledit
+from dnsproxy.util import yamledit
 
 SOURCE = "firewall:\n  # Why.\n  inside: [lan]\n"
 
@@ -54,3 +54,30 @@ def test_a_new_section_has_only_the_wanted_key_and_its_comments():
 def test_a_list_that_another_key_shares_is_not_changed():
     with pytest.raises(yamledit.EditError, match=r'set it to \["a", "b"\] yourself'):
         yamledit.put("others: &names [a]\ninside: *names\n", ("inside",), ["a", "b"], "")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (
+            "s:\n  a:\n    - x  # ü\n  # next\n  b: 1",
+            "s:\n  a:\n    - x  # ü\n    - new  # why\n  # next\n  b: 1",
+        ),
+        ("s:\n  a:\n  - k: 1\n    l: 2", "s:\n  a:\n  - k: 1\n    l: 2\n  - new  # why\n"),
+        ("s:\n  a: []  # none\n  b: 1\n", "s:\n  a:  # none\n  - new  # why\n  b: 1\n"),
+        ("s:\n  a:\n", "s:\n  a:\n  - new  # why\n"),
+        ("s:\n  a: [x,  # one\n   y]\n", "s:\n  a: [x,  # one\n   y, new]\n"),
+        ("s:\n  b: 1\n", "s:\n  b: 1\n  a:\n  - new  # why\n"),
+        ("s: {a: []}", "s: {a: [new]}"),
+        ("s: {b: 1}", 's: {b: 1, "a": [new]}'),
+    ],
+)
+def test_append_changes_only_its_list(before, after):
+    first = "---\n# empty\n---\ns: {a: [other]}\n---\n"
+    assert yamledit.append(first + before, 1, ("s", "a"), [("new", "why")]) == first + after
+
+
+@pytest.mark.parametrize("text", ["a: &list [x]\nb: *list\n", "b: &list [x]\na: *list\n"])
+def test_append_refuses_a_list_that_an_alias_shares(text):
+    with pytest.raises(yamledit.EditError):
+        yamledit.append(text, 0, ("a",), [("new", "why")])

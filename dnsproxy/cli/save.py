@@ -1,0 +1,124 @@
+"""`dnsproxy allow --save`: adds an entry to the policy of one endpoint.
+
+The command reads and writes the files itself. It takes neither a path nor a text from the daemon, which has
+fewer rights than its user.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from dnsproxy.cli import policy_files, records
+from dnsproxy.cli.client import WrongError
+from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.explain import homes, overrides, saving
+from dnsproxy.explain.homes import Home
+from dnsproxy.explain.learned import policy_texts
+from dnsproxy.rules import containers
+from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.sources import inputs
+from dnsproxy.util.text import printable
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from dnsproxy.cli.client import Admin
+    from dnsproxy.config import Config
+    from dnsproxy.explain.proposal import Proposal
+    from dnsproxy.rules.policy import Policy
+
+
+def save(admin: Admin, config: Path, text: str, client: str) -> None:
+    """Allow an entry for good, and show the change. DnsproxyError if the user has something left to do."""
+    try:
+        proposal, entry = saving.read_entry(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="NAME[:PORT]") from None
+    settings, record = inputs.settings(config), records.find(admin, client)
+    endpoint = records.endpoint_of(admin, settings, record)
+    with policy_files.locked(settings.policy.directory):
+        is_in_files = homes.home_of(endpoint) is Home.FILE
+        texts = dict(inputs.policies(settings)) if is_in_files else policy_texts(settings, endpoint)
+        policy = _load(admin, settings, texts)
+        if denial := overrides.of_entry(policy, endpoint, entry):
+            raise DnsproxyError(overrides.message(proposal.subject, denial))
+        if not _is_restricted(admin, policy, endpoint):
+            # Its first list would refuse everything else.
+            print(f"{endpoint.key} is unrestricted and needs no entry, so nothing was saved")
+            return
+        if not is_in_files:
+            instruction = _print_for_source(admin, proposal, endpoint, settings)
+            raise DnsproxyError(f"nothing was saved: {instruction}")
+        if place := saving.place_of(entry, texts, policy, endpoint):
+            admin.post("/v1/reload")
+            print(f"{endpoint.key} has this entry already, in {place}")
+        else:
+            change = saving.change_for(proposal, texts, policy, endpoint, settings.policy.directory)
+            texts[str(change.path)] = change.after
+            policy = _load(admin, settings, texts)
+            if not saving.place_of(entry, texts, policy, endpoint):
+                message = f"no longer selects {endpoint.key}: correct its endpointSelector, or delete it"
+                raise DocumentError.of(change.path, message)
+            _apply(admin, settings, change)
+            print(f"saved: {proposal.as_label_entry()} for {containers.workload_key(endpoint)}")
+    for note in filter(None, (*saving.notes(proposal, policy, endpoint), record.caveat)):
+        print(f"note: {note}")
+    _check_effect(admin, proposal, endpoint)
+
+
+def _load(admin: Admin, settings: Config, texts: Mapping[str, str]) -> Policy:
+    """Return the policy of some files, for their endpoints and for those that only the daemon knows."""
+    table, policy = inputs.load(list(texts.items()), settings, lenient=True)
+    for row in admin.get("/v1/endpoints"):
+        if row["endpoint-id"] not in table.claims:
+            namespace, _, name = row["endpoint-id"].partition("/")
+            policy.selection(Endpoint(namespace, name, row["labels"], (), source=row["source"]))
+    return policy
+
+
+def _is_restricted(admin: Admin, policy: Policy, endpoint: Endpoint) -> bool:
+    if homes.home_of(endpoint) is not Home.FILE:
+        with suppress(WrongError):  # The container may have been removed.
+            row = admin.get("/v1/endpoints", endpoint.namespace, endpoint.name)
+            return bool(row["restricted"] or row["caveat"])
+    return policy.restricts(endpoint)
+
+
+def _print_for_source(admin: Admin, proposal: Proposal, endpoint: Endpoint, settings: Config) -> str:
+    """Print the policy for a pod or the label for a container, and return what to do with it."""
+    if homes.home_of(endpoint) is Home.CLUSTER:
+        path, entries = homes.place(settings.policy.directory, endpoint), [(proposal, saving.COMMENT)]
+        is_audited = admin.get("/v1/endpoints", endpoint.namespace, endpoint.name)["audited"]
+        print(homes.as_learned_policy(endpoint, entries, path, audit=is_audited), end="")
+        return "the rules of a pod are in the cluster. Pass this policy to `kubectl apply -f -`"
+    print(homes.as_label(endpoint, [proposal]))
+    if containers.UNIT in endpoint.labels and containers.service_of(endpoint.labels) is None:
+        print(f"# In a Quadlet file: {homes.as_quadlet_label(endpoint, [proposal])}")
+    return f"the rules of {endpoint.key} are in its labels. Set this label, and recreate the container"
+
+
+def _apply(admin: Admin, settings: Config, change: saving.Change) -> None:
+    # The change is shown first, so that the user can make it if the file cannot be written.
+    print(*map(printable, change.diff()), sep="\n", flush=True)
+    # A link stays a link. In the daemon's own folder, a link must not lead root to another file.
+    follows_link = change.before is not None and change.path.parent != settings.policy.saved
+    policy_files.apply(admin, change.path.resolve() if follows_link else change.path, change.after)
+
+
+def _check_effect(admin: Admin, proposal: Proposal, endpoint: Endpoint) -> None:
+    """Fail if a name needs more. Only now may the daemon look it up, and find that its address is private."""
+    if proposal.is_address or "*" in proposal.subject or proposal.ports == ():
+        return
+    target = f"{proposal.subject}:{proposal.ports[0]}" if proposal.ports else proposal.subject
+    try:
+        found = admin.get("/v1/why", target=target, endpoint=endpoint.key)
+    except WrongError:  # `why` takes neither a range of ports nor a container that is gone.
+        return
+    for line in found["evidence"]:
+        if line.startswith("for good "):
+            answer, command = printable(found["answer"]), printable(line.removeprefix("for good "))
+            raise DnsproxyError(f"the entry is not enough: {answer}. To allow that too, run:\n{command}")
