@@ -23,7 +23,7 @@ _EVENTS_PER_TURN: Final = 100  # after these, a busy reader lets the proxy answe
 class Event:
     """One line of the query log. `data` has all its fields, and the most useful ones are attributes."""
 
-    type: str  # request, response, connection, grant or dropped; later versions may add types
+    type: str  # request, response, connection, grant, audit or dropped; later versions may add types
     time: datetime
     endpoint: str | None = None  # NAMESPACE/NAME
     client: str | None = None

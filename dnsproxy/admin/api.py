@@ -31,6 +31,7 @@ from dnsproxy.admin.names import Names, cilium_names
 from dnsproxy.admin.openapi import LINES, Operation, document
 from dnsproxy.admin.parameters import (
     OfAdded,
+    OfAudit,
     OfClean,
     OfClient,
     OfDraft,
@@ -57,7 +58,7 @@ from dnsproxy.admin.variants import VariantRow, needless_variants
 from dnsproxy.admin.why import WhyRow, why
 from dnsproxy.admin.workloads import WorkloadRow, workloads
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
-from dnsproxy.explain.causes import read_target
+from dnsproxy.explain.causes import read_target, replicas_of
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.observe.querylog import render, render_lost
 from dnsproxy.proxy.events import ConnectionEvent
@@ -381,6 +382,28 @@ async def _grant(call: Call) -> grants.GrantRow:
     return grants.row(call.state, made)
 
 
+@dataclass
+class AuditsRow(Row):
+    """The audits that were started: one, or one for each container of a Compose service."""
+
+    audits: list[grants.GrantRow]
+
+
+async def _audit(call: Call) -> AuditsRow:
+    state, text = call.state, call.query.endpoint
+    try:
+        replicas = [] if state.endpoints().named(text) else replicas_of(state.endpoints(), text)
+    except ValueError as error:
+        raise ApiError(404, str(error)) from None
+    chosen = replicas or [find_endpoint(state, text)]
+    try:
+        return AuditsRow(await grants.audit(state, chosen, call.query.seconds, _asker(call.request)))
+    except DnsproxyError as error:
+        raise ApiError(409, str(error)) from None
+    except OSError as error:
+        raise ApiError(409, f"cannot start the audit: {error}") from None
+
+
 async def _revoke(call: Call) -> grants.GrantRow:
     text = call.request.match_info["number"]
     ended = next((each for each in call.state.grants if str(each.number) == text), None)
@@ -597,6 +620,8 @@ OPERATIONS: Final = (
               list[grants.GrantRow]),
     Operation("POST", "/v1/grants", "Allow a name temporarily", _grant, grants.GrantRow, OfGrant,
               fails=(404, 409)),
+    Operation("POST", "/v1/audits", "Audit an endpoint for a time; it is listed and revoked as a grant",
+              _audit, AuditsRow, OfAudit, fails=(404, 409)),
     Operation("DELETE", "/v1/grants/{number}", "Revoke a grant", _revoke, grants.GrantRow, fails=(404, 409)),
     Operation("GET", "/v1/conntrack", "Show the conntrack scans",
               lambda call: conntrack(call.state), ConntrackRow),

@@ -37,6 +37,7 @@ class EndpointRow(Row):
     source: str = field(default="files", kw_only=True)
     caveat: str | None = field(default=None, kw_only=True)
     audited: bool = field(default=False, kw_only=True)
+    timed_audit: bool = field(default=False, kw_only=True)  # `dnsproxy audit` runs for it
     workload_id: str | None = field(default=None, kw_only=True)
     units: list[str] = field(default_factory=list, kw_only=True)
     users: list[str] = field(default_factory=list, kw_only=True)
@@ -86,6 +87,7 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         source=each.source,
         caveat=caveat.answer if caveat else None,
         audited=state.plan.policy.selection(each).audited,
+        timed_audit=state.plan.policy.selection(each).has_timed_audit,
         workload_id=state.exchange.seen.workloads.keys.get(each.key),
         units=list(each.units),
         users=[user.name for user in each.users],

@@ -11,6 +11,7 @@ from dnsproxy.admin.state import Row, Time
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import judge, overrides
 from dnsproxy.explain.asking import ask_as
+from dnsproxy.explain.case import caveat_of
 from dnsproxy.explain.causes import freedom
 from dnsproxy.explain.proposal import Proposal
 from dnsproxy.explain.server_names import checks_by_port, checks_to_keep
@@ -18,6 +19,7 @@ from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.policy import Grants
 from dnsproxy.rules.statements import covered
+from dnsproxy.sources.grants import AUDIT
 from dnsproxy.util import times
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT, to_text
@@ -38,7 +40,8 @@ class GrantRow(Row):
     """A name (or pattern) and a port that an endpoint may use for a time; null: all endpoints, every port.
 
     `seconds` are left. `by` is the user who made the grant. `notes` tell where it changes less than expected.
-    With a `check`, the port is for TCP only, and connections have to show the name.
+    With a `check`, the port is for TCP only, and connections have to show the name. An `audit` has an
+    empty name: what the policy of its endpoint lacks is recorded instead of refused.
     """
 
     number: int
@@ -50,15 +53,23 @@ class GrantRow(Row):
     by: str
     notes: list[str]
     check: Literal["TLS", "HTTP"] | None = None
+    audit: bool = False
 
     def __post_init__(self) -> None:
         if self.check is None:
             del vars(self)["check"]  # the row has this key only where it applies
+        if not self.audit:
+            del vars(self)["audit"]
 
 
 def row(state: State, grant: TimedGrant) -> GrantRow:
     """Return one grant."""
     left = state.grants.left(grant)
+    until = times.to_text(state.wall() + left)
+    if grant.is_audit:
+        return GrantRow(
+            grant.number, grant.endpoint, AUDIT, None, until, round(left, 3), grant.by, [], audit=True
+        )
     chosen = [each for each in state.endpoints().endpoints if grant.endpoint in (None, each.key)]
     notes = list(_of_rules(state, grant, chosen[0])) if len(chosen) == 1 else []
     notes += islice(dict.fromkeys(_of_deny(state, grant, chosen)), SHOWN if left else 0)
@@ -69,7 +80,6 @@ def row(state: State, grant: TimedGrant) -> GrantRow:
             f"your own firewall rules decide: they have to accept the sets ep.{owner}.{kind}4 and {kind}6. "
             "These have no timeouts: if dnsproxy is stopped before the end, addresses stay until it runs"
         )
-    until = times.to_text(state.wall() + left)
     return GrantRow(
         grant.number,
         grant.endpoint,
@@ -115,6 +125,21 @@ async def add(
             await state.grants.revoke(grant, by)
         raise DnsproxyError(problem)
     return grant
+
+
+async def audit(state: State, endpoints: list[Endpoint], seconds: int, by: str) -> list[GrantRow]:
+    """Start a timed audit of each endpoint. DnsproxyError if it cannot work for one of them."""
+    for endpoint in endpoints:
+        if caveat := caveat_of(state, endpoint):
+            raise DnsproxyError(f"cannot start an audit: {caveat.answer}\n{caveat.advice}")
+        if reason := freedom(state.plan.policy, endpoint):
+            raise DnsproxyError(f"{endpoint.key} needs no audit: {reason}")
+        if not state.plan.governs(endpoint):
+            raise DnsproxyError(
+                "an audit needs the firewall of dnsproxy: set `firewall.inside` or `firewall.host`"
+            )
+    started = [await state.grants.add(endpoint.key, AUDIT, None, seconds, by) for endpoint in endpoints]
+    return [row(state, each) for each in started]
 
 
 def _check_of_policies(

@@ -131,11 +131,13 @@ def _warning(call: Call) -> dict[str, str]:
     if call.request.method == "GET" or not isinstance(state, State):  # DynDNS alone has no rules
         return {}
     warnings = []
-    if path.startswith(("/v1/grants", "/v1/endpoints")) and (state.store() or {}).get("unstored"):
+    if path.startswith(("/v1/grants", "/v1/audits", "/v1/endpoints")) and (state.store() or {}).get(
+        "unstored"
+    ):
         warnings.append("in force, not stored: the state cannot be written, so a restart would undo this")
     if path == "/v1/reload" and state.left_out():
         warnings.append("a policy file is left out, so it does not apply")
-    changes_rules = path.startswith(("/v1/grants", "/v1/endpoints", "/v1/reload", "/v1/sets"))
+    changes_rules = path.startswith(("/v1/grants", "/v1/audits", "/v1/endpoints", "/v1/reload", "/v1/sets"))
     if changes_rules and (closed := sorted(state.manager.governor.closed)):
         others = f" and {len(closed) - 1} more" if len(closed) > 1 else ""
         warnings.append(f"the rules of {closed[0]}{others} cannot be loaded")

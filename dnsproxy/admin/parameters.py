@@ -233,6 +233,13 @@ class OfGrant(OfEndpoint):
         return given | {"name": subject, "port": ports or port}
 
 
+class OfAudit(Parameters):
+    """An endpoint or a Compose service to audit for a time."""
+
+    endpoint: _Client
+    seconds: Annotated[int, Field(ge=1, le=LONGEST, description="until it ends")]
+
+
 class OfEvents(OfEndpoint):
     """The events to show."""
 

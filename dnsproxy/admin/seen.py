@@ -12,6 +12,7 @@ from dnsproxy.explain import overrides, query_limits, server_names, variants
 from dnsproxy.explain.judge import rule_place
 from dnsproxy.explain.refusals import port_of
 from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.proxy.audit import timed_key
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.proxy.exchange import NO_TRANSFER
 from dnsproxy.proxy.seen import SeenConnection, SeenName
@@ -49,7 +50,7 @@ class _DeniableRow(Row):
     """A row that has its optional keys, such as `denied-by`, only where they apply."""
 
     def __post_init__(self) -> None:
-        for key in "denied_by", "server_name", "checks", "wanted_name", "senders":
+        for key in "denied_by", "server_name", "checks", "wanted_name", "senders", "in_audit":
             if vars(self).get(key, "") is None:
                 del vars(self)[key]  # the attribute falls back to the default of the class
 
@@ -60,7 +61,8 @@ class SeenNameRow(_DeniableRow):
 
     `denied-by` is the denial that would override an entry for it, by the present policy. `wanted-name` is the
     name that the program wanted, if the search list of its resolver seems to have made this one. On this
-    host, `senders` are those who have asked, the last one first.
+    host, `senders` are those who have asked, the last one first. `in-audit`: it was needed during a timed
+    audit, whatever its last verdict is.
     """
 
     type: Literal["name"]
@@ -75,6 +77,7 @@ class SeenNameRow(_DeniableRow):
     denied_by: str | None = None
     wanted_name: str | None = None
     senders: list[SenderRow] | None = None
+    in_audit: bool | None = None
 
 
 @dataclass
@@ -84,6 +87,7 @@ class SeenConnectionRow(_DeniableRow):
     `port` is 0 where the protocol has none. `denied-by` is the denial that would override an entry for it.
     `server-name` is the name that a check has refused, empty if the connection showed none. `checks` are
     those that an entry for its names should have. On this host, `senders` are those who have tried it.
+    `in-audit`: it was tried during a timed audit, whatever its last verdict is.
     """
 
     type: Literal["connection"]
@@ -100,6 +104,7 @@ class SeenConnectionRow(_DeniableRow):
     server_name: str | None = None
     checks: list[str] | None = None
     senders: list[SenderRow] | None = None
+    in_audit: bool | None = None
 
 
 def seen(
@@ -128,6 +133,7 @@ def _is_stopped_replica(state: State, key: str) -> bool:
 
 def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Iterator[tuple[int, list[Row]]]:
     groups = state.exchange.seen.names(key), state.exchange.seen.connections(key)
+    in_audit = _in_timed_audits(state, key)
     workload = state.exchange.seen.workloads.known.get(key)
     if workload is not None:
         key = workload.endpoint
@@ -146,12 +152,20 @@ def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Ite
                 yield TEXT_COST, []
                 continue
             listed += 1
+            was_needed = _subject(refusal) in in_audit or None
             denial = (_denial(state, view, refusal) if view else "") or None
             if isinstance(refusal, SeenName):
                 origin = names.to_text(wanted()[refusal.name]) if view and refusal.name in wanted() else None
                 yield (
                     2 * TEXT_COST,
-                    [replace(_name(state, key, refusal), denied_by=denial, wanted_name=origin)],
+                    [
+                        replace(
+                            _name(state, key, refusal),
+                            denied_by=denial,
+                            wanted_name=origin,
+                            in_audit=was_needed,
+                        )
+                    ],
                 )
             else:
                 name, port = (
@@ -159,8 +173,26 @@ def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Ite
                     (refusal.protocol, refusal.port),
                 )
                 kept = [check.value for check in server_names.checks_to_keep(checked, name, port)]
-                row = replace(_connection(state, key, refusal), denied_by=denial, checks=kept or None)
+                row = replace(
+                    _connection(state, key, refusal),
+                    denied_by=denial,
+                    checks=kept or None,
+                    in_audit=was_needed,
+                )
                 yield (2 + len(refusal.names)) * TEXT_COST, [row]
+
+
+def _in_timed_audits(state: State, key: str) -> set[object]:
+    """Return the subjects of the names and connections that an endpoint needed during timed audits."""
+    record = state.exchange.seen
+    audit_key = timed_key(record, key)
+    return {*map(_subject, record.names(audit_key)), *map(_subject, record.connections(audit_key))}
+
+
+def _subject(refusal: SeenName | SeenConnection) -> object:
+    if isinstance(refusal, SeenName):
+        return refusal.name
+    return refusal.address, refusal.protocol, refusal.port, refusal.server_name
 
 
 def _denial(state: State, view: View, refusal: SeenName | SeenConnection) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dnsproxy import __version__
-from dnsproxy.admin import domains
+from dnsproxy.admin import domains, grants
 from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
@@ -157,6 +157,7 @@ class StatusRow(Row):
     audited: list[str] = field(default_factory=list)
     floods: list[FloodRow] = field(default_factory=list)
     evictions: list[EvictionRow] = field(default_factory=list)
+    audits: list[grants.GrantRow] = field(default_factory=list)  # those that end by themselves
     modes: ModesRow = field(default_factory=ModesRow)
     failed_hooks: dict[str, str] = field(default_factory=dict)
 
@@ -255,9 +256,10 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         left_out=state.left_out(),
         lost_queries=[LossRow(loss.interface, loss.problem, loss.command) for loss in losses],
         audited=[
-            each.key for each in state.endpoints().endpoints if state.plan.policy.selection(each).audited
+            each.key for each in state.endpoints().endpoints if state.plan.policy.selection(each).only_records
         ],
         floods=_floods(state),
+        audits=[grants.row(state, grant) for grant in state.grants if grant.is_audit],
         evictions=_evictions(state),
         modes=_modes(state),
         failed_hooks=dict(state.failed_hooks),

@@ -1,4 +1,4 @@
-"""`dnsproxy allow` and `grants`: names that are allowed for a time, or for good."""
+"""`dnsproxy allow`, `audit` and `grants`: what is allowed for a time, or for good."""
 
 from __future__ import annotations
 
@@ -22,10 +22,14 @@ def _port(row: Row) -> object:
     return f"{row['port']}/{row['check']}" if row.get("check") else row["port"]
 
 
+def _name(row: Row) -> object:
+    return "(audit)" if row.get("audit") else row["name"]
+
+
 COLUMNS: Columns = {
     "Grant": "number",
     "Endpoint": lambda row: row["endpoint-id"] or "all",
-    "Name": "name",
+    "Name": _name,
     "Port": _port,
     "Ends": lambda row: moment(row["until"]),
     "By": "by",
@@ -97,23 +101,49 @@ def _allow_in_sandbox(sandbox: Admin, entry: str, lasting: float, endpoint: str 
     print(f"allowed {row['entry']} in {sandbox.path} {end}")
 
 
+@click.command()
+@click.argument("endpoint", metavar="ENDPOINT", shell_complete=options.running_endpoints)
+@click.option("--for", "lasting", metavar="TIME", type=Duration(), default="30m", show_default=True,
+              help="How long to audit it, such as 90s, 10m or 8h. At most 24h.")  # fmt: skip
+@options.asks_daemon
+def audit(admin: Admin, endpoint: str, lasting: float) -> None:
+    """Record what an endpoint lacks, and let it pass for a time.
+
+    \b
+      dnsproxy audit tv --for 30m   then use the functions that failed
+      dnsproxy learn tv --apply     add what was missing
+
+    `deny` stays in force, and private addresses stay closed. The audit ends even if dnsproxy is killed, and
+    the connections that depended on it end with it. `dnsproxy grants` lists and revokes audits.
+    """
+    if lasting > UNITS["d"]:
+        message = "must be at most 24h: for a longer audit, set `mode: audit` in its policies"
+        raise click.BadParameter(message, param_hint="--for")
+    for row in admin.post("/v1/audits", endpoint=endpoint, seconds=int(lasting))["audits"]:
+        print(f"grant {row['number']}, ends {moment(row['until'])}: auditing {row['endpoint-id']}")
+    print("What its policy lacks now passes and is recorded. `deny` and private addresses stay closed.")
+    print(
+        f"Let it work, then run `dnsproxy learn {endpoint}` to see what was missing, and --apply to add it."
+    )
+
+
 def _tell(done: str, row: Row) -> None:
     port = f" port {_port(row)}" if row["port"] else ""
-    print(f"{done}: {row['name']}{port} for {row['endpoint-id'] or 'all endpoints'}")
+    print(f"{done}: {_name(row)}{port} for {row['endpoint-id'] or 'all endpoints'}")
     for note in row["notes"]:
         print(f"note: {note}")
 
 
 @click.group(cls=options.Group)
 def grants() -> None:
-    """List and revoke temporarily allowed names."""
+    """List and revoke temporarily allowed names and audits."""
 
 
 @grants.command("list")
 @options.output
 @options.asks_daemon
 def grants_list(admin: Admin, output: str) -> None:
-    """List the temporarily allowed names."""
+    """List the temporarily allowed names and the audits."""
     show(admin.get("/v1/grants"), COLUMNS, output)
 
 
@@ -121,5 +151,5 @@ def grants_list(admin: Admin, output: str) -> None:
 @click.argument("number", metavar="GRANT", type=int)
 @options.asks_daemon
 def revoke(admin: Admin, number: int) -> None:
-    """Revoke a grant by its number in the list."""
+    """Revoke a grant or an audit by its number in the list."""
     _tell("revoked", admin.delete("/v1/grants", str(number)))

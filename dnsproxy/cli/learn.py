@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.cli.client import Admin
+    from dnsproxy.cli.output import Row
     from dnsproxy.cli.records import Record
     from dnsproxy.config import Config
     from dnsproxy.explain.learned import LearnedRules
@@ -29,7 +30,7 @@ ALL_ALLOWED: Final = "# Everything that was seen would be allowed now."
 NO_CONTAINER: Final = "It has no container at present. If the project no longer has it, remove it here too."
 START_AUDIT: Final = (
     "First give it a policy with `mode: audit` and `allow: []`, or give a container the label "
-    "dnsproxy.mode=audit. Then let it work, and try again"
+    "dnsproxy.mode=audit. If it is enforced already, use `dnsproxy audit`. Then let it work, and try again"
 )
 
 
@@ -89,7 +90,8 @@ def _learn_endpoint(admin: Admin, config: Path, text: str, wildcards: Sequence[s
     record = records.find(admin, text)
     if record.caveat and not record.has_audited_rows:
         raise DnsproxyError(f"nothing to learn for {text}: {record.caveat}")
-    if not (record.has_audited_rows or record.is_audited):
+    audits = records.timed_audits(admin, record)
+    if not (record.has_audited_rows or record.is_audited or audits):
         raise DnsproxyError(f"nothing to learn for {text}: it is not in audit mode. {START_AUDIT}")
     settings = inputs.settings(config)
     who = records.endpoint_of(admin, settings, record)
@@ -105,6 +107,8 @@ def _learn_endpoint(admin: Admin, config: Path, text: str, wildcards: Sequence[s
         print(f"# {learned.path} is in effect.")
         if who.users and config.resolve() == inputs.DEFAULT_CONFIG:
             _close_users_at_boot(settings)
+    for audit in audits:
+        print(f"# The audit still runs. To end it now: dnsproxy grants revoke {audit['number']}")
 
 
 def _close_users_at_boot(settings: Config) -> None:
@@ -132,8 +136,8 @@ def _learn_unit(admin: Admin, config: Path, text: str, wildcards: Sequence[str],
         raise click.BadParameter(str(error), param_hint="--unit") from None
     record, settings = records.find(admin, "default/host"), inputs.settings(config)
     part = senders.UnitRecord(unit, record.rows)
-    if not any(row["verdict"] == "audited" for row in part.rows):
-        audited = [row for row in record.rows if row["verdict"] == "audited"]
+    if not any(records.is_from_audit(row) for row in part.rows):
+        audited = [row for row in record.rows if records.is_from_audit(row)]
         known = printable(", ".join(senders.units_in(audited))) or "no service"
         raise DnsproxyError(
             f"nothing to learn for {unit}: the audit record of the host names {known}. To watch this service "
@@ -164,7 +168,8 @@ def _show(learned: LearnedRules, who: Endpoint, *, apply: bool) -> None:
     if learned.warnings:
         print(*(f"# {line}" for line in learned.warnings), sep="\n", end="\n\n")
     if learned.label and not apply:
-        print(f"{learned.label}\n# Set this label, and remove {containers.MODE}.")
+        step = f"remove {containers.MODE}" if containers.MODE in who.labels else "recreate the container"
+        print(f"{learned.label}\n# Set this label, and {step}.")
         if containers.UNIT in who.labels and containers.service_of(who.labels) is None:
             print(f"# In a Quadlet file: {homes.as_quadlet_label(who, learned.proposals)}")
     elif learned.document:
@@ -239,8 +244,8 @@ def _learned(
     if part is not None:
         rows, changes = part.rows, [row for row in changes if row["name"] in part.subjects]
     answers = ChangedAnswers.from_rows(changes)
-    audited = [Observation.from_row(row) for row in rows if row["verdict"] == "audited"]
-    refused = [Observation.from_row(row) for row in rows if row["verdict"] != "audited"]
+    audited = [Observation.from_row(row) for row in rows if records.is_from_audit(row)]
+    refused = [Observation.from_row(row) for row in rows if not records.is_from_audit(row)]
     variants = {}
     if any("wanted-name" in row for row in rows):
         key = who.key if part is None else record.key
@@ -256,9 +261,28 @@ def _learned(
         answers=answers,
         senders=SenderRemarks(record.rows),
     )
+    if private := _private_in_audit(rows, learned, settings):
+        warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
+        learned = replace(learned, warnings=[*learned.warnings, warning])
     if record.caveat:
         return replace(learned, warnings=[*learned.warnings, record.caveat], complete=False)
     return learned
+
+
+def _private_in_audit(rows: Sequence[Row], learned: LearnedRules, settings: Config) -> str:
+    """List the private addresses that a timed audit has refused, and that get an entry."""
+    from dnsproxy.rules.private_addresses import name_may_open
+    from dnsproxy.wire.addresses import from_text
+
+    subjects = {proposal.subject for proposal in learned.proposals}
+    found = set()
+    for row in rows:
+        if "in-audit" not in row or "denied-by" in row or row["type"] != "connection":
+            continue
+        has_entry = any(text.removesuffix(".") in subjects for text in (row["address"], *row["names"]))
+        if has_entry and not name_may_open(from_text(row["address"]), tuple(settings.policy.private)):
+            found.add(row["address"])
+    return ", ".join(sorted(found))
 
 
 def _check_wildcards(wildcards: Sequence[str], results: Sequence[LearnedRules]) -> None:

@@ -71,7 +71,8 @@ def human(event: Row) -> str:
     """Return an event as one line: time, outcome, client, target, and the rest."""
     if event["type"] == "dropped":
         return f"-- {event['count']} events were dropped because they were not read fast enough"
-    outcome, told = {"connection": _connection, "grant": _grant}.get(event["type"], _query)(event)
+    describe = {"connection": _connection, "grant": _grant, "audit": _audit}.get(event["type"], _query)
+    outcome, told = describe(event)
     who = event["endpoint"] or event.get("client", "everybody")
     if "sender" in event:
         who += f" [{Sender.from_json(event['sender'])}]"
@@ -93,6 +94,10 @@ def _connection(event: Row) -> tuple[str, str]:
         known = event["reason"]
     told = f"{event['address']}{port} {event['protocol']} ({known or event['reason']})"
     return event["verdict"], told
+
+
+def _audit(event: Row) -> tuple[str, str]:
+    return event["change"], f"audit until {_clock(event['until'])} (by {event['by']})"
 
 
 def _grant(event: Row) -> tuple[str, str]:

@@ -32,7 +32,12 @@ class Record:
     @property
     def has_audited_rows(self) -> bool:
         """Whether something has passed in audit mode that the policies did not allow."""
-        return any(row["verdict"] == "audited" for row in self.rows)
+        return any(map(is_from_audit, self.rows))
+
+
+def is_from_audit(row: Row) -> bool:
+    """Tell whether `learn` takes a row. One from a timed audit may have been refused then, or since."""
+    return row["verdict"] == "audited" or "in-audit" in row
 
 
 def find(admin: Admin, text: str) -> Record:
@@ -73,6 +78,17 @@ def changed_answers(admin: Admin, record: Record) -> list[Row]:
     """Return the rows of `/v1/seen/answers` that belong to a record."""
     key = record.key if record.workload is None else record.workload["workload-id"]
     return _optional(admin, "/v1/seen/answers", endpoint=key)
+
+
+def timed_audits(admin: Admin, record: Record) -> list[Row]:
+    """Return the running audits of the endpoint of a record, or of the containers of its workload."""
+    audits = [grant for grant in _optional(admin, "/v1/grants") if grant.get("audit")]
+    keys = {record.key}
+    if audits and record.workload is not None:
+        for row in admin.get("/v1/endpoints"):
+            if row["workload-id"] == record.workload["workload-id"]:
+                keys.add(row["endpoint-id"])
+    return [audit for audit in audits if audit["endpoint-id"] in keys]
 
 
 def endpoint_of(admin: Admin, settings: Config, record: Record) -> Endpoint:

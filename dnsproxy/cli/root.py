@@ -40,7 +40,7 @@ Exit codes:
 """
 TASKS = {
     "Get started": ("demo", "exec", "init", "run"),
-    "Change what is allowed": ("check", "reload", "learn", "allow", "grants", "endpoints"),
+    "Change what is allowed": ("check", "reload", "learn", "allow", "audit", "grants", "endpoints"),
     "Watch and troubleshoot": ("status", "monitor", "ui", "why", "doctor", "health"),
     "Inspect the internals": ("firewall", "sets", "cache", "names"),
     "DynDNS": ("dyndns", "domains", "controller"),
@@ -59,6 +59,7 @@ _ELSEWHERE = {
     "exec": "exec.exec_",
     "firewall": "firewall.firewall",
     "gate": "gate.gate",
+    "audit": "allow.audit",
     "grants": "allow.grants",
     "health": "health.health",
     "init": "init.init",

@@ -37,7 +37,7 @@ UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 ENDPOINT_COLUMNS: Columns = {
     "Endpoint": "endpoint-id",
     "Restricted": "restricted",
-    "Audited": lambda row: row.get("audited"),  # An older daemon lacks that key.
+    "Audited": lambda row: row.get("timed-audit") or row.get("audited"),  # An older daemon lacks these keys.
     "Names": "names",
     "IPs": "ips",
     "Zombies": "zombies",
@@ -48,7 +48,7 @@ DETAILS: Columns = {
     "addresses": _addresses,
     "labels": lambda row: [f"{key}={value}" if value else key for key, value in row["labels"].items()],
     "restricted": "restricted",
-    "audited": lambda row: row.get("audited"),
+    "audited": lambda row: row.get("timed-audit") or row.get("audited"),
     **{key: key for key in ("deny", "names", "ips", "zombies", "evicted", "sets")},
 }
 SET_COLUMNS: Columns = {

@@ -42,6 +42,9 @@ def status(admin: Admin, output: str) -> int:
             _line("ERROR", problem, "red")
         for setting, reason in found.get("failed-hooks", {}).items():
             _line("hook", f"the last call of {setting} failed: {reason}", "yellow")
+        for audit in found.get("audits", []):
+            ending = f"ends {moment(audit['until'])}, or with `dnsproxy grants revoke {audit['number']}`"
+            _line("audit", f"{audit['endpoint-id']} (by {audit['by']}) {ending}", "yellow")
         for flood in found.get("floods", [])[:FLOODS]:
             _line("flood", flood["problem"], "yellow")
         for word, told in _facts(found).items():

@@ -59,7 +59,7 @@ from dnsproxy.proxy.renewer import is_renewed
 from dnsproxy.proxy.seen import SeenConnection
 from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.checks import admits
-from dnsproxy.rules.compiled import HOST_SERVICES, Destination, Flow, version_of
+from dnsproxy.rules.compiled import HOST_SERVICES, Destination, Flow, passes_in_timed_audit, version_of
 from dnsproxy.rules.destinations import is_selected
 from dnsproxy.rules.host_names import NAMES_OF_HOST, has_names_of_host
 from dnsproxy.rules.policy import Grants
@@ -348,6 +348,8 @@ class Case:
         if private and not self._address:  # they were stripped from the answer, so no flow was judged
             decided = replace(decided, barred=judge.denial(connections, private, self._likely_port()))
         trouble, free = await _enforcement(state, endpoint)
+        if not (decided.allowed or decided.barred or private) and self._passes_in_audit(connections):
+            free = "a timed audit lets it pass, but no rule allows it"
         is_audited = plan.policy.connections(endpoint).refuses_nothing
         unloaded = "" if is_audited else state.manager.governor.closed.get(endpoint.key, "")
         return replace(
@@ -360,6 +362,13 @@ class Case:
             written=not self._address or any(self._elements(self._address)),
             obstacle=next((obstacle for obstacle in self._obstacles if obstacle.certain), None),
         )
+
+    def _passes_in_audit(self, connections: Connections) -> bool:
+        if not self._address:
+            return connections.timed_audit is not None
+        original = Destination(self._address, self._port)
+        is_local = self._state.plan.force.is_local((self._translated or original).address)
+        return passes_in_timed_audit(connections, Flow(original, self._translated, is_local))
 
     def _history_facts(self) -> HistoryFacts:
         history = HistoryFacts(

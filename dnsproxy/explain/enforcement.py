@@ -75,7 +75,7 @@ def enforcement(daemon: Daemon, *, endpoint_gaps: bool = True) -> Enforcement:
 def endpoint_mode(daemon: Daemon, firewall: FirewallSection, endpoint: Endpoint) -> EndpointMode:
     """Return what the policies do to an endpoint while the firewall is in place."""
     selection = daemon.plan.policy.selection(endpoint)
-    if selection.audited:
+    if selection.only_records:
         return "audited"
     if not (selection.restricted or selection.refuses_names or selection.connections.denied):
         return "free"

@@ -12,14 +12,22 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import TooLargeError
 from dnsproxy.firewall import usage
-from dnsproxy.firewall.chains import ACCEPT, Chain, Limit, Log, Lookup, Match, Verdict
+from dnsproxy.firewall.chains import ACCEPT, TAG, Chain, Limit, Log, Lookup, Match, Verdict
 from dnsproxy.firewall.checks import THEN_LIMIT, hand_over, limiting_rules
 from dnsproxy.firewall.compaction import Compact, compact
 from dnsproxy.firewall.elements import PROTOCOLS, kind_text
-from dnsproxy.firewall.maps import HAIRPIN, digest, group_set, network_sets, port_range_set, span_text
+from dnsproxy.firewall.maps import (
+    HAIRPIN,
+    audit_timer,
+    digest,
+    group_set,
+    network_sets,
+    port_range_set,
+    span_text,
+)
 from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.rules import icmp
-from dnsproxy.rules.compiled import Anyone, Entity, Learned, Networks, Side, clauses
+from dnsproxy.rules.compiled import Anyone, Clause, Entity, Learned, Networks, Side, clauses
 from dnsproxy.rules.fields import WEB_PORTS
 from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import EVERY_KIND
@@ -29,7 +37,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.firewall.chains import Rule
     from dnsproxy.firewall.maps import Key, NamedSets
-    from dnsproxy.rules.compiled import Clause
     from dnsproxy.rules.peers import Connections, SetKind
     from dnsproxy.util.spans import Spans
 
@@ -107,6 +114,7 @@ class Program:
         self._check = THEN_LIMIT if limits_checks else hand_over(audited=connections.audited)
         self._limiting = limiting_rules(audited=connections.audited) if limits_checks else ()
         self._default = default if connections.restricted else allow
+        self._default = *self._timed_audit(connections, log_rate), *self._default
         denying: list[Rule] = []
         allowing: list[Rule] = []
         checking: list[Rule] = []
@@ -153,6 +161,19 @@ class Program:
         learned, checked = self._learned_rules(kinds)
         versions = frozenset(kind.version for kind in kinds)
         return usage.chains((*learned, *checked), endpoint, versions, self._check)
+
+    def _timed_audit(self, connections: Connections, log_rate: int) -> Iterator[Rule]:
+        """Yield the rules that report and accept what no clause has matched, while an audit's timer runs."""
+        audit = connections.timed_audit
+        if audit is None:
+            return
+        timer = audit_timer(audit.endpoint, audit.until)
+        self.sets[timer] = {}
+        elsewhere = Match("fib daddr type", "local", differs=True)
+        for peer in self._peer(Clause(True, Networks(audit.peers), without=connections.guards)):
+            passes = Lookup((TAG,), timer), *peer, elsewhere
+            yield Match("ct state", "new"), *passes, *report("{}", max(AUDITED, log_rate))
+            yield *passes, ACCEPT
 
     def _learned_rules(self, kinds: tuple[SetKind, ...]) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
         accept, check = (usage.THEN_ACCEPT, usage.THEN_CHECK) if self._notes_use else (ACCEPT, self._check)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from weakref import WeakKeyDictionary
 
 from dnsproxy.firewall import elements as learned
-from dnsproxy.firewall.chains import block
+from dnsproxy.firewall.chains import block, tag
 from dnsproxy.firewall.elements import VERSIONS
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.groups import Group, Kind, Members
@@ -110,6 +110,10 @@ UNIT_SOURCES = {version: f"{_ADDRESS_GROUP}unit-sources.{version}" for version i
 _UNIT_STREAMS = "dnsproxy/unit-streams."
 _STREAM_SECONDS = 150
 
+# A timed audit has a set with one element, the tag of its endpoint. The kernel deletes that on time, which
+# ends the audit without the daemon. The name has the tag and the end, so that a repair can make it again.
+_AUDIT_TIMER = "dnsproxy/audit."
+
 # The first address of a range and the one after it, which is b"" at the end of all addresses; or a whole
 # key and b"".
 Key: TypeAlias = tuple[bytes, bytes]
@@ -169,6 +173,8 @@ def shape(name: str) -> Shape:  # noqa: C901 - one branch for each kind of set
         return Shape((port, port), (value,), dynamic=True)
     if name in _SHAPES:
         return _SHAPES[name]
+    if name.startswith(_AUDIT_TIMER):
+        return Shape(("mark", "mark"), dynamic=True)
     if name.startswith(_UNIT_STREAMS):
         return Shape((port,), dynamic=True, seconds=_STREAM_SECONDS)
     if name in CHECK_SETS or name in FLOODING.values() or name in QUERY_RATES.values():
@@ -192,6 +198,20 @@ def shape(name: str) -> Shape:  # noqa: C901 - one branch for each kind of set
 def dynamic_size(name: str) -> int:
     """Return how many elements the rules may put into a dynamic set."""
     return _USED_SIZE if name in USED.values() else DYNAMIC_SIZE
+
+
+def audit_timer(endpoint_key: str, until: int) -> str:
+    """Return the name of the set that times an audit. `until` is in seconds since the host was started."""
+    key = b"".join(tag(endpoint_key.replace("/", ".", 1)))
+    return f"{_AUDIT_TIMER}{key.hex()}.{until}.4"
+
+
+def read_audit_timer(name: str) -> tuple[bytes, int] | None:
+    """Return the key and the end of the element that such a set has. None for all other sets."""
+    if not name.startswith(_AUDIT_TIMER):
+        return None
+    key, until, _ = name.removeprefix(_AUDIT_TIMER).split(".")
+    return bytes.fromhex(key), int(until)
 
 
 def unit_streams(number: int) -> str:

@@ -15,14 +15,25 @@ import errno
 import re
 from contextlib import suppress
 from itertools import chain as chained
+from time import CLOCK_BOOTTIME, clock_gettime
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from dnsproxy.errors import FirewallError, RightsError, SetError
 from dnsproxy.firewall import ruleset, usage
 from dnsproxy.firewall.chains import Chain, Hook
 from dnsproxy.firewall.common import COUNTED
-from dnsproxy.firewall.elements import SetSpec
-from dnsproxy.firewall.maps import MAPS, SENDER_GROUPS, USED, USED_SECONDS, Key, NamedSets, is_fixed, shape
+from dnsproxy.firewall.elements import Element, SetSpec
+from dnsproxy.firewall.maps import (
+    MAPS,
+    SENDER_GROUPS,
+    USED,
+    USED_SECONDS,
+    Key,
+    NamedSets,
+    is_fixed,
+    read_audit_timer,
+    shape,
+)
 from dnsproxy.firewall.ruleset import Firewall
 from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.nftables import expressions, messages, packing
@@ -52,6 +63,7 @@ _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 _DORMANT, _OWNER, _PERSIST = 1, 2, 4  # flags of a table
+_LONGEST_TICK = 10  # milliseconds, with CONFIG_HZ=100
 _SET_HANDLE = 16  # NFTA_SET_HANDLE
 _KIND = r"\.(grant(\d*)-)?(checked-)?(addr|port)([46])"  # the end of the name of an endpoint's set
 _ENDPOINT_SET = re.compile(rf"ep\..+{_KIND}")
@@ -421,6 +433,7 @@ def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Req
         # A hash set without a size moves its elements while it grows, and a read then misses some.
         has_size = is_fixed(name) and not shape(name).interval
         yield packing.new_map(table, name, len(wanted.maps[name]) if has_size else 0)
+        yield from _start_timer(table, name)
     for name in change.unhooked:
         yield packing.delete_chain(table, name)
     yield from packing.map_elements(messages.DELETE_ELEMENTS, there, change.unmapped)
@@ -446,6 +459,18 @@ def _requests(there: Firewall, wanted: Firewall, change: Change) -> Iterator[Req
             former = ruleset.sets_of(table, name, there.chains[name])
             yield from (packing.delete_set(spec) for spec in former if spec not in kept)
     yield from (_delete_set(table, name) for name in change.unmade)
+
+
+def _start_timer(table: TableId, name: str) -> list[Request]:
+    """Return the requests that give a new set its element, if it is the timer of an audit."""
+    if (timer := read_audit_timer(name)) is None:
+        return []
+    key, until = timer
+    milliseconds = int(1000 * (until - clock_gettime(CLOCK_BOOTTIME)))
+    if milliseconds < _LONGEST_TICK:  # The kernel would round it to 0, which means that it never expires.
+        return []
+    spec = SetSpec(*table, name, 4, ports=False, ours=True)
+    return packing.add_elements(spec, [Element(spec, key, "audit")], timeout=milliseconds)
 
 
 def _delete_set(table: TableId, name: str) -> Request:

@@ -285,9 +285,10 @@ def _connection(event: ConnectionEvent, ahead: float) -> str:
 
 
 def _grant(event: GrantEvent, ahead: float) -> str:
+    kind, name = ("grant", names.to_text(event.name)) if event.name else ("audit", None)
     fields = {
-        "ts": times.to_text(event.at + ahead), "type": "grant", "endpoint": event.endpoint or None,
-        "name": names.to_text(event.name), "port": event.port, "until": times.to_text(event.until),
+        "ts": times.to_text(event.at + ahead), "type": kind, "endpoint": event.endpoint or None,
+        "name": name, "port": event.port, "until": times.to_text(event.until),
         "by": event.by, "change": event.outcome,
     }  # fmt: skip
     return json.dumps(fields, separators=(",", ":")) + "\n"

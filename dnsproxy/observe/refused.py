@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.firewall.elements import comment
 from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.observe.checks import CheckNumbers
-from dnsproxy.proxy.audit import AuditRecord
+from dnsproxy.proxy.audit import AuditRecord, timed_key
 from dnsproxy.proxy.events import ConnectionEvent
 from dnsproxy.proxy.seen import NAMES as KNOWN
 from dnsproxy.rules.checks import needed
-from dnsproxy.rules.compiled import Destination, Flow, decide, only_records
+from dnsproxy.rules.compiled import Destination, Flow, decide, only_records, passes_in_timed_audit
 from dnsproxy.rules.peers import Connections
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class RefusedConnections:
         """
         endpoint = self._endpoint(packet.sender)
         key = "" if endpoint is None else endpoint.key
-        audited = endpoint is not None and self._has_passed(endpoint, packet)
+        audited = endpoint is not None and self._has_passed(endpoint, packet, server_name, reason)
         if endpoint is not None and not (reason or audited) and self._lacks_check(endpoint, packet):
             reason = NOT_CHECKED
         if endpoint is not None and audited and self._is_caused_by_audit(endpoint, packet, server_name, now):
@@ -117,6 +117,9 @@ class RefusedConnections:
                 reason=reason,
                 sender=program,
             )
+            if self._plan.policy.selection(endpoint).has_timed_audit:
+                record = timed_key(self._seen, key)
+                self._seen.connection(record, target, (), now, audited=True, server_name=server_name)
         if self._events is None:
             return
         if int(now) != self._second:
@@ -160,9 +163,19 @@ class RefusedConnections:
             return False
         return decide(plan.policy.connections(endpoint), self._flow(packet), lambda _: grants).allowed
 
-    def _has_passed(self, endpoint: Endpoint, packet: Refused) -> bool:
+    def _has_passed(
+        self, endpoint: Endpoint, packet: Refused, server_name: bytes | None, reason: str
+    ) -> bool:
         """Tell whether the firewall has only reported a packet, because its endpoint is in audit mode."""
         connections = self._plan.force.policy.connections(endpoint)
+        if connections.timed_audit is not None:
+            if reason and server_name is None:  # The check has reset it, whatever the policy says.
+                return False
+            if server_name:
+                verdict = self._plan.policy.view(endpoint).verdict(server_name.lower())
+                if verdict.by_deny and not verdict.audited:
+                    return False
+            return passes_in_timed_audit(connections, self._flow(packet))
         if not connections.despite_audit:
             return connections.audited
         return only_records(connections, self._flow(packet))

@@ -8,6 +8,7 @@ of the addresses that such answers have not opened, which no cache has.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.proxy.seen import NAMES
@@ -16,9 +17,13 @@ from dnsproxy.wire import message
 from dnsproxy.wire.addresses import DNS_PORT, is_public
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.proxy.queries import Answer, Client, Query
     from dnsproxy.proxy.seen import Seen
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Verdict
 
 PAIRS: Final = 4_000  # of name and address, for each endpoint
 ADDRESSES: Final = 64  # of one answer
@@ -46,6 +51,14 @@ class _Lookups:
         self.pairs += len(names)
         while self.pairs > PAIRS:
             self.pairs -= len(self.names.pop(next(iter(self.names))))
+
+
+def timed_key(seen: Seen, endpoint: str) -> str:
+    """Return the key of a second memory of an endpoint, which has what it needed during timed audits.
+
+    Its usual memory keeps only the last verdict, and a client tries again when the audit has ended.
+    """
+    return f"{seen.key_of(endpoint)}@audit"
 
 
 class AuditRecord:
@@ -77,6 +90,25 @@ class AuditRecord:
             lookups.with_ech[query.owner] = None
             if len(lookups.with_ech) > ECH_NAMES:
                 del lookups.with_ech[next(iter(lookups.with_ech))]
+
+    def note_timed_query(self, endpoint: Endpoint, name: bytes, verdict: Verdict, now: float) -> None:
+        """Note a query that no rule allows, if the endpoint has a timed audit."""
+        if self._plan.policy.selection(endpoint).has_timed_audit:
+            self._seen.query(timed_key(self._seen, endpoint.key), name, verdict, now)
+
+    def note_timed_removal(self, query: Query, addresses: Iterable[bytes]) -> None:
+        """Note the addresses that were removed from an answer, if the endpoint has a timed audit."""
+        endpoint = self._plan.force.endpoints.claims.get(query.endpoint_key)
+        is_from_client = query.client.stream or query.peer is not None
+        if (
+            endpoint is None
+            or not is_from_client
+            or not self._plan.policy.selection(endpoint).has_timed_audit
+        ):
+            return
+        for address in islice(addresses, ADDRESSES):
+            if any(address):
+                self._seen.answer(endpoint.key, "stripped", address, query.owner, query.started)
 
     def _note_server(self, key: str, server: bytes, answer: Answer, now: float) -> None:
         """Record the server of an answer, by its names if the client has asked it as the server of a zone."""

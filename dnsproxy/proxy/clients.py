@@ -208,7 +208,7 @@ class Clients:
             client.host_view = force.policy.view(force.endpoints.host, protocol)
         client.places = self._flights.places(endpoint.key)
         if client.view.limits is not None:
-            client.limited, client.audited = True, force.policy.selection(endpoint).audited
+            client.limited, client.audited = True, force.policy.selection(endpoint).only_records
             client.bucket = self.budgets.bucket(client.view)
         if endpoint.is_wide:
             client.address_places = self._flights.places(f"{endpoint.key} {source.hex()}")

@@ -105,7 +105,7 @@ class GrantEvent(NamedTuple):
 
     at: float
     endpoint: str  # its key, "" for all endpoints
-    name: bytes
+    name: bytes  # empty for a timed audit, which is `started` instead of `granted`
     port: int | None
     until: float  # seconds since 1970
     by: str

@@ -332,6 +332,7 @@ class Exchange:
                     self._ready.keep_denial(client, wire, name, verdict, denial)
                 return sink, denial, peer
             counts["audited"] += 1
+            self.audit.note_timed_query(view.endpoint, owner, verdict, now)
         query = Query(wire, end, name, owner, verdict, client, sink, peer, now)
         return self._resolve(query, now)
 
@@ -770,6 +771,7 @@ class Exchange:
             for grants in all_grants:
                 removed = {address for address in removed if not self._plan.permits(grants, address)}
             if removed:
+                self.audit.note_timed_removal(query, removed)
                 wire = message.strip(wire, query.end, lambda address: address not in removed)
         checks_tls = self.checks_all_tls or any(grants.checks_tls for grants in all_grants)
         is_https = checks_tls and message.qtype(query.wire, query.end) == message.HTTPS

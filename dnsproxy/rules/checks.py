@@ -18,7 +18,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from dnsproxy.rules.compiled import decide
+from dnsproxy.rules.compiled import decide, passes_in_timed_audit
 from dnsproxy.rules.denials import denial_of
 from dnsproxy.rules.fields import Check as Check  # noqa: PLC0414, TC001 - offered from here
 
@@ -113,6 +113,8 @@ def judge(
         return Judgement(Outcome.ALLOWED, decision.rule)
     # Only an entry of `deny` in audit mode comes here with an allowed connection.
     outcome = Outcome.AUDITED if connections.audited or decision.allowed else Outcome.REFUSED
+    if not is_denied and passes_in_timed_audit(connections, flow):
+        outcome = Outcome.AUDITED
     if denial:
         return Judgement(outcome, denial.rule, "a deny entry matches this name")
     if decision.rule:

@@ -254,6 +254,16 @@ def only_records(connections: Connections, flow: Flow) -> bool:
     return connections.audited and decide(connections.enforced, flow).allowed
 
 
+def passes_in_timed_audit(connections: Connections, flow: Flow) -> bool:
+    """Tell whether a timed audit lets a connection pass if no rule allows it."""
+    audit, final = connections.timed_audit, (flow.translated or flow.original).address
+    if audit is None or flow.local or not audit.peers.covers(final):
+        return False
+    if any(group.has(final) for group in connections.guards):
+        return False
+    return decide(Connections(denied=connections.denied), flow).allowed
+
+
 def _near(accesses: Iterable[Access], flow: Flow) -> tuple[Access, ...]:
     """Leave out the accesses to networks that have neither address of a flow."""
     original, final = flow.original.address, (flow.translated or flow.original).address

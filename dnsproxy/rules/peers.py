@@ -226,6 +226,14 @@ TIMED: Final = -1
 EVERY_KIND: Final = tuple(SetKind(ports, version) for version in (4, 6) for ports in (False, True))
 
 
+class TimedAudit(NamedTuple):
+    """An audit of the endpoint with this key (timed_audit.py). `until` is in seconds since the boot."""
+
+    endpoint: str
+    until: int
+    peers: Peers
+
+
 @new_fields_from("guards")
 class Connections(NamedTuple):
     """The connections of an endpoint beside those to the addresses of names.
@@ -246,6 +254,7 @@ class Connections(NamedTuple):
     guards: tuple[Group, ...] = ()
     checked: tuple[Access, ...] = ()
     despite_audit: tuple[Access, ...] = ()
+    timed_audit: TimedAudit | None = None  # only if it is restricted and not `audited`
 
     @property
     def refuses_nothing(self) -> bool:

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
         Endpoint,
         EndpointTable,
     )
+    from dnsproxy.rules.peers import TimedAudit
 
 
 __all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]  # noqa: F822 - see the last line
@@ -220,7 +221,7 @@ class _Scope:
             self.limits = self.limits.without_domains()
         self._strict = StrictNames.of(selection, self.limits)
         self._narrowed = Verdict(
-            False, None, STRICT_REASON, group.empty, cnames=False, audited=selection.audited
+            False, None, STRICT_REASON, group.empty, cnames=False, audited=selection.only_records
         )
 
     def _reason_without_rule(self, port: str) -> str:
@@ -275,7 +276,7 @@ class _Scope:
             all_rules = chain(rules, (grant.rule for grant in grants.grants))
             no_cnames = not cnames and any(rule.no_cnames for rule in all_rules)
             return Verdict(True, rules[0], reason, grants, cnames, no_cnames=no_cnames)
-        audited = audited and not self._allowed
+        audited = self._selection.only_records and not self._allowed
         return Verdict(self._allowed, None, self._reason, grants, cnames=False, audited=audited)
 
     def is_above(self, name: bytes) -> bool:
@@ -577,6 +578,20 @@ class Policy:
             {endpoint for endpoint in list(self._selections) if None in keys or endpoint.key in keys}
         )
 
+    def audit(self, endpoints: Iterable[Endpoint], audits: Mapping[str, TimedAudit]) -> None:
+        """Replace the timed audits, which are given by the key of their endpoint."""
+        changed = set()
+        for endpoint in endpoints:
+            selection, audit = self.selection(endpoint), audits.get(endpoint.key)
+            if selection.requested_audit != audit:
+                statements = tuple(selection.statements)
+                self._selections[endpoint] = Selection.of(statements, self.enforcement, audit)
+                changed.add(endpoint)
+        if changed:
+            self.timed = dict(self.timed)  # The firewall and the name checks see a change by this object.
+            self._drop_views(changed)
+            self._drop_unused_groups()
+
     def _timed_for(self, endpoint: Endpoint) -> tuple[Timed, ...]:
         return self.timed.get(None, ()) + self.timed.get(endpoint.key, ())
 
@@ -617,7 +632,7 @@ class Policy:
     def audits(self) -> bool:
         """Whether an endpoint is in audit mode."""
         selections = list(self._selections.values())
-        return self.enforcement == "audit" or any(selection.audited for selection in selections)
+        return self.enforcement == "audit" or any(selection.only_records for selection in selections)
 
     def restricts(self, endpoint: Endpoint) -> bool:
         """Tell whether an endpoint may connect only where a rule allows it (default deny)."""

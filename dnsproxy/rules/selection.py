@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.rules.peers import Rule
+    from dnsproxy.rules.peers import Rule, TimedAudit
     from dnsproxy.rules.statements import DnsRules, Grant, Labels, Statement
 
 _bundles: WeakValueDictionary[tuple[Statement, ...], _Bundle] = WeakValueDictionary()
-_selections: WeakValueDictionary[tuple[tuple[Statement, ...], str], Selection] = WeakValueDictionary()
+_selections: WeakValueDictionary[Hashable, Selection] = WeakValueDictionary()
 _restrictions: WeakValueDictionary[Statement, Statement] = WeakValueDictionary()
 
 
@@ -96,7 +96,9 @@ class Selection:
     some of the `denied_names` are enforced. `checked_ports` are all ports that have a check, with that check.
     """
 
-    def __init__(self, statements: Sequence[Statement], enforcement: str) -> None:
+    def __init__(
+        self, statements: Sequence[Statement], enforcement: str, audit: TimedAudit | None = None
+    ) -> None:
         self._bundles = bundles = list(_bundles_of(statements))
         self.statements = dict.fromkeys(statements)
         self.indexes = [bundle.index for bundle in bundles]
@@ -109,6 +111,11 @@ class Selection:
             summaries = list(map(self._without_denied_hosts, summaries))
         self.connections = combine(summaries, enforcement)
         self.restricted, self.audited = self.connections.restricted, self.connections.audited
+        self.requested_audit = audit
+        if audit is not None and self.restricted and not self.audited:
+            self.connections = self.connections._replace(timed_audit=audit)
+        self.has_timed_audit = self.connections.timed_audit is not None
+        self.only_records = self.audited or self.has_timed_audit  # what no rule is about is not refused
         self.resolvers = Resolvers(
             frozenset().union(*(bundle.resolvers.named for bundle in bundles)),
             dict(entry for bundle in bundles for entry in bundle.resolvers.opened.items()),
@@ -152,10 +159,12 @@ class Selection:
         return len(all_ports(grant.ports for grant in grants if grant.ports))
 
     @classmethod
-    def of(cls, statements: tuple[Statement, ...], enforcement: str) -> Selection:
+    def of(
+        cls, statements: tuple[Statement, ...], enforcement: str, audit: TimedAudit | None = None
+    ) -> Selection:
         """Return the shared selection of some statements."""
-        key = statements, enforcement
-        return _selections.get(key) or _selections.setdefault(key, cls(statements, enforcement))
+        key = statements, enforcement, audit
+        return _selections.get(key) or _selections.setdefault(key, cls(*key))
 
 
 def _bundles_of(statements: Iterable[Statement]) -> Iterator[_Bundle]:

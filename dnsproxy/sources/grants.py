@@ -1,5 +1,7 @@
 """Grants: names that endpoints may use for a limited time, by a command or the admin API.
 
+A timed audit (rules/timed_audit.py) is kept here too, as a grant without a name.
+
 A grant stands beside the policy and lifts no denial (`_TimedScope` in rules/policy.py). It ends by itself:
 
 *While the proxy runs*, the end is counted in seconds since the host was started (CLOCK_BOOTTIME). They count
@@ -27,21 +29,25 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.proxy.events import GrantEvent
 from dnsproxy.rules.fields import Check
 from dnsproxy.rules.pattern import match_pattern
-from dnsproxy.rules.peers import Rule
+from dnsproxy.rules.peers import Rule, TimedAudit
 from dnsproxy.rules.policy import Grant
+from dnsproxy.rules.timed_audit import reachable
 from dnsproxy.util import times
 from dnsproxy.util.stored import skipping_unreadable
 from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator, Mapping
+    from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
     from dnsproxy.proxy.events import Events
     from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Timed
+    from dnsproxy.wire.addresses import Network
 
 MEMO: Final = "grants"  # the key under which the state on disk has them
+AUDITS_MEMO: Final = "audits"  # They have their own key, so that earlier releases never read them.
+AUDIT: Final = ""  # the name of a grant that is an audit
 HOLDERS_MEMO: Final = "grant-holders"  # the ID of the container of a grant, by the number of the grant
 MOST: Final = 1_000  # counted for each endpoint: there the names of all its grants are matched
 
@@ -65,6 +71,11 @@ class TimedGrant(NamedTuple):
     made: float
     over: float
     check: Literal["TLS", "HTTP"] | None = None
+
+    @property
+    def is_audit(self) -> bool:
+        """Whether it is a timed audit of its endpoint."""
+        return self.name == AUDIT
 
     def for_policy(self) -> Timed:
         """Return the grant as the policy takes it."""
@@ -102,6 +113,7 @@ class TimedGrants:
         self._wall = wall
         self._container_of = container_of
         self._holders: dict[int, str] = {}
+        self._has_stored_audits = False
         self._last = 0  # the number of the last grant
         self._grants: dict[int, TimedGrant] = {}
         self._compiled: dict[TimedGrant, Timed] = {}
@@ -130,13 +142,22 @@ class TimedGrants:
                 with skipping_unreadable(MEMO):
                     released = layout.validate_python(row[:8])  # A ninth value is the check.
                     self._restore(TimedGrant._make([*released, *checks.validate_python(row[8:])]), boot)
+        self._has_stored_audits = AUDITS_MEMO in memo
+        if self._has_stored_audits:
+            with skipping_unreadable(AUDITS_MEMO):
+                boot, rows = json.loads(memo[AUDITS_MEMO])
+                for row in rows:
+                    self._restore(TimedGrant._make(layout.validate_python(row)), boot, is_audit=True)
+            self._grants = dict(sorted(self._grants.items()))
+            self._last = max([self._last, *self._grants])
 
-    def _restore(self, grant: TimedGrant, boot: str) -> None:
+    def _restore(self, grant: TimedGrant, boot: str, *, is_audit: bool = False) -> None:
         now, wall = self._clock(), self._wall()
         left = grant.over - wall if wall >= grant.made else 0.0
         until = grant.until if boot and boot == self._boot else int(now + left)
         if until > now:
-            match_pattern(grant.name)  # an invalid name must fail here, where it fails alone
+            if not (is_audit and grant.is_audit):
+                match_pattern(grant.name)  # an invalid name must fail here, where it fails alone
             self._grants[grant.number] = grant._replace(until=until)
 
     def left(self, grant: TimedGrant) -> float:
@@ -145,11 +166,20 @@ class TimedGrants:
 
     def for_policy(self) -> dict[str | None, tuple[Timed, ...]]:
         """Return the grants of each endpoint; None has those of all endpoints."""
-        self._compiled = {grant: self._compiled.get(grant) or grant.for_policy() for grant in self}
+        named = [grant for grant in self if not grant.is_audit]
+        self._compiled = {grant: self._compiled.get(grant) or grant.for_policy() for grant in named}
         found: dict[str | None, list[Timed]] = {}
         for grant, timed in self._compiled.items():
             found.setdefault(grant.endpoint, []).append(timed)
         return {endpoint: tuple(timed) for endpoint, timed in found.items()}
+
+    def audits(self, private: Sequence[Network]) -> dict[str, TimedAudit]:
+        """Return the audits by the key of their endpoint. `private` is the setting `policy.private`."""
+        found = {}
+        for grant in self:
+            if grant.is_audit and grant.endpoint is not None:
+                found[grant.endpoint] = TimedAudit(grant.endpoint, grant.until, reachable(tuple(private)))
+        return found
 
     async def add(
         self,
@@ -211,8 +241,12 @@ class TimedGrants:
 
     async def _put_in_force(self) -> None:
         # A release skips a row with a check, instead of taking it for a grant without one.
-        rows = [(*grant, grant.check) if grant.check else grant for grant in self]
+        rows = [(*grant, grant.check) if grant.check else grant for grant in self if not grant.is_audit]
         values: dict[str, object] = {MEMO: [self._boot, self._last, rows]}
+        audits = [grant for grant in self if grant.is_audit]
+        if audits or self._has_stored_audits:
+            values[AUDITS_MEMO] = [self._boot, audits]
+            self._has_stored_audits = True
         if self._holders:
             self._holders = {number: self._holders[number] for number in self._holders.keys() & self._grants}
             values = {HOLDERS_MEMO: self._holders, **values}
@@ -228,6 +262,9 @@ class TimedGrants:
             log.warning("cannot save the grants, but they are active; retrying", error=str(error))
 
     def _tell(self, change: str, grant: TimedGrant, by: str) -> None:
+        if grant.is_audit:
+            self._tell_of_audit("started" if change == "granted" else change, grant, by)
+            return
         log.info(
             "grant", change=change, number=grant.number, endpoint=grant.endpoint or "all", name=grant.name,
             port=f"{grant.port}/{grant.check}" if grant.check else grant.port,
@@ -237,3 +274,10 @@ class TimedGrants:
             now, name = asyncio.get_running_loop().time(), names.from_text(grant.name)
             event = GrantEvent(now, grant.endpoint or "", name, grant.port, grant.over, by, change)
             self._events.append(event)
+
+    def _tell_of_audit(self, change: str, audit: TimedGrant, by: str) -> None:
+        until = times.to_text(audit.over)
+        log.info("audit", change=change, number=audit.number, endpoint=audit.endpoint, until=until, by=by)
+        if self._events is not None:
+            now = asyncio.get_running_loop().time()
+            self._events.append(GrantEvent(now, audit.endpoint or "", b"", None, audit.over, by, change))

@@ -325,6 +325,7 @@ class Rulebook:
     async def _apply_grants(self) -> None:
         """Put a change of the grants in force; return when the kernel has it, also for known addresses."""
         self.force.policy.grant(self.grants.for_policy())
+        self.force.policy.audit(self.force.endpoints.endpoints, self.grants.audits(self.force.private))
         self._apply(replace(self.force))
         if self._enforcer is not None:
             await self._enforcer.applied(elements=True)
@@ -343,6 +344,7 @@ class Rulebook:
         policy.limit_queries(self._dns.limits)
         self.grants.end_inherited(endpoints)
         policy.grant(self.grants.for_policy())
+        policy.audit(endpoints.endpoints, self.grants.audits(section.private))
         return InForce(
             policy,
             endpoints.on_host(self._local, self._macs),

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 VERSIONS: Final = {
     "answers": 1,
+    "audits": 1,
     "dyndns": 1,
     "endpoint": 1,
     "grant-holders": 1,

@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 
 from dnsproxy.admin import api, server
 from dnsproxy.admin.history import SampleRow
-from dnsproxy.admin.parameters import OfAdded, OfClean, OfClient, OfDraft, OfGrant
+from dnsproxy.admin.parameters import OfAdded, OfAudit, OfClean, OfClient, OfDraft, OfGrant
 from dnsproxy.admin.state import BUDGET, TEXT_COST
 from dnsproxy.errors import Cause, KernelError, SetError
 from dnsproxy.linux.interfaces import Neighbour
@@ -89,6 +89,7 @@ async def test_every_answer_has_its_type(operation, tmp_path):
     world = busy()
     world.folder = tmp_path
     parameters = {OfClean: {"matchpattern": "*.example.com"}, OfAdded: ADDED, OfGrant: GRANT, OfDraft: DRAFT}
+    parameters[OfAudit] = {"endpoint": CI, "seconds": 60}
     given = (parameters | {OfClient: {"address": "10.9.0.1"}}).get(operation.query, {})
     world.state.history.append(SampleRow(world.state.time(world.now), 1.0, 0.0, 0.0, None, None, 2))
     world.state.neighbours = lambda: {bytes((10, 9, 0, 1)): Neighbour(b"\2" * 6, 1.0, inside=True)}
@@ -105,6 +106,8 @@ async def test_every_answer_has_its_type(operation, tmp_path):
         if "/workloads" in operation.path:
             container = Endpoint("docker", "job", {"app": "job"}, (), source="docker")
             world.enforce(replace(world.force, endpoints=world.endpoints.beside([container])))
+        if "/audits" in operation.path:
+            world.state.plan.governs = lambda _: True
         if "/grants" in operation.path:
             await call("POST", "/v1/grants", **GRANT)
         status, body = await call(operation.method, target(operation), **given)

@@ -22,6 +22,7 @@ def test_endpoints_with_what_they_have_learned(world):
         "users": [],
         "caveat": None,
         "audited": False,
+        "timed-audit": False,
         "workload-id": None,
         "source": "files",
         "endpoint-id": CI,

@@ -100,6 +100,22 @@ def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gate
         refusal(page, "www.shut.test").wait_for(state="detached")
 
 
+def test_the_button_of_an_endpoint_audits_it_until_that_is_revoked(gateway):
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        page.locator("#endpoints").get_by_role("button", name="client").click()
+        page.get_by_role("button", name="Audit 30 min").click()
+        line = page.locator("#grants li").filter(has_text="audit")
+        line.wait_for()
+        assert ask(gateway.client, "www.shut.test") == [OTHER]
+        open_connection(gateway.client, OTHER).close()
+        line.get_by_role("button", name="Revoke").click()
+        line.wait_for(state="detached")
+        with pytest.raises(OSError):
+            open_connection(gateway.client, OTHER)
+        assert page.context.faults == []
+
+
 def test_an_endpoint_shows_why_an_address_is_still_open(gateway):
     assert ask(gateway.client, "www.open.test") == [WWW]
     with open_connection(gateway.client, WWW), chromium(gateway) as browser:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pytest
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.proxy.events import GrantEvent
-from dnsproxy.sources.grants import MOST, TimedGrants
+from dnsproxy.sources.grants import AUDIT, MOST, TimedGrants
 from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual
@@ -127,3 +128,15 @@ async def test_each_change_is_an_event():
     now = events[0].at
     assert events[0] == GrantEvent(now, "default/ci", API, 443, 5600.0, "root", "granted")
     assert events[1][5:] == ("eve", "revoked")
+
+
+async def test_an_audit_outlasts_a_reboot_and_is_stored_where_no_earlier_release_reads():
+    world = World()
+    await world.allow()
+    audit = await world.allow(AUDIT, port=None)
+    rebooted = World(world.memo, boot="2", clock=10.0, wall=5100.0)
+    assert rebooted.grants.audits(())["default/ci"].until == 510
+    assert World({"grants": world.memo["grants"]}).names() == ["api.example.com"]
+    assert len(json.loads(world.memo["grants"])[2]) == 1
+    await rebooted.grants.revoke(audit, "root")
+    assert World(world.memo).grants.audits(()) == {}

@@ -59,6 +59,22 @@ def test_a_label_restricts_its_container_alone_and_neighbours_and_published_port
     wait_for(lambda: "docker/Web_1" in host.dnsproxy("endpoints", "list"), "the new name", 30)
 
 
+def test_a_service_is_audited_for_a_time_and_keeps_what_is_learned(host):
+    service = "--label=com.docker.compose.project=shop", "--label=com.docker.compose.service=web"
+    replicas = "shop-web-1", "shop-web-2"
+    for name in replicas:
+        host.serve(name, ALLOW, NET, *service)
+        assert host.fetch(name, *TARGETS) == RESTRICTED
+    assert "dnsproxy.allow" in host.dnsproxy("why", "web")
+    numbers = re.findall(r"grant (\d+)", host.dnsproxy("audit", "web"))
+    assert [host.fetch(name, "bad.example") for name in replicas] == [["ok"], ["ok"]]
+    wait_for(lambda: "bad.example:80/TCP" in host.dnsproxy("learn", "web"), "the record", 30)
+    for number in numbers:
+        host.dnsproxy("grants", "revoke", number)
+    assert [host.fetch(name, *TARGETS) for name in replicas] == [RESTRICTED] * 2
+    assert "bad.example:80/TCP" in host.dnsproxy("learn", "web")
+
+
 def test_the_label_deny_wins_over_allow_and_works_alone(host):
     host.serve("app", "--label=dnsproxy.allow=*.example:80", "--label=dnsproxy.deny=bad.example", NET)
     assert host.fetch("app", *TARGETS) == RESTRICTED

@@ -58,15 +58,27 @@ async function allow(key) {
   share(await getLists());
 }
 
+async function audit(endpoint) {
+  const answer = await ask("POST", "/v1/audits", {endpoint, seconds: AUDIT}), name = short(endpoint);
+  const next = `Use it now, and then add what was missing: dnsproxy learn ${name} --apply`;
+  tell([`For 30 minutes, the traffic of ${name} passes and is recorded.`, next, ...warnings(answer)].join("\n"));
+  share(await getLists());
+}
+
 async function revoke(number) {
   tell(warnings(await ask("DELETE", `/v1/grants/${number}`)).join("\n"));
   share(await getLists());
 }
 
+function grantName({audit, name, port, check}) {
+  if (audit) return "audit: all public addresses";
+  return port ? `${name}:${port}${check ? `/${check}` : ""}` : name;
+}
+
 function showGrants(grants) {
   $("grants").hidden = !grants.length;
   show("grants", grants.map(each => ({
-    key: each.number, name: each.port ? `${each.name}:${each.port}${each.check ? `/${each.check}` : ""}` : each.name, about: `made by ${each.by}`,
+    key: each.number, name: grantName(each), about: `made by ${each.by}`,
     who: short(each["endpoint-id"] ?? "all endpoints"), left: `${Math.ceil(each.seconds / 60)} min`,
   })));
 }

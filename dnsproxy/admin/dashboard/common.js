@@ -6,6 +6,7 @@ const WINDOW = 300_000;  // milliseconds for which the page keeps samples of its
 const PERIOD = 2_000;    // between two looks at the state
 const RATE = 50;         // events a second: nobody reads more
 const LINES = 60;        // in a list; ten times as many can be found
+const AUDIT = 1800;      // seconds that "audit" lasts
 const GRANT = 600;       // seconds that "allow" lasts
 const GAP = 180_000;     // between two samples: the daemon did not run
 const TOP = 5;           // names in a top list that is not expanded

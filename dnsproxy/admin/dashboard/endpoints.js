@@ -31,12 +31,18 @@ function showClients({force} = {}) {
   })));
 }
 
+function tagOf(endpoint) {
+  if (endpoint["timed-audit"]) return "audited";
+  if (endpoint.restricted) return "";
+  return endpoint.caveat ? "not restricted" : "no policy";
+}
+
 function showEndpoints() {
   const found = endpoints.filter(each => wanted(each["endpoint-id"], ...each.addresses, ...each.units, ...each.users, ...Object.values(each.labels)));
   found.sort((a, b) => b.names - a.names);
   setText($("endpoints-count"), found.length > LINES ? `${LINES} of ${found.length}` : found.length);
   show("endpoints", found.slice(0, LINES).map(each => ({
-    key: each["endpoint-id"], name: short(each["endpoint-id"]), tag: each.restricted ? "" : each.caveat ? "not restricted" : "no policy",
+    key: each["endpoint-id"], name: short(each["endpoint-id"]), tag: tagOf(each),
     use: each.names ? count(each.names, "name", "names") : "nothing yet",
   })));
 }
@@ -59,10 +65,13 @@ async function showEndpoint(key) {
   const [found, names] = await Promise.all([get(`/v1/endpoints/${key}`), get("/v1/lookups", {endpoint: key})]);
   if (!isWanted()) return;
   const unrestricted = found.rules.some(each => each.kind === "deny") ? "reaches everything that its rules do not deny" : "no policy restricts it";
-  const policy = found.caveat || (found.restricted ? "reaches nothing but the names that its rules allow" : unrestricted);
+  const auditing = found["timed-audit"] && "is audited for a time: what its rules lack passes, and is recorded";
+  const policy = found.caveat || auditing || (found.restricted ? "reaches nothing but the names that its rules allow" : unrestricted);
   const rules = found.rules.filter(each => each.kind !== "resolve").map(({kind, text, ports, policy}) =>
     `${kind === "connect" ? "may reach" : kind} ${text}${ports ? ` on ${ports.join(", ") || "no port"}` : ""} (${policy})`);
+  const isEnforced = found.restricted && !found.audited && !found.caveat;
   openDialog({
+    act: isEnforced ? "Audit 30 min" : "", done: () => audit(key),
     about: [...found.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...found.units, ...found.users].join(", "), answer: short(key),
     evidence: [policy, ...rules, ...names.map(describeLookup)].slice(0, LINES),
   });
