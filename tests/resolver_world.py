@@ -1,6 +1,7 @@
 """The exchange between a client that asks by name and an upstream server that answers from a zone."""
 
 from dataclasses import replace
+from itertools import chain
 
 import dns.message
 import dns.rcode
@@ -11,7 +12,9 @@ from dnsproxy.cache.answers import Answers
 from dnsproxy.cache.renewals import LIFE
 from dnsproxy.firewall.elements import address_of
 from dnsproxy.proxy.renewer import Renewer
+from dnsproxy.proxy.used_servers import MEMO
 from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.state import journal
 from dnsproxy.wire import addresses, names
 
 DOCUMENTS = """
@@ -107,11 +110,17 @@ class Resolver(World):
 class Idle(Resolver):
     """A client that has looked a name up once. The times are those of the defaults of 0.4.0."""
 
-    def __init__(self, spec=WWW, *, renew=True, **options):
+    def __init__(self, spec=WWW, *, renew=True, backs_off=False, **options):
         bounds = {"renew": renew, "grace": 2.0 * HOUR, "zombies_per_endpoint": 10_000}
         super().__init__(spec, bounds=bounds, **options)
         self.renewer = Renewer(
-            self.exchange, self.plan, interval=2 * HOUR, maximum_ttl=LIFE, at_once=200, clock=self.clock
+            self.exchange,
+            self.plan,
+            interval=2 * HOUR,
+            maximum_ttl=LIFE,
+            at_once=200,
+            clock=self.clock,
+            backs_off=backs_off,
         )
         self.zone = {"www.example.com": f"A {FIRST}"}
         self.connected = set()
@@ -119,15 +128,19 @@ class Idle(Resolver):
 
     def wait(self, seconds, step=600):
         """Let time pass, with the daemon's passes over the connections, collections and renewals."""
-        for _ in range(round(seconds / step)):
-            self.now += step
+        began = self.now
+        for number in range(1, 1 + round(seconds / step)):
+            self.now = began + number * step
             serial = self.caches.passes.begin()
             for zombies in self.caches.zombies.values():
                 list(zombies.mark(serial, self.now, set(map(addresses.from_text, self.connected))))
             self.caches.passes.complete(serial, self.now)
             self.collect()
-            while any(zombies.renewals and zombies.renewals.due for zombies in self.caches.zombies.values()):
+            for _ in range(step):
+                if not self.renewer.has_backlog:
+                    break
                 self.renew_once()
+                self.now += 1
 
     def renew_once(self):
         served = len(self.log)
@@ -142,3 +155,18 @@ class Idle(Resolver):
     def clean(self, name):
         self.now += 1
         list(self.caches.expire(lambda each: each == names.from_text(name), self.now))
+
+
+def restarted(idle, *, by_0_4_0=False, **options):
+    """Return a new daemon with the state of another one, after it was down for a day."""
+    batch = journal.Batch(whole=True)
+    list(journal.Journal(idle.caches).take(batch, 0.0))
+    tables = {name: list(chain(*changes.rows.values())) for name, changes in batch.tables.items()}
+    memo = {MEMO: idle.exchange.clients.used_servers.dump()}
+    if not by_0_4_0:
+        memo |= {key: value for key, value in batch.memo.items() if value}
+    new = type(idle)(**options)
+    new.now, new.zone = idle.now + DAY, idle.zone
+    list(journal.restore(journal.Stored(tables, memo), new.caches, 0.0, new.now))
+    new.exchange.clients.used_servers.restore(memo)
+    return new

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.cache.leases import Lookup, records
 from dnsproxy.cache.lookups import LookupCache
+from dnsproxy.cache.name_servers import NameServers
 from dnsproxy.cache.renewals import Renewals
 from dnsproxy.cache.zombies import CHUNK, Passes, Zombies
 
@@ -49,6 +50,7 @@ class Caches:
         self._renew = renew
         self.endpoints: dict[str, LookupCache] = {}
         self.zombies: dict[str, Zombies] = {}
+        self.servers: dict[str, NameServers] = {}
         self.passes = Passes()
         self.dropped: deque[tuple[str, LookupCache, Zombies]] = deque()  # the next round empties them
         self.chunk = chunk
@@ -65,6 +67,7 @@ class Caches:
         if cache is None:
             cache = self.endpoints[key] = LookupCache(*self._bounds, max_addresses=self._addresses)
             self.zombies[key] = Zombies(*self._lives)
+            self.servers[key] = NameServers(cache, self.zombies[key])
             if self._renew:
                 self.zombies[key].renewals = Renewals()
         return cache
@@ -133,6 +136,7 @@ class Caches:
         cache = self.endpoints.pop(key, None)
         if cache is not None:
             zombies = self.zombies.pop(key)
+            del self.servers[key]
             zombies.spells_out = None  # It would keep the endpoint and its policy in memory.
             self.dropped.append((key, cache, zombies))
             self._evicted += zombies.evicted

@@ -5,7 +5,7 @@ no privilege to keep it. When a pair of name and address is about to be given up
 proxy/renewer.py asks for it again. The pair stays until the answer is there, and then for as long as the
 answers have the address, but at most LIFE seconds after its last lookup or use.
 
-Nothing here is stored. After a restart, the zombies are loaded with their times, and each is asked for anew.
+Only forced ends are stored. After a restart, each idle zombie is asked for anew.
 """
 
 from __future__ import annotations
@@ -48,12 +48,18 @@ class Renewals:
         self.due: dict[Question, None] = {}
         self.changed: set[bytes] = set()
         self._known: dict[tuple[bytes, bytes], _Knowledge] = {}
-        self._ended: dict[bytes, set[bytes]] = {}  # names by address
+        self.ends: dict[bytes, set[bytes]] = {}  # the names that were forced out, by address
+        self.ends_have_changed = False  # since they were stored
 
     def lost_at(self, name: bytes, address: bytes) -> float:
         """Return when a name was found to have lost an address, or minus infinity."""
         known = self._known.get((name, address))
         return -inf if known is None else known.lost_at
+
+    def due_at(self, name: bytes, address: bytes) -> float:
+        """Return when a pair is asked for again, or infinity if it has had no renewal yet."""
+        known = self._known.get((name, address))
+        return inf if known is None else known.due_at
 
     def schedule(self, name: bytes, address: bytes, now: float) -> float:
         """Make the name of a renewed pair due if it is time to ask. Return when to call this again."""
@@ -84,16 +90,18 @@ class Renewals:
 
     def end(self, name: bytes, address: bytes) -> None:
         """Let a pair go without grace or renewal: it was forced out. Only a new lookup undoes that."""
-        self._ended.setdefault(address, set()).add(name)
+        self.ends.setdefault(address, set()).add(name)
+        self.ends_have_changed = True
 
     def ended(self, address: bytes) -> Collection[bytes]:
         """Return the names of an address that were forced out."""
-        return self._ended.get(address, ())
+        return self.ends.get(address, ())
 
     def forget(self, name: bytes, address: bytes) -> None:
         """Drop all that is known about a pair, which has a new lease or is gone."""
         self._known.pop((name, address), None)
-        if (ended := self._ended.get(address)) is not None:
+        if (ended := self.ends.get(address)) is not None:
             ended.discard(name)
+            self.ends_have_changed = True
             if not ended:
-                del self._ended[address]
+                del self.ends[address]

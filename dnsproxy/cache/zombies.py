@@ -63,7 +63,6 @@ from dnsproxy.cache.lookups import Journaled, Reverse
 from dnsproxy.cache.passes import Passes as Passes  # noqa: PLC0414 - a released name
 from dnsproxy.cache.passes import Seen as Seen  # noqa: PLC0414 - a released name
 from dnsproxy.cache.passes import Zombie as Zombie  # noqa: PLC0414 - a released name
-from dnsproxy.cache.renewals import LIFE
 from dnsproxy.cache.sleep import SleepSchedule
 from dnsproxy.cache.stages import AWAITING_SCAN, SIBLING_IN_USE, stay_for_use, stay_of
 from dnsproxy.cache.stages import Reason as Reason  # noqa: PLC0414 - a released name
@@ -274,15 +273,8 @@ class Zombies(Journaled):
         return zombie is not None and name in zombie.fqdns
 
     def record(self, zombie: Zombie) -> ZombieRecord:
-        """Return a zombie as it is stored. What was forced out must not be renewed after a restart."""
-        ended = () if self.renewals is None else self.renewals.ended(zombie.address)
-        names = tuple(zombie.fqdns)
-        if len(ended) == len(names):
-            # It looks too old for grace and renewal, but a connection still keeps it.
-            return ZombieRecord(zombie.address, names, zombie.alive_at - LIFE, zombie.pending_at - LIFE)
-        if ended and self.passes.seen(zombie) != "live":
-            names = tuple(name for name in names if name not in ended)
-        return ZombieRecord(zombie.address, names, zombie.alive_at, zombie.pending_at)
+        """Return a zombie as it is stored."""
+        return ZombieRecord(zombie.address, tuple(zombie.fqdns), zombie.alive_at, zombie.pending_at)
 
     def until(self, zombie: Zombie) -> float | None:
         """Return when the next pass decides about a zombie, or without observation when it ends."""
@@ -330,7 +322,6 @@ class Zombies(Journaled):
         if self.renewals is not None and self.holds(name, address):
             self.renewals.end(name, address)
             self._schedule.wake(self._zombies[address])
-            self._note(address)
 
     # A round
 

@@ -49,7 +49,7 @@ from dnsproxy.observe.losses import Arrivals
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.observe.senders import SenderFinder
 from dnsproxy.proxy.first_answers import FirstAnswers
-from dnsproxy.proxy.warmup import WarmUp, targets
+from dnsproxy.proxy.warmup import WarmUp, exact_names
 from dnsproxy.sources import units
 from dnsproxy.sources.files import load_documents, no_documents, watched
 from dnsproxy.sources.rulebook import Rulebook
@@ -502,7 +502,7 @@ class Proxy:
         if self._config.cache.renew:
             start("renewal", partial(keep_renewing, self._config, self.plan, self.exchange, self.keeper))
         if interval is not None:
-            start("warm-up", WarmUp(self.exchange, lambda: targets(self.rules.force), interval).run)
+            start("warm-up", WarmUp(self.exchange, lambda: exact_names(self.rules.force), interval).run)
 
     def broken(self) -> dict[str, str]:
         """Return the parts beside DNS that do not work, each with the reason."""

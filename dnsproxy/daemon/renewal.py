@@ -25,6 +25,7 @@ async def keep_renewing(config: Config, plan: Plan, exchange: Exchange, keeper: 
         plan,
         # A name can need two questions, for A and AAAA. Together they come as often as a lease ends.
         interval=2 * config.cache.minimum_ttl,
+        backs_off=config.has_defaults("0.5.0"),
         maximum_ttl=config.cache.maximum_ttl,
         at_once=min(AT_ONCE, 1 + config.limits.queries // 4),
         clock=asyncio.get_running_loop().time,

@@ -28,6 +28,9 @@ async def ask_as(
     else:
         state.probed.pop(endpoint.key, None)
     view, server, *_ = clients.usual_destination(endpoint)
+    known = state.exchange.servers_of(endpoint.key)
+    if known is not None and (servers := known.of(name)):
+        server = servers[0]
     reply = await probe.Client(state.exchange, source, state.clock, patience, server).ask(
         name, min(endpoint.versions, default=4)
     )

@@ -13,29 +13,20 @@ from typing import TYPE_CHECKING, Final
 from dnslib import QTYPE, RCODE, DNSError, DNSRecord
 
 from dnsproxy.explain.causes import Reply
-from dnsproxy.proxy.warmup import query
-from dnsproxy.wire.message import STALE, STALE_NXDOMAIN, TRUNCATED, read_answer, read_query
+from dnsproxy.proxy.lookup import Lookup, query
+from dnsproxy.wire.message import STALE, STALE_NXDOMAIN, read_answer, read_query
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.wire.actions import Action, Sink
 
 PATIENCE: Final = 5.0  # seconds for one answer
 A, AAAA = 1, 28
 CHECKING_DISABLED: Final = 0x10  # a bit in the fourth octet of a query
 OUTDATED: Final = "a stale answer, because no upstream server answers"
 EDE: Final = 15  # the EDNS option with an Extended DNS Error, RFC 8914
-
-
-class _Inbox(asyncio.Future[bytes]):
-    """A sink for one reply."""
-
-    def send(self, wire: bytes, peer: object) -> None:
-        """Take the reply."""
-        del peer
-        if not self.done():
-            self.set_result(wire)
 
 
 class Client:
@@ -70,9 +61,7 @@ class Client:
         return reply
 
     async def _ask(self, name: bytes, wire: bytes) -> Reply:
-        answer = await self._exchanged(wire, stream=False)
-        if answer and answer[2] & TRUNCATED:
-            answer = await self._exchanged(wire, stream=True)
+        answer = await self._exchanged(wire)
         if not answer:
             return Reply("SERVFAIL", reason=f"no upstream server has answered within {self._patience:g} s")
         code, (_, end) = answer[3] & 15, read_query(wire)
@@ -81,18 +70,19 @@ class Client:
         )
         return Reply(RCODE.get(code), found, cnames, _reason(answer))
 
-    async def _exchanged(self, wire: bytes, *, stream: bool) -> bytes:
+    async def _exchanged(self, wire: bytes) -> bytes:
         """Return the answer to a query, or b"" if none comes in time."""
-        inbox = _Inbox()
-        action = self._exchange.query(
-            wire, self._source, inbox, None, self._clock(), stream=stream, server=self._server
-        )
-        if action is not None:
-            sink, reply, peer = action
-            sink.send(reply, peer)
+
+        def ask(sink: Sink, *, stream: bool) -> Action | None:
+            return self._exchange.query(
+                wire, self._source, sink, None, self._clock(), stream=stream, server=self._server
+            )
+
+        inbox: asyncio.Queue[bytes] = asyncio.Queue()
+        Lookup(ask, inbox.put_nowait).start()
         with suppress(TimeoutError):
             async with asyncio.timeout(self._patience):
-                return await inbox
+                return await inbox.get()
         return b""
 
 

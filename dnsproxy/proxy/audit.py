@@ -71,10 +71,10 @@ class AuditRecord:
 
     def note_answer(self, query: Query, answer: Answer, now: float) -> None:
         """Note an answer that a client gets unchanged."""
-        client, key = query.client, query.endpoint_key
+        key = query.endpoint_key
         lookups = self._lookups.setdefault(key, _Lookups())
         all_grants = query.verdict.grants, *query.other_grants
-        opens_nothing = client.chose_server or query.would_be_redirected
+        opens_nothing = not query.route.opens_addresses
         for address in answer.addresses[:ADDRESSES]:
             is_permitted = any(self._plan.permits(grants, address) for grants in all_grants)
             if opens_nothing or not is_permitted:
@@ -83,7 +83,7 @@ class AuditRecord:
             if address in answer.doubtful and any(address) and not is_permitted:
                 self._seen.answer(key, "stripped", address, query.owner, now)
 
-        if query.would_be_redirected:
+        if query.route.records_server:
             self._note_server(key, query.server, answer, now)
         is_https = message.qtype(query.wire, query.end) == message.HTTPS
         if is_https and message.without_ech(answer.wire, query.end) != answer.wire:

@@ -7,18 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.proxy.activity import CLIENTS, Activity
 from dnsproxy.proxy.budget import Budgets
-from dnsproxy.proxy.queries import Client
+from dnsproxy.proxy.queries import Client, StandIn
+from dnsproxy.proxy.routing import daemon_route, find_route
 from dnsproxy.proxy.used_servers import UsedServers
 from dnsproxy.rules.destinations import (
     Destination,
-    can_keep,
     destination,
     destination_by_name,
-    goes_direct,
-    is_only_observed,
     may_keep_any_server,
     named_servers,
-    observed_destination,
     passes,
     servers_by_name,
 )
@@ -26,7 +23,7 @@ from dnsproxy.rules.endpoints import Endpoint, EndpointTable
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.units import is_unit_source
-from dnsproxy.wire.addresses import DNS_PORT, RESOLVED_STUBS
+from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -69,6 +66,7 @@ class Clients:
         # Tells whether an address in the network of an endpoint may be that of a container that is not known.
         self.is_newcomer: Callable[[bytes], bool] = lambda _: False
         self._servers: dict[bytes, set[bytes]] = {}  # that each address has asked
+        self._stand_ins: dict[tuple[str, bytes, bytes, bool], StandIn] = {}
         self._force = force
         self._flights = flights
         self._packets = packets
@@ -86,6 +84,7 @@ class Clients:
         self.known = ({}, {})
         self.only_server = {}
         self._servers = {}
+        self._stand_ins = {}
 
     def make_room(self) -> None:
         """If no further client's activity can be kept, drop the half that has been silent longest."""
@@ -114,21 +113,54 @@ class Clients:
     def usual_destination(self, endpoint: Endpoint) -> Destination:
         """Return where the ordinary queries of an endpoint go, judging by the server that it took up last."""
         force = self._force
-        clients = sorted(self.of(endpoint), key=lambda client: not (client.opened or client.chose_server))
+        clients = sorted(
+            self.of(endpoint), key=lambda client: client.route.opens_addresses and not client.opened
+        )
         servers = [client.server for client in reversed(clients)]
-        if endpoint.managed:  # of a pod, only the warm-up asks the proxy
+        if endpoint.managed:  # of a pod, only our own lookups ask the proxy
             servers = [*filter(None, servers)] or servers or sorted(force.dns_servers)
         return destination(force, endpoint, servers[0] if servers else b"", "UDP")
 
-    def used_destinations(self, endpoint: Endpoint) -> list[Destination]:
-        """Return where the lookups of an endpoint that open addresses go under the rules in force."""
-        found: dict[bytes, Destination] = {}
-        servers = self.used_servers.of(endpoint.key) or [self.usual_destination(endpoint).server]
-        for server in servers:
-            place = destination(self._force, endpoint, server, "UDP")
-            if not goes_direct(self._force, endpoint, place.server):
-                found.setdefault(place.server, place)
-        return list(found.values())
+    def usual_server(self, endpoint: Endpoint) -> bytes:
+        """Return the server for a name that an endpoint has not asked for. It is one of the operator's."""
+        if not endpoint.managed and b"" in self.used_servers.of(endpoint.key):
+            return b""
+        usual = self.usual_destination(endpoint)
+        if usual.trusted:
+            return usual.server
+        return min(self._force.dns_servers, default=b"") if endpoint.managed else b""
+
+    def stand_in(self, endpoint: Endpoint, server: bytes, name: bytes, source: bytes = b"") -> Client | None:
+        """Return a client for our own lookup of a wire name at a server (lookup.py).
+
+        Return None if the endpoint's query would go elsewhere by now, or if the answer would open nothing.
+        """
+        for stream in (False, True):  # A policy may name a server for TCP alone.
+            client = self._stand_in(endpoint, server, source, stream=stream)
+            assert client.view is not None
+            route = client.route.for_name(name, client.view.verdict(name))
+            arrives = server == client.server or self._flights.is_upstream_for(server, name)
+            if arrives and route.opens_addresses:
+                return client
+        return None
+
+    def _stand_in(self, endpoint: Endpoint, server: bytes, source: bytes, *, stream: bool) -> Client:
+        key = endpoint.key, server, source, stream
+        if key not in self._stand_ins:
+            if len(self._stand_ins) >= self._most:
+                self._stand_ins.clear()
+            self._stand_ins[key] = StandIn(source, stream, self._force, None, asked=server)
+            self._assign(self._stand_ins[key], endpoint)
+        return self._stand_ins[key]
+
+    def find_again(self, client: Client) -> Client:
+        """Return the same client under the rules in force."""
+        if not isinstance(client, StandIn):
+            return self.find(client.source, stream=client.stream, server=client.asked)
+        endpoint = self._force.endpoints.claims.get(client.view.endpoint.key) if client.view else None
+        if endpoint is None:
+            return StandIn(client.source, client.stream, self._force, None)
+        return self._stand_in(endpoint, client.asked, client.source, stream=client.stream)
 
     def endpoint_key(self, source: bytes) -> str:
         """Return the key of the endpoint that has a packed address, or "" if there is none."""
@@ -138,14 +170,14 @@ class Clients:
     def find(self, source: bytes, *, stream: bool, server: bytes = b"") -> Client:
         """Return the client with a packed address that asks `server`, or the proxy."""
         client = self.known[stream].get(source + server)
-        if client is None or (client.depends_on_lookups and self._is_outdated(client)):
+        if client is None or (not client.route.is_lasting and self._is_outdated(client)):
             return self.meet(source, stream=stream, server=server)
         return client
 
     def _is_outdated(self, client: Client) -> bool:
         assert client.view is not None
         found = self.by_name(client.view.endpoint, client.asked, "TCP" if client.stream else "UDP")
-        return client.chose_server != (found is not None)
+        return bool(client.server) != (found is not None)
 
     def by_name(self, endpoint: Endpoint, server: bytes, protocol: str) -> Destination | None:
         """Return the destination of a query if the policy has its server by a name that now leads there."""
@@ -170,15 +202,14 @@ class Clients:
         own_resolvers = frozenset() if is_unit_source(source) else force.dns.own_resolvers
         shared_with_daemon = own_resolvers and (source in own_resolvers or ip_address(source).is_loopback)
         if shared_with_daemon and server in own_resolvers:
-            client.is_daemon = True
-            if server in RESOLVED_STUBS and force.dns.upstream_mark:
-                client.host_view = force.policy.view(force.endpoints.host, "TCP" if stream else "UDP")
+            client.route = daemon_route(force, server, "TCP" if stream else "UDP")
             client.view = Policy((), EndpointTable((), force.endpoints.host), "default").view(DAEMON)
             client.places = self._flights.places(DAEMON.key)
             client.packets = self._packets.of(DAEMON.key)
             client.scope = b"TCP" if stream else b""
         elif (endpoint := force.endpoints.find(source)) is not None:
             self._assign(client, endpoint)
+            self._note_use(client, endpoint)
             if (
                 len(server) == len(source)
                 and not shared_with_daemon
@@ -190,47 +221,31 @@ class Clients:
         self.known[stream][source + server] = client
         return client
 
+    def _note_use(self, client: Client, endpoint: Endpoint) -> None:
+        self.heard.add(endpoint.key)
+        if client.route.opens_addresses:
+            self.used_servers.add(endpoint.key, client.server)
+        if endpoint.is_wide and (client.source in self.activity or len(self.activity) < CLIENTS):
+            client.activity = self.activity.setdefault(client.source, Activity())
+
     def _assign(self, client: Client, endpoint: Endpoint) -> None:
         """Give a new client the rules, the server and the limits of its endpoint."""
         force, source, server, stream = self._force, client.source, client.asked, client.stream
-        self.heard.add(endpoint.key)
         protocol = "TCP" if stream else "UDP"
-        found = destination(force, endpoint, server, protocol)
-        client.observed = is_only_observed(force, endpoint)
-        client.chose_server = goes_direct(force, endpoint, found.server)
-        if not found.server and can_keep(force, endpoint, server):
-            found = self._keep_server(client, endpoint, protocol) or found
+        found, client.route = find_route(
+            force, endpoint, server, protocol, self.by_name, self._flights.is_upstream_for
+        )
         client.view, client.server, client.trusted, client.opened = found
-        client.picked_server = not client.trusted and client.server not in named_servers(force, endpoint)
-        if not client.chose_server:
-            self.used_servers.add(endpoint.key, client.server)
-        if endpoint.is_local and force.dns.host_servers and force.dns.upstream_mark:
-            client.host_view = force.policy.view(force.endpoints.host, protocol)
         client.places = self._flights.places(endpoint.key)
         if client.view.limits is not None:
             client.limited, client.audited = True, force.policy.selection(endpoint).only_records
             client.bucket = self.budgets.bucket(client.view)
         if endpoint.is_wide:
             client.address_places = self._flights.places(f"{endpoint.key} {source.hex()}")
-        if endpoint.is_wide and (source in self.activity or len(self.activity) < CLIENTS):
-            client.activity = self.activity.setdefault(source, Activity())
         client.packets = self._packets.of(endpoint.key)
         client.scope = client.server + b"TCP" if stream else client.server
-        if client.depends_on_lookups:
+        if not client.route.is_lasting:
             client.scope = NO_READY_REPLIES
-
-    def _keep_server(self, client: Client, endpoint: Endpoint, protocol: str) -> Destination | None:
-        """Return the destination of a client that keeps its server although no address names that."""
-        force, server = self._force, client.asked
-        is_upstream = server in force.dns.upstreams
-        if client.observed:
-            client.kept_by_audit, client.chose_server = True, not is_upstream
-            return observed_destination(force, endpoint, server, protocol)
-        if is_upstream or not servers_by_name(force, endpoint):
-            return None
-        found = self.by_name(endpoint, server, protocol)
-        client.depends_on_lookups, client.chose_server = True, found is not None
-        return found
 
     def _is_only_server(self, endpoint: Endpoint, server: bytes) -> bool:
         force = self._force

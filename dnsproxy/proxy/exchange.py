@@ -62,18 +62,20 @@ from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.util.histogram import Histogram
 from dnsproxy.wire import message
 from dnsproxy.wire.actions import EACH, LATER
-from dnsproxy.wire.addresses import DNS_PORT, RESOLVED_STUBS, from_text
+from dnsproxy.wire.addresses import DNS_PORT, from_text
 from dnsproxy.wire.message import FORMERR, NOERROR, NOTIMP, NXDOMAIN, REFUSED, SERVER_ERRORS, SERVFAIL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from dnsproxy.cache.answers import Known
+    from dnsproxy.cache.name_servers import NameServers
     from dnsproxy.firewall.elements import Element
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.proxy.flights import Flight, Flights
     from dnsproxy.proxy.queries import Datagram
     from dnsproxy.proxy.servers import Channel
+    from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import View
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.wire.actions import Action, Sink
@@ -151,7 +153,7 @@ class HeldReply(Hold):
 
     def refusal(self) -> bytes:
         """Return SERVFAIL with the reason. An observed client needs no open address, and gets its answer."""
-        if self._query.client.observed and not fills_shared_sets(self._query.verdict):
+        if self._query.route.records_answers and not fills_shared_sets(self._query.verdict):
             return self.wire
         return message.reply(self._query.wire, self._query.end, SERVFAIL, ede=NOT_APPLIED)
 
@@ -257,6 +259,15 @@ class Exchange:
         self.answers.age(seconds)
         self._learner.age(seconds, now)
 
+    @property
+    def endpoints(self) -> EndpointTable:
+        """The endpoints in force."""
+        return self._force.endpoints
+
+    def servers_of(self, endpoint: str) -> NameServers | None:
+        """Return the servers of the names of an endpoint, or None if it was removed."""
+        return self._plan.caches.servers.get(endpoint)
+
     def set_events(self, events: Events | None) -> None:
         """Record events from here on into something with `append`, or none at all."""
         self._events = events
@@ -285,14 +296,16 @@ class Exchange:
         *,
         stream: bool,
         server: bytes = b"",
+        client: Client | None = None,
     ) -> Action | None:
         """Judge one message from the client at `source`, a packed address. Return None for silence.
 
         `server` is the packed address that the client has sent it to, if that is not the proxy's.
+        The daemon's own lookups bring their `client`.
         """
         counts = self.counts
         counts["queries"] += 1
-        client = self.clients.find(source, stream=stream, server=server)
+        client = client or self.clients.find(source, stream=stream, server=server)
         view = client.view
         try:
             name, end = message.read_query(wire, view.verdicts if view is not None else ())
@@ -354,21 +367,18 @@ class Exchange:
     def _resolve(self, query: Query, now: float) -> Action | None:
         """Answer an allowed query from the cache, or forward it."""
         client, counts = query.client, self.counts
-        if client.kept_by_audit and client.chose_server and query.name.endswith(INVALID):
-            # `doctor` asks a server that does not exist for such a name, to see whether queries come here.
-            return self._refuse(query, NEVER_EXISTS, now)
-        # A client that polls a server of its choice, as for a DNS-01 record, must see each change.
-        keeps_server = client.chose_server or (client.observed and client.server)
-        bypasses_cache = keeps_server or (client.opened and self._force.dns.servers_by_name)
-        if client.server:
-            query.server = client.server if keeps_server else client.server_for(query.verdict)
-        elif client.host_view is not None and self._is_for_resolved(client.host_view, query.name):
-            query.server = client.asked if client.is_daemon else RESOLVED_STUBS[0]
+        route = client.route
+        if route.detour is not None:
+            route = route.for_name(query.name, query.verdict)
+            if route.records_server and not client.trusted and query.name.endswith(INVALID):
+                # `doctor` asks a server that does not exist for such a name, to see if queries come here.
+                return self._refuse(query, NEVER_EXISTS, now)
+        query.route, query.server = route, route.server
         if len(query.wire) > query.end + OPT and not message.is_signed(query.wire, query.end):
             query.wire = message.between_servers(query.wire, query.end)  # cookies and padding end here
         if client.limited and (refusal := self._limiter.prepare(query, now)):
             return self._refuse(query, refusal, now)
-        if self.answers.most and not bypasses_cache and (action := self._recall(query, now)) is not None:
+        if self.answers.most and route.uses_cache and (action := self._recall(query, now)) is not None:
             return action
         flights = self.flights
         if self.excess.is_crowded(client):
@@ -391,13 +401,6 @@ class Exchange:
         wire = message.reply(query.wire, query.end, refusal.code, ede=refusal.ede)
         self.report(query, wire, NO_ANSWER, refusal.cause, now)
         return query.sink, wire, query.peer
-
-    def _is_for_resolved(self, host_view: View, name: bytes) -> bool:
-        """Tell whether a lookup goes on to systemd-resolved, and so counts as the host's."""
-        verdict = host_view.verdict(name)
-        # In audit mode, `learn` would then propose the name for the host. That is worth it only where the
-        # operator has listed servers, such as a VPN's, that may know more names than the upstream servers.
-        return verdict.allowed or (verdict.audited and bool(self._force.dns.servers))
 
     def _except(
         self, view: View, name: bytes, qtype: int, verdict: Verdict, now: float
@@ -549,7 +552,7 @@ class Exchange:
             and query.verdict.allowed
             and query.verdict is not ZONE
             and query.owner == query.name  # allowed by itself
-            and not client.depends_on_lookups
+            and query.route.is_lasting
             and len(wire) - end in (0, OPT)
         )
         life, ttl = 0.0, STALE_TTL if stale else int(left)
@@ -608,6 +611,8 @@ class Exchange:
         channel.answered_at = now
         if channel.server.failures and not channel.server.loops:  # in a loop, this may be a reply of ours
             channel.server.replied(with_error=message.is_server_error(wire))
+        if wire[3] & 15 == REFUSED:
+            channel.server.pace.failed += 1
         # The OPT record of a rebuilt query is ours, so the client cannot try without it.
         may_lack_edns = query.rebuilt and wire[3] & 15 in (FORMERR, NOTIMP)
         if may_lack_edns and (again := self.flights.ask_without_edns(flight, channel, now)):
@@ -686,10 +691,8 @@ class Exchange:
             denial = self._denial(query.client, query.wire, query.end)
             self.report(query, denial, answer._replace(addresses=(), ttl=None, cnames=()), "policy", now)
             return query.sink, denial, query.peer
-        if query.client.kept_by_audit:
-            query.would_be_redirected = not self.flights.is_upstream_for(query.client.server, query.name)
         elements = self._learner.learn(query, answer, now)
-        if query.client.observed and (query.client.stream or query.peer is not None):  # not a query of ours
+        if query.route.records_answers and query.is_from_client:
             self.audit.note_answer(query, answer, now)
         wire = message.readdressed(answer.wire, query.wire, query.end)
         checks_tls = query.verdict.grants.checks_tls or self.checks_all_tls
@@ -749,24 +752,23 @@ class Exchange:
 
     def _judge_again(self, query: Query) -> bool:
         """Judge a query by the rules in force now, and tell whether its name is still allowed."""
-        before = query.client
-        client = self.clients.find(before.source, stream=before.stream, server=before.asked)
-        query.client = client
+        client = query.client = self.clients.find_again(query.client)
         if client.view is None:
             return False
         if client.view.denied_names and client.view.verdict(query.name).by_deny:
             query.owner = query.name  # it counts no longer that an allowed name leads to it
         if query.verdict is not ZONE or not self._has_keys(client.view, query.name, query.started):
             query.verdict = client.view.verdict(query.owner)
-        kept = client.server if client.observed or client.chose_server else client.server_for(query.verdict)
-        if query.server and query.server != kept and not (client.is_daemon or query.goes_to_resolved):
+        query.route, detour = client.route.for_name(query.name, query.verdict), client.route.detour
+        took_detour = detour is not None and query.server == detour.route.server
+        if query.server and query.server != query.route.server and not took_detour:
             return False  # the server is named no more, so its answer must open nothing
         return query.verdict.allowed or query.verdict.audited
 
     def _reply(self, query: Query, answer: Answer) -> bytes:
         """Return an answer for one client: stripped, under its ID, no larger than it takes."""
         wire, all_grants = answer.wire, (query.verdict.grants, *query.other_grants)
-        if answer.doubtful and not (query.client.is_daemon or query.client.observed):
+        if answer.doubtful and query.route.strips_answers:
             removed = set(answer.doubtful)
             for grants in all_grants:
                 removed = {address for address in removed if not self._plan.permits(grants, address)}
@@ -775,7 +777,7 @@ class Exchange:
                 wire = message.strip(wire, query.end, lambda address: address not in removed)
         checks_tls = self.checks_all_tls or any(grants.checks_tls for grants in all_grants)
         is_https = checks_tls and message.qtype(query.wire, query.end) == message.HTTPS
-        if is_https and not query.client.observed:
+        if is_https and not query.route.records_answers:
             wire = message.without_ech(wire, query.end)  # the check would see the provider's name instead
         if query.rebuilt:
             wire = message.for_sender(wire, query.wire, query.end)

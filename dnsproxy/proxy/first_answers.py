@@ -14,10 +14,9 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.proxy import own_queries, warmup
-from dnsproxy.rules.destinations import destination, goes_direct
+from dnsproxy.proxy import lookup, warmup
 from dnsproxy.wire import names
-from dnsproxy.wire.message import NOERROR, TRUNCATED
+from dnsproxy.wire.message import NOERROR
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -29,7 +28,6 @@ if TYPE_CHECKING:
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.selection import Selection
     from dnsproxy.rules.statements import Statement
-    from dnsproxy.wire.actions import Sink
 
 LONGEST_WAIT: Final = 3.0  # seconds by which the lookups may delay a policy
 MOST_LOOKUPS: Final = 2_000  # for one change
@@ -54,16 +52,6 @@ class _Kept:
     answers: dict[_Question, bytes] = field(default_factory=dict)
 
 
-class _Reply(NamedTuple):
-    """The sink for the reply to one query."""
-
-    wire: asyncio.Future[bytes]
-
-    def send(self, wire: bytes, _peer: object) -> None:
-        if not self.wire.done():
-            self.wire.set_result(wire)
-
-
 class FirstAnswers:
     """Fetches and keeps the answers. Call `learn` after each change of the rules, before anything awaits."""
 
@@ -74,19 +62,22 @@ class FirstAnswers:
         self._kept: dict[str, _Kept] = {}  # by the key of the endpoint
 
     async def look_up(self, lookups: Iterable[tuple[Endpoint, bytes]], seconds: float) -> None:
-        """Look up wire names for endpoints, at their usual servers, for so long at most."""
+        """Look up wire names for endpoints, at the servers that they use, for so long at most."""
         questions = ((endpoint.key, name, qtype) for endpoint, name in lookups for qtype in warmup.TYPES)
-        servers: dict[str, bytes] = {}
+        usual_servers: dict[str, bytes] = {}
+        shared: dict[_Question, asyncio.Future[bytes]] = {}  # Endpoints with equal routes need one answer.
 
         async def ask_some() -> None:
             for key, name, qtype in questions:
-                if key not in servers:
-                    servers[key] = self._server_of(key)
-                question = _Question(name, qtype, servers[key])
-                answer = await self._ask(key, question, stream=False)
-                if answer and answer[2] & TRUNCATED:
-                    answer = await self._ask(key, question, stream=True)
-                self._keep(key, question, answer)
+                question = _Question(name, qtype, self._server_of(key, name, usual_servers))
+                query = self._query(key, question)
+                if query is None:
+                    continue
+                sent = _Question(name, qtype, query.server)
+                if sent not in shared:
+                    answer = shared[sent] = asyncio.Future()
+                    lookup.look_up(self._exchange, query.client, name, qtype, self._clock, answer.set_result)
+                self._keep(key, question, await asyncio.shield(shared[sent]))
 
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds), asyncio.TaskGroup() as tasks:
@@ -111,48 +102,34 @@ class FirstAnswers:
                 continue
             kept.selection = selection
             for question, answer in list(kept.answers.items()):
-                query = self._query(key, question, _Reply(asyncio.Future()), stream=True)
+                query = self._query(key, question)
                 # Without a grant, the policy that has asked for this name may be yet to come.
                 if query is not None and query.verdict.grants.grants:
                     self._exchange.learn(query, answer, now)
                     if not selection.audited:
                         kept.octets -= len(kept.answers.pop(question))
 
-    def _server_of(self, key: str) -> bytes:
-        """Return the server that an endpoint uses, unless only the endpoint itself has chosen it."""
+    def _server_of(self, key: str, name: bytes, usual_servers: dict[str, bytes]) -> bytes:
+        """Return the server at which an endpoint has asked for a name, or else its usual one."""
         place = self._plan.places.get(key)
         if place is None:
             return b""
-        endpoint = place.view.endpoint
-        usual = self._exchange.clients.usual_destination(endpoint)
-        if usual.trusted:
-            return usual.server
-        return min(self._plan.force.dns_servers, default=b"") if endpoint.managed else b""
+        if servers := self._plan.caches.servers[key].of(name):
+            return servers[0]
+        if key not in usual_servers:
+            usual_servers[key] = self._exchange.clients.usual_server(place.view.endpoint)
+        return usual_servers[key]
 
-    def _query(self, key: str, question: _Question, sink: Sink, *, stream: bool) -> Query | None:
+    def _query(self, key: str, question: _Question) -> Query | None:
         """Return a question as a query of an endpoint; None if that would not get this server's answer."""
-        place, force = self._plan.places.get(key), self._plan.force
+        place = self._plan.places.get(key)
         if place is None:
             return None
-        endpoint, name = place.view.endpoint, question.name
-        found = destination(force, endpoint, question.server, "UDP")
-        verdict, server = found.view.verdict(name), found.server
-        is_answered = verdict.allowed or verdict.audited
-        is_vouched = found.trusted and server == question.server and not goes_direct(force, endpoint, server)
-        if not (is_answered and is_vouched):
+        client = self._exchange.clients.stand_in(place.view.endpoint, question.server, question.name)
+        if client is None or not client.trusted:
             return None
-        flights = self._exchange.flights
-        return own_queries.make(
-            force, flights, found, name, question.qtype, sink, self._clock(), stream=stream
-        )
-
-    async def _ask(self, key: str, question: _Question, *, stream: bool) -> bytes:
-        """Return the answer of the server, or b"" if there is none."""
-        reply = _Reply(asyncio.Future())
-        query = self._query(key, question, reply, stream=stream)
-        if query is None or not own_queries.send(self._exchange.flights, query):
-            return b""
-        return await reply.wire
+        query = lookup.routed_query(client, question.name, question.qtype, self._clock())
+        return query if query.verdict.allowed or query.verdict.audited else None
 
     def _keep(self, key: str, question: _Question, answer: bytes) -> None:
         place, now = self._plan.places.get(key), self._clock()

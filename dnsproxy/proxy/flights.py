@@ -42,6 +42,7 @@ from dnsproxy.wire.message import is_signed, with_our_size, without_opt
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from dnsproxy.proxy.pace import Pace
     from dnsproxy.proxy.queries import Answer, Query
     from dnsproxy.proxy.servers import Channel, Routes, Server
     from dnsproxy.wire.actions import Action
@@ -133,6 +134,11 @@ class Flights:
         """Tell whether port 53 of a packed address is a default server, or one of the route for a name."""
         return self._routes.has(address, name)
 
+    def pace_for(self, query: Query, now: float) -> Pace | None:
+        """Return the pace of the server that a query would go to first, or None if there is no server."""
+        servers = self._kept_server(query, now) if query.server else self._routes.of(query.name)
+        return servers[0].pace if servers else None
+
     def ask(self, query: Query, now: float) -> Action | None:
         """Ask a server the question of a query. Return LATER if the query has joined a flight.
 
@@ -216,7 +222,7 @@ class Flights:
         """Return the server that a query was sent to; none if its endpoint has too many in use."""
         client = query.client
         endpoint = None if client.trusted or client.view is None else client.view.endpoint.key
-        server = self.named.get(query.server, endpoint, now, observed=client.observed)
+        server = self.named.get(query.server, endpoint, now, observed=client.route.records_answers)
         return () if server is None else (server,)
 
     def _draw(self) -> list[tuple[bytes, bytes]]:
@@ -249,6 +255,7 @@ class Flights:
             flight.attempts += 1
             if flight.sent and (repeated := self._repeat(flight, server)) is not None:
                 flight.retry_at = now + self._attempt
+                server.pace.sent += repeated is not LATER
                 return repeated
             if flight.stream or not server.udp:
                 used = [channel for channel, ident in flight.sent if channel.pending.get(ident) is flight]
@@ -262,6 +269,7 @@ class Flights:
                 while (ident := flight.wire[:2]) in pending:
                     flight.wire = (self._noise or self._draw()).pop()[0] + flight.wire[2:]
                 pending[ident] = flight
+                server.pace.sent += 1
                 flight.sent.append((channel, ident))
                 flight.retry_at = now + self._attempt
                 return channel.sink, flight.wire if server.random_case else _spelled(flight, server), None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dnsproxy.cache.aliases import Alias, Aliases, zones_above
-from dnsproxy.proxy.links import Links
+from dnsproxy.proxy.links import Links, without_service_labels
 from dnsproxy.proxy.queries import fills_shared_sets
 from dnsproxy.wire import message
 from dnsproxy.wire.message import NOERROR, WITH_TARGETS
@@ -31,11 +31,15 @@ class Learner:
         """Teach the plan an answer. Return its elements, or none if the kernel has them all."""
         view, verdict, ttl = query.client.view, query.verdict, answer.ttl or 0
         assert view is not None
-        if query.client.is_daemon or query.client.chose_server or query.would_be_redirected:
+        if not query.route.opens_addresses:
             return ()
-        if query.server and not query.has_server_for(verdict):
+        if query.server and not query.route.covers(verdict):
             return ()  # Audit mode has kept a server that may not fill shared sets.
         key, cnames = view.endpoint.key, answer.cnames
+        servers = self._plan.caches.servers.get(key)
+        if servers is not None and servers.only != query.client.server:
+            for name in _answered_names(query, answer):
+                servers.note(name, query.client.server, by_client=query.is_from_client)
         if cnames and message.dnssec_ok(query.wire, query.end):  # the client may validate DNSSEC
             expiry = now + max(answer.chain_ttl, self._alias_ttl)
             for zone in zones_above(cnames):
@@ -59,7 +63,7 @@ class Learner:
         additional = target_addresses(query, answer)
         for target, ttls in additional.items():
             verdict = view.verdict(target)
-            if verdict.allowed and query.has_server_for(verdict):
+            if verdict.allowed and query.route.covers(verdict):
                 elements += self._plan.observe(
                     view, verdict.grants, target, tuple(ttls), max(ttls.values()), now
                 )
@@ -78,6 +82,18 @@ class Learner:
         self.zones.age(seconds)
         for lookups in self._plan.caches.endpoints.values():
             lookups.age(seconds, now)
+
+
+def _answered_names(query: Query, answer: Answer) -> list[bytes]:
+    """Return the names that can get addresses through an answer, at once or later by a link."""
+    found = []
+    if answer.addresses or answer.cnames:
+        found += [query.name, *answer.cnames]
+    if query.wire[query.end - 3] in WITH_TARGETS:
+        found += target_addresses(query, answer)
+        if message.service_targets(answer.wire, query.end):
+            found.append(without_service_labels(query.owner))
+    return found
 
 
 def target_addresses(query: Query, answer: Answer) -> dict[bytes, dict[bytes, int]]:

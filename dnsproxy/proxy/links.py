@@ -112,13 +112,13 @@ class Links:
         """
         key, chain = view.endpoint.key, (query.name, *answer.cnames)
         elements: tuple[Element, ...] = ()
-        if answer.cnames and (query.verdict.cnames or not query.client.picked_server):
+        if answer.cnames and (query.verdict.cnames or query.route.creates_links):
             elements = self._link_chain(view, query, answer, now)
         addresses, ttl = answer.addresses[:SHARED_ADDRESSES], answer.ttl or 0
         candidates: list[tuple[bytes, Verdict]] = []
         if self.aliases.has_other_owners(key, chain):
             candidates += self._owners(view, chain, now, with_services=True)
-        if query.client.trusted:
+        if query.route.counts_for == "all":
             if addresses:
                 self.last_answers.add(key, chain[-1], addresses, now + max(ttl, self._shortest_life))
             # The resolver will answer for the later names from its cache, so we never see their lookups.
@@ -135,7 +135,7 @@ class Links:
         """Link the CNAME targets of an answer to its owner, and each to the name before it."""
         key, expiry = view.endpoint.key, now + max(answer.chain_ttl + ROUNDING, self._shortest_life)
         owners = CHECKED_OWNERS if _has_checks(query.verdict.grants) else OWNERS
-        if query.client.trusted:
+        if query.route.counts_for == "all":
             # The client can come to a later name from any earlier one, also from another first name.
             for name, target in pairwise((query.name, *answer.cnames)):
                 if name != query.owner:
@@ -160,9 +160,9 @@ class Links:
 
         `additional` has the addresses that came with the targets, with their TTLs. Return as `learn_chain`.
         """
-        host = _without_service_labels(query.owner)
+        host = without_service_labels(query.owner)
         verdict = view.verdict(host)
-        is_right_server = query.has_server_for(verdict) and not query.client.picked_server
+        is_right_server = query.route.covers(verdict) and query.route.creates_links
         if not (is_right_server and _is_linkable(verdict)):
             return ()
         elements: tuple[Element, ...] = ()
@@ -240,7 +240,7 @@ def _gaining(query: Query, names: Iterable[tuple[bytes, Verdict]], learned: Gran
         # check of the server name needs each of them to have the address.
         if verdict.grants is learned and not _has_checks(learned):
             continue
-        if query.has_server_for(verdict):
+        if query.route.covers(verdict):
             found[name] = verdict.grants
     return found
 
@@ -258,7 +258,7 @@ def _has_checks(grants: Grants) -> bool:
     return any(grant.check is not None for grant in grants.grants)
 
 
-def _without_service_labels(name: bytes) -> bytes:
+def without_service_labels(name: bytes) -> bytes:
     """Return `deb.example.com` for `_http._tcp.deb.example.com`, as wire names."""
     while name[1:2] == b"_":
         name = name[1 + name[0] :]

@@ -7,7 +7,8 @@ from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from dnsproxy.cache.answers import Replies
-from dnsproxy.wire.addresses import RESOLVED_STUBS
+from dnsproxy.proxy.routing import UPSTREAM, Route
+from dnsproxy.proxy.routing import fills_shared_sets as fills_shared_sets  # noqa: PLC0414 - a released name
 
 if TYPE_CHECKING:
     from dnsproxy.proxy.activity import Activity
@@ -47,25 +48,17 @@ class Client:
     activity: Activity | None = None  # behind a wide endpoint
     scope: bytes = b""  # its part of `packets`: each server and transport has its own rules and replies
     denials: dict[bytes, Denial] = field(default_factory=dict)  # by the canonical form of the query
-    is_daemon: bool = False  # the daemon itself or its hook: it gets whole answers, which open nothing
-    chose_server: bool = False  # nobody has vouched for its server, so the answers open nothing
-    picked_server: bool = False  # neither the operator nor a policy has named its server: no links come of it
-    # For the daemon, units and users. The names that the host may look up go on to systemd-resolved,
-    # because it knows more servers than the proxy, such as those of a VPN.
-    host_view: View | None = None
+    route: Route = UPSTREAM
     limited: bool = False  # its endpoint has `dns.strict` or `dns.budget`, which count for this server
     bucket: Bucket | None = None  # with `dns.budget`
     audited: bool = False  # these limits refuse nothing
     address_places: Places | None = None  # behind a wide endpoint: the part of `places` that its address has
-    observed: bool = False  # audit mode changes nothing about its answers
-    kept_by_audit: bool = False  # only audit mode lets it keep its server
-    depends_on_lookups: bool = False  # it keeps its server while that is the address of a name in its policy
     floods_until: float = 0.0  # until then, its excess is refused without being judged
 
     @property
     def may_send_anything(self) -> bool:
         """Whether its server gets every message, such as an UPDATE."""
-        return self.opened or (self.observed and bool(self.server))
+        return self.opened or (self.route.records_answers and bool(self.server))
 
     def occupy(self, places: int) -> None:
         """Count queries that are now in flight, or with a negative number those that no longer are."""
@@ -78,9 +71,10 @@ class Client:
         return self.server if self.trusted or not fills_shared_sets(verdict) else b""
 
 
-def fills_shared_sets(verdict: Verdict) -> bool:
-    """Tell whether the addresses of a name go into sets that other endpoints use too."""
-    return any(grant.sets for grant in verdict.grants.grants)
+class StandIn(Client):
+    """The daemon in the place of an endpoint's clients. It belongs to that endpoint whatever its address."""
+
+    __slots__ = ()
 
 
 @dataclass(slots=True, eq=False)
@@ -102,22 +96,18 @@ class Query:
     rebuilt: bytes = b""  # what is forwarded in place of `wire`, if its client is limited
     payer: Bucket | None = None  # pays if it is forwarded
     other_grants: tuple[Grants, ...] = ()  # of the further names for which the addresses of its answer count
-    would_be_redirected: bool = False  # without audit mode, another server would have answered
+    route: Route = UPSTREAM
+
+    @property
+    def is_from_client(self) -> bool:
+        """Whether it has come from a socket, and is not a lookup of the daemon's."""
+        return self.peer is not None or (self.client.stream and not isinstance(self.client, StandIn))
 
     @property
     def endpoint_key(self) -> str:
         """The endpoint that has asked; empty if there is none."""
         view = self.client.view
         return "" if view is None else view.endpoint.key
-
-    @property
-    def goes_to_resolved(self) -> bool:
-        """Whether systemd-resolved answers it in place of the configured servers: see `Client.host_view`."""
-        return self.client.host_view is not None and self.server == RESOLVED_STUBS[0]
-
-    def has_server_for(self, verdict: Verdict) -> bool:
-        """Tell whether its server is one whose answers may open addresses for a name with this verdict."""
-        return self.server == self.client.server_for(verdict) or self.goes_to_resolved
 
 
 class Answer(NamedTuple):

@@ -16,6 +16,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from dnsproxy.proxy.pace import Pace
 from dnsproxy.wire.addresses import DNS_PORT, ServerAddress, from_text, inside, network
 from dnsproxy.wire.names import ROOT
 
@@ -60,6 +61,7 @@ class Server:
         self.exact = self.random_case  # its answers have to repeat the letter case of the question
         self.failures = 0  # questions in a row without an answer
         self.retry_at = 0.0  # when to ask a question of our own
+        self.pace = Pace()
         self._turn = 0
         self._turned_at = 0.0
 
@@ -113,6 +115,7 @@ class Server:
 
     def failed(self, now: float) -> None:
         """Note a query without an answer, so that the server is asked a question of our own."""
+        self.pace.failed += 1
         if not self.failures:
             self.failures, self.retry_at = 1, now
 

@@ -1,6 +1,6 @@
-"""The DNS servers that each endpoint has sent queries to, so that its names are renewed at the same ones.
+"""The DNS servers that each endpoint has sent queries to.
 
-A program that resolves once sends no query after a restart of the daemon. So the servers are stored.
+They count for names whose own server is not known (cache/name_servers.py), such as those that 0.4.0 stored.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 Each query is asked in the name of an endpoint, like a query of a client: it is judged and forwarded, and the
 endpoint learns the answer. Then the answer is dropped. The queries of a round are spread over time. If a name
 fails, its addresses stay until their lease ends, and the next round asks again. Nothing waits for a round.
-
-A large answer comes truncated over UDP. Its question is asked once more over TCP.
 """
 
 from __future__ import annotations
@@ -15,19 +13,23 @@ from ipaddress import ip_network
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from dnsproxy.wire.message import SIZE, TRUNCATED
+from dnsproxy.proxy.lookup import Lookup, look_up, routed_query
+from dnsproxy.proxy.lookup import query as query  # noqa: PLC0414 - a released name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.queries import Client
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.snapshot import InForce
+    from dnsproxy.wire.actions import Action, Sink
     from dnsproxy.wire.addresses import Network
 
 PACE: Final = 0.02  # seconds between two queries at least
 TYPES: Final = (1, 28)  # A, AAAA
 TRIES: Final = 256  # addresses of a prefix that are tried as the endpoint's, where others claim parts of it
+NO_ADDRESS: Final = bytes(4)  # the client in the events of an endpoint that has only MAC addresses
 
 Target: TypeAlias = tuple[bytes, bytes]  # (packed client address, wire name)
 
@@ -38,12 +40,15 @@ class WarmUp:
     def __init__(
         self,
         exchange: Exchange,
-        targets: Callable[[], Iterable[Target]],
+        targets: Callable[[], Iterable[Target | tuple[str, bytes]]],
         interval: float,
         *,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`targets` are read again for each round, so that the next round follows a new policy."""
+        """`targets` are read again for each round, so that the next round follows a new policy.
+
+        Each has a wire name behind the key of an endpoint, or behind an address that asks the proxy.
+        """
         self._exchange = exchange
         self._targets = targets
         self._interval = interval
@@ -54,31 +59,58 @@ class WarmUp:
         """Go on until cancelled."""
         while True:
             started = self._clock()
-            for source, name in self._targets():
+            for asker, name in self._targets():
                 for qtype in TYPES:
-                    self._ask(source, query(next(self._idents), name, qtype), stream=False)
-                    await asyncio.sleep(PACE)
+                    await asyncio.sleep(max(PACE, self._ask(asker, name, qtype)))
             await asyncio.sleep(max(0.0, started + self._interval - self._clock()))
 
     def send(self, wire: bytes, peer: tuple[bytes, bytes, bool]) -> None:
         """Take an answer; `peer` is (source, question, whether over TCP)."""
         source, question, stream = peer
-        if wire[2] & TRUNCATED and not stream:
-            self._ask(source, question, stream=True)
+        self._from_address(source, question, stream=stream).send(wire, None)
 
-    def _ask(self, source: bytes, wire: bytes, *, stream: bool) -> None:
-        peer = (source, wire, stream)
-        action = self._exchange.query(wire, source, self, peer, self._clock(), stream=stream)
-        if action is not None:
-            sink, reply, to = action
-            sink.send(reply, to)
+    def _from_address(self, source: bytes, wire: bytes, *, stream: bool) -> Lookup:
+        def ask(sink: Sink, *, stream: bool) -> Action | None:
+            return self._exchange.query(wire, source, sink, None, self._clock(), stream=stream)
+
+        return Lookup(ask, stream=stream)
+
+    def _ask(self, asker: str | bytes, name: bytes, qtype: int) -> float:
+        """Start one lookup. Return the seconds to wait for the sake of its server."""
+        if isinstance(asker, bytes):
+            self._from_address(asker, query(next(self._idents), name, qtype), stream=False).start()
+            return 0.0
+        client, now = self._stand_in(asker, name), self._clock()
+        if client is None:
+            return 0.0
+        pace = self._exchange.flights.pace_for(routed_query(client, name, qtype, now), now)
+        sent_before = pace.sent if pace else 0
+        look_up(self._exchange, client, name, qtype, self._clock)
+        if pace is None or pace.sent == sent_before:  # The cache had the answer.
+            return 0.0
+        return pace.pause(now)
+
+    def _stand_in(self, key: str, name: bytes) -> Client | None:
+        clients, endpoints = self._exchange.clients, self._exchange.endpoints
+        endpoint, known = endpoints.claims.get(key), self._exchange.servers_of(key)
+        if endpoint is None or known is None:
+            return None
+        servers = known.of(name)
+        if not (servers and known.has_addresses(name)):
+            servers = *servers, clients.usual_server(endpoint), b""
+        source = address_of(endpoint, endpoints) or NO_ADDRESS
+        for server in servers:
+            client = clients.stand_in(endpoint, server, name, source)
+            if client is not None and client.view is not None and client.view.verdict(name).allowed:
+                return client
+        return None
 
 
-def query(ident: int, name: bytes, qtype: int) -> bytes:
-    """Return a query for a wire name, with recursion desired and an OPT record (RFC 6891 section 6.1.2)."""
-    header = (ident & 0xFFFF).to_bytes(2, "big") + b"\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01"
-    opt = b"\x00\x00\x29" + SIZE.to_bytes(2, "big") + b"\x00\x00\x00\x00\x00\x00"
-    return header + name + qtype.to_bytes(2, "big") + b"\x00\x01" + opt
+def exact_names(force: InForce) -> Iterator[tuple[str, bytes]]:
+    """Yield every exact name of every endpoint, behind the endpoint's key."""
+    for endpoint in force.endpoints.endpoints:
+        for name in force.policy.exact_names(endpoint):
+            yield endpoint.key, name
 
 
 def targets(force: InForce) -> Iterator[Target]:

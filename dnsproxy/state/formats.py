@@ -21,6 +21,7 @@ VERSIONS: Final = {
     "grants": 1,
     "history": 1,
     "preload": 1,
+    "renewal": 1,
     "seen": 1,
     "seen-update": 1,
     "senders": 1,

@@ -39,6 +39,7 @@ from dnsproxy.cache.leases import Lookup, Record
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.zombies import ZombieRecord
 from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.state import renewal_rows
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -145,12 +146,14 @@ class Journal:
         self._unwritten_claims: dict[Row, list[Row]] = {}
         self._sets = sets
         self._seen = seen
+        self._renewal_rows = renewal_rows.RenewalRows(caches)
 
     def take(self, batch: Batch, offset: float) -> Iterator[None]:
         """Fill an empty batch in bounded steps. A batch that is not filled to its end must be given back."""
         self._follow(batch)
         yield from self._take(batch, "lookups", partial(self._lookup_changes, offset))
         yield from self._take(batch, "zombies", partial(_zombie_changes, offset))
+        yield from self._renewal_rows.take(batch.memo, whole=batch.whole)
         yield from self._take_aliases(batch, offset)
         yield from self._take_claims(batch)
         lasting = (spec for spec in self._sets() if not spec.until)  # the others empty themselves
@@ -160,9 +163,13 @@ class Journal:
 
     def values(self, stored: Stored) -> dict[str, bytes]:
         """Return the stored values that no batch of this journal will have."""
-        return {
-            key: value for key, value in stored.memo.items() if self._seen is None or not self._seen.has(key)
-        }
+        self._renewal_rows.rewrite(stored.memo)
+        values = {}
+        for key, value in stored.memo.items():
+            is_seen = self._seen is not None and self._seen.has(key)
+            if not (is_seen or key.startswith(renewal_rows.PREFIX)):
+                values[key] = value
+        return values
 
     def give_back(self, batch: Batch) -> None:
         """Count everything in a batch as changed again, since it was not written."""
@@ -184,6 +191,7 @@ class Journal:
             former = batch.tables[table].former
             if former is not None:
                 self._taken[table] = former
+        self._renewal_rows.rewrite(batch.memo)
         if self._seen is not None:
             self._seen.give_back(batch.memo)
 
@@ -362,6 +370,7 @@ def restore(stored: Stored, caches: Caches, offset: float, now: float) -> Iterat
         if key in caches.zombies:
             caches.zombies[key].load(zombies)
         yield
+    yield from renewal_rows.restore(stored.memo, caches)
 
 
 def _pieces(found: Iterator[tuple[str, _T]]) -> Iterator[tuple[str, list[_T]]]:

@@ -66,8 +66,7 @@ def test_a_chosen_servers_answer_reaches_no_other_query_and_is_not_renewed():
     world.look_up("www.example.com", server=CHOSEN)
     world.zone = {"www.example.com": "A 93.184.216.99"}
     assert world.look_up("www.example.com") == ("NOERROR", ["93.184.216.99"])
-    endpoint = world.plan.places[KEY].view.endpoint
-    assert [place.server for place in world.exchange.clients.used_destinations(endpoint)] == [b""]
+    assert world.caches.servers[KEY].of(names.from_text("www.example.com")) == (b"",)
 
 
 def test_a_server_that_only_a_policy_names_answers_but_fills_no_shared_set():

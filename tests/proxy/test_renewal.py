@@ -1,19 +1,15 @@
 """An idle address stays while its name still has it: the caches, the collector and the renewer together."""
 
-from itertools import chain
-
 import dns.flags
 import dns.message
 import dns.rcode
 import pytest
-from resolver_world import AUDITED_DENIAL, DAY, DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle
+from resolver_world import AUDITED_DENIAL, DAY, DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle, restarted
 
 from dnsproxy.cache.renewals import LIFE, PATIENCE
 from dnsproxy.proxy.renewer import PER_ENDPOINT
-from dnsproxy.proxy.used_servers import MEMO
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings
-from dnsproxy.state import journal
 from dnsproxy.wire import addresses
 
 OFFICE = addresses.from_text("198.51.100.99")
@@ -209,18 +205,6 @@ def test_a_truncated_answer_is_asked_for_again_over_tcp():
     assert idle.ports(FIRST) == {443}
 
 
-def restarted(idle, **options):
-    """Return a new daemon with the state of another one, after it was down for a day."""
-    batch = journal.Batch(whole=True)
-    list(journal.Journal(idle.caches).take(batch, 0.0))
-    tables = {name: list(chain(*changes.rows.values())) for name, changes in batch.tables.items()}
-    new = Idle(**options)
-    new.now = idle.now + DAY
-    list(journal.restore(journal.Stored(tables), new.caches, 0.0, new.now))
-    new.exchange.clients.used_servers.restore({MEMO: idle.exchange.clients.used_servers.dump()})
-    return new
-
-
 @pytest.mark.parametrize("age", [0, 3 * DAY])
 def test_a_restart_neither_ends_nor_prolongs_the_week(age):
     before = resolved_once()
@@ -305,3 +289,42 @@ def test_renewals_are_paid_for_and_leave_half_of_the_budget_to_the_client():
     assert len(idle.log) == 12  # 4 bytes each, out of 50
     assert idle.exchange.clients.budgets.paid - paid == 48
     assert idle.ports("93.184.0.19") == {443}
+
+
+def test_a_renewal_that_waits_for_the_budget_closes_nothing():
+    idle = many_names(3, dns=DnsSettings(limits=QueryLimits(budget=512)))
+    idle.force.policy.limit_queries(QueryLimits(budget=4))
+    idle.wait(3 * DAY)
+    assert (idle.questions(), idle.ports("93.184.0.2")) == ([], {443})
+
+
+@pytest.mark.parametrize(("backs_off", "queries"), [(False, 83), (True, 8)])
+def test_the_queries_for_a_name_that_was_visited_once(backs_off, queries):
+    idle = resolved_once(backs_off=backs_off)
+    idle.wait(LIFE)
+    assert idle.ports(FIRST) == {443}
+    idle.wait(DAY)
+    assert (idle.ports(FIRST), len(idle.log)) == (set(), queries)
+
+
+def test_with_rarer_renewals_a_lost_address_closes_within_a_day():
+    idle = resolved_once(backs_off=True)
+    while len(idle.log) < 4:
+        idle.wait(600)
+    idle.zone["www.example.com"] = f"A {SECOND}"
+    idle.wait(DAY + 1200)
+    assert idle.ports(FIRST) == set()
+
+
+def test_a_connection_after_a_restart_does_not_undo_cache_clean():
+    before = resolved_once()
+    before.connected = {FIRST}
+    before.wait(DAY)
+    before.clean("www.example.com")
+    idle = restarted(before)
+    idle.connected = {FIRST}
+    idle.wait(HOUR)
+    assert idle.ports(FIRST) == {443}
+    idle.connected = set()
+    idle.wait(180, step=60)
+    assert idle.ports(FIRST) == set()

@@ -1,0 +1,95 @@
+"""The DNS servers that have answered each name of one endpoint, so that our own lookups go to the same ones.
+
+Most endpoints use a single server. So only the names that differ from the first server have an entry.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, TypeAlias
+from zlib import crc32
+
+if TYPE_CHECKING:
+    from dnsproxy.cache.lookups import LookupCache
+    from dnsproxy.cache.zombies import Zombies
+
+PAGES: Final = 64  # The entries are stored in pages, so that a change writes little.
+SPARE: Final = 16  # entries of a page that may stay without an address, as an alias does before its target
+MOST: Final = 4  # servers of one name
+
+Servers: TypeAlias = tuple[bytes, ...]  # packed, the latest first; an empty address is the proxy itself
+
+
+class NameServers:
+    """`default` counts for names without an entry. It has several servers only in the state of 0.4.0.
+
+    `only` is the server of all names, if they have the same. `changed` has the pages to store.
+    """
+
+    def __init__(self, cache: LookupCache, zombies: Zombies) -> None:
+        self.default: Servers = ()
+        self.only: bytes | None = None
+        self.pages: dict[int, dict[bytes, Servers]] = {}
+        self.changed: set[int] = set()
+        self._cache = cache
+        self._zombies = zombies
+
+    def of(self, name: bytes) -> Servers:
+        """Return the servers of a wire name, or none if they are not known."""
+        if entry := self._entry(name):
+            return entry
+        return self.default if len(self.default) == 1 and self.has_addresses(name) else ()
+
+    def has_addresses(self, name: bytes) -> bool:
+        """Tell whether the endpoint still has an address of a name."""
+        if self._zombies.addresses(name) or self._cache.addresses(name):
+            return True
+        return name in map(itemgetter(0), self._cache.departures)
+
+    def note(self, name: bytes, server: bytes, *, by_client: bool) -> None:
+        """Note the server of an answer. Call this before its addresses are learned."""
+        if not self.default:
+            self.set_default((server,))
+        former = self._entry(name)
+        if not former and len(self.default) == 1:
+            former = self.default
+        if former == (server,) or not (former or by_client):  # Only a client can settle what 0.4.0 left open.
+            return
+        # Addresses from another server can only be renewed there.
+        others = former if self.has_addresses(name) else ()
+        self.put(name, tuple(dict.fromkeys((server, *others)))[:MOST])
+        self._prune(_page_number(name))
+
+    def set_default(self, servers: Servers) -> None:
+        """Set the servers of the names that have no entry."""
+        self.default = servers
+        self.only = servers[0] if len(servers) == 1 and not self.pages else None
+
+    def put(self, name: bytes, servers: Servers) -> None:
+        """Give a name an entry. A new order alone is not stored, because clients may take turns."""
+        number = _page_number(name)
+        page = self.pages.setdefault(number, {})
+        if set(page.pop(name, ())) != set(servers):
+            self.changed.add(number)
+        page[name] = servers
+        self.only = None
+
+    def _entry(self, name: bytes) -> Servers:
+        return self.pages.get(_page_number(name), {}).get(name, ())
+
+    def _prune(self, number: int) -> None:
+        """Look at two old entries for each new one, which keeps them in proportion to the names in use."""
+        page = self.pages[number]
+        if len(page) <= SPARE:
+            return
+        for name in list(islice(page, 2)):
+            servers = page.pop(name)
+            if self.has_addresses(name):
+                page[name] = servers
+            else:
+                self.changed.add(number)
+
+
+def _page_number(name: bytes) -> int:
+    return crc32(name) % PAGES

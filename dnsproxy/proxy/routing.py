@@ -1,0 +1,128 @@
+"""Which server answers a query, and what its answer may do (docs/dns-servers.md).
+
+`find_route` decides this once for an endpoint and the server that it has asked. The exchange, the learner,
+the audit record and the daemon's own lookups only read the result.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from dnsproxy.rules import destinations
+from dnsproxy.wire.addresses import RESOLVED_STUBS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dnsproxy.rules.destinations import Destination
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Verdict
+    from dnsproxy.rules.snapshot import InForce
+
+
+class Detour(NamedTuple):
+    """Another route for some names. `applies` takes a wire name and its verdict."""
+
+    applies: Callable[[bytes, Verdict], bool]
+    route: Route
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The server for a query, and the consequences of its answer."""
+
+    server: bytes = b""  # packed; empty: the configured upstream servers
+    uses_cache: bool = True
+    opens_addresses: bool = True
+    # The names that an answer counts for. Only a server of the operator's may fill shared sets.
+    counts_for: Literal["all", "shared", "unshared"] = "all"
+    creates_links: bool = True
+    strips_answers: bool = True
+    records_answers: bool = False  # Audit mode passes them on unchanged, and notes what enforcing would do.
+    records_server: bool = False  # Enforcing would send the query to another server.
+    is_lasting: bool = True  # If not, the next answer can change the route, and not only the next policy.
+    detour: Detour | None = None
+
+    def for_name(self, name: bytes, verdict: Verdict) -> Route:
+        """Return the route of one wire name."""
+        if self.detour is not None and self.detour.applies(name, verdict):
+            return self.detour.route
+        return self
+
+    def covers(self, verdict: Verdict) -> bool:
+        """Tell whether an answer counts for a name with this verdict."""
+        return self.counts_for == "all" or fills_shared_sets(verdict) == (self.counts_for == "shared")
+
+
+UPSTREAM: Final = Route()
+
+
+def fills_shared_sets(verdict: Verdict) -> bool:
+    """Tell whether the addresses of a name go into sets that other endpoints use too."""
+    return any(grant.sets for grant in verdict.grants.grants)
+
+
+def find_route(
+    force: InForce,
+    endpoint: Endpoint,
+    asked: bytes,
+    protocol: str,
+    by_name: Callable[[Endpoint, bytes, str], Destination | None],
+    is_upstream_for: Callable[[bytes, bytes], bool],
+) -> tuple[Destination, Route]:
+    """Return the rules and the route for the queries that an endpoint sends to a server, or to the proxy."""
+    found = destinations.destination(force, endpoint, asked, protocol)
+    is_observed = destinations.is_only_observed(force, endpoint)
+    is_redirected = not found.server and destinations.can_keep(force, endpoint, asked)
+    is_own_choice = destinations.goes_direct(force, endpoint, found.server)
+    is_lasting = True
+    if is_redirected and is_observed:
+        found = destinations.observed_destination(force, endpoint, asked, protocol)
+        is_own_choice = not found.trusted
+    elif is_redirected and asked not in force.dns.upstreams and destinations.servers_by_name(force, endpoint):
+        found = by_name(endpoint, asked, protocol) or found
+        is_own_choice, is_lasting = bool(found.server), False
+
+    gets_all_names = is_own_choice or (is_observed and bool(found.server))
+    route = Route(
+        server=found.server,
+        # A client that polls a server of its choice, as for a DNS-01 record, must see each change.
+        uses_cache=not (gets_all_names or (found.opened and force.dns.servers_by_name)),
+        opens_addresses=not is_own_choice,
+        counts_for="all" if found.trusted else "unshared",
+        creates_links=found.trusted or found.server in destinations.named_servers(force, endpoint),
+        strips_answers=not is_observed,
+        records_answers=is_observed,
+        is_lasting=is_lasting,
+    )
+    if is_redirected and is_observed:
+        recorded = replace(route, opens_addresses=False, records_server=True)
+        route = replace(route, detour=Detour(lambda name, _: not is_upstream_for(asked, name), recorded))
+    elif not (found.trusted or gets_all_names):
+        upstream = replace(route, server=b"", counts_for="shared")
+        route = replace(route, detour=Detour(lambda _, verdict: fills_shared_sets(verdict), upstream))
+    elif not found.server and endpoint.is_local and force.dns.host_servers:
+        route = _through_resolved(route, force, RESOLVED_STUBS[0], protocol)
+    return found, route
+
+
+def daemon_route(force: InForce, asked: bytes, protocol: str) -> Route:
+    """Return the route for the daemon itself and its hooks. They get whole answers, which open nothing."""
+    route = Route(opens_addresses=False, strips_answers=False)
+    return _through_resolved(route, force, asked, protocol) if asked in RESOLVED_STUBS else route
+
+
+def _through_resolved(route: Route, force: InForce, stub: bytes, protocol: str) -> Route:
+    """Send the names that the host may look up to systemd-resolved, which also knows a VPN's servers."""
+    if not force.dns.upstream_mark:
+        return route
+    host_view = force.policy.view(force.endpoints.host, protocol)
+
+    def host_may_ask(name: bytes, _verdict: Verdict) -> bool:
+        verdict = host_view.verdict(name)
+        # In audit mode, `learn` would then propose the name for the host. That is worth it only where the
+        # operator has listed servers, such as a VPN's, that may know more names than the upstream servers.
+        return verdict.allowed or (verdict.audited and bool(force.dns.servers))
+
+    return replace(route, detour=Detour(host_may_ask, replace(route, server=stub)))
