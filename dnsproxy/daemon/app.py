@@ -423,6 +423,8 @@ class Proxy:
         self, sockets: list[socket.socket], former: Handover | None, former_tables: set[TableId]
     ) -> None:
         """Put the rules in force, and answer queries."""
+        # The first repair of an aged state takes seconds, and connections must work from the first answer.
+        self._start_exclusive(only=(CHECKS, "flood limits", "neighbours", REFUSALS))
         # A former table may go only when ours has all elements.
         waits_for_repair = former is None and bool(former_tables)
         if waits_for_repair:
@@ -574,10 +576,11 @@ class Proxy:
         """Serve the admin API as soon as the other instance has let go of its addresses."""
         self._companions.start("administration", partial(self._administer, replace=True))
 
-    def _start_exclusive(self) -> None:
+    def _start_exclusive(self, only: Sequence[str] = ()) -> None:
         """Start the tasks that only one instance may run: those of the firewall, and of the listeners."""
         for name, work in self._exclusive_tasks.items():
-            self._companions.start(name, work)
+            if name not in self._companions and (not only or name in only):
+                self._companions.start(name, work)
 
     async def _let_go(self) -> None:
         """Close everything that only one instance can have open, for a newer one."""

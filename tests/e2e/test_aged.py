@@ -10,6 +10,7 @@ import dns.query
 import pytest
 from patience import PATIENCE, wait_for
 from sites import LEARNED, POLICY, open_connection, site
+from tls_hello import hello
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -57,6 +58,11 @@ def resolve(place, label, timeout=PATIENCE):
     return place.client.call(lambda: dns.query.udp(query, "10.1.0.1", timeout=timeout)).answer
 
 
+def is_answered(place):
+    with suppress(dns.exception.Timeout, OSError):
+        return resolve(place, "a", timeout=0.5)
+
+
 def output(place, *arguments):
     done = place.dnsproxy(*arguments, "--socket", str(place.directory / "admin.sock"), check=False)
     return " ".join(done.stdout.split())
@@ -73,10 +79,6 @@ def test_status_and_why_tell_of_an_eviction(place):
 
 
 def test_answers_before_the_first_repair_are_open_and_stored_and_follow_a_tightened_policy(place):
-    def is_answered():
-        with suppress(dns.exception.Timeout, OSError):
-            return resolve(place, "a", timeout=0.5)
-
     def is_stored(name):
         return any(name in file.read_bytes() for file in (place.directory / "state").glob("state.db*"))
 
@@ -88,7 +90,7 @@ def test_answers_before_the_first_repair_are_open_and_stored_and_follow_a_tighte
     tightened = POLICY.replace('"*.open.test:443/TCP"', '"a.open.test:443/TCP", "c.open.test:443/TCP"')
     (place.policies / "policy.yaml").write_text(tightened)
     daemon = place.router.popen(sys.executable, "-c", SLOW_REPAIR, "run", "--config", str(place.config))
-    wait_for(is_answered, "the first answer")
+    wait_for(lambda: is_answered(place), "the first answer")
     open_connection(place.client, FIRST).close()
     assert not resolve(place, "b")
     assert resolve(place, "c")
@@ -97,3 +99,19 @@ def test_answers_before_the_first_repair_are_open_and_stored_and_follow_a_tighte
     daemon.send_signal(signal.SIGWINCH)
     wait_for(lambda: place.admin("GET", "/v1/status")["state"] == "enforcing", "the first repair")
     assert place.addresses() == {FIRST, THIRD}
+
+
+def test_a_checked_connection_works_before_the_first_repair(place):
+    (place.policies / "policy.yaml").write_text(POLICY.replace("443/TCP", "8443/TLS"))
+    place.admin("POST", "/v1/reload")
+    resolve(place, "b")
+    place.stop()
+    place.router.popen(sys.executable, "-c", SLOW_REPAIR, "run", "--config", str(place.config))
+    wait_for(lambda: is_answered(place), "the first answer")
+    with place.serve(8443) as listener, open_connection(place.client, FIRST, 8443) as client:
+        client.sendall(hello("a.open.test"))
+        listener.settimeout(PATIENCE)
+        with listener.accept()[0] as server:
+            server.settimeout(PATIENCE)
+            assert b"a.open.test" in server.recv(4096)
+    assert place.admin("GET", "/v1/status")["state"] == "starting"
