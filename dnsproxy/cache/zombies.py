@@ -91,13 +91,15 @@ class Shortage(NamedTuple):
     """A lack of room in a cache or a set, counted in addresses or in elements.
 
     `excess` is the room to free, and `size_of` tells how much a zombie takes. The needed zombies may keep
-    `reserved` together. If it `is_urgent`, evictions do not wait until notes of use are read.
+    `reserved` together. If it `is_urgent`, evictions do not wait until notes of use are read. In a set of
+    several endpoints, all zombies of one may keep its `share` together.
     """
 
     excess: float
     reserved: float
     size_of: Callable[[Zombie], int]
     is_urgent: bool
+    share: float = 0.0
 
 
 class ZombieRecord(NamedTuple):
@@ -493,11 +495,7 @@ class Zombies(Journaled):
     def _relieve(self, shortage: Shortage, now: float) -> Work:
         """Evict idle zombies by rank until there is room. Ask for a pass if it may find more of them."""
         heap = yield from self._ranked(self._zombies)
-        excess, needed = shortage.excess, 0
-        for _kind, is_needed, *_, address in heap:
-            if is_needed and address in self._zombies:
-                needed += shortage.size_of(self._zombies[address])
-                yield [], COST
+        excess, needed = yield from self._measure(shortage, heap)
         while excess > 0 and heap:
             yield [], COST
             is_needed = heap[0][1]
@@ -519,6 +517,22 @@ class Zombies(Journaled):
             else:
                 yield from self._evict(zombie, now)
         self._watch_first(heap, self._chunk)
+
+    def _measure(
+        self, shortage: Shortage, heap: list[Rank]
+    ) -> Generator[tuple[list[Gone], int], None, tuple[float, int]]:
+        """Return the room that these zombies have to free, and how much the needed ones take, in steps."""
+        needed = total = 0
+        for _kind, is_needed, *_, address in heap:
+            if (is_needed or shortage.share) and address in self._zombies:
+                size = shortage.size_of(self._zombies[address])
+                total += size
+                if is_needed:
+                    needed += size
+                yield [], COST
+        if shortage.share:
+            return min(shortage.excess, total - shortage.share), needed
+        return shortage.excess, needed
 
     def _ranked(self, addresses: Iterable[bytes]) -> Generator[tuple[list[Gone], int], None, list[Rank]]:
         """Return a heap with the ranks of some zombies, in steps."""

@@ -274,6 +274,19 @@ class Plan:
             None, (named_set(self._table, text, version) for text in sorted(texts) for version in VERSIONS)
         )
 
+    def shared_sets(self) -> list[SetSpec]:
+        """Return the sets that rules name."""
+        return list(self._named)
+
+    def users_of(self, spec: SetSpec) -> list[Place]:
+        """Return the endpoints whose rules name a set."""
+        users = []
+        for place in self.places.values():
+            selection = self.policy.selection(place.view.endpoint)
+            if spec in self._named_sets(selection.sets):
+                users.append(place)
+        return users
+
     def unowned_sets(self) -> list[SetSpec]:
         """Return the sets that may hold elements of ours, and belong to no single endpoint."""
         return [spec for spec in self.kernel.sets() if spec not in self._owners and spec not in self.leaving]

@@ -1,4 +1,4 @@
-"""Makes room in the sets of an endpoint before they are full.
+"""Makes room in sets before they are full.
 
 An address takes one element for each port and protocol, so the limits on addresses do not protect a set.
 """
@@ -12,6 +12,7 @@ from dnsproxy.cache.zombies import Shortage
 from dnsproxy.firewall.elements import SET_SIZE
 
 if TYPE_CHECKING:
+    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.plan import Plan
 
 RELIEVED: Final = SET_SIZE * 72 // 100  # elements that evictions leave in a set
@@ -33,7 +34,20 @@ def announce_shortages(plan: Plan) -> bool:
                 size_of = partial(plan.elements_kept, place, spec)
                 shortage = Shortage(size - RELIEVED, SET_SIZE / 2, size_of, is_urgent=size >= URGENT)
                 place.zombies.shortages.append(shortage)
+    for spec in plan.shared_sets():
+        if plan.kernel.size(spec) >= FILLING:
+            is_short = True
+            _announce_shared(plan, spec)
     return is_short
+
+
+def _announce_shared(plan: Plan, spec: SetSpec) -> None:
+    """Have only the endpoints above an equal share make room, so that none can push another one out."""
+    size, users = plan.kernel.size(spec), plan.users_of(spec)
+    for place in users:
+        share, size_of = SET_SIZE / 2 / len(users), partial(plan.elements_kept, place, spec)
+        shortage = Shortage(size - RELIEVED, share, size_of, is_urgent=size >= URGENT, share=share)
+        place.zombies.shortages.append(shortage)
 
 
 def limit_leases(plan: Plan) -> None:

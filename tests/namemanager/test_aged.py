@@ -215,3 +215,20 @@ async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in
         nodes.members = frozenset({BACKEND})
         await asyncio.sleep(60)
         assert address not in host.opened()
+
+
+async def test_a_shared_set_gets_room_at_the_cost_of_the_endpoint_that_fills_it():
+    entry = {"pattern": "*.test", "set": "web"}
+    host = Host(entry, zombies_per_endpoint=40_000)
+    others = document("Endpoint", "busy", addresses=["10.0.0.2"]) + document(
+        "Endpoint", "quiet", addresses=["10.0.0.3"]
+    )
+    host.swap(policy(entry) + others)
+    async with host.tracked():
+        host.ask("oldest.test", BACKEND, who="quiet")
+        for number in range(520):  # 52,000 addresses, of which each endpoint's own set could hold its half
+            found = map(numbered, range(100 * number, 100 * number + 100))
+            host.ask(f"n{number}.test", *found, who="busy" if number % 2 else "ci")
+            await asyncio.sleep(1)
+        assert [answer.wire for answer in host.answers.values()] == [b"answer"] * 521
+        assert BACKEND in host.opened()
