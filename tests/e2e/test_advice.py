@@ -48,7 +48,8 @@ both A 203.0.113.3\nbarred A 198.51.101.1\nbarred-inside A 203.0.113.129
 ads A 198.51.100.31\ncloaked CNAME ads\nlisted A 198.51.102.1
 node A {NODE}\npod A {OTHER_POD}""",
     "shut.test": """www A 198.51.100.11\nssh A 198.51.100.12\n-x A 198.51.100.13\ncdn A 198.51.100.14
-eu.ads A 198.51.100.32\nlookup A 198.51.100.15\ninside A 203.0.113.2\ntwin A 198.51.100.1""",
+eu.ads A 198.51.100.32\nlookup A 198.51.100.15\ninside A 203.0.113.2\ntwin A 198.51.100.1
+update A 198.51.100.16""",
     "search.test": "* A 198.51.100.41",
     "corp.test": "wiki.eu A 198.51.100.42\nnas A 198.51.100.43",
     "lan": "",
@@ -748,3 +749,19 @@ def test_under_its_learned_policy_a_program_with_a_search_list_finds_the_same(wh
     who.learn()
     assert {name: resolves(who, name, ndots) for name in expected} == expected
     assert not resolves(who, "forbidden.search.test", ndots)
+
+
+def test_a_timed_audit_lets_a_name_pass_and_learn_keeps_it_open(who):
+    use = Use("update.shut.test", 8022)
+    who.reset("enforce")
+    assert not who.can(use)
+    who.command("audit", who.key)
+    try:
+        assert who.can(use)
+        assert not who.can(HOPELESS["a denied address"])
+        wait_for(lambda: f"{use.target}/TCP" in who.command("learn", who.key), "the record")
+    finally:
+        who.command("grants", "revoke", str(who.gateway.admin("GET", "/v1/grants")[-1]["number"]))
+    assert not who.can(use)
+    who.learn()
+    assert who.can(use)

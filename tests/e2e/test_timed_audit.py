@@ -178,20 +178,28 @@ def test_a_name_check_only_records_until_the_end(gateway, first):
         wait_for(lambda: not arrives(), "the reset")
 
 
-def test_its_end_stops_a_udp_stream_to_a_silent_client(gateway):
-    command(gateway, "audit", "client")
+@contextmanager
+def udp_stream(gateway, address):
+    """Yield a function that tells whether a packet of the server reaches the client, which stays silent."""
     with udp_socket(gateway.world) as server, udp_socket(gateway.client) as client:
-        server.bind((NEW, 5004))
+        server.bind((address, 5004))
         server.settimeout(PATIENCE)
-        client.sendto(b"play", (NEW, 5004))
+        client.sendto(b"play", (address, 5004))
         _, viewer = server.recvfrom(10)
 
         def arrives():
             server.sendto(b"frame", viewer)
             return bool(select.select([client], [], [], 1)[0] and client.recv(10))
 
-        command(gateway, "audit", "client", "--for", "1h")  # The daemon judges all its flows again.
-        command(gateway, "status")
+        yield arrives
+
+
+def test_a_udp_stream_lasts_until_it_is_denied_or_the_audit_ends(gateway):
+    command(gateway, "audit", "client")
+    with udp_stream(gateway, NEW) as arrives, udp_stream(gateway, OLD) as denied_arrives:
+        (gateway.policies / "policy.yaml").write_text(POLICY.replace(DENIED, OLD))
+        gateway.admin("POST", "/v1/reload")
+        wait_for(lambda: not denied_arrives(), "the end of the denied stream")
         assert arrives()
         command(gateway, "audit", "client", "--for", "1s")
         wait_for(lambda: not arrives(), "the end of the stream")
