@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 HERE = Path(__file__).resolve().parent
 PARTS = {  # the name of the script and of its section -> its arguments
     "ttl": (),
+    "encrypted": (),
     "scan": (),
     "changes": ("10", "1000"),
     "stalls": (),

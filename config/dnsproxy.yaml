@@ -10,7 +10,7 @@ listen: ["127.0.0.1:53", "[::1]:53"]
 
 upstream:
   # If this is empty, the servers in resolv_conf are used. For DNS over TLS, write
-  # ["tls://9.9.9.9#dns.quad9.net"].
+  # ["tls://9.9.9.9#dns.quad9.net"], and for DNS over HTTPS ["https://9.9.9.9/dns-query#dns.quad9.net"].
   servers: []
   # With this default, the proxy asks the same servers as the host did before.
   resolv_conf: /etc/resolv.conf

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 STDOUT = Path("-")
 TLS_PORT = 853  # RFC 7858
+HTTPS_PORT = 443
 
 # Settings of former versions, and how the daemon behaves without them. A file that still has one loads, with
 # a note at its line: an upgrade must not keep the daemon from starting.
@@ -46,6 +47,8 @@ REMOVED: dict[tuple[str, ...], str] = {
 }
 
 _ZONE = re.compile(r"[\w.@-]{1,15}", re.ASCII)  # the name of an interface
+_HOST_NAME = re.compile(r"[\w.-]*", re.ASCII)
+_URL_PATH = re.compile(r"[\w.~%!$&'()*+,;=:@/?-]*", re.ASCII)  # with a query; RFC 3986
 _Value = TypeVar("_Value")
 
 
@@ -106,10 +109,35 @@ def _split(text: str, default: int) -> tuple[str, str]:
     return text, str(default)
 
 
+def _https_server(text: str) -> ServerAddress:
+    """Read `https://ADDRESS/PATH#NAME`. No message quotes it, because the path can hold a token."""
+    location, _, name = text.removeprefix("https://").partition("#")
+    where, slash, path = location.partition("/")
+    try:
+        server = socket_address(where, HTTPS_PORT)
+        names.from_text(name or ".")
+    except ValueError:
+        server = None
+    if server is None or server.is_wildcard or not _HOST_NAME.fullmatch(name):
+        raise ValueError(
+            "invalid DNS over HTTPS server: expected its address, the path, and then the name in its "
+            "certificate, such as https://192.0.2.1/dns-query#dns.example.com"
+        )
+    path = path.removesuffix("{?dns}")  # Providers publish their URLs as templates.
+    if not _URL_PATH.fullmatch(path):
+        raise ValueError("invalid character in the path of a DNS over HTTPS server: percent-encode it")
+    certificate = name.lower().removesuffix(".") or server.address
+    return ServerAddress(*server, certificate, f"/{path}" if slash else "/dns-query")
+
+
 def _server(text: str) -> ServerAddress:
-    if text.startswith(("https://", "quic://")):
-        protocol = text.partition(":")[0].upper()
-        raise ValueError(f"DNS over {protocol} is not supported; use tls://ADDRESS#NAME")
+    if text.startswith("https://"):
+        return _https_server(text)
+    if "://" in text and not text.startswith("tls://"):
+        protocol = text.partition(":")[0]
+        raise ValueError(
+            f"unsupported protocol {protocol!r}: use tls://ADDRESS#NAME or https://ADDRESS/PATH#NAME"
+        )
     over_tls = text.startswith("tls://")
     where, _, name = text.removeprefix("tls://").partition("#")
     if name and not over_tls:

@@ -139,6 +139,36 @@ def test_relative_paths_belong_to_the_folder_of_the_settings():
 
 
 @pytest.mark.parametrize(
+    ("text", "shown", "path"),
+    [
+        ("https://192.0.2.1#dns.example.com", "https://192.0.2.1:443#dns.example.com", "/dns-query"),
+        ("https://[2001:db8::1]:8443/a/secret?b=c", "https://[2001:db8::1]:8443", "/a/secret?b=c"),
+        ("https://192.0.2.1/secret{?dns}#A.test.", "https://192.0.2.1:443#a.test", "/secret"),
+    ],
+)
+def test_a_server_over_https_is_shown_without_its_path(text, shown, path):
+    config = settings(f"upstream: {{servers: ['{text}']}}")
+    [found] = config.upstream.servers
+    assert (str(found), found.path) == (shown, path)
+    assert path not in repr(config)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "https://a.test/secret",
+        "https://192.0.2.1#a.test/secret",
+        "https://[::1]/a secret",
+        "http://[::1]/secret",
+    ],
+)
+def test_no_error_quotes_the_path_of_a_server(text):
+    with pytest.raises(DocumentError) as caught:
+        settings(f"upstream: {{servers: ['{text}']}}")
+    assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
     ("text", "server", "canonical"),
     [
         ("tls://192.0.2.1#DNS.example.com.", ("192.0.2.1", 853, "dns.example.com"), None),
@@ -266,7 +296,10 @@ REFUSED = [
     ("dyndns: {hook_command: curl -u secret}", "1:24: dyndns.hook_command: expected a list, found text"),
     (
         "upstream: {servers: ['https://a.test/']}",
-        "1:22: upstream.servers[0]: DNS over HTTPS is not supported; use tls://ADDRESS#NAME",
+        (
+            "1:22: upstream.servers[0]: invalid DNS over HTTPS server: expected its address, the path, "
+            "and then the name in its certificate, such as https://192.0.2.1/dns-query#dns.example.com"
+        ),
     ),
     ("cache: 5", "1:8: cache: expected a mapping, found a number"),
     ("log: {level: verbose}", "1:14: log.level: expected 'debug', 'info', 'warning' or 'error'"),

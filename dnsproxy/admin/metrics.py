@@ -141,7 +141,7 @@ def _queries(state: State) -> Iterator[Metric]:
     yield _gauge(
         "upstream_usable",
         "whether a server responds",
-        [({"server": str(each)}, int(not each.is_down)) for each in state.servers()],
+        [({"server": label}, int(is_up)) for label, is_up in _upstreams_up(state).items()],
     )
 
 
@@ -409,3 +409,11 @@ def _histogram(name: str, help_: str, scopes: Mapping[str, Histogram]) -> Metric
 
 def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
     return list(zip([*map(str, histogram.bounds), "+Inf"], accumulate(histogram.counts), strict=True))
+
+
+def _upstreams_up(state: State) -> dict[str, bool]:
+    """Tell of each server whether it answers. Those that differ only in their secret path share a label."""
+    found: dict[str, bool] = {}
+    for server in state.servers():
+        found[str(server)] = found.get(str(server), True) and not server.is_down
+    return found

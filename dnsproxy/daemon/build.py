@@ -359,7 +359,11 @@ class UpstreamSource:
         wanted = dict.fromkeys([*default, *(server for servers in routes.values() for server in servers)])
         self._known = {
             address: self._known.get(address)
-            or Server(*address, random_case=wants_random_case(address.address, config.upstream.random_case))
+            or Server(
+                *address[:3],
+                path=address.path,
+                random_case=wants_random_case(address.address, config.upstream.random_case),
+            )
             for address in wanted
         }
         return Routes(

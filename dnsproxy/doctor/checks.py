@@ -455,6 +455,8 @@ def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Find
             if stream
             else "check that it is running, and that this host has a route to it"
         )
+        if where.startswith("https:"):
+            hint = "check the path and the name after `#`, and that this host can reach the port"
         if tls.CLOCK in reply:
             hint = _SET_CLOCK
         return Finding(FAIL, f"upstream {where}: {reply}", hint)

@@ -18,7 +18,7 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from dnsproxy.errors import DnsproxyError
+from dnsproxy.errors import DnsproxyError, NetworkError
 from dnsproxy.linux import sockets
 from dnsproxy.linux.netns import inside
 from dnsproxy.util import tls
@@ -83,7 +83,7 @@ def ask(
         reply = _asked(server, query, stream=stream, mark=mark, net=net)
     except TimeoutError:
         return f"no answer within {REPLY:g} s"
-    except OSError as error:
+    except (OSError, NetworkError) as error:
         return tls.reason(error, server.certificate)
     except dns.exception.DNSException:
         return "the reply is not a DNS message"
@@ -101,6 +101,8 @@ def _asked(server: ServerAddress, query: Message, *, stream: bool, mark: int, ne
             _mark(sock, mark)
         # Only getaddrinfo keeps the interface of a link-local address, as in fe80::1%eth0.
         sock.connect(socket.getaddrinfo(*server[:2], family, kind, flags=socket.AI_NUMERICHOST)[0][4])
+        if server.path:
+            return _posted(sock, server, query)
         if server.certificate:
             with tls.context().wrap_socket(sock, server_hostname=server.certificate) as secured:
                 return _streamed(secured, query)
@@ -117,6 +119,28 @@ def _streamed(sock: socket.socket, query: Message) -> Message:
         return dns.query.receive_tcp(sock)[0]
     except EOFError:
         raise ConnectionResetError(errno.ECONNRESET, "the connection was closed without an answer") from None
+
+
+def _posted(sock: socket.socket, server: ServerAddress, query: Message) -> Message:
+    from dnsproxy.transport.doh import DohSession
+
+    session = DohSession(server.certificate, server.port, server.path)
+    session.ask(query.to_wire())
+    with tls.http2_context().wrap_socket(sock, server_hostname=server.certificate) as secured:
+        if secured.selected_alpn_protocol() != "h2":
+            raise NetworkError(tls.NO_HTTP2)
+        deadline = time.monotonic() + REPLY
+        while time.monotonic() < deadline:
+            secured.sendall(session.take_output())
+            data = secured.recv(65_536)
+            if not data:
+                raise NetworkError("the connection was closed without an answer")
+            results = session.feed(data)
+            if results.failures:
+                raise NetworkError(results.failures[0][1])
+            if results.answers:
+                return dns.message.from_wire(results.answers[0])
+    raise TimeoutError
 
 
 def _mark(sock: socket.socket, mark: int) -> None:

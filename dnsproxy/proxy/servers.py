@@ -46,12 +46,13 @@ class Server:
     """One upstream server; the edge keeps `udp` and `tcp` filled with usable channels."""
 
     def __init__(
-        self, address: str, port: int = 53, certificate: str = "", *, random_case: bool = True
+        self, address: str, port: int = 53, certificate: str = "", *, random_case: bool = True, path: str = ""
     ) -> None:
         """Take the parts of a ServerAddress. Over TLS, `random_case` would gain nothing."""
         self.address = address
         self.port = port
         self.certificate = certificate
+        self.path = path
         self.problem = ""  # why the last connection failed
         self.udp: list[Channel] = []
         self.tcp: list[Channel] = []
@@ -66,7 +67,7 @@ class Server:
         self._turned_at = 0.0
 
     def __str__(self) -> str:
-        return str(ServerAddress(self.address, self.port, self.certificate))
+        return str(ServerAddress(self.address, self.port, self.certificate, self.path))
 
     @property
     def is_down(self) -> bool:

@@ -106,6 +106,13 @@ class _Answers:
             for sink, wire, peer in self._exchange.lost(self.channel, now):
                 sink.send(wire, peer)
 
+    def lose_one(self, ident: bytes, now: float) -> None:
+        """Have the exchange send one question to another server. The others stay on this channel."""
+        if (flight := self.channel.pending.pop(ident, None)) is not None:
+            failed = Channel(self.channel.server, self.channel.sink, stream=True)
+            failed.pending[ident] = flight
+            _Answers(failed, self._exchange, self._complaints).lose(now)
+
 
 class _Closed:
     """The sink of a channel whose socket is gone."""
@@ -183,18 +190,24 @@ class UpstreamStream(asyncio.Protocol):
         frame = framed(wire)
         self._used = self._loop.time()
         transport = self._transport
-        waiting = len(self._unsent) if transport is None else transport.get_write_buffer_size()
+        waiting = len(self._unsent) if transport is None else self._buffered(transport)
         if self._closed or waiting + len(frame) > UNSENT:
             return
         if transport is not None:
             if not transport.is_closing():  # else the query is lost in a moment, like the others
-                transport.write(frame)
+                self._write(transport, frame)
         elif self._used < self._retry_at:
             self._loop.call_soon(self._fail)
         else:
             self._unsent += frame
             if self._task is None:
                 self._task = self._spawn(self._connect())
+
+    def _buffered(self, transport: asyncio.Transport) -> int:
+        return transport.get_write_buffer_size()
+
+    def _write(self, transport: asyncio.Transport, frames: bytes) -> None:
+        transport.write(frames)
 
     def close(self) -> None:
         """Close for good."""
@@ -226,7 +239,8 @@ class UpstreamStream(asyncio.Protocol):
         try:
             async with asyncio.timeout(CONNECT):
                 await self._handshake()
-            server.problem = ""
+            if not server.path:  # Over HTTPS, only an answer shows that all is well.
+                server.problem = ""
         except (OSError, NetworkError) as error:
             server.problem = tls.reason(error, server.certificate)
             if server.certificate:  # a wrong certificate stays wrong for longer than until the next query
@@ -240,10 +254,12 @@ class UpstreamStream(asyncio.Protocol):
         sock, address = open_socket(self._server, socket.SOCK_STREAM, self._mark)
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await self._loop.sock_connect(sock, address)
             name = self._server.certificate or None
             # The first call reads a hundred certificates.
-            context = await asyncio.to_thread(tls.context) if name else None
+            make_context = tls.http2_context if self._server.path else tls.context
+            context = await asyncio.to_thread(make_context) if name else None
             await self._loop.create_connection(lambda: self, sock=sock, ssl=context, server_hostname=name)
         except BaseException:
             sock.close()
@@ -259,7 +275,7 @@ class UpstreamStream(asyncio.Protocol):
         self._task = None
         self._frames = Frames()
         self._answers.strays = 0
-        self._transport.write(bytes(self._unsent))
+        self._write(self._transport, bytes(self._unsent))
         self._unsent.clear()
 
     def data_received(self, data: bytes) -> None:
@@ -280,6 +296,14 @@ class UpstreamStream(asyncio.Protocol):
         if not self._closed:
             self._fail()
         self.channel.asked_at = self.channel.answered_at = 0.0
+
+
+def _stream_class(server: Server) -> type[UpstreamStream]:
+    if not server.path:
+        return UpstreamStream
+    from dnsproxy.transport.https import HttpsStream  # noqa: PLC0415 - it loads h2
+
+    return HttpsStream
 
 
 class _Link:
@@ -332,8 +356,9 @@ class Upstreams:
         """Give a server its channels, unless it has them."""
         if server not in self._links:
             complaints = Complaints(f"upstream {server}")
+            kind = _stream_class(server)
             streams = [
-                UpstreamStream(server, self._exchange, complaints, self._loop, self._mark, self._spawn)
+                kind(server, self._exchange, complaints, self._loop, self._mark, self._spawn)
                 for _ in range(STREAMS)
             ]
             server.tcp += [stream.channel for stream in streams]

@@ -8,6 +8,7 @@ from functools import cache
 from typing import Final
 
 CLOCK: Final = "this host's clock"  # in each reason that a wrong time can cause
+NO_HTTP2: Final = "it does not offer HTTP/2"
 # Codes of OpenSSL, x509_vfy.h.
 _REASONS: Final = {
     9: f"its certificate is not valid yet, so {CLOCK} is probably behind (it shows {{today}})",
@@ -30,6 +31,14 @@ def new_context(cafile: str | None = None) -> ssl.SSLContext:
 context = cache(new_context)  # for all upstream servers; to read the certificates takes 20 ms
 
 
+@cache
+def http2_context() -> ssl.SSLContext:
+    """Return the settings for the upstream servers that are asked over HTTPS."""
+    made = new_context()
+    made.set_alpn_protocols(["h2"])
+    return made
+
+
 def reason(error: BaseException, name: str) -> str:
     """Tell why a server could not be reached whose certificate should be for `name`."""
     if isinstance(error, TimeoutError):
@@ -38,5 +47,7 @@ def reason(error: BaseException, name: str) -> str:
         found = _REASONS.get(error.verify_code, f"its certificate is not accepted: {error.verify_message}")
         return found.format(name=name, today=time.strftime("%Y-%m-%d"))
     if isinstance(error, ssl.SSLError):
+        if "no application protocol" in str(error):
+            return NO_HTTP2
         return f"the TLS handshake failed ({error.reason or error})"
     return getattr(error, "strerror", None) or str(error) or "it has closed the connection"

@@ -19,6 +19,8 @@ from ipaddress import (
 )
 from typing import NamedTuple, TypeAlias, TypeVar
 
+from dnsproxy.util.tuples import new_fields_from
+
 Network: TypeAlias = IPv4Network | IPv6Network
 NOBODY = b"\0"  # in place of a MAC address
 DNS_PORT = 53
@@ -155,16 +157,25 @@ def _parsed(address: bytes) -> IPv4Address | IPv6Address:
     return IPv4Address(address) if len(address) == 4 else IPv6Address(address)
 
 
+@new_fields_from("path")
 class ServerAddress(NamedTuple):
-    """Where an upstream server is. With a `certificate`, it is asked over TLS and must be this name."""
+    """Where an upstream server is. With a `certificate`, it is asked over TLS and must be this name.
+
+    With a `path` too, it is asked over HTTPS. The path can hold a token, so no text of the server has it.
+    """
 
     address: str
     port: int = 53
     certificate: str = ""
+    path: str = ""
 
     def __str__(self) -> str:
         """Return it as settings have it: `192.0.2.1:53` or `tls://192.0.2.1:853#dns.example.com`."""
         text = with_port(self.address, self.port)
         if not self.certificate:
             return text
-        return f"tls://{text}" if self.certificate == self.address else f"tls://{text}#{self.certificate}"
+        url = f"https://{text}" if self.path else f"tls://{text}"
+        return url if self.certificate == self.address else f"{url}#{self.certificate}"
+
+    def __repr__(self) -> str:
+        return f"ServerAddress(address={self.address!r}, port={self.port}, certificate={self.certificate!r})"
