@@ -40,6 +40,7 @@ from dnsproxy.admin.parameters import (
     OfGrant,
     OfLookups,
     OfSeen,
+    OfUnused,
     OfWhy,
 )
 from dnsproxy.admin.rules import PolicyRow, RuleRow, SelectorRow, policy, rules, selectors
@@ -54,6 +55,7 @@ from dnsproxy.admin.status import (
     ready,
     status,
 )
+from dnsproxy.admin.uses import UnusedRow, unused
 from dnsproxy.admin.variants import VariantRow, needless_variants
 from dnsproxy.admin.why import WhyRow, why
 from dnsproxy.admin.workloads import WorkloadRow, workloads
@@ -96,7 +98,16 @@ async def _last(steps: Steps) -> Any:  # noqa: ANN401 - a row of any kind
 
 async def _endpoint(call: Call) -> EndpointDetail:
     text = "{namespace}/{name}".format_map(call.request.match_info)
+    await call.state.uses.update()
     return cast("EndpointDetail", await _last(endpoint(call.state, find_endpoint(call.state, text))))
+
+
+async def _unused(call: Call) -> UnusedRow:
+    found = find_endpoint(call.state, "{namespace}/{name}".format_map(call.request.match_info))
+    try:
+        return await unused(call.state, found, call.query.seconds)
+    except (DnsproxyError, OSError) as error:
+        raise ApiError(409, f"cannot tell which entries are in use: {error}") from None
 
 
 async def _add(call: Call) -> EndpointRow:
@@ -559,6 +570,8 @@ OPERATIONS: Final = (
               list[EndpointRow], OfEndpoint, fails=(404,)),
     Operation("GET", "/v1/endpoints/{namespace}/{name}", "Show an endpoint with its rules and sets",
               _endpoint, EndpointDetail, fails=(404,)),
+    Operation("GET", "/v1/endpoints/{namespace}/{name}/unused", "List its entries that can be deleted",
+              _unused, UnusedRow, OfUnused, fails=(404, 409)),
     Operation("PUT", "/v1/endpoints/{namespace}/{name}", "Add an endpoint without a file, or replace it",
               _add, EndpointRow, OfAdded, fails=(409, 422)),
     Operation("DELETE", "/v1/endpoints/{namespace}/{name}", "Remove an endpoint that was added", _remove,

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.admin.rules import RuleRow, rules
 from dnsproxy.admin.sets import sets_with_owner
-from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, in_steps
+from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, in_steps
+from dnsproxy.admin.uses import UseRow, uses
 from dnsproxy.explain.case import caveat_of
 
 if TYPE_CHECKING:
@@ -45,10 +46,11 @@ class EndpointRow(Row):
 
 @dataclass
 class EndpointDetail(EndpointRow):
-    """An endpoint with its rules and sets."""
+    """An endpoint with its rules and sets, and the use of its allowing entries."""
 
     rules: list[RuleRow]
     sets: list[str]
+    uses: list[UseRow] = field(default_factory=list, kw_only=True)
 
 
 def endpoints(state: State, key: str | None = None) -> Steps:
@@ -63,8 +65,14 @@ def endpoint(state: State, found: Endpoint) -> Generator[list[EndpointDetail], N
     for step in rules(state, found.key):
         listed += step
         yield []
+    used: list[UseRow] = []
+    for statement in state.plan.policy.selecting(found):
+        for _, use in uses(state, found, statement):
+            used.append(use)
+            if len(used) % SHORT == 0:
+                yield []
     sets = [str(spec) for spec, _ in sets_with_owner(state, found.key)]
-    yield [EndpointDetail(**vars(row(state, found)), rules=listed, sets=sets)]
+    yield [EndpointDetail(**vars(row(state, found)), rules=listed, sets=sets, uses=used)]
 
 
 def row(state: State, each: Endpoint) -> EndpointRow:

@@ -85,6 +85,12 @@ class OfEndpoint(Parameters):
     endpoint: _Client | None = None
 
 
+class OfUnused(Parameters):
+    """For how long an entry has to be unused."""
+
+    seconds: Annotated[int, Field(ge=1, description="of watched time; 30 days by default")] = 30 * 86_400
+
+
 class OfSeen(OfEndpoint):
     """The refusals to list."""
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol, Typ
 
 from pydantic import WithJsonSchema
 
+from dnsproxy.admin.use_watcher import UseWatcher
 from dnsproxy.config import Config
 from dnsproxy.explain.reach import reach
 from dnsproxy.explain.surroundings import Surroundings, query_port
@@ -152,6 +153,7 @@ class State:
         self.surroundings = Surroundings()
         self.history: list[Row] = []  # history.py fills it
         self.failed_hooks: dict[str, str] = {}  # the reason, by the name of the setting
+        self.uses = UseWatcher(self)
         self.totals = Totals()
         self.take_names: Callable[[], NameCounts] = Counter
         self.device_names = DeviceNames()

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import sys
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 import click
 
 from dnsproxy.cli import options
 from dnsproxy.cli.output import cell, counted, show, show_value, wrapped
+from dnsproxy.cli.uses import USE_COLUMNS, print_unused
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -202,15 +204,29 @@ def endpoints_remove(admin: Admin, endpoint: str) -> None:
 
 @endpoints.command("show")
 @click.argument("endpoint", metavar="ENDPOINT", shell_complete=options.running_endpoints)
+@click.option(
+    "--unused",
+    metavar="TIME",
+    type=Duration(),
+    help="List the entries that no endpoint has used for this time, such as 30d.",
+)
 @options.output
 @options.asks_daemon
-def endpoints_show(admin: Admin, endpoint: str, output: str) -> None:
-    """Show one endpoint with its rules and sets.
+def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | None = None) -> None:
+    """Show one endpoint with its rules, their last use, and its sets.
 
     \b
       dnsproxy endpoints show default/ci-runner
       dnsproxy endpoints show ci-runner
+      dnsproxy endpoints show ci-runner --unused 30d
     """
+    if unused is not None:
+        found = admin.get("/v1/endpoints", *_parts(admin, endpoint), "unused", seconds=int(unused))
+        if output == "table":
+            print_unused(found)
+        else:
+            show_value(found, output)
+        return
     found = admin.get("/v1/endpoints", *_parts(admin, endpoint))
     if output != "table":
         show_value(found, output)
@@ -219,7 +235,10 @@ def endpoints_show(admin: Admin, endpoint: str, output: str) -> None:
         print(wrapped(f"{key.ljust(11)}   {cell(found, column).replace(',', ', ')}", indent=14))
     _print_caveat(found)
     print()
-    show(_joined(found["rules"]), RULE_COLUMNS, output)
+    entry_of = itemgetter("policy", "path", "text")
+    uses = {entry_of(use): use for use in found.get("uses", ())}  # An older daemon lacks that key.
+    rules = [{**uses.get(entry_of(rule), {}), **rule} for rule in _joined(found["rules"])]
+    show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
 
 
 def _joined(rules: Iterable[Row]) -> Iterator[Row]:

@@ -299,6 +299,8 @@ class Proxy:
         if self._standalone:
             self._exclusive_tasks["last rules"] = self._recorder.run
         self._exclusive_tasks["history"] = history.Recorder(self.shown, self.keeper).run
+        self._exclusive_tasks["use of entries"] = partial(self.shown.uses.run, self.keeper)
+        self.tracker.on_use = self.shown.uses.note_connections
         if config.notices.log or config.notices.hook_command or config.notices.hook_url:
             from dnsproxy.daemon.notices import Notices  # noqa: PLC0415 - it loads all advice
 
@@ -531,6 +533,7 @@ class Proxy:
         self.exchange.aliases.restore(journal.aliases(state, offset, now))
         self.exchange.clients.used_servers.restore(state.memo)
         self.exchange.seen.restore(state.memo, offset, now)
+        self.shown.uses.restore(state.memo)
         self.plan.kernel.restore(journal.claims(state), journal.sets(state))
         ours = {(spec.family, spec.table) for spec in journal.sets(state) if spec.ours}
         return ours - {self._config.sets.table}

@@ -85,7 +85,8 @@ class Tracker:
 
     `failures` counts the passes that did not complete. `seconds` and `entries` belong to the last table that
     was read. `idle` is the share of zombies without a connection in the last completed pass. `problem` is the
-    reason why connections are not observed, or None.
+    reason why connections are not observed, or None. `on_use` gets an endpoint's key, and the seconds since
+    the use of each address that a pass or a note has shown.
     """
 
     def __init__(
@@ -103,6 +104,7 @@ class Tracker:
         self.failures = self.entries = 0
         self.seconds = self.idle = 0.0
         self.problem: str | None = None
+        self.on_use: Callable[[str, Mapping[bytes, float]], Awaitable[None]] | None = None
         self._read = read
         self._caches = caches
         self._passes = caches.passes
@@ -137,6 +139,9 @@ class Tracker:
                 return self._failed(str(error))
             self.seconds, self.entries = self._clock() - started, reading.entries
             zombies, seen, octets = await self._mark(serial, started, reading.live)
+            if self.on_use is not None:
+                for key, addresses in reading.live.items():
+                    await self.on_use(key, dict.fromkeys(addresses, 0.0))
             notes_began = self._clock()
             try:
                 await self._read_notes(serial)
@@ -149,6 +154,15 @@ class Tracker:
             for key in _with_new_addresses(table, self._endpoints()) & self._caches.zombies.keys():
                 self._caches.zombies[key].disregard(serial)
             return self._completed(serial, started, (zombies - seen) / zombies if zombies else 0.0)
+
+    async def last_uses(self, key: str, addresses: Collection[bytes]) -> Mapping[bytes, float]:
+        """Return the seconds since an endpoint last connected to those addresses that have a note."""
+        if self._last_uses is None:
+            return {}
+        ages = await self._last_uses(key, addresses)
+        if self.on_use is not None:
+            await self.on_use(key, ages)
+        return ages
 
     def _left(self) -> float:
         """Return the seconds until the next pass, or until the next look for a zombie."""
@@ -191,7 +205,7 @@ class Tracker:
             unseen = [zombie for zombie in chosen if zombie.marked < serial]
             for first in range(0, len(unseen), NOTES):
                 some = unseen[first : first + NOTES]
-                ages = await self._last_uses(key, [zombie.address for zombie in some])
+                ages = await self.last_uses(key, [zombie.address for zombie in some])
                 now = self._clock()
                 for address, age in ages.items():
                     zombies.note_use(address, now - age)

@@ -56,6 +56,7 @@ from dnsproxy.proxy.reader import Reader
 from dnsproxy.proxy.ready import ReadyReplies
 from dnsproxy.proxy.seen import AUDIT_ENTRIES, INVALID, Seen
 from dnsproxy.proxy.senders import QuerySenders, Sender
+from dnsproxy.proxy.used_entries import UsedEntries
 from dnsproxy.rules import containers
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.policy import Grants, Verdict
@@ -207,6 +208,7 @@ class Exchange:
         self.senders = QuerySenders()
         self.audit = AuditRecord(plan, self.seen)
         self.floods = Floods()
+        self.used_entries = UsedEntries(force.policy, self.aliases, self.seen.key_of)
         self.denied_targets = DeniedTargets()
         self.checks_all_tls = False  # `exec` checks the TLS name without a rule that asks for it
         self.answers = Answers(0) if answers is None else answers
@@ -243,6 +245,7 @@ class Exchange:
                     self.seen.forget(endpoint.key)  # A container, or one of a file, may come back.
         self.seen.follow(force)
         self.senders.on_rules(force)
+        self.used_entries.enforce(force.policy)
         former, self._force = self._force, force
         if self.clients.budgets.buckets:
             self.clients.budgets.remove(old for old in former.endpoints.endpoints if old.key not in keys)
@@ -347,6 +350,7 @@ class Exchange:
             counts["audited"] += 1
             self.audit.note_timed_query(view.endpoint, owner, verdict, now)
         query = Query(wire, end, name, owner, verdict, client, sink, peer, now)
+        self.used_entries.note_lookup(query, name, now)
         return self._resolve(query, now)
 
     def _unreadable(self, wire: bytes, client: Client, sink: Sink, peer: object, now: float) -> Action | None:
@@ -554,6 +558,7 @@ class Exchange:
             and query.owner == query.name  # allowed by itself
             and query.route.is_lasting
             and len(wire) - end in (0, OPT)
+            and query.is_from_client  # A ready reply of ours would hide the use of the name.
         )
         life, ttl = 0.0, STALE_TTL if stale else int(left)
         if repeats:
@@ -694,6 +699,8 @@ class Exchange:
         elements = self._learner.learn(query, answer, now)
         if query.route.records_answers and query.is_from_client:
             self.audit.note_answer(query, answer, now)
+        for target in answer.cnames:
+            self.used_entries.note_lookup(query, target, now)
         wire = message.readdressed(answer.wire, query.wire, query.end)
         checks_tls = query.verdict.grants.checks_tls or self.checks_all_tls
         if (

@@ -28,6 +28,8 @@ VERSIONS: Final = {
     "servers": 1,
     "source/docker": 1,
     "source/kubernetes": 1,
+    "use": 1,
+    "watched": 1,
     "workload": 1,
 }
 

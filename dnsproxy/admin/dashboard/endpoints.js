@@ -60,6 +60,14 @@ function describeLookup({fqdn, ips, stage}) {
   return stage === "leased" ? `uses ${lookup}` : `keeps ${lookup} (${stage})`;
 }
 
+function describeUse(use) {
+  if (!use) return "";
+  const last = use["last-used"] && `last used ${ago(use["last-used"])}`;
+  if (use.unknown) return ` · ${last ? `${last}, other ` : ""}use unknown: ${use.unknown}`;
+  const since = use["watched-since"] ? `, watched since ${use["watched-since"].slice(0, 10)}` : "";
+  return ` · ${last || "never used"}${since}`;
+}
+
 async function showEndpoint(key) {
   const isWanted = newTurn();
   const [found, names] = await Promise.all([get(`/v1/endpoints/${key}`), get("/v1/lookups", {endpoint: key})]);
@@ -67,12 +75,19 @@ async function showEndpoint(key) {
   const unrestricted = found.rules.some(each => each.kind === "deny") ? "reaches everything that its rules do not deny" : "no policy restricts it";
   const auditing = found["timed-audit"] && "is audited for a time: what its rules lack passes, and is recorded";
   const policy = found.caveat || auditing || (found.restricted ? "reaches nothing but the names that its rules allow" : unrestricted);
-  const rules = found.rules.filter(each => each.kind !== "resolve").map(({kind, text, ports, policy}) =>
-    `${kind === "connect" ? "may reach" : kind} ${text}${ports ? ` on ${ports.join(", ") || "no port"}` : ""} (${policy})`);
+  const entryOf = ({policy, path}) => `${policy} ${path}`;
+  const uses = new Map(found.uses.map(use => [entryOf(use), use]));
+  // Only the entries of lists of names get a line for their lookups, and only if they open nothing.
+  const onlyResolves = rule => /\.(resolve|dns)\[\d+\]$/.test(rule.path);
+  const rules = found.rules.filter(rule => rule.kind !== "resolve" || onlyResolves(rule)).map(rule => {
+    const verb = {connect: "may reach", resolve: "may look up", deny: "deny"}[rule.kind];
+    const ports = rule.ports ? ` on ${rule.ports.join(", ") || "no port"}` : "";
+    return `${verb} ${rule.text}${ports} (${rule.policy})${describeUse(uses.get(entryOf(rule)))}`;
+  });
   const isEnforced = found.restricted && !found.audited && !found.caveat;
   openDialog({
     act: isEnforced ? "Audit 30 min" : "", done: () => audit(key),
     about: [...found.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...found.units, ...found.users].join(", "), answer: short(key),
-    evidence: [policy, ...rules, ...names.map(describeLookup)].slice(0, LINES),
+    evidence: [policy, ...rules.slice(0, 10 * LINES), ...names.slice(0, LINES).map(describeLookup)],
   });
 }

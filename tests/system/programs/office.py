@@ -3,9 +3,9 @@
 device ── lan ── server ── wan ── the box, with the internet
 """
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 
+import yaml
 from system.box import wait_for
 from system.programs.debian import Chroot, MachineWithPrograms, busybox
 from system.programs.internet import DNS
@@ -131,5 +131,15 @@ END
             }
             for place, labels in zip(PLACES, ({"reserved:host": ""}, {"device": "tv"}), strict=True)
         ]
-        self.server.write("/etc/dnsproxy/policies.d/by-hand.yaml", "\n---\n".join(map(json.dumps, policies)))
+        self.server.write("/etc/dnsproxy/policies.d/by-hand.yaml", yaml.safe_dump_all(policies))
+        self.server.sh("dnsproxy reload")
+
+    def delete_lines(self, places):
+        """Delete lines of the policies, each given as FILE:LINE."""
+        scripts = {}
+        for place in places:
+            file, _, line = place.rpartition(":")
+            scripts[file] = scripts.get(file, "") + f"{line}d;"
+        for file, script in scripts.items():
+            self.server.run("sed", "-i", script, file)
         self.server.sh("dnsproxy reload")

@@ -3,6 +3,8 @@
 The tests are the life of one server and one device behind it, in order. All programs share each wait.
 """
 
+import json
+
 import pytest
 from system.box import Box, wait_for
 from system.programs.catalogue import CURL, PROGRAMS
@@ -16,11 +18,18 @@ ADMIN = "curl", "--silent", "--unix-socket", "/run/dnsproxy/admin.sock", "--requ
 FORBIDDEN = Host("forbidden.example.org")
 OTHER_CUSTOMER = Host("other.edge.cdn.example")
 CONTROL = Host("control.example.org", restless=True)  # allowed, looked up once, and then left alone
+PLANTED = Host("planted.example.org")  # allowed, and never used
 
 
 @pytest.fixture(scope="module")
 def office(tmp_path_factory):
-    hosts = [FORBIDDEN, OTHER_CUSTOMER, CONTROL, *(host for program in PROGRAMS for host in program.hosts)]
+    hosts = [
+        FORBIDDEN,
+        OTHER_CUSTOMER,
+        CONTROL,
+        PLANTED,
+        *(host for program in PROGRAMS for host in program.hosts),
+    ]
     zone = Zone(hosts, (record for program in PROGRAMS for record in program.records))
     with Box(tmp_path_factory.mktemp("programs") / "box") as box:
         yield Office(box, Internet(box, zone), PROGRAMS)
@@ -76,7 +85,13 @@ def test_under_the_learned_policy(office):
 
     server.follow("host.md", "3. Restrict it")
     server.follow("router.md", "3. Restrict it")
-    office.allow([f"{CONTROL.name}:443", *(entry for program in PROGRAMS for entry in program.allow)])
+    office.allow(
+        [
+            f"{CONTROL.name}:443",
+            f"{PLANTED.name}:443",
+            *(entry for program in PROGRAMS for entry in program.allow),
+        ]
+    )
     assert_only_the_programs_work(office)
 
 
@@ -120,6 +135,21 @@ def test_after_a_restart_of_the_daemon(office):
     """The device's caches still have the aliases, and ask only for their targets."""
     office.server.run("systemctl", "restart", "dnsproxy")
     office.internet.outlast_caches()
+    assert_only_the_programs_work(office)
+
+
+def test_without_the_unused_entries(office):
+    """Their record has survived the restart. The reboot below then has all programs start without them."""
+    listed = []
+    for place in PLACES:
+        found = json.loads(office.server.sh(f"dnsproxy endpoints show {place} --unused 10s -o json"))
+        names = {entry["text"] for entry in found["unused"]}
+        assert PLANTED.name in names
+        assert CONTROL.name not in names
+        listed += found["unused"]
+    print("unused:", *(f"{entry['at']} {entry['text']}" for entry in listed), sep="\n")
+    office.delete_lines({entry["at"] for entry in listed})
+    assert [visit(office, place, PLANTED.name) for place in PLACES] == ["denied", "denied"]
     assert_only_the_programs_work(office)
 
 

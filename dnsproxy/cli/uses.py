@@ -1,0 +1,64 @@
+"""How `dnsproxy endpoints show` prints the use of entries."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+from dnsproxy.cli.output import counted, moment, printable, show, wrapped
+
+if TYPE_CHECKING:
+    from dnsproxy.cli.output import Columns, Row
+
+NAMED = 3  # entries in a note
+
+
+def last_use(use: Row) -> str | None:
+    """Return when an entry was last used; None for a denial, or if the daemon is too old to tell."""
+    if "last-used" not in use:
+        return None
+    if use["unknown"]:
+        return f"unknown (seen {moment(use['last-used'])})" if use["last-used"] else "unknown"
+    return moment(use["last-used"]) or "never"
+
+
+def watched(use: Row) -> str | None:
+    """Return for how long an entry has been watched, and since when."""
+    if not use.get("watched-since"):
+        return None
+    return f"{_duration(use['watched-seconds'])} since {use['watched-since'].partition('T')[0]}"
+
+
+def _duration(seconds: float) -> str:
+    for size, unit in (86_400, "d"), (3600, "h"), (60, "min"):
+        if seconds >= size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+USE_COLUMNS: Columns = {"Last used": last_use, "Watched": watched}
+
+
+def print_unused(found: Row) -> None:
+    """Print the entries to delete, and on standard error why others are not among them."""
+    if found["unused"]:
+        show(found["unused"], {"At": "at", "Entry": "text", **USE_COLUMNS}, "table")
+    else:
+        print("no entry to delete")
+    sys.stdout.flush()
+    for row in found["kept"]:
+        _note(f"{row['at']}: {row['text']} is unused, but {row['advice']}")
+    if rows := found["too-new"]:
+        entries = counted(len(rows), "entry", "entries")
+        longest = _duration(max(row["watched-seconds"] for row in rows))
+        _note(f"too early to tell for {entries} without a use: watched for only {longest}")
+    by_reason: dict[str, list[str]] = {}
+    for row in found["unknown"]:
+        by_reason.setdefault(row["unknown"], []).append(row["text"])
+    for reason, texts in by_reason.items():
+        more = f" and {len(texts) - NAMED} more" if len(texts) > NAMED else ""
+        _note(f"the use of {', '.join(texts[:NAMED])}{more} is unknown: {reason}")
+
+
+def _note(text: str) -> None:
+    print(wrapped(printable(f"note: {text}"), indent=6), file=sys.stderr)

@@ -1,0 +1,236 @@
+"""The last use of entries, and the list of those to delete."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from admin_world import CI, Reading, World
+
+from dnsproxy.admin import use_watcher
+from dnsproxy.admin.uses import unused
+from dnsproxy.config import read
+from dnsproxy.explain.enforcement import Enforcement, Mode
+from dnsproxy.explain.unused import why_unobserved
+from dnsproxy.namemanager.tracker import Tracker
+from dnsproxy.proxy import warmup
+from dnsproxy.rules import containers
+from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.rules.policy import Policy
+from dnsproxy.sources.docker.labels import PolicyLabels, policy_of
+from dnsproxy.wire import addresses, names
+
+HOUR, ADDRESS = 3600, "93.184.216.34"
+ENDPOINTS = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: ci, labels: {app: ci}}
+spec: {addresses: [10.1.0.5]}
+---
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: other, labels: {app: other}}
+spec: {addresses: [10.1.0.6]}
+---
+"""
+CILIUM = ENDPOINTS + "apiVersion: cilium.io/v2\nkind: CiliumNetworkPolicy\nmetadata: {name: c}\n"
+DNS_RULE = '{toPorts: [{ports: [{port: "53"}], rules: {dns: [%s]}}]}'
+
+
+def policy(*allow, name="shared"):
+    head = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": name}}
+    return ENDPOINTS + json.dumps(head | {"spec": {"endpointSelector": {}, "allow": allow}})
+
+
+BOTH = policy("a.test:443", "b.test:443", "192.0.2.1:22")
+
+
+@pytest.fixture(autouse=True)
+def _firewall(monkeypatch):
+    """These worlds have no kernel, so the test says whether the firewall is in place."""
+    monkeypatch.setattr(use_watcher, "enforcement", lambda state, **_: Enforcement(state.mode))
+
+
+class Router(World):
+    def __init__(self, documents=BOTH):
+        super().__init__(documents)
+        self.notes, self.live, state = {}, {}, self.state
+        state.mode, state.settings = Mode.ENFORCING, read("firewall: {inside: [br0]}", "dnsproxy.yaml")
+        state.tracker = Tracker(
+            self.read, self.caches, state.endpoints, clock=self.clock, last_uses=self.last_uses
+        )
+        state.tracker.on_use = state.uses.note_connections
+
+    async def read(self, owner):
+        return Reading(self.live)
+
+    async def last_uses(self, key, asked):
+        return {address: age for address, age in self.notes.items() if address in asked}
+
+    def ask(self, name, source="10.1.0.5"):
+        self.exchange.used_entries.forget_recent()
+        wire = warmup.query(1, names.from_text(name), 1)
+        self.exchange.query(wire, addresses.from_text(source), self.out, "peer", self.now, stream=False)
+
+    async def watch(self, hours):
+        await self.state.uses.update()
+        for _ in range(hours * 60):
+            self.now += 60
+            await self.state.uses.update()
+
+    async def listed(self, hours, kind="unused"):
+        found = await unused(self.state, self.endpoint(), hours * HOUR)
+        return [row.text for row in getattr(found, kind)]
+
+    def changes(self, *, everything=True):
+        return dict(self.state.uses.record.take_changes(everything=everything))
+
+
+async def test_an_entry_is_listed_once_no_selected_endpoint_has_used_it_for_that_long():
+    router = Router()
+    await router.watch(1)
+    assert await router.listed(2, "too_new") == ["a.test", "b.test"]
+    router.ask("a.test", "10.1.0.6")
+    await router.watch(2)
+    assert await router.listed(2) == ["b.test"]  # A ready reply may have been used for another hour.
+    await router.watch(1)
+    assert await router.listed(2) == ["a.test", "b.test"]
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+async def test_a_connection_counts(is_open):
+    router = Router()
+    router.learn(CI, "a.test", ADDRESS, ttl=86_400)
+    await router.watch(2)
+    if is_open:
+        router.live[CI] = {addresses.from_text(ADDRESS)}
+    else:
+        router.notes[addresses.from_text(ADDRESS)] = 600.0
+    assert await router.listed(2) == ["b.test"]
+
+
+async def test_only_watched_time_counts():
+    former = Router()
+    await former.watch(1)
+    router = Router()
+    router.now += 1000 * HOUR  # downtime
+    router.state.uses.restore(former.changes())
+    await router.watch(0)
+    router.now += 1000 * HOUR  # a stopped process
+    router.state.wall = lambda: 4e9
+    await router.watch(0)
+    router.state.mode = Mode.NOT_ENFORCING
+    await router.watch(2)
+    router.state.mode = Mode.ENFORCING
+    router.swap(ENDPOINTS)
+    await router.watch(2)
+    router.swap(BOTH)
+    assert await router.listed(1) == ["a.test", "b.test"]
+    assert await router.listed(1.01) == []
+
+
+@pytest.mark.parametrize("name", ["shared", "renamed"])
+async def test_the_record_survives_an_edit(name):
+    router = Router()
+    await router.watch(2)
+    router.ask("a.test")
+    await router.watch(0)
+    router.swap(policy("new.test", "B.test:80", "a.test:443", name=name))
+    assert await router.listed(2) == ["B.test"]
+    assert await router.listed(2, "too_new") == ["new.test"]
+
+
+async def test_the_record_survives_a_container_with_other_labels():
+    router = Router()
+    template, host = router.endpoint(), router.endpoints.host
+
+    def create(allow):
+        labels = policy_of(PolicyLabels((("dnsproxy.allow", allow),), ()))
+        container = replace(
+            template, namespace="docker", source="docker", labels={containers.POLICY: labels.name}
+        )
+        table = EndpointTable([container, host], host)
+        router.enforce(
+            replace(router.force, endpoints=table, policy=Policy([labels.statement], table, "default"))
+        )
+
+    create("a.test:443")
+    await router.watch(2)
+    assert await router.listed(2, "kept") == ["a.test"]
+    router.swap("")
+    await router.watch(1)
+    create("b.test:443, a.test:443")
+    assert await router.listed(2) == ["a.test"]
+
+
+async def test_a_use_writes_one_row_and_routine_ones_wait():
+    router = Router()
+    await router.watch(1)
+    router.changes()
+    for rows in 1, 0:
+        router.ask("a.test")
+        await router.watch(1)
+        assert len(router.changes(everything=False)) == rows
+    assert list(router.changes()) == ["use/EgressPolicy default/shared/a.test", "watched"]
+
+
+async def test_a_damaged_row_starts_again():
+    router = Router()
+    await router.watch(1)
+    router.state.uses.restore(router.changes() | {"use/EgressPolicy default/shared/a.test": b"[1]"})
+    assert await router.listed(1) == ["b.test"]
+
+
+async def test_entries_whose_use_cannot_be_seen_are_unknown():
+    router = Router(policy("192.0.2.0/24", "ns.test:53", {"name": "git.test", "set": "git"}, "a.test"))
+    await router.watch(1)
+    assert await router.listed(1) == ["a.test"]
+    assert await router.listed(1, "unknown") == ["ns.test", "git.test", "192.0.2.0/24"]
+    pod = replace(router.endpoint(), source="kubernetes")
+    assert "other nodes" in why_unobserved(router.state, router.state.settings.firewall, pod)
+
+
+@pytest.mark.parametrize("lacks", ["firewall", "notes"])
+async def test_nothing_is_unused_where_connections_are_not_seen(lacks):
+    router = Router()
+    if lacks == "firewall":
+        router.state.settings = read("", "dnsproxy.yaml")
+    else:
+        router.caches.passes.reads_notes = False
+    await router.watch(1)
+    assert await router.listed(1, "unknown") == ["a.test", "b.test", "192.0.2.1/32"]
+
+
+NAMES = "{matchName: a.test}, {matchName: b.test}"
+TO_NAMES = (
+    CILIUM + 'spec: {endpointSelector: {}, egress: [{toFQDNs: [%s], toPorts: [{ports: [{port: "443"}]}]}]}'
+)
+
+
+@pytest.mark.parametrize(
+    "documents",
+    [
+        policy("a.test", "b.test"),
+        policy({"name": "b.test", "cnames": False}, "a.test"),
+        TO_NAMES % NAMES,
+        CILIUM + f"spec: {{endpointSelector: {{}}, egress: [{DNS_RULE % NAMES}]}}",
+        CILIUM
+        + """specs:
+        - {endpointSelector: {},
+           egress: [{toFQDNs: [&b {matchName: b.test}, {matchName: a.test}, {matchName: c.test}]}]}
+        - {endpointSelector: {matchLabels: {app: absent}}, egress: [{toFQDNs: [*b]}]}""",
+    ],
+    ids=["allow", "cnames", "toFQDNs", "dns", "YAML alias"],
+)
+async def test_an_entry_stays_if_its_deletion_would_open_or_break_something(documents):
+    router = Router(documents)
+    await router.watch(1)
+    assert await router.listed(1) == ["a.test"]
+    assert "b.test" in await router.listed(1, "kept")
+
+
+@pytest.mark.parametrize("documents", [policy(), TO_NAMES % ""], ids=["allow", "toFQDNs"])
+def test_the_advised_empty_list_opens_nothing(documents):
+    router = Router(documents)
+    connections = router.policy.connections(router.endpoint())
+    assert (connections.restricted, connections.opened) == (True, ())
+    assert not router.view().verdict(names.from_text("a.test")).allowed

@@ -1,0 +1,57 @@
+"""`endpoints show --unused` with a real daemon and the kernel's notes of connections."""
+
+from pathlib import Path
+
+import pytest
+from home import BY_UPSTREAM, PROXY, ask, connects, native
+from home import home as make_home
+from patience import wait_for
+
+pytestmark = [pytest.mark.kernel, pytest.mark.timeout(120)]
+
+APP = native("app", "www.good.test:443", "*.asked.test:443", "*.planted.test:443", "192.0.2.0/24:22")
+
+
+def listed(home):
+    return [row["text"] for row in home.admin("GET", "/v1/endpoints/default/app/unused?seconds=1")["unused"]]
+
+
+def show(home, *options):
+    return home.dnsproxy("endpoints", "show", "app", "--config", str(home.config), *options)
+
+
+def test_lookups_and_connections_count_but_not_the_warm_up():
+    with make_home() as home:
+        home.apply(APP, warm_up={"interval": 5})
+        wait_for(lambda: home.admin("GET", "/v1/lookups?endpoint=app"), "the warm-up")
+        wait_for(lambda: len(listed(home)) == 3, "a second of watching")
+        wait_for(lambda: connects(home.app, BY_UPSTREAM), "the address of the warm-up")
+        assert listed(home) == ["*.asked.test", "*.planted.test"]
+
+        assert ask(home.app, "www.asked.test", PROXY) == BY_UPSTREAM
+        home.stop()
+        home.start()
+        table = show(home).stdout
+        assert [table.count(word) for word in (" never ", " unknown ", " since 20")] == [1, 1, 3]
+        done = show(home, "--unused", "1s")
+        _, row = done.stdout.splitlines()
+        file, line = row.split()[0].split(":")
+        assert "*.planted.test" in Path(file).read_text().splitlines()[int(line) - 1]
+        assert "the use of 192.0.2.0/24 is unknown" in done.stderr
+        assert show(home, "--unused", "30d").stdout == "no entry to delete\n"
+
+
+def test_a_name_that_only_gets_ready_replies_stays_in_use():
+    patch = "from dnsproxy.admin import use_watcher as watcher; watcher.RESOLUTION = watcher.TICK = 0.5"
+    with make_home() as home:
+        home.configure(APP)
+        home.start(patch=patch)
+        dates = set()
+
+        def has_advanced():
+            assert ask(home.app, "www.good.test", PROXY) == BY_UPSTREAM
+            dates.add(home.admin("GET", "/v1/endpoints/default/app")["uses"][0]["last-used"])
+            return len(dates) > 3
+
+        wait_for(has_advanced, "later dates of use")
+        assert home.admin("GET", "/v1/status")["queries"]["hits"]
