@@ -183,7 +183,7 @@ def daemon_command(site: Site, release: str | None) -> list[str]:
 
 
 def settle(site: Site) -> None:
-    """Let the scans and the wave of renewals after a start pass, as far as ten minutes do that."""
+    """Let the first scans pass, and ten minutes of the renewals that follow a start."""
     for _ in range(3):
         site.skip(301)
     quiet = 0
@@ -255,9 +255,6 @@ def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
     site.process.kill()
     site.process.wait()
     figures = {RESTART: site.start(command)}
-    if name == "office":  # Its wave of renewals would take too long.
-        yield name, figures | {MEMORY: Tree(site.process.pid).resident()}
-        return
     if site.model.is_audited:
         site.ask_for_all(TXT)  # This fills the audit record, and changes no lease.
     settle(site)

@@ -24,7 +24,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "notes": (),
     "units": (),
     "renewal": (),
-    "aged": ("home", "smartdns", "node"),
+    "aged": (),
     "flood": (),
     "reload": (),
     "checks": (),
