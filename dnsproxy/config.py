@@ -140,6 +140,11 @@ def _server(text: str) -> ServerAddress:
         )
     over_tls = text.startswith("tls://")
     where, _, name = text.removeprefix("tls://").partition("#")
+    if "/" in where:  # The messages below quote the text, and a path can hold a token.
+        raise ValueError(
+            "only a server over HTTPS has a path: "
+            "write ADDRESS, tls://ADDRESS#NAME or https://ADDRESS/PATH#NAME"
+        )
     if name and not over_tls:
         raise ValueError(
             f"{text!r} has a server name, which is only valid for DNS over TLS: write 'tls://{text}'"

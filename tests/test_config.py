@@ -160,6 +160,9 @@ def test_a_server_over_https_is_shown_without_its_path(text, shown, path):
         "https://192.0.2.1#a.test/secret",
         "https://[::1]/a secret",
         "http://[::1]/secret",
+        "192.0.2.1/secret#a.test",
+        "tls://192.0.2.1/secret#a.test",
+        "https:/192.0.2.1/secret",
     ],
 )
 def test_no_error_quotes_the_path_of_a_server(text):

@@ -355,7 +355,7 @@ def _no_answer(facts: Facts) -> Finding | None:
     reason = facts.reply.reason or f"the upstream server returns {facts.reply.code}"
     server = facts.servers[0].rpartition(":")[0].strip("[]") if facts.servers else "SERVER"
     answer = f"{facts.name} gets no answer: {reason} ({', '.join(facts.servers)})"
-    if server.startswith("tls:"):
+    if server.startswith(("tls:", "https:")):
         return Finding(answer, "dnsproxy doctor   # is the server running, and is its certificate valid?")
     command = f"dig @{server} {_dig_name(facts.name)}"
     return Finding(answer, f"{command}   # is the server running, and is there a route to it?")

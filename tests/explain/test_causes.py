@@ -210,8 +210,9 @@ def test_every_case_has_its_cause():
     assert {each.__name__ for each in CAUSES} == CASES.keys()
 
 
-def test_a_server_over_tls_is_looked_at_by_the_doctor_because_dig_cannot():
-    facts = OPEN | {"reply": Reply("SERVFAIL"), "servers": ("tls://192.0.2.53:853#dns.example.com",)}
+@pytest.mark.parametrize("server", ["tls://192.0.2.53:853#dns.example.com", "https://192.0.2.53:443"])
+def test_an_encrypted_server_is_looked_at_by_the_doctor_because_dig_cannot(server):
+    facts = OPEN | {"reply": Reply("SERVFAIL"), "servers": (server,)}
     assert explain(Facts(client="default/ci", **facts)).advice.startswith("dnsproxy doctor ")
 
 
