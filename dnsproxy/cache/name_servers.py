@@ -10,6 +10,8 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 from zlib import crc32
 
+from dnsproxy.wire.addresses import is_public
+
 if TYPE_CHECKING:
     from dnsproxy.cache.lookups import LookupCache
     from dnsproxy.cache.zombies import Zombies
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
 PAGES: Final = 64  # The entries are stored in pages, so that a change writes little.
 SPARE: Final = 16  # entries of a page that may stay without an address, as an alias does before its target
 MOST: Final = 4  # servers of one name
+MOST_GENERAL: Final = 64  # default servers that are remembered; a laptop meets some in each network
 
 Servers: TypeAlias = tuple[bytes, ...]  # packed, the latest first; an empty address is the proxy itself
 
@@ -25,6 +28,7 @@ class NameServers:
     """`default` counts for names without an entry. It has several servers only in the state of 0.4.0.
 
     `only` is the server of all names, if they have the same. `changed` has the pages to store.
+    `general` has those that were the machine's or the cluster's default server when they last answered.
     """
 
     def __init__(self, cache: LookupCache, zombies: Zombies) -> None:
@@ -32,6 +36,8 @@ class NameServers:
         self.only: bytes | None = None
         self.pages: dict[int, dict[bytes, Servers]] = {}
         self.changed: set[int] = set()
+        self.general: Servers = ()
+        self.general_has_changed = False  # since it was stored
         self._cache = cache
         self._zombies = zombies
 
@@ -46,6 +52,25 @@ class NameServers:
         if self._zombies.addresses(name) or self._cache.addresses(name):
             return True
         return name in map(itemgetter(0), self._cache.departures)
+
+    def addresses(self, name: bytes) -> set[bytes]:
+        """Return the addresses of a name, with or without a lease."""
+        return {*self._cache.addresses(name), *self._zombies.addresses(name)}
+
+    def follows_default(self, name: bytes, server: bytes) -> bool:
+        """Tell whether today's default server may get a name in place of a server that is gone.
+
+        The default server of an office also knows internal names. Their private addresses give them away.
+        """
+        return server in self.general and all(map(is_public, self.addresses(name)))
+
+    def note_role(self, server: bytes, *, is_general: bool) -> None:
+        """Note whether a server that has answered is a default server."""
+        if is_general == (server in self.general):
+            return
+        others = tuple(each for each in self.general if each != server)
+        self.general = (server, *others)[:MOST_GENERAL] if is_general else others
+        self.general_has_changed = True
 
     def note(self, name: bytes, server: bytes, *, by_client: bool) -> None:
         """Note the server of an answer. Call this before its addresses are learned."""

@@ -242,7 +242,9 @@ class Proxy:
         self.tracker = build.make_tracker(caches, lambda: self.rules.force.endpoints, config, last_uses)
         self.keeper = build.make_keeper(store, self.plan, self.exchange) if store else None
         self.rules.serve(self.exchange, self.manager, self.keeper)
-        self._first_answers = FirstAnswers(self.exchange, self.plan)
+        self._first_answers = FirstAnswers(
+            self.exchange, self.plan, relies_on_audit=config.has_defaults("0.5.0")
+        )
         self.rules.after_change = self._first_answers.learn
         storage = SharedStorage(self.keeper) if self.keeper else None
         self.domains = Domains(

@@ -6,13 +6,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.explain import probe
+from dnsproxy.explain.causes import Reply
 
 if TYPE_CHECKING:
-    from dnsproxy.explain.causes import Reply
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.rules.endpoints import Endpoint
 
 REMEMBERED: Final = 1_000  # names in `Daemon.probed`
+NOT_ASKED: Final = "an earlier answer, because the settings and policies no longer name its DNS server"
 
 
 async def ask_as(
@@ -29,8 +30,12 @@ async def ask_as(
         state.probed.pop(endpoint.key, None)
     view, server, *_ = clients.usual_destination(endpoint)
     known = state.exchange.servers_of(endpoint.key)
-    if known is not None and (servers := known.of(name)):
-        server = servers[0]
+    if known is not None and (servers := clients.servers_for(endpoint, name, known)):
+        reachable = [each for each in servers if clients.stand_in(endpoint, each, name)]
+        if reachable:
+            server = reachable[0]
+        elif addresses := known.addresses(name):  # No other server may hear of a company's name.
+            return Reply("NOERROR", tuple(sorted(addresses)), reason=NOT_ASKED)
     reply = await probe.Client(state.exchange, source, state.clock, patience, server).ask(
         name, min(endpoint.versions, default=4)
     )

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from dnsproxy.cache.answers import Packets
+    from dnsproxy.cache.name_servers import NameServers, Servers
     from dnsproxy.proxy.flights import Flights
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.snapshot import InForce
@@ -126,8 +127,17 @@ class Clients:
         if not endpoint.managed and b"" in self.used_servers.of(endpoint.key):
             return b""
         usual = self.usual_destination(endpoint)
-        if usual.trusted:
-            return usual.server
+        return usual.server if usual.trusted else self._default_server(endpoint)
+
+    def servers_for(self, endpoint: Endpoint, name: bytes, known: NameServers) -> Servers:
+        """Return the servers that have answered a wire name, with today's default for a former one."""
+        servers = []
+        for server in known.of(name):
+            is_replaced = known.follows_default(name, server) and not self.stand_in(endpoint, server, name)
+            servers.append(self._default_server(endpoint) if is_replaced else server)
+        return tuple(dict.fromkeys(servers))
+
+    def _default_server(self, endpoint: Endpoint) -> bytes:
         return min(self._force.dns_servers, default=b"") if endpoint.managed else b""
 
     def stand_in(self, endpoint: Endpoint, server: bytes, name: bytes, source: bytes = b"") -> Client | None:

@@ -11,7 +11,9 @@ import asyncio
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
+from heapq import nlargest
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.proxy import lookup, warmup
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 
 LONGEST_WAIT: Final = 3.0  # seconds by which the lookups may delay a policy
 MOST_LOOKUPS: Final = 2_000  # for one change
+MOST_AFTER_AUDIT: Final = 200  # different names among them; Pi-hole allows 1,000 queries a minute
 AT_ONCE: Final = 32  # queries that wait for a server
 LIFE: Final = 120.0  # seconds for which answers are kept: a policy may wait for its peers, too
 MOST_OCTETS: Final = 1_000_000  # of the answers for one endpoint
@@ -55,7 +58,15 @@ class _Kept:
 class FirstAnswers:
     """Fetches and keeps the answers. Call `learn` after each change of the rules, before anything awaits."""
 
-    def __init__(self, exchange: Exchange, plan: Plan, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        exchange: Exchange,
+        plan: Plan,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        relies_on_audit: bool = False,
+    ) -> None:
+        self._relies_on_audit = relies_on_audit
         self._exchange = exchange
         self._plan = plan
         self._clock = clock
@@ -87,7 +98,28 @@ class FirstAnswers:
     async def prepare(self, endpoints: EndpointTable, policy: Policy) -> None:
         """Look up the exact names of the running endpoints that the next rules are the first to restrict."""
         lookups = list(islice(_first_lookups(self._plan, endpoints, policy), MOST_LOOKUPS))
+        if self._relies_on_audit:
+            lookups = list(self._limit_audited(lookups))
         await self.look_up(lookups, LONGEST_WAIT)
+
+    def _limit_audited(self, lookups: Iterable[tuple[Endpoint, bytes]]) -> Iterator[tuple[Endpoint, bytes]]:
+        """Limit the names of endpoints whose own lookups we have seen. A learned policy has thousands."""
+        audited: dict[bytes, list[Endpoint]] = {}
+        for endpoint, name in lookups:
+            present = self._plan.places[endpoint.key].view.endpoint
+            if endpoint.key in self._exchange.clients.heard and self._plan.policy.selection(present).audited:
+                audited.setdefault(name, []).append(endpoint)
+            else:
+                yield endpoint, name
+        # An audit learns no private address, and nothing from a server of the client's choice.
+        missed_at = dict.fromkeys(audited, -inf)
+        for key in {endpoint.key for endpoints in audited.values() for endpoint in endpoints}:
+            for entry in self._exchange.seen.names(key):
+                if entry.name in audited and not self._plan.caches.servers[key].addresses(entry.name):
+                    missed_at[entry.name] = max(missed_at[entry.name], entry.last)
+        for name in nlargest(MOST_AFTER_AUDIT, missed_at, key=missed_at.__getitem__):
+            for endpoint in audited[name]:
+                yield endpoint, name
 
     def learn(self) -> None:
         """Teach the endpoints that have other rules now their answers."""
@@ -114,10 +146,11 @@ class FirstAnswers:
         place = self._plan.places.get(key)
         if place is None:
             return b""
-        if servers := self._plan.caches.servers[key].of(name):
+        clients, endpoint = self._exchange.clients, place.view.endpoint
+        if servers := clients.servers_for(endpoint, name, self._plan.caches.servers[key]):
             return servers[0]
         if key not in usual_servers:
-            usual_servers[key] = self._exchange.clients.usual_server(place.view.endpoint)
+            usual_servers[key] = clients.usual_server(endpoint)
         return usual_servers[key]
 
     def _query(self, key: str, question: _Question) -> Query | None:

@@ -37,6 +37,8 @@ class Learner:
             return ()  # Audit mode has kept a server that may not fill shared sets.
         key, cnames = view.endpoint.key, answer.cnames
         servers = self._plan.caches.servers.get(key)
+        if servers is not None and query.client.server:
+            servers.note_role(query.client.server, is_general=query.route.follows_default)
         if servers is not None and servers.only != query.client.server:
             for name in _answered_names(query, answer):
                 servers.note(name, query.client.server, by_client=query.is_from_client)

@@ -175,7 +175,8 @@ class Renewer:
             return None
         clients, endpoint = self._exchange.clients, place.view.endpoint
         known = self._plan.caches.servers[endpoint.key]
-        for server in known.of(name) or known.default or (clients.usual_server(endpoint),):
+        servers = clients.servers_for(endpoint, name, known)
+        for server in servers or known.default or (clients.usual_server(endpoint),):
             if server in attempt.asked:
                 continue
             client = clients.stand_in(endpoint, server, name)
@@ -271,6 +272,9 @@ class Renewer:
             return
         name, now = attempt.question.name, self._clock()
         due_at = now + max(attempt.ttl, self._pause(attempt.endpoint, idle))
+        if attempt.has_failed and not attempt.asked:
+            # Nobody may be asked, and a program may still need the addresses. They stay for their week.
+            attempt.confirmed = frozenset(idle)
         # The server that has failed may be the one that has an address.
         unknown = idle - attempt.confirmed if attempt.has_failed else set()
         zombies.renewals.unanswered(name, unknown, now, now + self._interval)

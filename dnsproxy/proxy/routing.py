@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from dnsproxy.rules import destinations
 from dnsproxy.wire.addresses import RESOLVED_STUBS
+from dnsproxy.wire.names import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,6 +43,7 @@ class Route:
     records_answers: bool = False  # Audit mode passes them on unchanged, and notes what enforcing would do.
     records_server: bool = False  # Enforcing would send the query to another server.
     is_lasting: bool = True  # If not, the next answer can change the route, and not only the next policy.
+    follows_default: bool = False  # The server is a default one, so its successor may renew the names.
     detour: Detour | None = None
 
     def for_name(self, name: bytes, verdict: Verdict) -> Route:
@@ -84,6 +86,7 @@ def find_route(
         found = by_name(endpoint, asked, protocol) or found
         is_own_choice, is_lasting = bool(found.server), False
 
+    is_upstream = bool(found.server) and is_upstream_for(found.server, ROOT)
     gets_all_names = is_own_choice or (is_observed and bool(found.server))
     route = Route(
         server=found.server,
@@ -95,6 +98,7 @@ def find_route(
         strips_answers=not is_observed,
         records_answers=is_observed,
         is_lasting=is_lasting,
+        follows_default=is_upstream or found.server in force.dns_servers,
     )
     if is_redirected and is_observed:
         recorded = replace(route, opens_addresses=False, records_server=True)

@@ -95,7 +95,7 @@ class WarmUp:
         endpoint, known = endpoints.claims.get(key), self._exchange.servers_of(key)
         if endpoint is None or known is None:
             return None
-        servers = known.of(name)
+        servers = clients.servers_for(endpoint, name, known)
         if not (servers and known.has_addresses(name)):
             servers = *servers, clients.usual_server(endpoint), b""
         source = address_of(endpoint, endpoints) or NO_ADDRESS

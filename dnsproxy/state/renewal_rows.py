@@ -2,6 +2,7 @@
 
     renewal/default/ENDPOINT   the servers of the names that no page has; "" is the proxy itself
     renewal/NUMBER/ENDPOINT    a page with the servers of some names
+    renewal/general/ENDPOINT   the servers that were default servers, and not those of a company or a VPN
     renewal/ended/ENDPOINT     the names that were forced out, by address
 
 A name is written as the Latin-1 text of its wire form.
@@ -65,6 +66,9 @@ class RenewalRows:
         keys = self._keys.setdefault(endpoint, set())
         if servers.default and f"{PREFIX}default/{endpoint}" not in keys:
             yield "default", _to_texts(servers.default)
+        if servers.general_has_changed or (is_new and servers.general):
+            servers.general_has_changed = False
+            yield "general", _to_texts(servers.general)
         for number in list(servers.pages if is_new else servers.changed):
             servers.changed.discard(number)
             page = servers.pages[number]
@@ -97,6 +101,8 @@ def _load(caches: Caches, endpoint: str, part: str, value: bytes) -> None:
     content = json.loads(value)
     if part == "default":
         caches.servers[endpoint].set_default(_from_texts(content))
+    elif part == "general":
+        caches.servers[endpoint].general = _from_texts(content)
     elif part == "ended":
         for address, names in content.items():
             for name in names:

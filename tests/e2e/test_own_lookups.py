@@ -82,6 +82,25 @@ def test_a_device_is_renewed_at_its_two_servers_also_after_a_restart():
         assert place.addresses() == set(ANSWERS.values())
 
 
+def test_a_public_name_follows_when_the_operator_replaces_the_default_server(monkeypatch):
+    for server in ANSWERS:
+        monkeypatch.setitem(ANSWERS, server, "93.184.216.1")
+    with site() as place, counting_server(place, UPSTREAM), counting_server(place, OFFICE) as successor:
+        place.write(firewall={"inside": ["client", "other"]}, dns={"servers": [UPSTREAM]}, **SETTINGS)
+        place.start()
+        assert look_up(place.client, "www.open.test", UPSTREAM) == "93.184.216.1"
+        place.stop()
+        place.amend(upstream={"servers": [OFFICE]}, dns={"servers": [OFFICE]})
+        place.start()
+
+        def is_renewed():
+            place.look()
+            return successor["www.open.test"]
+
+        place.wait_for_collected(is_renewed, "a renewal at the new server")
+        assert place.addresses() == {"93.184.216.1"}
+
+
 def test_units_users_and_the_host_keep_their_server_until_the_policy_drops_it(tmp_path):
     with (
         unit_site(tmp_path, host=True, **SETTINGS) as place,

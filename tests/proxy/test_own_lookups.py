@@ -11,6 +11,7 @@ from resolver_world import DAY, DOCUMENTS, FIRST, HOUR, SECOND, THIRD, Idle, res
 
 from dnsproxy.explain.asking import ask_as
 from dnsproxy.proxy.first_answers import FirstAnswers
+from dnsproxy.proxy.servers import Routes, Server
 from dnsproxy.proxy.warmup import WarmUp, exact_names
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.query_limits import QueryLimits
@@ -26,6 +27,8 @@ PUBLIC, INTERNAL = "www.example.com", "wiki.corp.example"
 NAMES = f"  allow: [{PUBLIC}:443, {INTERNAL}:443]"
 WITH_SERVER = NAMES.replace("]", f", '{OFFICE}:53']")
 LISTED = DnsSettings(servers=frozenset({packed(OFFICE)}))
+BOTH_LISTED = DnsSettings(servers=frozenset({packed(UPSTREAM), packed(OFFICE)}))
+NEW_UPSTREAM = "203.0.113.1"
 BESIDE_RESOLVED = replace(
     LISTED, host_servers=frozenset({packed(UPSTREAM)}), upstream_mark=1, judges_host=True
 )
@@ -77,7 +80,7 @@ class TwoServers(Idle):
     async def serve_during(self, work):
         served = 0
         async with background(work):
-            for _ in range(20):
+            for _ in range(50):
                 await asyncio.sleep(0.05)
                 for sent in self.log[served:]:
                     self.serve(*sent)
@@ -127,15 +130,65 @@ async def test_each_name_is_asked_where_the_client_asked(kind, sender, restart):
     assert world.ports(FIRST) == world.ports(SECOND) == {443}
 
 
-@pytest.mark.parametrize("sender", [renewal, warm_up, first_answers])
+@pytest.mark.parametrize("sender", [renewal, warm_up, first_answers, why])
 async def test_nobody_hears_of_a_name_after_the_policy_stops_naming_its_server(sender):
     world = TwoServers(WITH_SERVER, dns=DnsSettings())
     world.resolve_both()
     world.swap(DOCUMENTS + NAMES)
     await sender(world)
+    world.wait(6 * DAY, step=HOUR)
     assert world.ports(SECOND) == {443}
     world.wait(DAY + 6 * HOUR)
     assert (world.take_asked(), world.ports(SECOND)) == ({(PUBLIC, UPSTREAM)}, set())
+
+
+def moved_to_another_network(before, **options):
+    """Return a daemon with the same state, whose only server is NEW_UPSTREAM."""
+    world = restarted(restarted(before, **options), dns=DnsSettings(), **options)
+    server = Server(NEW_UPSTREAM)
+    server.udp.append(world.channel(server, stream=False))
+    world.flights.set_routes(Routes([server], {}))
+    return world
+
+
+@pytest.mark.parametrize("sender", [renewal, warm_up, first_answers, why])
+async def test_only_the_names_of_a_default_server_follow_to_the_next_one(sender):
+    before = TwoServers(dns=BOTH_LISTED)
+    before.look_up(PUBLIC, server=packed(UPSTREAM))
+    before.look_up(INTERNAL, server=packed(OFFICE))
+    world = moved_to_another_network(before)
+    await sender(world)
+    assert world.take_asked() == {(PUBLIC, NEW_UPSTREAM)}
+    world.wait(2 * DAY)
+    assert world.ports(FIRST) == world.ports(SECOND) == {443}
+    world.zone = {}
+    world.wait(6 * HOUR)
+    assert (world.ports(FIRST), world.ports(SECOND)) == (set(), {443})
+
+
+async def test_a_name_with_a_private_address_does_not_follow_to_the_next_network():
+    spec = f"  allow: [{{name: {INTERNAL}, ports: [443], cidrs: [10.0.0.0/8]}}]"
+    before = TwoServers(spec, dns=BOTH_LISTED)
+    before.zone[INTERNAL] = "A 10.0.0.7"
+    before.look_up(INTERNAL, server=packed(UPSTREAM))
+    world = moved_to_another_network(before, spec=spec)
+    world.wait(2 * DAY)
+    assert (world.take_asked(), world.ports("10.0.0.7")) == (set(), {443})
+
+
+@pytest.mark.parametrize(("has_asked", "queries"), [(True, 400), (False, 1_200)])
+async def test_enforcing_a_long_learned_policy_does_not_flood_the_server(has_asked, queries):
+    spec = f"  allow: {[f'n{number}.example.com:443' for number in range(600)]}"
+    world = TwoServers("  mode: audit\n" + NAMES)
+    world.zone["n599.example.com"] = "A 10.0.0.7"
+    if has_asked:
+        world.look_up("n599.example.com")
+        world.log.clear()
+    enforced = world.rules(DOCUMENTS + spec)
+    first = FirstAnswers(world.exchange, world.plan, world.clock, relies_on_audit=True)
+    await world.serve_during(first.prepare(enforced.endpoints, enforced.policy))
+    assert len(world.log) == queries
+    assert ("n599.example.com", UPSTREAM) in world.take_asked()
 
 
 async def test_warm_up_opens_the_names_of_a_machine_that_has_never_asked():
