@@ -18,7 +18,13 @@ from dnsproxy.sandbox import mounts
 from dnsproxy.sources import inputs
 
 RESOLV_CONF = "nameserver 192.0.2.53\n"
-EMPTIED_FOLDERS = "/etc/dnsproxy", "/var/lib/dnsproxy", "/var/lib/cni", "/var/cache/fontconfig"
+EMPTIED_FOLDERS = (
+    "/etc/dnsproxy",
+    "/var/lib/dnsproxy",
+    "/var/lib/dnsproxy-boot",
+    "/var/lib/cni",
+    "/var/cache/fontconfig",
+)
 MACHINES_PATHS = {
     ("state", "directory"): "/var/lib/dnsproxy",
     ("policy", "saved"): "/var/lib/dnsproxy/saved.d",

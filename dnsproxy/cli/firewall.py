@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -32,8 +33,10 @@ def firewall() -> None:
     """Show or remove the daemon's firewall rules.
 
     \b
-      dnsproxy firewall show     print the rules for your policies
-      dnsproxy firewall off      remove them, after stopping the daemon
+      dnsproxy firewall show       print the rules for your policies
+      dnsproxy firewall off --all  lift all restrictions, in an emergency
+      dnsproxy firewall on         bring them back
+      dnsproxy firewall off        remove the rules of a stopped daemon
     """
 
 
@@ -55,20 +58,47 @@ def show(config: Path) -> None:
 
 @firewall.command()
 @options.config
-def off(config: Path) -> None:
+@click.option("--all", "everything", is_flag=True, help="Lift all restrictions until `firewall on`.")
+def off(config: Path, *, everything: bool = False) -> None:
     """Remove all of the daemon's rules and sets.
 
-    Every client is then unrestricted.
+    Every client is then unrestricted, until the daemon starts again. It must be stopped first.
+
+    With --all, the daemon may be running: it keeps answering, and refuses nothing. That lasts until
+    `dnsproxy firewall on`, also after a boot. None of your services is stopped, and the settings may have
+    errors.
     """
     from dnsproxy.daemon import firewall as plane
-    from dnsproxy.install import service
+    from dnsproxy.install import service, switching
 
-    settings = inputs.settings(config)
+    if everything:
+        for line in switching.switch_off(config):
+            print(line)
+        return
+    try:
+        settings = inputs.settings(config)
+    except DocumentError as error:
+        if not os.path.isfile(config):  # noqa: PTH113 - raises nothing
+            raise
+        print(f"dnsproxy: warning: continuing despite an error in the settings: {error}", file=sys.stderr)
+        settings = switching.settings_or_guess(config)
     if service.show("dnsproxy.socket").get("ActiveState") == "active":
         print(f"dnsproxy: warning: {SOCKET}", file=sys.stderr)
     found = plane.remove(settings)
     outcome = "removed; nothing is restricted any more" if found else "no such table; nothing to remove"
     print(f"{settings.sets.table}: {outcome}")
+
+
+@firewall.command()
+@options.config
+def on(config: Path) -> None:
+    """Restrict again after `firewall off --all`.
+
+    This starts the service if it is stopped. If the settings have an error, the restrictions stay off.
+    """
+    from dnsproxy.install import switching
+
+    print(switching.switch_on(config))
 
 
 @firewall.command()
@@ -89,6 +119,8 @@ def close(config: Path, state: Path) -> None:
     from dnsproxy.daemon import boot
     from dnsproxy.daemon import firewall as plane
 
+    if _is_switched_off():
+        return
     try:
         if blocked := boot.to_close(inputs.settings(config)):
             _close(blocked)
@@ -117,6 +149,8 @@ def save(config: Path) -> None:
 
     settings = inputs.settings(config)
     boot.save(settings)
+    if _is_switched_off():
+        return
     blocked = boot.to_close(settings)
     subjects = boot.closed(blocked) if blocked else []
     if boot.closes_users():
@@ -142,8 +176,18 @@ def hold(config: Path) -> None:
     def is_starting() -> bool:
         return bool(service.show("dnsproxy.service").get("Job"))
 
-    print(holding.run(inputs.settings(config), is_starting))
+    if not _is_switched_off():
+        print(holding.run(inputs.settings(config), is_starting))
     notify("READY=1")  # if there was nothing to hold
+
+
+def _is_switched_off() -> bool:
+    """Tell whether a boot has to stay open, and say so."""
+    from dnsproxy.daemon import switch
+
+    if is_off := switch.is_off():
+        print("a boot is left open, because all restrictions are switched off until `dnsproxy firewall on`")
+    return is_off
 
 
 def _close(settings: Config) -> None:

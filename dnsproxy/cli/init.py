@@ -14,7 +14,7 @@ from dnsproxy.cli import options
 from dnsproxy.errors import DnsproxyError, DocumentError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from dnsproxy.install.machine import Machine
     from dnsproxy.install.setups import Setup
@@ -25,6 +25,8 @@ _root = click.option(
     "--root", metavar="DIRECTORY", type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
     default=ROOT, help="Write the files under this directory instead of /.",
 )  # fmt: skip
+_now = click.option("--now", is_flag=True, help="Also run the steps, which start or restart the services.")
+_undo = click.option("--undo", is_flag=True, help="Take this set-up back, and keep your own files.")
 _upstream = click.option(
     "--upstream",
     metavar="SERVER",
@@ -40,9 +42,11 @@ def init() -> None:
     \b
       dnsproxy init router                 into /etc
       dnsproxy init host --root preview    into preview/etc, for review
+      dnsproxy init unit nginx --now       and run the steps
+      dnsproxy init unit nginx --undo      free the service again
 
-    The policy is in audit mode, so it refuses nothing. Nothing is started. A second `init` adds its use
-    to the same service, and keeps your edits.
+    The policy is in audit mode, so it refuses nothing. Nothing is started without --now. A second `init`
+    adds its use to the same service, and keeps your edits.
     """
 
 
@@ -50,28 +54,42 @@ def init() -> None:
 @click.option("--inside", metavar="INTERFACE", multiple=True, help="An interface with clients behind it.")
 @_upstream
 @_root
-def router(inside: tuple[str, ...], upstream: tuple[str, ...], root: Path) -> None:
+@_now
+@_undo
+def router(
+    inside: tuple[str, ...], upstream: tuple[str, ...], root: Path, *, now: bool = False, undo: bool = False
+) -> int:
     """Restrict devices behind this machine."""
     from dnsproxy.install import setups
 
-    _install(lambda machine: setups.router(machine, _program(), inside, upstream), root)
+    if undo:
+        return _take_back("router", inside, root)
+    return _install(lambda machine: setups.router(machine, _program(), inside, upstream), root, now=now)
 
 
 @init.command()
 @_upstream
 @_root
-def host(upstream: tuple[str, ...], root: Path) -> None:
+@_now
+@_undo
+def host(upstream: tuple[str, ...], root: Path, *, now: bool = False, undo: bool = False) -> int:
     """Restrict the programs of this machine."""
     from dnsproxy.install import setups
 
-    _install(lambda machine: setups.host(machine, _program(), upstream), root)
+    if undo:
+        return _take_back("host", (), root)
+    return _install(lambda machine: setups.host(machine, _program(), upstream), root, now=now)
 
 
 @init.command()
 @click.argument("units", metavar="UNIT...", nargs=-1, required=True)
 @_upstream
 @_root
-def unit(units: tuple[str, ...], upstream: tuple[str, ...], root: Path) -> None:
+@_now
+@_undo
+def unit(
+    units: tuple[str, ...], upstream: tuple[str, ...], root: Path, *, now: bool = False, undo: bool = False
+) -> int:
     """Restrict single systemd services.
 
     \b
@@ -83,18 +101,30 @@ def unit(units: tuple[str, ...], upstream: tuple[str, ...], root: Path) -> None:
     """
     from dnsproxy.install import unit_setups
 
-    _install(lambda machine: unit_setups.for_units(machine, _program(), units, upstream, root), root)
+    if undo:
+        return _take_back("unit", units, root)
+    return _install(
+        lambda machine: unit_setups.for_units(machine, _program(), units, upstream, root), root, now=now
+    )
 
 
 @init.command()
 @click.argument("users", metavar="USER...", nargs=-1, required=True)
 @_upstream
 @_root
-def user(users: tuple[str, ...], upstream: tuple[str, ...], root: Path) -> None:
+@_now
+@_undo
+def user(
+    users: tuple[str, ...], upstream: tuple[str, ...], root: Path, *, now: bool = False, undo: bool = False
+) -> int:
     """Restrict the programs of single users."""
     from dnsproxy.install import unit_setups
 
-    _install(lambda machine: unit_setups.for_users(machine, _program(), users, upstream, root), root)
+    if undo:
+        return _take_back("user", users, root)
+    return _install(
+        lambda machine: unit_setups.for_users(machine, _program(), users, upstream, root), root, now=now
+    )
 
 
 @init.command()
@@ -105,21 +135,31 @@ def user(users: tuple[str, ...], upstream: tuple[str, ...], root: Path) -> None:
 )
 @_upstream
 @_root
-def docker(engine: str | None, upstream: tuple[str, ...], root: Path) -> None:
+@_now
+@_undo
+def docker(
+    engine: str | None, upstream: tuple[str, ...], root: Path, *, now: bool = False, undo: bool = False
+) -> int:
     """Restrict containers by their labels."""
     from dnsproxy.install import setups
 
-    _install(lambda machine: setups.docker(machine, _program(), upstream, engine), root)
+    if undo:
+        return _take_back("docker", (), root)
+    return _install(lambda machine: setups.docker(machine, _program(), upstream, engine), root, now=now)
 
 
 @init.command()
 @click.option("--fqdn", metavar="NAME", help="The host name of the record.")
 @_root
-def dyndns(fqdn: str | None, root: Path) -> None:
+@_now
+@_undo
+def dyndns(fqdn: str | None, root: Path, *, now: bool = False, undo: bool = False) -> int:
     """Keep a DynDNS record up to date."""
     from dnsproxy.install import setups
 
-    _install(lambda _: setups.dyndns(_program(), fqdn), root)
+    if undo:
+        return _take_back("dyndns", [fqdn] if fqdn else [], root)
+    return _install(lambda _: setups.dyndns(_program(), fqdn), root, now=now)
 
 
 def _program() -> list[str]:
@@ -128,9 +168,24 @@ def _program() -> list[str]:
     return setups.installed_program()
 
 
-def _install(plan: Callable[[Machine], Setup], root: Path) -> None:
-    from dnsproxy.install import service, writing
+def _take_back(use: str, names: Sequence[str], root: Path) -> int:
+    from dnsproxy.install import undoing
 
+    for option in "now", "upstream":
+        if click.get_current_context().params.get(option):
+            raise click.UsageError(f"--undo cannot be used with --{option}: omit one of them")
+    for line in undoing.undo(root, use, names):
+        print(line, flush=True)
+    return 0
+
+
+def _install(plan: Callable[[Machine], Setup], root: Path, *, now: bool) -> int:
+    from dnsproxy.install import service, steps, writing
+
+    if now and root != ROOT:
+        raise click.UsageError("--now cannot be used with --root: the steps would act on this machine")
+    if now and service.version() is None:
+        raise click.UsageError("--now needs systemd, which does not run here")
     servers = _other_dns_servers()
     setup = _plan(plan, root, servers)
     _open_other_firewalls(setup)
@@ -156,11 +211,15 @@ def _install(plan: Callable[[Machine], Setup], root: Path) -> None:
     for path in files:
         outcome = "changed" if path in replaced else "wrote"
         print(f"{outcome if path in written else 'kept':8}{path}")
-    print(
-        "\nNext:" if root == ROOT else f"\nNext, once {root}/etc is copied to /etc:", *setup.steps, sep="\n  "
-    )
+    is_done = True
+    if now:
+        is_done = steps.run(setup, _program())
+    else:
+        heading = "\nNext:" if root == ROOT else f"\nNext, once {root}/etc is copied to /etc:"
+        print(heading, *setup.steps, sep="\n  ")
     if setup.examples:
         print("\nLater:", *setup.examples, sep="\n  ")
+    return 0 if is_done else 1
 
 
 def _plan(plan: Callable[[Machine], Setup], root: Path, servers: dict[int, str]) -> Setup:
@@ -216,6 +275,7 @@ def _open_other_firewalls(setup: Setup) -> None:
             "another firewall drops packets of the clients, so the first steps open it for them"
         )
         setup.steps[:0] = commands
+        setup.manual[commands[0]] = "changes another firewall"
 
 
 def _check_nft(setup: Setup) -> None:

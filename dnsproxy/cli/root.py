@@ -39,7 +39,7 @@ Exit codes:
   4 network error   5 missing capability    6 kernel error
 """
 TASKS = {
-    "Get started": ("demo", "exec", "init", "run"),
+    "Get started": ("demo", "exec", "init", "run", "uninstall"),
     "Change what is allowed": ("check", "reload", "learn", "allow", "audit", "grants", "endpoints"),
     "Watch and troubleshoot": ("status", "monitor", "ui", "why", "doctor", "health"),
     "Inspect the internals": ("firewall", "sets", "cache", "names"),

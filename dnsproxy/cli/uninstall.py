@@ -1,4 +1,4 @@
-"""`dnsproxy uninstall`: what the Helm chart's hook runs."""
+"""`dnsproxy uninstall`: removes the service. The Helm chart's hook runs the hidden subcommands."""
 
 from __future__ import annotations
 
@@ -9,12 +9,28 @@ import click
 from dnsproxy.cli import options
 
 
-@click.group(hidden=True)
-def uninstall() -> None:
-    """Remove the agents of a cluster with their rules. `helm uninstall` runs this."""
+@click.group(invoke_without_command=True, subcommand_metavar="")
+@click.option("--yes", is_flag=True, help="Confirm that your policies and the state are deleted.")
+def uninstall(*, yes: bool = False) -> None:
+    """Remove the service with its rules and files.
+
+    \b
+      dnsproxy uninstall --yes
+
+    This lifts all restrictions, and deletes the units, /etc/dnsproxy with your policies, the state and the
+    logs. Restricted services keep running. The program itself stays installed.
+    """
+    if click.get_current_context().invoked_subcommand is not None:
+        return
+    if not yes:
+        raise click.UsageError("this deletes /etc/dnsproxy with your policies, and the state: add --yes")
+    from dnsproxy.install import removal
+
+    for line in removal.uninstall():
+        print(line, flush=True)
 
 
-@uninstall.command()
+@uninstall.command(hidden=True)
 @click.argument("done", type=click.Path(path_type=Path))
 @options.config
 def node(done: Path, config: Path) -> None:
@@ -34,7 +50,7 @@ def node(done: Path, config: Path) -> None:
     signal.pause()
 
 
-@uninstall.command()
+@uninstall.command(hidden=True)
 @click.argument("agents")
 @click.argument("cleanup")
 @click.option("--hook", is_flag=True, envvar="DNSPROXY_HOOK", help="Act only for Helm or Argo CD.")

@@ -27,7 +27,7 @@ from dnsproxy.admin import history
 from dnsproxy.admin.server import read_token, serve
 from dnsproxy.admin.state import State as Shown
 from dnsproxy.cache.gc import Collector
-from dnsproxy.daemon import build, clock, eventloop, last_rules, logs, restart
+from dnsproxy.daemon import build, clock, eventloop, last_rules, logs, restart, switch
 from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
@@ -54,6 +54,7 @@ from dnsproxy.sources import units
 from dnsproxy.sources.files import load_documents, no_documents, watched
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import DaemonServices, attach
+from dnsproxy.sources.switched_off import Unrestricted
 from dnsproxy.state import journal
 from dnsproxy.state.storage import SharedStorage
 from dnsproxy.util import files
@@ -340,6 +341,7 @@ class Proxy:
         if self._standalone:
             self._handle_signals()
         former_tables = await self._restore()
+        self._follow_switch()
         self._listening = Listening(sockets, awaited)
         self._intercept()
         await self.rules.examine_units(anew=True)
@@ -484,6 +486,7 @@ class Proxy:
         start("senders", self._senders.run)
         start("health", self._watch_servers)
         if self._standalone:
+            start("switch", partial(switch.follow, self._follow_switch))
             start("watchdog", reassure_watchdog)
 
     def _start_late(self, sockets: list[socket.socket], former: Handover | None) -> None:
@@ -684,6 +687,17 @@ class Proxy:
         if self._plane is not None:
             self._plane.has_stored_rules = False
         self.domains.update(loaded.records)
+
+    def _follow_switch(self) -> None:
+        is_off = self._standalone and self._plane is not None and switch.is_off()
+        if is_off == self.rules.force.switched_off:
+            return
+        if is_off:
+            log.warning("all restrictions are switched off until `dnsproxy firewall on`")
+            self.rules.switch(Unrestricted(admits_strangers=bool(self._config.firewall.inside)))
+        else:
+            log.info("the restrictions are switched on again")
+            self.rules.switch(None)
 
     async def _prepare(self, endpoints: EndpointTable, policy: Policy) -> None:
         if self._answering:  # before that, no server can be asked

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from dnsproxy.config import FirewallSection, read
+from dnsproxy.daemon import switch
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.closed import for_users, is_enforced, wanted
@@ -97,6 +98,8 @@ def closed_firewall(config: Config) -> ruleset.Firewall:
 
 def rule_files(config: Config) -> dict[Path, str]:
     """Return the texts that `nft` should load at boot under these settings, by their paths."""
+    if switch.is_off():
+        return {}
     texts = _users_file(config)
     blocked = to_close(config)
     if blocked is None:
@@ -151,7 +154,7 @@ def _present(*names: str) -> dict[Path, str]:
 def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
     """Return the files that the conditions of the units test, by their paths."""
     texts = {}
-    has_early_lookups = bool(config.firewall.inside or config.firewall.host)
+    has_early_lookups = bool(config.firewall.inside or config.firewall.host) and not switch.is_off()
     if not (has_early_lookups and config.firewall.hold_dns_at_boot):
         texts[RULES / _HOLDS_NOTHING] = ""
     if has_early_lookups and config.has_defaults("0.5.0"):
@@ -159,7 +162,7 @@ def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
     if _fails_without_network(config):
         texts[RULES / _DAEMON_WAITS] = ""
     # The unit looks for changes in the usual places only.
-    if not closes and config.policy.directory == DEFAULT_CONFIG.with_name("policies.d"):
+    if not (closes or switch.is_off()) and config.policy.directory == DEFAULT_CONFIG.with_name("policies.d"):
         with suppress(OSError, ValueError, DocumentError):
             content = DEFAULT_CONFIG.read_bytes()
             if dict(read(content.decode(), str(DEFAULT_CONFIG))) == dict(config):
@@ -185,6 +188,12 @@ def save(config: Config) -> None:
     _update((*_RULE_FILES, _USERS_FILE), texts)
     with suppress(RightsError):  # Settings that close nothing need no root, and each start repeats this.
         _update(_CONDITION_FILES, _conditions(config, closes=bool(texts)))
+
+
+def forget() -> None:
+    """Delete the files by which the next boot would close traffic, or keep the network waiting."""
+    for path in (*RULES.glob("*.nft"), RULES / _NETWORK_WAITS):
+        path.unlink(missing_ok=True)
 
 
 def _update(names: tuple[str, ...], texts: dict[Path, str]) -> None:

@@ -13,7 +13,18 @@ from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
-from dnsproxy.daemon import boot, build, flowtables, gate, hold, logins, midstream, resolvconf, revocation
+from dnsproxy.daemon import (
+    boot,
+    build,
+    flowtables,
+    gate,
+    hold,
+    logins,
+    midstream,
+    resolvconf,
+    revocation,
+    switch,
+)
 from dnsproxy.daemon.arrivals import ArrivalWatch
 from dnsproxy.daemon.disguise import Disguise
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, transparent_ports
@@ -82,6 +93,7 @@ class Plane:
         self._was_absent = True  # connections may have been picked up without our rules
         self.has_stored_rules = False  # The files have an error, and may restrict more units and users.
         self._has_opened_unknown = False
+        self._confirms_off = False
         self._writing = asyncio.Lock()
         self._disguise = Disguise()
         self.arrivals = Arrivals()
@@ -132,7 +144,10 @@ class Plane:
 
     def _goal(self, force: InForce) -> ruleset.Firewall:
         bindings = neighbour_sets(force.endpoints.endpoints, self._macs)
-        return replace(self._last, maps={**self._last.maps, **bindings})
+        goal = replace(self._last, maps={**self._last.maps, **bindings})
+        if self._confirms_off:
+            return replace(goal, chains={**goal.chains, switch.CONFIRMATION: Chain(())})
+        return goal
 
     async def enforce(self, force: InForce) -> None:
         """Put the firewall for these rules in force; return when the kernel has it."""
@@ -142,7 +157,10 @@ class Plane:
                 await asyncio.to_thread(logins.keep, force.endpoints, self._settings)
             self._force, self._macs = force, self._machines()
             await self._load(force)
-            await self._take_units(force, opens_unknown=opens_unknown)
+            await self._take_units(force, opens_unknown=opens_unknown or force.switched_off)
+            if self._confirms_off != force.switched_off:  # only now, when all other chains are written
+                self._confirms_off = force.switched_off
+                await self._kept.enforce(self._goal(force))
             if self._was_absent or self._kept.was_damaged:
                 await asyncio.to_thread(midstream.mark, force, self._settings)
                 self._was_absent = self._kept.was_damaged = False
@@ -442,7 +460,8 @@ def remove(config: Config) -> bool:
         lock = build.lock_table(config, ())
     except NetworkError:
         raise NetworkError(
-            f"cannot remove the table {config.sets.table} while the daemon is running: stop it first"
+            f"cannot remove the table {config.sets.table} while the daemon is running: stop it first, or "
+            "lift all restrictions with `dnsproxy firewall off --all`"
         ) from None
     with lock:
         return asyncio.run(_remove(config.sets.table))

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dnsproxy.config import Config
+from dnsproxy.daemon import switch
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall import closed
 from dnsproxy.linux import cgroups, rtnetlink
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 
 def without_daemon(key: str, number: int, settings: Path) -> str:
     """Close an endpoint's slice, unless the files show that nothing is refused to it. Return the outcome."""
+    if switch.is_off():
+        return f"{key} is left open, because all restrictions are switched off"
     config, must_close = Config(), True
     try:
         config = inputs.settings(settings)
@@ -49,6 +52,12 @@ def without_daemon(key: str, number: int, settings: Path) -> str:
             outcome = f"{key} is closed until the daemon restricts it"
     asyncio.run(_set_closed(config.sets.table, key, number, must_close=must_close))
     return outcome
+
+
+def open_slice(table: TableId, key: str) -> None:
+    """Open an endpoint's slice, if its gate has closed it."""
+    if number := cgroups.number(slice_path(key)):
+        asyncio.run(_set_closed(table, key, number, must_close=False))
 
 
 async def _set_closed(table: TableId, key: str, number: int, *, must_close: bool) -> None:

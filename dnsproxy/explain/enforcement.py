@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 EndpointMode: TypeAlias = Literal["enforced", "audited", "free", "unfiltered"]
 
 NOT_VERIFIED: Final = "the sets have not been verified yet"
+SWITCHED_OFF: Final = "all restrictions are switched off until `dnsproxy firewall on`"
 _GAPS_SHOWN: Final = 3
 
 
@@ -59,6 +60,8 @@ def enforcement(daemon: Daemon, *, endpoint_gaps: bool = True) -> Enforcement:
         return Enforcement(Mode.ONLY_SHOWN, problem)
     if mode is not Mode.ENFORCING:
         return Enforcement(mode, problem)
+    if daemon.plan.force.switched_off:
+        return Enforcement(Mode.NOT_ENFORCING, SWITCHED_OFF)
 
     # The manager knows that the kernel has the rules. Whether they refuse anything is up to the policies.
     policy, gaps = daemon.plan.policy, daemon.plan.force.gaps

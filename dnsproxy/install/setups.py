@@ -61,6 +61,7 @@ class Setup:
     notes: list[str] = field(default_factory=list)
     serves_dns: bool = True
     use: str = ""
+    manual: dict[str, str] = field(default_factory=dict)  # the steps at which `--now` stops, and what they do
     examples: list[str] = field(default_factory=list)  # commands for later, with words to fill in
     required: list[KeyPath] = field(default_factory=list)  # the settings without which the use does not work
     client_interfaces: list[str] = field(default_factory=list)  # where queries come in; may end in *
@@ -294,6 +295,7 @@ def _propose_docker_dns(setup: Setup, machine: Machine, upstream: Sequence[str])
         f"to {', '.join(servers)}"
     )
     setup.steps[:0] = daemon.commands_to_set_dns(servers)
+    setup.manual[setup.steps[0]] = "changes Docker's settings, which takes a restart of its containers"
     return servers
 
 

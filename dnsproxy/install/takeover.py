@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import __version__
-from dnsproxy.install import packaged, setups, writing
+from dnsproxy.install import packaged, setups, switching, writing
 from dnsproxy.util.files import read_text
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def from_pip() -> Iterator[str]:
             return
     if others:
         _rewrite_units(others)
-        packaged.systemctl("daemon-reload")
+        switching.systemctl("daemon-reload")
     for program in others:
         yield (
             f"the service now uses this package instead of {program}, with the same settings and state; "

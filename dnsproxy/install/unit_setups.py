@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 # It differs from the name of the temporary user, which cannot be added while the daemon runs.
 DAEMON_USER: Final = "_dnsproxy"
+_ENGINES: Final = "docker.service", "containerd.service", "podman.service", "crio.service"
 
 
 def for_units(
@@ -42,7 +43,10 @@ def for_units(
         unit_obstacles.check(unit, key, machine)
         _add_drop_ins(setup, root, unit, key, machine.lookup_helpers)
         if not _runs_as_set_up(setup, root, unit, key):
-            restarts += _commands_to_restart(unit)
+            commands = _commands_to_restart(unit)
+            restarts += commands
+            if unit.name in _ENGINES:
+                setup.manual |= dict.fromkeys(commands, "restarts a container engine")
     # The last step shows the status.
     setup.steps[-1:-1] = restarts
     endpoints.describe()
@@ -76,6 +80,7 @@ def for_users(
             "send their own queries"
         )
         setup.steps[:0] = nss.commands_to_stop_using(machine.lookup_helpers)
+        setup.manual[setup.steps[0]] = "changes how all programs of this machine look names up"
     endpoints.describe()
     return setup
 

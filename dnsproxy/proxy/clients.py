@@ -217,7 +217,7 @@ class Clients:
             client.places = self._flights.places(DAEMON.key)
             client.packets = self._packets.of(DAEMON.key)
             client.scope = b"TCP" if stream else b""
-        elif (endpoint := force.endpoints.find(source)) is not None:
+        elif (endpoint := force.asker(source)) is not None:
             self._assign(client, endpoint)
             self._note_use(client, endpoint)
             if (

@@ -19,6 +19,7 @@ from dnsproxy.linux import ipvs
 from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface, conflicts
 from dnsproxy.rules.host_names import judged_as_host
 from dnsproxy.rules.policy import Policy
+from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings, InForce
 from dnsproxy.sources import files
 from dnsproxy.sources.api import ApiSource
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.groups import Group, Members
     from dnsproxy.sources.files import Loaded
     from dnsproxy.sources.source import Source
+    from dnsproxy.sources.switched_off import Unrestricted
     from dnsproxy.state.keeper import Keeper
 
 SNAPSHOT_PERIOD: Final = 5.0  # seconds by which the stored peers of a source may be behind
@@ -127,6 +129,8 @@ class Rulebook:
         self._unstored: set[str] = set()
         self._outdated = False  # a contribution is newer than `force`
         self._held = HeldQueries()
+        self._unrestricted: Unrestricted | None = None
+        self._compiled = loaded.policy  # the policy in force, unless the restrictions are switched off
         self.units = LocalEndpoints()
         self._enforcer: Enforcer | None = None
         self._keeper: Keeper | None = None
@@ -197,7 +201,7 @@ class Rulebook:
             compiled = await self._compile_aside() if contribution.policies != former.policies else None
             await asyncio.sleep(0)  # changes that arrive together are applied together
             if self._outdated:
-                is_current = compiled and compiled.enforcement == self.force.policy.enforcement
+                is_current = compiled and compiled.enforcement == self._compiled.enforcement
                 self._hand_over(compiled if is_current else None)
         if self._enforcer is not None:
             await self._enforcer.applied(elements=contribution.policies != former.policies)
@@ -224,7 +228,7 @@ class Rulebook:
 
     async def _compile_aside(self) -> Policy:
         """Compile the policies of all sources in a thread, so that no query waits for a long one."""
-        contributions, present = list(self._contributions.values()), self.force.policy
+        contributions, present = list(self._contributions.values()), self._compiled
         _, policy = await asyncio.to_thread(_combined, contributions, present, present)
         return policy
 
@@ -307,6 +311,14 @@ class Rulebook:
             self._gaps = gaps
             self._hand_over()
 
+    def switch(self, unrestricted: Unrestricted | None) -> None:
+        """Switch all restrictions off, or with None on again."""
+        self._unrestricted, compiled = unrestricted, self._compiled
+        # A policy that has been replaced keeps no verdicts any more, so it is not put in force again.
+        policy = Policy(compiled.statements, self.force.endpoints, compiled.enforcement)
+        policy.notes = compiled.notes
+        self._hand_over(policy)
+
     def update_units(self) -> None:
         """Take over the slices that systemd has made or removed, and the caveats that were found."""
         if self.units.are_outdated():
@@ -335,13 +347,18 @@ class Rulebook:
     def _made(self, compiled: Policy, former: Policy | None = None) -> InForce:
         section, contributions = self._section, self._contributions.values()
         endpoints, policy = _combined(contributions, compiled, former)
+        self._compiled, is_off = policy, self._unrestricted is not None
+        interfaces = tuple(self._interfaces(policy))
+        if self._unrestricted is not None:
+            endpoints, policy = self._unrestricted.rules(endpoints, policy)
+            interfaces = tuple(interface._replace(hold=False) for interface in interfaces)
         endpoints = self.units.complete(endpoints)
         if self._neighbours is None and any(endpoint.macs for endpoint in endpoints.endpoints):
             self._follow_neighbours()
         if former is not None and former is not policy:
             policy.inherit(former)
         policy.keep_only(endpoints.endpoints)
-        policy.limit_queries(self._dns.limits)
+        policy.limit_queries(QueryLimits() if is_off else self._dns.limits)
         self.grants.end_inherited(endpoints)
         policy.grant(self.grants.for_policy())
         policy.audit(endpoints.endpoints, self.grants.audits(section.private))
@@ -350,12 +367,13 @@ class Rulebook:
             endpoints.on_host(self._local, self._macs),
             section.deny,
             section.deny_ttl,
-            section.strip_private,
+            section.strip_private and not is_off,
             tuple(section.private),
             dns=self._dns,
             ipvs=self._ipvs,
             follow_cnames=section.follow_cnames,
-            interfaces=tuple(self._interfaces(policy)),
+            interfaces=interfaces,
+            switched_off=is_off,
             peers=self._peers(),
             gaps=(
                 *self._gaps,
@@ -390,7 +408,7 @@ class Rulebook:
 
     def _hand_over(self, compiled: Policy | None = None) -> None:
         former, self._outdated = self.force, False
-        self._apply(self._made(compiled or former.policy, former.policy))
+        self._apply(self._made(compiled or self._compiled, former.policy))
         if not self._awaited:
             self.complete.set()
 

@@ -62,6 +62,22 @@ def put(text: str, path: KeyPath, value: object, source: str) -> str:
     raise EditError(f"cannot edit {'.'.join(path)} automatically: set it to {json.dumps(value)} yourself")
 
 
+def remove(text: str, path: KeyPath) -> str:
+    """Return the text without a key that it has. A section that would be left empty goes too."""
+    expected = _unshared(values(text))
+    section = lookup(expected, path[:-1])
+    del section[path[-1]]
+    if not section and len(path) > 1:
+        return remove(text, path[:-1])
+    with suppress(yaml.YAMLError, DocumentError, IndexError):
+        key, node = _entries(yaml.compose(text, yaml.SafeLoader), path)[-1]
+        start = text.rfind("\n", 0, key.start_mark.index) + 1
+        edited = text[:start] + text[_end_of_line(text, _end(node)) :]
+        if values(edited) == expected:
+            return edited
+    raise EditError(f"cannot remove {'.'.join(path)} from the settings automatically: delete it yourself")
+
+
 def append(text: str, document: int, path: yamldoc.Path, items: Sequence[tuple[str, str]]) -> str:
     """Return the text with more items in a list, which may be missing. Each item is YAML, with a comment.
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dnsproxy.install import packaged, setups, takeover
+from dnsproxy.install import packaged, setups, switching, takeover
 from dnsproxy.install.setups import PROXY_UNIT, SETTINGS
 
 POSTRM = Path(__file__).parents[2] / "tools/release/debian/postrm"
@@ -47,7 +47,7 @@ def test_a_takeover_changes_only_the_program(tmp_path, monkeypatch):
     gate = {setups.GATE_UNIT: setups.gate_unit([former])}
     write(tmp_path, {**setups.proxy_units([former]), **gate, f"{PROXY_UNIT}.d/mine.conf": mine})
     monkeypatch.setattr(packaged, "ROOT", tmp_path)
-    monkeypatch.setattr(packaged, "systemctl", lambda *_: None)
+    monkeypatch.setattr(switching, "systemctl", lambda *_: None)
     monkeypatch.setattr(takeover, "LINK", tmp_path / "link")
     monkeypatch.setattr(takeover, "_newer_version", lambda _: None)
     monkeypatch.setattr(setups, "installed_program", lambda: [OF_PACKAGE])

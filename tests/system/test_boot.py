@@ -232,12 +232,14 @@ def test_without_python_a_boot_is_closed_and_ssh_works(booted):
     ssh = "ssh -F none -i /run/key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null"
     assert "table inet dnsproxy\n" in site.box.sh(f"{ssh} 198.51.100.2 nft list tables")
 
-    machine.follow("install.md", "Open a closed boot")
+    machine.sh("cp -a /var/lib/dnsproxy-boot /root/saved")
+    machine.follow("install.md", "Switch off without Python")
     wait_for(lambda: site.packets("bad"), "a free container", 60)
     assert machine.sh(f"{request}; curl -s good.example").split() == ["ok", "ok"]
 
     # After a repair, the daemon takes over without a moment in which the container is free.
-    machine.sh("systemctl stop dnsproxy; systemctl restart dnsproxy-boot")
+    machine.sh("rm -r /var/lib/dnsproxy-boot; mv /root/saved /var/lib/dnsproxy-boot")
+    machine.sh("systemctl restart dnsproxy-boot")
     site.forget_packets()
     machine.sh("mv /opt/dnsproxy/old /opt/dnsproxy/lib; systemctl reset-failed; systemctl start dnsproxy")
     wait_for(lambda: site.packets("good"), "an allowed connection", 60)

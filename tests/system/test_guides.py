@@ -179,7 +179,7 @@ def test_with_a_typing_error_the_router_boots_closed_and_the_service_stays_down(
             "3",
         ]
         assert "dnsproxy.yaml:" in home.sh("journalctl -b -u dnsproxy -p err")
-        home.follow("install.md", "Open a closed boot")
+        assert "removed" in home.sh("dnsproxy firewall off")
         assert home.reaches("tv", NAMES[ADS])
         # The units of 0.3.0 run this command at boot.
         assert "closed for lan" in home.sh("dnsproxy firewall close", code=3)

@@ -83,9 +83,9 @@ def assert_is_sound(server):
     assert not re.search("(?m)^(FAIL|warn +(units|services))", server.sh("dnsproxy doctor"))
 
 
-def test_three_commands_restrict_nginx(server):
+def test_two_commands_restrict_nginx(server):
     server.assert_free(*SERVICES, "alice", "host")
-    assert "AUDITING" in server.take_steps(server.follow("host.md", "One service"))
+    assert "AUDITING" in server.follow("host.md", "One service")
     server.record("nginx")
     assert "enforcing" in server.follow("host.md", "Restrict the service")
     server.assert_restricted("nginx")

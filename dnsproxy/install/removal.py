@@ -1,0 +1,107 @@
+"""Removes the service, for `dnsproxy uninstall` and the Debian package. Each step yields lines to print."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.daemon import boot, firewall, switch
+from dnsproxy.errors import DnsproxyError, KernelError, RightsError
+from dnsproxy.install import drop_ins, service, setups, switching
+from dnsproxy.install.switching import systemctl
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+ROOT: Final = Path("/")
+_SERVICES: Final = [f"dnsproxy{end}.service" for end in ("", "-boot", "-wait", "-hold", "-dyndns", "-gate@")]
+_UNITS: Final = *_SERVICES, "dnsproxy.socket"
+# The package's script postrm has these too, since the program is gone by the time of a purge.
+FILES: Final = (
+    *(f"{setups.UNITS}/{unit}" for unit in _UNITS),
+    *(f"{setups.UNITS}/{unit}.d" for unit in _UNITS),
+    *setups.QUADLET_DROP_INS,
+    "etc/dnsproxy",
+    "var/lib/dnsproxy-boot",
+    "var/lib/dnsproxy",
+    "var/lib/private/dnsproxy",
+    "var/log/dnsproxy",
+    "var/log/private/dnsproxy",
+)
+
+
+def has_service() -> bool:
+    """Tell whether `init` has written a service."""
+    return any((ROOT / path).is_file() for path in (setups.PROXY_UNIT, setups.DYNDNS_UNIT))
+
+
+def settings_file(unit: service.Unit) -> Path:
+    """Return the settings that a service starts with."""
+    return service.settings_of(unit) or ROOT / setups.SETTINGS
+
+
+def retire() -> Iterator[str]:
+    """Undo all that would need the program later. DnsproxyError if the machine cannot do without it."""
+    unit = service.show("dnsproxy.service")
+    file = settings_file(unit)
+    if not has_service() and not file.exists():
+        return
+    listeners = switching.dns_listeners(file)
+    was_serving = unit.get("ActiveState") in switching.RUNNING and bool(listeners)
+    if was_serving and (server := switching.only_server_among(listeners)):
+        raise DnsproxyError(
+            f"this machine's only DNS server is the proxy at {server}, so nothing was removed: put "
+            "another server into /etc/resolv.conf or the settings of your network, and try again"
+        )
+    if has_service():
+        yield from _retire_units()
+    is_dyndns_alone = has_service() and not (ROOT / setups.PROXY_UNIT).exists()
+    if not is_dyndns_alone and _lift_firewall(file):
+        switching.forget_denials()
+        yield "the firewall rules are removed; nothing is restricted any more"
+    if was_serving:
+        yield "if other machines use the proxy as their DNS server, give them another one now"
+
+
+def uninstall() -> Iterator[str]:
+    """Retire the service, and delete its units, settings, policies and state."""
+    switching.require_root()
+    yield from retire()
+    for name in FILES:
+        path = ROOT / name
+        if path.is_symlink() or path.is_file():
+            path.unlink()
+        elif path.is_dir():
+            shutil.rmtree(path)
+        else:
+            continue
+        yield f"deleted {path}"
+    systemctl("daemon-reload")
+    yield "the service is removed; the program itself is still installed"
+
+
+def _retire_units() -> Iterator[str]:
+    # First of all, since a service that requires a gate would stop together with it.
+    yield from switching.remove_drop_ins(drop_ins.written(ROOT))
+    # `systemctl disable` fails for a unit that is missing or masked. These are the links that it removes.
+    for link in ROOT.glob(f"{setups.UNITS}/*.wants/dnsproxy*"):
+        link.unlink()
+    systemctl("daemon-reload")
+    # The pattern spares the slices, in which the restricted services still run.
+    systemctl("stop", "dnsproxy*.socket", "dnsproxy*.service")
+    systemctl("reset-failed", "dnsproxy*")
+    yield "the service is stopped and disabled"
+
+
+def _lift_firewall(file: Path) -> bool:
+    """Remove the rules in the kernel, and those for the next boot. Tell whether the kernel had any."""
+    boot.forget()
+    switch.FILE.unlink(missing_ok=True)  # A later installation must not begin switched off.
+    if switching.is_chroot():
+        return False
+    try:
+        found = [firewall.remove(settings) for settings in switching.known_settings(file)]
+    except (RightsError, KernelError):  # Then no daemon has written any rules here, as in a container.
+        return False
+    return any(found)

@@ -1,0 +1,259 @@
+"""Undoes one `dnsproxy init`. Policy files are moved aside and never deleted, since they may have edits."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from dnsproxy import config
+from dnsproxy.daemon import boot, gate
+from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.install import drop_ins, installed, service, setups, switching, writing
+from dnsproxy.install.errors import ChoiceError
+from dnsproxy.install.switching import systemctl
+from dnsproxy.rules import units
+from dnsproxy.util import yamldoc, yamledit
+from dnsproxy.util.files import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+ASIDE: Final = "etc/dnsproxy/undone"
+_PLACEHOLDER: Final = """\
+# The daemon refuses a folder without policies. This one selects nobody; delete it once there are others.
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: placeholder}
+spec:
+  endpointSelector: {matchLabels: {placeholder: nobody}}
+  allow: []
+"""
+_SETTING_OF: Final = {"host": ("firewall", "host"), "router": ("firewall", "inside"), "docker": ("docker",)}
+
+
+@dataclass
+class Changes:
+    """What undoes an `init`. All of it is found before anything is changed."""
+
+    policies: list[Path] = field(default_factory=list)
+    drop_ins: list[Path] = field(default_factory=list)
+    gates: list[str] = field(default_factory=list)  # the keys of their endpoints
+    engine_files: list[Path] = field(default_factory=list)
+    settings: str | None = None
+    notes: list[str] = field(default_factory=list)
+
+
+def undo(root: Path, use: str, names: Sequence[str]) -> Iterator[str]:
+    """Undo `init USE` for some units, users, interfaces or records, and yield lines for the user."""
+    is_live = root == root.parent
+    if is_live:
+        switching.require_root()
+    planner = _Planner(root)
+    changes = planner.plan(use, names)
+    if changes.settings is not None:
+        file = root / setups.SETTINGS
+        writing.write_new({file: changes.settings}, (), [file])
+        yield f"changed {file}"
+    yield from switching.remove_drop_ins(dict.fromkeys(changes.drop_ins))
+    if changes.policies and set(planner.documents) <= set(changes.policies):
+        writing.write_new({planner.folder / "placeholder.yaml": _PLACEHOLDER}, ())
+    for path in dict.fromkeys((*changes.policies, *changes.engine_files)):
+        yield f"moved {path} to {_move_aside(path, root / ASIDE)}"
+    yield from changes.notes
+    if is_live:
+        yield _put_in_force(changes, planner.settings, root / setups.SETTINGS)
+
+
+class _Planner:
+    """Finds the files of one `init`. It reads each file by itself, so that an error in another is no bar."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._changes = Changes()
+        try:
+            installation = installed.find(root) or installed.empty(root)
+        except DocumentError:
+            installation = installed.empty(root)
+        self.settings = installation.settings
+        self.folder = root / installation.policy_folder
+        self.documents: dict[Path, list[Any]] = {}
+        for path in sorted(self.folder.glob("**/*" if self.settings.policy.recursive else "*")):
+            if path.suffix in (".yaml", ".yml", ".json"):
+                self.documents[path] = []
+                with suppress(DocumentError):
+                    self.documents[path] = [each.value for each in yamldoc.parse(read_text(path), str(path))]
+
+    def plan(self, use: str, names: Sequence[str]) -> Changes:
+        """Return the changes. ChoiceError if there are none, or if they would affect something else."""
+        if use == "unit":
+            for name in names:
+                self._free_unit(name)
+        elif use == "user":
+            for name in names:
+                if not self._remove_endpoint("user", _names_of_user(name)):
+                    raise _not_set_up(f"the user {name}")
+        elif use == "dyndns":
+            self._remove_records(names)
+        else:
+            self._remove_setting(use, names)
+            self._remove_files_of(use)
+        return self._changes
+
+    def _of_kind(self, kind: str) -> Iterator[tuple[Path, Any]]:
+        for path, documents in self.documents.items():
+            for document in documents:
+                if yamledit.lookup(document, ("kind",)) == kind:
+                    yield path, document
+
+    def _free_unit(self, name: str) -> None:
+        services = units.services_meant_by(name)
+        if self._root == self._root.parent:  # systemd knows aliases, and what a timer or a socket starts.
+            shown = service.show(name)
+            services.update(shown.get("Id", "").split(), shown.get("Triggers", "").split())
+            services.update(
+                units.stood_for([shown.get("ExecStart", "")], shown.get("ConsistsOf", "").split())
+            )
+        key = self._remove_endpoint("unit", services)
+        found = []
+        for path in drop_ins.written(self._root):
+            is_named = bool(services & units.services_meant_by(path.parent.stem))
+            if is_named or (key and f"Slice={units.slice_name(key)}\n" in read_text(path)):
+                found.append(path)
+        self._changes.drop_ins += found
+        if key:
+            self._changes.gates.append(key)
+        elif found:
+            self._changes.notes.append(
+                f"{name} stays in its former slice, under its rules, until it restarts"
+            )
+        else:
+            raise _not_set_up(name)
+
+    def _remove_endpoint(self, kind: str, members: set[str]) -> str:
+        """Add the files of the endpoint that lists one of the members, and return its key or ""."""
+        endpoints = list(self._of_kind("Endpoint"))
+        for path, document in endpoints:
+            listed = set(map(str, yamledit.lookup(document, ("spec", f"{kind}s")) or ()))
+            if not listed & members:
+                continue
+            name = yamledit.lookup(document, ("metadata", "name"))
+            has_others = (
+                not listed <= members
+                or {"units", "users"} <= document["spec"].keys()
+                or [file for file, _ in endpoints].count(path) > 1
+            )
+            if has_others or path.name != f"{kind}-{name}.yaml":
+                raise ChoiceError(
+                    f"nothing was changed, because {path} is your own file or lists others too: remove "
+                    f"{min(listed & members)} there, and run "
+                    + ("this again" if kind == "unit" else "`dnsproxy reload` and `dnsproxy firewall save`")
+                )
+            self._changes.policies.append(path)
+            self._remove_generated(f"default_{name}")
+            return f"default/{name}"
+        return ""
+
+    def _remove_generated(self, endpoint: str) -> None:
+        """Add the policies that `learn`, `allow --save` and the dashboard have written for an endpoint."""
+        for prefix in "learned", "allowed":
+            self._changes.policies += self.folder.glob(f"{prefix}_{endpoint}.yaml")
+        if saved := self.settings.policy.saved:
+            self._changes.policies += (self._root / os.path.relpath(saved, "/")).glob(
+                f"saved_{endpoint}.yaml"
+            )
+
+    def _remove_records(self, names: Sequence[str]) -> None:
+        for path, document in self._of_kind("Domain"):
+            fqdn = yamledit.lookup(document, ("spec", "fqdn"))
+            is_ours = path.name in ("domain.yaml", f"domain-{fqdn}.yaml") and len(self.documents[path]) == 1
+            if is_ours and (not names or fqdn in names):
+                self._changes.policies.append(path)
+        if not self._changes.policies:
+            raise _not_set_up("such a record")
+        if len(self._changes.policies) > 1:
+            raise ChoiceError("nothing was changed, because there are several records: name one with --fqdn")
+
+    def _remove_setting(self, use: str, interfaces: Sequence[str]) -> None:
+        file, path = self._root / setups.SETTINGS, _SETTING_OF[use]
+        text = read_text(file)
+        config.read(text, str(file))  # The daemon has to restart with it.
+        present = yamledit.lookup(yamledit.values(text), path)
+        if present in (None, False, []):
+            raise _not_set_up(f"the use `{use}`")
+        for name in interfaces:
+            if name not in present:
+                raise _not_set_up(f"the interface {name}")
+        text = yamledit.remove(text, path)
+        if interfaces and (staying := [name for name in present if name not in interfaces]):
+            text = yamledit.put(text, path, staying, setups.fill("router.yaml", inside=staying))
+        config.read(text, str(file))
+        self._changes.settings = text
+
+    def _remove_files_of(self, use: str) -> None:
+        changes = self._changes
+        if use == "router":
+            # Without their endpoints, the devices that ask the proxy would have no DNS.
+            changes.notes.append(
+                f"the files in {self.folder} stay: a device that asks the proxy itself is still denied the "
+                "names that its policy lacks"
+            )
+            return
+        changes.policies += self.folder.glob(f"audit-{use}.yaml")
+        first = self.folder / "audit.yaml"
+        if self.documents.get(first) == [yamledit.values(setups.fill(f"{use}-policy.yaml"))]:
+            changes.policies.append(first)
+        if use == "host":
+            self._remove_generated("default_host")
+            return
+        own = f"{setups.PROXY_UNIT}.d"
+        for name in (f"{own}/engine.conf", f"{own}/podman.conf", *setups.QUADLET_DROP_INS):
+            changes.engine_files += self._root.glob(name)
+
+
+def _names_of_user(name: str) -> set[str]:
+    try:
+        return {name, str(units.user_id(name))}
+    except ValueError:  # The user may have been deleted.
+        return {name}
+
+
+def _not_set_up(subject: str) -> ChoiceError:
+    return ChoiceError(f"nothing was changed, because `dnsproxy init` has not set up {subject}")
+
+
+def _move_aside(path: Path, folder: Path) -> Path:
+    folder.mkdir(exist_ok=True)
+    target, numbers = folder / path.name, count(2)
+    while os.path.lexists(target):
+        target = folder / f"{path.name}.{next(numbers)}"
+    shutil.move(path, target)
+    return target
+
+
+def _put_in_force(changes: Changes, settings: config.Config, file: Path) -> str:
+    systemctl("daemon-reload")
+    for key in changes.gates:
+        systemctl("stop", "--job-mode=ignore-dependencies", units.gate_name(key))
+        gate.open_slice(settings.sets.table, key)
+    with suppress(DocumentError):  # The reload reports it.
+        boot.save(config.read(read_text(file), str(file)))
+    way_out = "`dnsproxy firewall off --all` lifts all restrictions at once"
+    if not any(service.show(name).get("ActiveState") == "active" for name in service.SERVICES):
+        return f"The service does not run, so the daemon's rules stay until it starts; {way_out}."
+    if changes.settings is not None:
+        systemctl("restart", "dnsproxy.service")
+    elif subprocess.run(
+        [*setups.installed_program(), "reload"], stdout=subprocess.DEVNULL, check=False
+    ).returncode:
+        raise DnsproxyError(
+            "the files are changed, but the daemon keeps its former rules: fix the error above, and run "
+            f"`dnsproxy reload`; {way_out}"
+        )
+    switching.forget_denials()
+    return "The change is in force."

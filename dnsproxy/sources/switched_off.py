@@ -1,0 +1,46 @@
+"""The rules of a daemon while all restrictions are switched off.
+
+Each policy is put into audit mode and loses its denials. So clients keep the DNS server that they had, and
+the addresses of allowed names are still open when the restrictions come back.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.policy import Policy
+from dnsproxy.rules.snapshot import OTHER_CLIENTS
+
+if TYPE_CHECKING:
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.statements import Statement
+
+_NAMESPACE, _NAME = OTHER_CLIENTS.split("/")
+_STRANGERS: Final = Endpoint(
+    _NAMESPACE, _NAME, {}, (ip_network("0.0.0.0/0"), ip_network("::/0")), declared=False
+)
+
+
+class Unrestricted:
+    """Derives rules that refuse nothing. With `admits_strangers`, clients without an endpoint pass too."""
+
+    def __init__(self, *, admits_strangers: bool) -> None:
+        self._admits_strangers = admits_strangers
+        self._originals: tuple[Statement, ...] = ()
+        self._policy: Policy | None = None
+
+    def rules(self, endpoints: EndpointTable, policy: Policy) -> tuple[EndpointTable, Policy]:
+        """Return the endpoints and the policy to put in force instead of these."""
+        if self._admits_strangers and not all(claim in endpoints.claims for claim in _STRANGERS.prefixes):
+            endpoints = endpoints.beside([_STRANGERS])
+        if self._policy is None or policy.statements != self._originals:
+            self._originals = policy.statements
+            self._policy = Policy(list(map(_refusing_nothing, policy.statements)), endpoints, "default")
+        return endpoints, self._policy
+
+
+def _refusing_nothing(statement: Statement) -> Statement:
+    return replace(statement, audit=True, denials=[], denied_names=[], query_limits=None)

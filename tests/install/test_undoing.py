@@ -1,0 +1,91 @@
+"""`init --undo` below a folder, and the steps of `init --now`."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.install import drop_ins, installed, steps, switching
+from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS, Setup
+
+RELEASED = json.loads((Path(__file__).parents[1] / "releases/59c5214/init.json").read_text())
+
+
+def files(root):
+    return {path: path.read_text() for path in root.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize(
+    "use",
+    ["unit php8.4-fpm", "unit worker@", "unit backup.timer", "user 4321", "dyndns --fqdn a.example.com"],
+)
+def test_other_endpoints_stay_as_they_were(run, tmp_path, use):
+    run("unit nginx")
+    before = files(tmp_path / POLICIES), drop_ins.written(tmp_path)
+    assert "wrote" in run(use)
+    assert "moved" in run(f"{use} --undo")
+    assert (files(tmp_path / POLICIES), drop_ins.written(tmp_path)) == before
+    assert "has not set up" in run(f"{use} --undo")
+
+
+def test_edits_are_kept_and_a_typo_is_no_obstacle(run, tmp_path):
+    run("unit php8.4-fpm")
+    mine = tmp_path / UNITS / "php8.4-fpm.service.d/mine.conf"
+    mine.write_text("[Service]\n")
+    (tmp_path / POLICIES / "learned_default_php8-4-fpm.yaml").write_text("my: [")
+    (tmp_path / SETTINGS).write_text("typo: [")
+    run("unit php8.4-fpm --undo")
+    assert list(mine.parent.iterdir()) == [mine]
+    assert "my: [" in files(tmp_path / "etc/dnsproxy/undone").values()
+    assert [path.name for path in files(tmp_path / POLICIES)] == ["placeholder.yaml"]
+
+
+def test_a_shared_endpoint_is_left_to_the_user(run, tmp_path):
+    run("unit nginx")
+    policy = tmp_path / POLICIES / "unit-nginx.yaml"
+    policy.write_text(policy.read_text().replace('"nginx.service"', "nginx.service, php.service"))
+    before = files(tmp_path)
+    assert "remove nginx.service there" in run("unit nginx --undo")
+    assert files(tmp_path) == before
+
+
+@pytest.mark.parametrize("use", ["host", "router", "docker"])
+def test_a_use_of_the_last_release_is_undone(run, tmp_path, use):
+    for path, text in RELEASED[use].items():
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(text)
+    assert installed.find(tmp_path).settings.firewall.governs
+    run(f"{use} --undo")
+    assert not installed.find(tmp_path).settings.firewall.governs
+
+
+def test_one_interface_of_a_router_is_undone(run, tmp_path):
+    run("router --inside br-lan --inside port")
+    run("router --inside port --undo")
+    assert list(installed.find(tmp_path).settings.firewall.inside) == ["br-lan"]
+
+
+def test_broken_settings_still_name_their_table(tmp_path):
+    (tmp_path / "settings").write_text("# table: inet old\nsets: {table: inet mine}\ntypo: [")
+    assert switching.settings_or_guess(tmp_path / "settings").sets.table == ("inet", "mine")
+
+
+def test_now_refuses_another_root(run, tmp_path):
+    assert "--now cannot be used with --root" in run("host --now")
+    assert not files(tmp_path)
+
+
+@pytest.mark.parametrize("step", ["editor file", "echo firewall"])
+def test_now_stops_before_a_step_for_the_user(capfd, step):
+    setup = Setup({}, ["dnsproxy first", step, "echo last"], manual={"echo firewall": "changes a firewall"})
+    assert not steps.run(setup, ["echo", "ran"])
+    said = capfd.readouterr().out
+    assert "ran first\n" in said
+    assert said.endswith(f"Next:\n  {step}\n  echo last\n")
+
+
+def test_now_stops_at_a_step_that_fails(capfd):
+    with pytest.raises(DnsproxyError, match="`exit 7` failed with exit code 7"):
+        steps.run(Setup({}, ["exit 7", "echo last"]), [])
+    assert capfd.readouterr().out.endswith("Next:\n  exit 7\n  echo last\n")

@@ -1,0 +1,33 @@
+"""The rules of a daemon while all restrictions are switched off."""
+
+from ipaddress import ip_address
+
+from dnsproxy.rules import loading
+from dnsproxy.rules.snapshot import InForce
+from dnsproxy.sources.switched_off import Unrestricted
+
+DOCUMENTS = """
+{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: tv}, spec: {addresses: [192.168.1.20]}}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: all}
+spec: {endpointSelector: {}, allow: ["a.example.com:443"], deny: [b.example.com, 10.0.0.0/8]}
+"""
+
+
+def switched_off():
+    restricted = loading.load([("tv.yaml", DOCUMENTS)], enforcement="always")
+    endpoints, policy = Unrestricted(admits_strangers=True).rules(*restricted)
+    return InForce(policy, endpoints, switched_off=True)
+
+
+def test_a_policy_only_records_and_the_others_are_free():
+    force = switched_off()
+    assert force.policy.selection(force.endpoints.claims["default/tv"]).only_records
+    assert not force.policy.restricts(force.endpoints.host)
+    assert not force.policy.restricts(force.asker(ip_address("192.168.1.99").packed))
+
+
+def test_the_proxy_does_not_become_an_open_resolver():
+    assert switched_off().asker(ip_address("93.184.216.1").packed) is None
