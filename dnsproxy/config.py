@@ -127,7 +127,7 @@ def _https_server(text: str) -> ServerAddress:
     if not _URL_PATH.fullmatch(path):
         raise ValueError("invalid character in the path of a DNS over HTTPS server: percent-encode it")
     certificate = name.lower().removesuffix(".") or server.address
-    return ServerAddress(*server, certificate, f"/{path}" if slash else "/dns-query")
+    return ServerAddress(*server, certificate, addresses.SecretPath(f"/{path}" if slash else "/dns-query"))
 
 
 def _server(text: str) -> ServerAddress:

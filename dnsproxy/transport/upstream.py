@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.proxy.servers import Server
+    from dnsproxy.transport.doh import DohSession
 
 MAINTAIN: Final = 1.0  # seconds between two calls of `maintain`
 ROTATE: Final = 10.0
@@ -298,12 +299,69 @@ class UpstreamStream(asyncio.Protocol):
         self.channel.asked_at = self.channel.answered_at = 0.0
 
 
-def _stream_class(server: Server) -> type[UpstreamStream]:
-    if not server.path:
-        return UpstreamStream
-    from dnsproxy.transport.https import HttpsStream  # noqa: PLC0415 - it loads h2
+class HttpsStream(UpstreamStream):
+    """A connection for DNS over HTTPS, on which a single query can fail. `doh.py` has the protocol."""
 
-    return HttpsStream
+    _session: DohSession  # of the present connection
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Begin HTTP/2, and send the queries that wait for the connection."""
+        from dnsproxy.transport.doh import DohSession  # noqa: PLC0415 - it loads h2
+
+        server = self._server
+        self._session = DohSession(server.certificate, server.port, server.path)
+        super().connection_made(transport)
+        if transport.get_extra_info("ssl_object").selected_alpn_protocol() != "h2":
+            self._break_off(tls.NO_HTTP2)
+
+    def data_received(self, data: bytes) -> None:
+        """Give the complete answers to the exchange, and the failed queries back to it."""
+        if self._transport is None or self._transport.is_closing():
+            return
+        try:
+            results = self._session.feed(data)
+        except NetworkError as error:
+            self._break_off(str(error))
+            return
+        if results.answers:
+            self._server.problem = ""
+            self._answers.take(results.answers, self._loop.time())
+        for ident, problem in results.failures:
+            self._server.problem = problem
+            self._answers.lose_one(ident, self._loop.time())
+        self._flush()
+
+    def look(self, now: float) -> None:
+        """Also cancel the requests that nobody waits for any more."""
+        super().look(now)
+        if self._transport is not None and not self._transport.is_closing():
+            self._session.keep_only({*self.channel.pending, self.channel.probe})
+            self._flush()
+
+    def _buffered(self, transport: asyncio.Transport) -> int:
+        return transport.get_write_buffer_size() + self._session.queued_octets
+
+    def _write(self, transport: asyncio.Transport, frames: bytes) -> None:
+        del transport
+        self._frames.feed(frames)
+        for query in iter(self._frames.take, None):
+            self._session.ask(query)
+        self._flush()
+
+    def _flush(self) -> None:
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return
+        if self._session.is_finished or transport.get_write_buffer_size() > 2 * UNSENT:
+            transport.abort()  # The remaining queries go over a new connection.
+        elif output := self._session.take_output():
+            transport.write(output)
+
+    def _break_off(self, problem: str) -> None:
+        assert self._transport is not None
+        self._server.problem = problem
+        self._retry_at = self._loop.time() + FIRST_REST
+        self._transport.abort()
 
 
 class _Link:
@@ -356,7 +414,7 @@ class Upstreams:
         """Give a server its channels, unless it has them."""
         if server not in self._links:
             complaints = Complaints(f"upstream {server}")
-            kind = _stream_class(server)
+            kind = HttpsStream if server.path else UpstreamStream
             streams = [
                 kind(server, self._exchange, complaints, self._loop, self._mark, self._spawn)
                 for _ in range(STREAMS)

@@ -157,6 +157,15 @@ def _parsed(address: bytes) -> IPv4Address | IPv6Address:
     return IPv4Address(address) if len(address) == 4 else IPv6Address(address)
 
 
+class SecretPath(str):
+    """The path of a URL, which stays out of the `repr` of settings."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "'/...'"
+
+
 @new_fields_from("path")
 class ServerAddress(NamedTuple):
     """Where an upstream server is. With a `certificate`, it is asked over TLS and must be this name.
@@ -176,6 +185,3 @@ class ServerAddress(NamedTuple):
             return text
         url = f"https://{text}" if self.path else f"tls://{text}"
         return url if self.certificate == self.address else f"{url}#{self.certificate}"
-
-    def __repr__(self) -> str:
-        return f"ServerAddress(address={self.address!r}, port={self.port}, certificate={self.certificate!r})"

@@ -23,6 +23,7 @@ LONGEST_GROUPS = (
     "test_containers.py",
     "sandbox",
     "test_server.py",
+    "test_way_back.py",
     "test_soak.py",
 )
 
