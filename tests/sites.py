@@ -27,6 +27,7 @@ from dnsproxy.defaults import LATEST
 from dnsproxy.demo.lab import Lab
 
 SAMPLE_RULES = Path(__file__).parent.parent / "config/nftables/example.nft"
+SAMPLE_MAC = "02:00:00:00:01:05"
 PRIVATE = ["198.51.100.0/22", "2001:db8:1::/64"]
 LEARNED = "ep.default.client.port4"
 
@@ -260,7 +261,8 @@ class Site:
     def load_rules(self):
         """Load the sample rules for both clients."""
         head, flush, rules = SAMPLE_RULES.read_text().partition("flush table inet dnsproxy")
-        other = rules.replace("10.1.0.5", "10.2.0.5").replace("fd00:1::5", "fd00:2::5")
+        other = rules.replace(SAMPLE_MAC, mac_of(self.other))
+        rules = rules.replace(SAMPLE_MAC, mac_of(self.client))
         both = rules.replace("ci-runner", "client") + other.replace("ci-runner", "other")
         self.router.run("nft", "-f", "-", stdin=head + flush + both)
 
@@ -301,6 +303,11 @@ class Site:
         listener = self.world.call(lambda: socket.create_server(("::", port), **options))
         listener.setblocking(False)
         return listener
+
+
+def mac_of(namespace):
+    """The MAC address of the first Ethernet interface of a namespace."""
+    return re.search(r"link/ether (\S+)", namespace.run("ip", "link", "show", "up").stdout)[1]
 
 
 def ask_admin(path, method, target):

@@ -3,7 +3,9 @@
 apiVersion: dnsproxy/v1
 kind: Endpoint
 metadata: {name: ci-runner, namespace: default, labels: {app: ci}}
-spec: {addresses: [10.1.0.5, 10.1.0.16/28, "fd00:1::5"]}
+spec:
+  addresses: [10.1.0.5, 10.1.0.16/28, "fd00:1::5"]
+  macs: ["02:00:00:00:01:05"]    # finds the machine under any IPv6 prefix
 ---
 apiVersion: dnsproxy/v1
 kind: Endpoint

@@ -13,7 +13,7 @@ from dnsproxy.explain import judge, overrides
 from dnsproxy.explain.asking import ask_as
 from dnsproxy.explain.case import caveat_of
 from dnsproxy.explain.causes import freedom
-from dnsproxy.explain.proposal import Proposal
+from dnsproxy.explain.proposal import Proposal, lasting_range
 from dnsproxy.explain.server_names import checks_by_port, checks_to_keep
 from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.pattern import match_pattern
@@ -171,11 +171,13 @@ async def _problem_of_answer(state: State, grant: TimedGrant, written: str) -> s
     if denials and all(denials):
         return overrides.message(written, denials[0])
     is_restricted = any(map(plan.policy.restricts, concerned))
-    if not (found and is_restricted) or any(plan.permits(Grants(), address) for address in found):
+    is_own_name = written.lower().removesuffix(".") + "." in map(names.to_text, plan.force.own_names)
+    grants = Grants(is_own_name=is_own_name)
+    if not (found and is_restricted) or any(plan.permits(grants, address) for address in found):
         return ""
     port = f"{grant.port}/{grant.check}" if grant.check else str(grant.port)
     private, ports = to_text(found[0]), (port,) if grant.port else None
-    entry = Proposal(subject=written, ports=ports, cidrs=(private,)).as_entry()
+    entry = Proposal(subject=written, ports=ports, cidrs=(lasting_range(private),)).as_entry()
     return (
         f"{written} leads to the private address {private}, which no grant opens: add "
         f"{entry} to `allow` in a policy, or see policy.private"

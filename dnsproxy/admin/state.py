@@ -143,6 +143,7 @@ class State:
         self.clock, self.wall = time.monotonic, time.time
         self.source_problems: Callable[[], Iterable[str]] = tuple
         self.awaited_sources: Callable[[], list[str]] = list  # what the start waits for, in sentences
+        self.follow_warnings: Callable[[], list[str]] = list
         self.awaited_server: Callable[[], str] = str
         self.rulebook: Rulebook | None = None
         self.left_out: Callable[[], list[str]] = list

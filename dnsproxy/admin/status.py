@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from dnsproxy import __version__
 from dnsproxy.admin import domains, grants
 from dnsproxy.admin.state import Row, State, Time
+from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
 from dnsproxy.wire.addresses import to_text
@@ -160,6 +161,7 @@ class StatusRow(Row):
     audits: list[grants.GrantRow] = field(default_factory=list)  # those that end by themselves
     modes: ModesRow = field(default_factory=ModesRow)
     failed_hooks: dict[str, str] = field(default_factory=dict)
+    set_warnings: list[str] = field(default_factory=list)  # about followed names and merged addresses
 
 
 @dataclass
@@ -263,6 +265,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         evictions=_evictions(state),
         modes=_modes(state),
         failed_hooks=dict(state.failed_hooks),
+        set_warnings=[*state.follow_warnings(), *user_sets.warnings(state.plan)],
     )
 
 

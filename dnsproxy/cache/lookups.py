@@ -354,6 +354,17 @@ class LookupCache(Journaled):
             self._discard(entry)
         return len(old)
 
+    def release(self, name: bytes, address: bytes) -> bool:
+        """Remove a pair without a report, for the caller to make a zombie of it. Tell whether it was here."""
+        if not self.holds(name, address):
+            return False
+        entry = self._entries[name]
+        self._remove(entry, [address])
+        if not entry.addresses:
+            del entry.bucket[entry.name]
+            self._discard(entry)
+        return True
+
     def _end_leases(self, entry: Entry, second: int) -> list[Pair]:
         """Remove the expired addresses of a name that was taken off the schedule; schedule the rest."""
         ended = [each for each, lookup in entry.items() if lookup.expiry < second]

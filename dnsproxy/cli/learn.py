@@ -272,15 +272,17 @@ def _learned(
 def _private_in_audit(rows: Sequence[Row], learned: LearnedRules, settings: Config) -> str:
     """List the private addresses that a timed audit has refused, and that get an entry."""
     from dnsproxy.rules.private_addresses import name_may_open
+    from dnsproxy.sources.inside import inside_prefixes
     from dnsproxy.wire.addresses import from_text
 
     subjects = {proposal.subject for proposal in learned.proposals}
+    private, inside = tuple(settings.policy.private), inside_prefixes(settings)
     found = set()
     for row in rows:
         if "in-audit" not in row or "denied-by" in row or row["type"] != "connection":
             continue
         has_entry = any(text.removesuffix(".") in subjects for text in (row["address"], *row["names"]))
-        if has_entry and not name_may_open(from_text(row["address"]), tuple(settings.policy.private)):
+        if has_entry and not name_may_open(from_text(row["address"]), private, inside=inside):
             found.add(row["address"])
     return ", ".join(sorted(found))
 

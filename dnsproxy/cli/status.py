@@ -42,6 +42,8 @@ def status(admin: Admin, output: str) -> int:
             _line("ERROR", problem, "red")
         for setting, reason in found.get("failed-hooks", {}).items():
             _line("hook", f"the last call of {setting} failed: {reason}", "yellow")
+        for warning in found.get("set-warnings", []):
+            _line("warning", warning, "yellow")
         for audit in found.get("audits", []):
             ending = f"ends {moment(audit['until'])}, or with `dnsproxy grants revoke {audit['number']}`"
             _line("audit", f"{audit['endpoint-id']} (by {audit['by']}) {ending}", "yellow")

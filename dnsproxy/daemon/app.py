@@ -29,6 +29,7 @@ from dnsproxy.admin.state import State as Shown
 from dnsproxy.cache.gc import Collector
 from dnsproxy.daemon import build, clock, eventloop, last_rules, logs, restart, switch
 from dnsproxy.daemon.embedding import beside_block
+from dnsproxy.daemon.follower import Follower
 from dnsproxy.daemon.handover import Succession
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.listening import Listening, awaited_addresses
@@ -52,6 +53,7 @@ from dnsproxy.proxy.first_answers import FirstAnswers
 from dnsproxy.proxy.warmup import WarmUp, exact_names
 from dnsproxy.sources import units
 from dnsproxy.sources.files import load_documents, no_documents, watched
+from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import DaemonServices, attach
 from dnsproxy.sources.switched_off import Unrestricted
@@ -226,7 +228,7 @@ class Proxy:
         self._standalone = path is not None and not embedded
         self._config = config
         self._servers = upstream
-        self.rules = Rulebook(config.policy, loaded, upstream.local, sources)
+        self.rules = Rulebook(config.policy, loaded, upstream.local, sources, inside_prefixes(config))
         self._stop = asyncio.Event()
         self.served: list[str] = []
         caches = build.make_caches(config)
@@ -246,7 +248,8 @@ class Proxy:
         self._first_answers = FirstAnswers(
             self.exchange, self.plan, relies_on_audit=config.has_defaults("0.5.0")
         )
-        self.rules.after_change = self._first_answers.learn
+        self.follower = Follower(self.exchange, self.plan, self.manager)
+        self.rules.after_change = self._after_change
         storage = SharedStorage(self.keeper) if self.keeper else None
         self.domains = Domains(
             lambda: make_sync(
@@ -298,7 +301,7 @@ class Proxy:
             self._exclusive_tasks[CHECKS] = partial(self._plane.check_names, self.plan, self.refused, floods)
         self._administration = AsyncExitStack()
         self._is_administered = False
-        self.shown = Shown(self)
+        self.shown = Shown(self, follow_warnings=self.follower.warnings)
         if self._standalone:
             self._exclusive_tasks["last rules"] = self._recorder.run
         self._exclusive_tasks["history"] = history.Recorder(self.shown, self.keeper).run
@@ -508,6 +511,7 @@ class Proxy:
             if former is not None:
                 start("former", partial(self._succession.outlive, former))
                 self._administer_again()
+        start("followed names", self.follower.run)
         if self._config.cache.renew:
             start("renewal", partial(keep_renewing, self._config, self.plan, self.exchange, self.keeper))
         if interval is not None:
@@ -673,13 +677,17 @@ class Proxy:
         if local == self._servers.local:
             return
         self._servers.local = local
-        self.rules.on_host(local, services)
+        self.rules.on_host(local, services, inside_prefixes(self._config))
         self._sockets.follow_addresses(local)
         self.exchange.answers.failures.clear()  # The line may have been the reason.
         self.domains.on_addresses(local)
         self._listening.look_again()
 
     # -- changes of what is in force ----------------------------------------------------------------------
+
+    def _after_change(self) -> None:
+        self._first_answers.learn()
+        self.follower.rules_changed.set()
 
     def _enforce(self, section: PolicySection, loaded: Loaded) -> None:
         self.rules.change(section, loaded)

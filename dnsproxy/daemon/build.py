@@ -169,7 +169,8 @@ async def _kernel_sets(config: Config, handed: Sequence[socket.socket]) -> NftSe
     from dnsproxy.nftables.sets import NftSets  # noqa: PLC0415
 
     given = next((each for each in handed if each.family == AF_NETLINK), None)
-    sets = NftSets(Connection(given))
+    owner = " ".join(config.sets.table) if config.has_defaults("0.5.0") else ""
+    sets = NftSets(Connection(given), owner=owner)
     try:
         if given is not None:
             await sets.share(config.state.directory)

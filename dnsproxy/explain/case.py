@@ -51,6 +51,7 @@ from dnsproxy.explain.refusals import (
     shared_address_lines,
     target_of,
 )
+from dnsproxy.explain.user_sets import leftovers
 from dnsproxy.explain.variants import variant_lines, wanted_refusals
 from dnsproxy.firewall.elements import VERSIONS, Element, key_text, name_in
 from dnsproxy.observe.checks import CHECKS
@@ -356,6 +357,7 @@ class Case:
             decided,
             free=decided.free or ("" if unloaded else free),  # a closed endpoint reaches nothing
             trouble=trouble,
+            sets_only=not plan.governs(endpoint),
             link=self._link(),
             unloaded=unloaded,
             failing=self._failing(),
@@ -505,6 +507,11 @@ class Case:
             wrong_name=with_any_name.checked and not decision.allowed,
             unchecked_by=judge.rule_place(winner) if winner else "",
         )
+
+    def _leftovers(self) -> Iterator[str]:
+        for leftover in leftovers(self._state.plan):
+            if leftover.address == self._address or name_in(leftover.name) == self._name:
+                yield leftover.text
 
     def _eviction_lines(self) -> Iterator[str]:
         """Tell of the endpoint's evictions if the address may have been among them."""
@@ -703,6 +710,7 @@ class Case:
             ended = relative(state.clock() - zombie.pending_at)
             yield f"kept     {addresses.to_text(self._address)}, its lease ended {ended}: {used}"
         yield from self._eviction_lines()
+        yield from (f"merged   {text}" for text in islice(self._leftovers(), SHOWN))
         # A denied name has no address, and the elements of other names say nothing about it.
         for each in islice(self._elements(self._address) if self._address else (), SHOWN):
             yield f"element  {key_text(each.key)} in {each.spec.name}, for {each.name}"

@@ -189,10 +189,23 @@ AFTER: Final[dict[Reason, str]] = {
 }
 
 
+def _is_closed(facts: Facts) -> str:
+    if facts.sets_only:
+        return f"is not in the sets of {facts.client}"
+    return f"is closed to {facts.client}"
+
+
+def _may_reach(facts: Facts) -> str:
+    if facts.sets_only:
+        return f"{facts.client} gets {facts.name} into its sets"
+    return f"{facts.client} may reach {facts.name}"
+
+
 def _unknown_client(facts: Facts) -> Finding | None:
     if facts.known:
         return None
-    answer = f"{facts.client} is an unknown client: no endpoint has this address, so it is blocked"
+    result = "its queries are refused, and it has no sets" if facts.sets_only else "it is blocked"
+    answer = f"{facts.client} is an unknown client: no endpoint has this address, so {result}"
     command = f"dnsproxy endpoints add {name_for(facts.client)} {facts.client}"
     return Finding(
         answer, f"{command}   # add --label KEY=VALUE so that a policy selects it, or it is unrestricted"
@@ -227,7 +240,7 @@ def _full_set(facts: Facts) -> Finding | None:
     if not facts.failing:
         return None
     problem, _, advice = facts.failing.partition(": ")
-    return Finding(f"{facts.target} is closed to {facts.client}: {problem}", advice or "dnsproxy sets list")
+    return Finding(f"{facts.target} {_is_closed(facts)}: {problem}", advice or "dnsproxy sets list")
 
 
 def _other_namespace(facts: Facts) -> Finding | None:
@@ -413,7 +426,7 @@ def _guarded_backend(facts: Facts) -> Finding | None:
     if facts.decided or not facts.guarded:
         return None
     return Finding(
-        f"{facts.target} is closed to {facts.client}: it leads to {facts.guarded}, "
+        f"{facts.target} {_is_closed(facts)}: it leads to {facts.guarded}, "
         "and no name opens the address of a node or of cloud metadata",
         "# for hostNetwork pods, use toEntities: [host, remote-node] with their port",
     )
@@ -422,9 +435,8 @@ def _guarded_backend(facts: Facts) -> Finding | None:
 def _no_connection(facts: Facts) -> Finding | None:
     if facts.decided or facts.opens or facts.opens is None:
         return None
-    return _missing_rule(
-        f"{facts.client} may resolve {facts.name}, but not connect to it{_near(facts)}", facts
-    )
+    limit = "its addresses go into no set" if facts.sets_only else "not connect to it"
+    return _missing_rule(f"{facts.client} may resolve {facts.name}, but {limit}{_near(facts)}", facts)
 
 
 def _quic(facts: Facts) -> Finding | None:
@@ -434,7 +446,7 @@ def _quic(facts: Facts) -> Finding | None:
     if not (has_tcp and server_names.checks_to_keep(facts.checked, facts.name, facts.port)):
         return None
     return Finding(
-        f"{facts.target} is closed to {facts.client} {on_port(facts.port)}: "
+        f"{facts.target} {_is_closed(facts)} {on_port(facts.port)}: "
         "its rule checks the server name, which is not possible with QUIC",
         "# clients fall back to TCP; an entry for UDP would open every site on these addresses",
     )
@@ -481,22 +493,23 @@ def _name_leads_elsewhere(facts: Facts) -> Finding | None:
 def _cannot_check(facts: Facts) -> Finding | None:
     if facts.free or not (facts.needs_name and facts.cannot_check):
         return None
-    return Finding(f"{facts.target} is closed to {facts.client}: {facts.cannot_check}", "dnsproxy status")
+    return Finding(f"{facts.target} {_is_closed(facts)}: {facts.cannot_check}", "dnsproxy status")
 
 
 def _wrong_port(facts: Facts) -> Finding | None:
     if facts.decided or not facts.opens or facts.port is None or facts.port in facts.opens:
         return None
     port, others = on_port(facts.port), ", ".join(ports_text(facts.opens))
-    answer = f"{facts.target} is closed to {facts.client} {port}: its rule opens {others} only"
+    answer = f"{facts.target} {_is_closed(facts)} {port}: its rule opens {others} only"
     return _missing_rule(answer, facts)
 
 
 def _old_address(facts: Facts) -> Finding | None:
     if facts.decided or not facts.closed:
         return None
+    went = "left the sets of" if facts.sets_only else "was closed to"
     answer = (
-        f"{facts.address}, an old address of {facts.name}, was closed to {facts.client} {facts.closed}, "
+        f"{facts.address}, an old address of {facts.name}, {went} {facts.client} {facts.closed}, "
         f"{AFTER[facts.reason]}"
     )
     if facts.renewal and facts.reason in LEASE_ENDED:
@@ -519,14 +532,14 @@ def _other_resolver(facts: Facts) -> Finding | None:
 def _no_name(facts: Facts) -> Finding | None:
     if facts.decided or facts.name:
         return None
-    answer = f"{facts.address} is closed to {facts.client}: no name that it asked for leads there"
+    answer = f"{facts.address} {_is_closed(facts)}: no name that it asked for leads there"
     return _missing_rule(answer, facts)
 
 
 def _not_written(facts: Facts) -> Finding | None:
     if facts.decided or facts.written:
         return None
-    answer = f"{facts.target} is closed to {facts.client}: {facts.address} is not in the kernel's set yet"
+    answer = f"{facts.target} {_is_closed(facts)}: {facts.address} is not in the kernel's set yet"
     return Finding(answer, "dnsproxy sets resync")
 
 
@@ -535,7 +548,7 @@ def _no_rule(facts: Facts) -> Finding | None:
         return None
     # The rule for its name has not opened the address, so a second one would not either.
     by_address = replace(facts, name="") if facts.address else facts
-    return _missing_rule(f"{facts.target} is closed to {facts.client}: no rule opens it", by_address)
+    return _missing_rule(f"{facts.target} {_is_closed(facts)}: no rule opens it", by_address)
 
 
 def _obstacle(facts: Facts) -> Finding | None:
@@ -548,9 +561,7 @@ def _obstacle(facts: Facts) -> Finding | None:
 def _never_seen(facts: Facts) -> Finding | None:
     if not facts.silent or facts.by_address:
         return None
-    answer = (
-        f"{facts.client} may reach {facts.name}, but was never seen: no query has come from {facts.silent}"
-    )
+    answer = f"{_may_reach(facts)}, but was never seen: no query has come from {facts.silent}"
     return Finding(answer, f"{RESOLVER} Does it use another address?", fine=True)
 
 
@@ -571,7 +582,7 @@ def _unrestricted(facts: Facts) -> Finding | None:
 def _not_asked(facts: Facts) -> Finding | None:
     if facts.asked or facts.opened:
         return None
-    answer = f"{facts.client} may reach {facts.name}, but has not asked dnsproxy for it recently"
+    answer = f"{_may_reach(facts)}, but has not asked dnsproxy for it recently"
     answer += _about_check(facts) if facts.unchecked_by else ""
     return Finding(answer, RESOLVER, fine=True)
 
@@ -582,6 +593,8 @@ def _is_open(facts: Facts) -> Finding:
         ports = ports_text([facts.port])[0]
     why = f", allowed by {facts.opened}" if facts.opened else f" on {ports}"
     answer = f"{facts.client} may connect to {facts.target}{why}{_about_check(facts)}"
+    if facts.sets_only:
+        answer = f"{facts.target} is in the sets of {facts.client}{why}; your firewall rules decide"
     return Finding(answer, _beyond(facts), fine=True)
 
 

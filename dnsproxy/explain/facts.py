@@ -99,6 +99,7 @@ class FirewallFacts:
     free: str = ""  # why nothing is refused to this client
     link: str = ""  # the interface that has client and address on its link
     trouble: str = ""  # why sets or firewall are not in force
+    sets_only: bool = False  # the user's rules decide about packets, so we can only speak of the sets
     unloaded: str = ""  # why the rules of the endpoint cannot be loaded
     failing: str = ""  # why a set does not take the addresses of the name
     written: bool = True  # the kernel has confirmed the address

@@ -141,12 +141,13 @@ def needs(
     *,
     ports_known: bool = True,
     permitted: Sequence[Network] = (),
+    prefixes: tuple[Network, ...] = (),
 ) -> list[Need]:
     """Return the needs in some observations, or in rows of `/v1/seen`.
 
     The firewall sees an address only, so all names of the address get the port of a connection. Without our
     firewall nobody reports connections: then the ports are not known, and every port is needed. `permitted`
-    are the private networks in which every name may have addresses.
+    are the private networks in which every name may have addresses. `prefixes` count as private, too.
     """
     counts: Counter[str] = Counter()
     ports: defaultdict[str, set[str]] = defaultdict(set)
@@ -157,7 +158,9 @@ def needs(
             if seen.port is None:
                 counts[subject] += seen.times
                 private[subject].update(
-                    text for text in seen.stripped if not name_may_open(from_text(text), tuple(permitted))
+                    text
+                    for text in seen.stripped
+                    if not name_may_open(from_text(text), tuple(permitted), inside=prefixes)
                 )
                 continue
             counts[subject] += 0 if seen.names else seen.times  # a name counts its queries
@@ -165,7 +168,7 @@ def needs(
             kinds = seen.checks if seen.names and seen.checks else [_PROTOCOL_NAMES.get(protocol, protocol)]
             ports[subject].update(PING if seen.port in icmp.PINGS else f"{number}/{kind}" for kind in kinds)
             address = from_text(seen.address)
-            if seen.names and not name_may_open(address, tuple(permitted)):
+            if seen.names and not name_may_open(address, tuple(permitted), inside=prefixes):
                 private[subject].add(seen.address)
     found = []
     for subject, times in counts.items():

@@ -19,6 +19,7 @@ from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.sources import inputs
 from dnsproxy.sources.docker import labels
+from dnsproxy.sources.inside import inside_prefixes
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -85,6 +86,7 @@ def learn_rules(
         learn.needs,
         ports_known=_are_ports_known(settings, endpoint),
         permitted=(*settings.policy.private, *(PRIVATE if home is Home.CLUSTER else ())),
+        prefixes=inside_prefixes(settings),
     )
     allowable, denied = learn.without_denied(audited, policy, endpoint)
     wanted = needs(allowable)

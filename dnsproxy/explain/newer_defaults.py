@@ -40,6 +40,8 @@ def gains(settings: Config) -> list[str]:
     if not settings.has_defaults("0.5.0"):
         if settings.firewall.inside or settings.firewall.host:
             found.append("the daemon is ready before the network comes up")
+        if settings.firewall.inside:
+            found.append("foreign names cannot open the IPv6 addresses of your own network")
         if settings.kubernetes is None:
             found.append("a missing address or an error in a policy does not stop a start")
     return found

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import shlex
 from dataclasses import dataclass, field
+from ipaddress import ip_network
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.explain.server_names import checks_to_keep
@@ -22,6 +23,7 @@ from dnsproxy.firewall.elements import ports_text
 from dnsproxy.rules.fields import PING, PROTOCOLS, Check
 from dnsproxy.rules.icmp import PINGS
 from dnsproxy.rules.pattern import is_sayable
+from dnsproxy.wire.addresses import is_public
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
 USUAL_PORT: Final = "443"
 DNS_PORT: Final = "53"
 DNS_PORTS: Final = frozenset((PROTOCOLS[protocol], int(DNS_PORT)) for protocol in ("TCP", "UDP"))
+GLOBAL_IPV6: Final = "2000::/3"
 UNSAYABLE: Final = "it is not a valid name for a policy"
 
 
@@ -143,9 +146,21 @@ def propose(blocked: Blocked) -> Proposal | NoProposal:
         if any(checks_to_keep(blocked.checked, "", port) for port in blocked.ports or ()):
             remark = remark or "an address has no name check, so that opens every site there"
         return Proposal(subject=blocked.address, is_address=True, ports=ports, remark=remark)
+    cidrs = tuple(dict.fromkeys(map(lasting_range, blocked.private)))
+    if GLOBAL_IPV6 in cidrs:
+        remark = remark or f"{GLOBAL_IPV6} lets this name lead into your network under any prefix"
     return Proposal(
-        subject=blocked.name, ports=ports, cidrs=blocked.private, cnames=blocked.follows_cnames, remark=remark
+        subject=blocked.name, ports=ports, cidrs=cidrs, cnames=blocked.follows_cnames, remark=remark
     )
+
+
+def lasting_range(private: str) -> str:
+    """Return the value for `cidrs` that permits a private address or network, also tomorrow."""
+    network = ip_network(private)
+    # A public address is private only for the present prefix of an inside interface.
+    if network.version == 6 and is_public(network.network_address.packed):
+        return GLOBAL_IPV6
+    return private
 
 
 def _ports(blocked: Blocked, *, by_name: bool) -> tuple[tuple[str, ...] | None, str]:

@@ -19,6 +19,7 @@ from dnsproxy.explain.causes import (
     replicas_of,
     where_to_look,
 )
+from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.homes import Home, home_of
 from dnsproxy.explain.refusals import (
     RECENT,
@@ -64,7 +65,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
     if who is None and not namesakes(state.endpoints(), client or text):
         who = _container_of_service(state, client or text)
     if isinstance(who, str):
-        return _explained(explain(Facts(client=who, known=False)))
+        return _explained(explain(_unknown(state, who)))
     if client and who is None:
         raise ValueError(no_such_endpoint(state.endpoints(), client))
     if text and who is None:
@@ -79,7 +80,7 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
     stranger = next(_strangers(state), None) if who is None else None
     if stranger and (last is None or stranger.refused[0] > wanted_refusals(state, last[0].key)[0].last):
         told = f"refused  {plain(stranger.refused[1])}, {relative(state.clock() - stranger.refused[0])}"
-        return _explained(explain(Facts(client=addresses.to_text(stranger.source), known=False)), [told])
+        return _explained(explain(_unknown(state, addresses.to_text(stranger.source))), [told])
     if last is None:
         whom = "anybody" if who is None else who.key
         nothing = Finding(f"nothing was refused to {whom} in the last week", "dnsproxy status", fine=True)
@@ -112,6 +113,11 @@ def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
     services = f"{short}.{who.namespace}.{suffix}", f"{short}.{suffix}"
     refused = {plain(each.name): each.name for each in state.exchange.seen.names(who.key)}
     return next((target._replace(name=refused[name]) for name in services if name in refused), target)
+
+
+def _unknown(state: Daemon, client: str) -> Facts:
+    sets_only = enforcement(state, endpoint_gaps=False).mode is Mode.SETS_ONLY
+    return Facts(client=client, known=False, sets_only=sets_only)
 
 
 def _explained(finding: Finding, evidence: Iterable[str] = ()) -> Explanation:
@@ -211,7 +217,7 @@ async def _search(state: Daemon, target: Target) -> Explanation:
         fine.append((finding, evidence))
     for client in _strangers(state):
         if client.refused[1] == target.name:
-            stranger = Facts(client=addresses.to_text(client.source), known=False)
+            stranger = _unknown(state, addresses.to_text(client.source))
             return _explained(explain(stranger), (f"also     {each.answer}" for each, _ in fine))
     (finding, evidence), *others = fine
     return _explained(finding, [*evidence, *(f"also     {each.answer}" for each, _ in others)])

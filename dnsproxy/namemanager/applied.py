@@ -21,8 +21,11 @@ that an element is gone: the acknowledgement of its deletion, and a whole read t
 read that was abandoned, or overtaken by new claims, proves nothing. Claims survive a restart (`claims`,
 `restore`). In our own sets everything is ours, without a claim.
 
-*Sets that do not fit* get no element. The kernel accepts our elements in a set with `flags interval` as well,
-but there one address opens all others up to the next element. So a set is written only after it was checked.
+An element with our *mark* gets a claim when it is read, because a saved ruleset can bring it back at any
+time. An element that nft has *merged* into a range is not deleted, since the range may be the user's. It
+keeps its claim, so that people can be told.
+
+*Sets that do not fit* get no element, so a set is written only after it was checked.
 A set of the user's is checked again after each change by another program.
 """
 
@@ -35,6 +38,7 @@ from sys import intern
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.firewall.elements import Element, SetSpec, address_of
+from dnsproxy.firewall.user_sets import UserContent
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
@@ -63,7 +67,9 @@ class Kernel:
         self.fit: set[SetSpec] = set()
         self.unfit: set[SetSpec] = set()
         self.pending: set[SetSpec] = set()
+        self.merged: dict[SetSpec, dict[bytes, tuple[str, str]]] = {}  # set -> key -> name and range
         self._opened = opened
+        self._with_marks: dict[SetSpec, None] = {}  # sets to which marked elements may return
         self._claimed: dict[SetSpec, set[tuple[bytes, str]]] = {}
         self._changed_claims: dict[Claim, bool] | None = None  # None until a journal asks for them
         self._left_over: dict[SetSpec, None] = {}  # sets of an earlier process, until they are read
@@ -88,7 +94,7 @@ class Kernel:
 
     def sets(self) -> list[SetSpec]:
         """Return every set that may hold an element of ours, also if no rule names it any more."""
-        known = (self.required, self.applied, self.doubted, self._left_over, self._claimed)
+        known = (self.required, self.applied, self.doubted, self._left_over, self._claimed, self._with_marks)
         return list(dict.fromkeys(spec for each in known for spec in each))
 
     def passed(self, specs: Iterable[SetSpec]) -> None:
@@ -106,6 +112,7 @@ class Kernel:
         """Forget the elements of a set that is gone. If they are `relied_on`, no address counts as open."""
         self._note_claims(spec, self._claimed.pop(spec, ()), exist=False)
         self._left_over.pop(spec, None)
+        self.merged.pop(spec, None)
         self.doubted.pop(spec, None)
         if self.applied.pop(spec, None) and relied_on:
             self._opened.clear()
@@ -177,6 +184,16 @@ class Kernel:
                 self._note_claims(spec, ((key, name),), exist=True)
                 if self._reading:
                     self._claimed_since.setdefault(spec, set()).add((key, name))
+
+    def has_claim(self, element: Element) -> bool:
+        """Tell whether an element in a set of the user's counts as ours."""
+        return (element.key, element.name) in self._claimed.get(element.spec, ())
+
+    def disclaim(self, elements: Iterable[Element]) -> None:
+        """End the claims of elements that have turned out to be the user's."""
+        for spec, key, name in filter(self.has_claim, elements):
+            self._claimed[spec].remove((key, name))
+            self._note_claims(spec, ((key, name),), exist=False)
 
     def acknowledged(
         self, deletes: Iterable[Element], adds: Iterable[Element], *, certain: bool = True
@@ -274,6 +291,13 @@ class Kernel:
         """Take over the elements with a claim. If this is abandoned, no claim has ended."""
         claimed = self._claimed.setdefault(spec, set())  # not a copy: new claims come while this goes on
         ours: set[tuple[bytes, str]] = set()
+        merged: dict[bytes, tuple[str, str]] = {}
+        returned = 0
+        if isinstance(content, UserContent):
+            returned = yield from self._claim_marked(spec, content)
+            merged = yield from self._find_merged(spec, content)
+            ours.update((key, name) for key, (name, _) in merged.items())
+        self.merged[spec] = merged
         missing = yield from self._compare(before, content)
         while content:
             for _ in range(min(KEYS, len(content))):
@@ -293,7 +317,36 @@ class Kernel:
             self._claimed.pop(spec, None)
         if spec in self.required:
             self.applied.setdefault(spec, {})
-        return missing, 0
+        return missing, returned
+
+    def _claim_marked(self, spec: SetSpec, content: UserContent) -> Generator[None, None, int]:
+        """Claim the elements that have our mark. Return how many of them had no claim."""
+        if content.owner:
+            self._with_marks[spec] = None
+        names = dict(self._claimed[spec])
+        returned = 0
+        for count, (key, name) in enumerate(content.marked.items(), 1):
+            if not self.has_claim(Element(spec, key, name)):
+                if content.get(key) and names.get(key, "").endswith(name):
+                    content[key] = names[key]  # The mark may have displaced the beginning of a long name.
+                else:
+                    self.claim([Element(spec, key, name)])
+                    returned += 1
+            if count % KEYS == 0:
+                yield
+        return returned
+
+    def _find_merged(
+        self, spec: SetSpec, content: UserContent
+    ) -> Generator[None, None, dict[bytes, tuple[str, str]]]:
+        """Return the name and the range of each claimed element that is now part of a range."""
+        merged = {}
+        for count, (key, name) in enumerate(list(self._claimed.get(spec, ())), 1):
+            if around := content.range_around(key):
+                merged[key] = name, around
+            if count % KEYS == 0:
+                yield
+        return merged
 
     def _compare(
         self, before: Sequence[dict[bytes, str]], content: Collection[bytes]

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import accumulate, chain, islice
+from operator import attrgetter
 from sys import intern
 from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakKeyDictionary
@@ -65,6 +66,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.selection import Selection
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.rules.statements import OpenPorts, Statement
+    from dnsproxy.wire.addresses import Network
 
 STEP: Final = 200  # elements looked at in one step of a walk, two milliseconds
 ANSWER_ELEMENTS: Final = 4_096  # that one answer may open, three milliseconds
@@ -73,6 +75,7 @@ UNLEARNED: Final = 1_000  # addresses remembered for people who ask why they wer
 TEMPLATES: Final = 1_024  # slots that one endpoint remembers; new rules forget them, too
 _TEMPLATE_ELEMENTS: Final = 100_000  # in all of them
 
+_private_terms = attrgetter("private", "inside", "own_names")
 _new_tuple = tuple.__new__
 
 Slots: TypeAlias = "dict[tuple[SetSpec, bytes], None]"  # (set, the key behind the address), in order
@@ -203,13 +206,14 @@ class Plan:
         Return whether that is more than the firewall does, if it has `followed` the former rules. If
         endpoints were only added, the edition stays: all that was judged before is still right.
         """
-        private, self.force, self.policy = self.force.private, force, force.policy
+        same_private = _private_terms(self.force) == _private_terms(force)
+        self.force, self.policy = force, force.policy
         before = self._terms
         self._terms = {}
         for endpoint in force.endpoints.endpoints:
             selection, timed = force.policy.terms(endpoint)
             self._terms[endpoint] = selection, timed, force.policy.limits_of(selection)
-        comparable = before if private == force.private else {}
+        comparable = before if same_private else {}
         changed = [endpoint for endpoint, terms in self._terms.items() if comparable.get(endpoint) != terms]
         outdated = (before.keys() - self._terms.keys()) | (before.keys() & changed)
         former = {endpoint.key: self._vacate(endpoint, before[endpoint][0]) for endpoint in outdated}
@@ -312,9 +316,12 @@ class Plan:
         """Tell whether a name may have an address: a public one, or one in a range that a rule permits."""
         if grants.guarded:
             return bool(self._covering(grants, address) or _inert_groups(grants, address))
-        if name_may_open(address, self.force.private):  # nearly always
+        if self._may_open(grants, address, self.force.private):  # nearly always
             return True
-        return any(name_may_open(address, (), grant.cidrs) for grant in grants.grants)
+        return any(self._may_open(grants, address, grant.cidrs) for grant in grants.grants)
+
+    def _may_open(self, grants: Grants, address: bytes, permitted: tuple[Network, ...]) -> bool:
+        return name_may_open(address, permitted, inside=() if grants.is_own_name else self.force.inside)
 
     def grants_of(self, key: str, address: bytes, name: bytes | None = None) -> Iterator[Grant]:
         """Yield the grants by which the names of an endpoint open an address, or this one wire name does."""
@@ -327,7 +334,7 @@ class Plan:
 
     def _covering(self, grants: Grants, address: bytes) -> tuple[int, ...]:
         """Return the positions of the grants that open an address."""
-        anywhere, inner = name_may_open(address, self.force.private), ip.judged(address)
+        anywhere, inner = self._may_open(grants, address, self.force.private), ip.judged(address)
         for grant in grants.grants:
             for group in grant.never:
                 former = self.exclusions.setdefault(group, group.members)
@@ -336,7 +343,7 @@ class Plan:
         return tuple(
             at
             for at, grant in enumerate(grants.grants)
-            if (anywhere or name_may_open(address, (), grant.cidrs))
+            if (anywhere or self._may_open(grants, address, grant.cidrs))
             and not any(group.has(address) for group in grant.never if group not in grant.unless_translated)
             and (inner == address or not any(group.has(inner) for group in grant.never))
         )
@@ -344,12 +351,13 @@ class Plan:
     def _permitted(self, place: Place, grants: Grants, addresses: Iterable[bytes]) -> dict[bytes, Slots]:
         """Return the addresses that a name may have, each with the elements that it opens for an endpoint."""
         sizes = set(map(len, addresses))
-        if len(sizes) == 1 and all(map(ip.is_public, addresses)) and not grants.guarded:  # nearly always
+        has_exceptions = grants.guarded or (16 in sizes and self.force.inside)
+        if len(sizes) == 1 and all(map(ip.is_public, addresses)) and not has_exceptions:  # nearly always
             return dict.fromkeys(addresses, place.slots(grants, 4 if 4 in sizes else 6))
         found: dict[bytes, Slots] = {}
         for address in addresses:
             version = 4 if len(address) == 4 else 6
-            if not grants.guarded and name_may_open(address, self.force.private):
+            if not grants.guarded and self._may_open(grants, address, self.force.private):
                 found[address] = place.slots(grants, version)
             elif covering := self._covering(grants, address):
                 found[address] = place.slots(grants, version, covering)
@@ -617,6 +625,13 @@ class Plan:
                 if needed is not None:
                     adds.append(Element(spec, key, needed))
         yield deletes, adds
+
+    def is_wanted(self, spec: SetSpec, address: bytes) -> bool:
+        """Tell whether a name needs an address in a set without ports."""
+        for place in self._sharing(spec):
+            if any(self._opened_by(place, name, address, (spec, b"")) for name in place.names(address)):
+                return True
+        return False
 
     def elements_kept(self, place: Place, spec: SetSpec, zombie: Zombie) -> int:
         """Return about how many elements would leave a set with a zombie."""

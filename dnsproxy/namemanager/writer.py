@@ -23,6 +23,7 @@ import structlog
 
 from dnsproxy.errors import Cause, SetError
 from dnsproxy.firewall.elements import SET_SIZE
+from dnsproxy.firewall.user_sets import UserContent
 from dnsproxy.namemanager import room, timed
 
 if TYPE_CHECKING:
@@ -55,8 +56,11 @@ class Sets(Protocol):
     async def read(self, spec: SetSpec) -> dict[bytes, str]:
         """Return key -> comment."""
 
-    async def commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> None:
-        """Delete, then add, in one transaction; missing and existing elements are no errors."""
+    async def commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> list[Element] | None:
+        """Delete, then add, in one transaction; missing and existing elements are no errors.
+
+        Return the elements, if any, that were left alone because an element of the user's covers them.
+        """
 
     async def count_rules(self) -> int:
         """Return the number of firewall rules that name the sets."""
@@ -164,15 +168,20 @@ class SetWriter:
         for spec in specs:
             self._empty.pop(spec, None)
             self._changed[spec] = now
+        claimed: set[Element] = set()
         if not all(spec.ours for spec in specs):
+            claimed.update(filter(self._kernel.has_claim, (*deletes, *adds)))
             self._kernel.claim(adds)
         has_grants = any(spec.until for spec in specs)
         transaction = timed.for_kernel(self._kernel, deletes, adds) if has_grants else (deletes, adds)
         async with asyncio.timeout(CALL_TIMEOUT):
-            await self.sets.commit(*transaction)
+            covered = await self.sets.commit(*transaction)
         self.batches += 1
         self.elements += len(deletes) + len(adds)
         self._kernel.acknowledged(deletes, adds, certain=self._kernel.epoch == epoch)
+        if covered:  # Nothing has happened to these, so their claims are as before.
+            self._kernel.claim(claimed.intersection(covered))
+            self._kernel.disclaim(set(covered) - claimed)
 
     def _fail(self, spec: SetSpec, error: SetError) -> None:
         self.failures += 1
@@ -192,7 +201,13 @@ class SetWriter:
 
     async def content(self, spec: SetSpec) -> dict[bytes, str]:
         """Read one set, and return its elements as the plan has them."""
-        return timed.from_kernel(self._kernel, spec, await self.sets.read(spec))
+        content = await self.sets.read(spec)
+        if not isinstance(content, UserContent):
+            return timed.from_kernel(self._kernel, spec, content)
+        for _, key in self._kernel.elements([spec]):
+            if key not in content and content.range_around(key):
+                content[key] = ""  # It is not missing, and counts as an element of the user's.
+        return content
 
     def is_empty(self, spec: SetSpec) -> bool:
         """Tell whether the last check has made a set or found it empty, and nothing was written since."""
@@ -270,7 +285,8 @@ class SetWriter:
             await asyncio.sleep(pause)
             epoch = self._kernel.epoch
             content = await self.content(spec)
-        return self._kernel.applied.get(spec, {}) | content, epoch
+        content.update(self._kernel.applied.get(spec, {}) | content)
+        return content, epoch
 
 
 def _halves(specs: Sequence[SetSpec]) -> tuple[Sequence[SetSpec], Sequence[SetSpec]]:

@@ -20,7 +20,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, TypeVar
 
 from dnsproxy.errors import KernelError, RightsError, TooLargeError
-from dnsproxy.linux.netlink import DONE, ERROR, error_number, message, messages
+from dnsproxy.linux.netlink import DONE, ERROR, Request, attributes, error_number, message, messages
 from dnsproxy.nftables import messages as netlink
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from io import BufferedRandom
     from pathlib import Path
 
-    from dnsproxy.linux.netlink import Message, Request
+    from dnsproxy.linux.netlink import Message
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
@@ -101,10 +101,18 @@ class Connection:
         self.share(None)
         self.socket.close()
 
-    def transact(self, requests: Sequence[Request]) -> None:
-        """Apply all of `requests`, or nothing and raise Refusal with the first error."""
+    def generation(self) -> bytes:
+        """Return the version of the ruleset, which each transaction of any program changes."""
+        (body,) = self.dump(Request(netlink.GET_GENERATION, 0, 0, b""))
+        return attributes(body)[1]
+
+    def transact(self, requests: Sequence[Request], only_at: bytes = b"") -> None:
+        """Apply all of `requests`, or nothing and raise Refusal with the first error.
+
+        That is ERESTART if the generation `only_at` is given, and is not the present one.
+        """
         first = self._numbers(len(requests) + 2)
-        packet = netlink.batch(requests, first)
+        packet = netlink.batch(requests, first, only_at)
         self._make_room(len(packet))
         with self._alone():
             self.socket.send(packet)

@@ -14,13 +14,14 @@ of its messages bears the generation of the ruleset, in the place of the resourc
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.firewall.elements import end_suffix, key_types
 from dnsproxy.linux.netlink import (
     ACK,
     Message,
     Request,
+    attribute,
     attributes,
     message,
     nested,
@@ -42,6 +43,8 @@ NEW_ELEMENTS, GET_ELEMENTS, DELETE_ELEMENTS, DESTROY_ELEMENTS = 0x0A0C, 0x0A0D, 
 NEW_CHAIN, GET_CHAINS, DELETE_CHAIN = 0x0A03, 0x0A04, 0x0A05
 NEW_RULE, GET_RULES, DELETE_RULE = 0x0A06, 0x0A07, 0x0A08
 GET_FLOWTABLES = 0x0A17
+GET_GENERATION = 0x0A10
+INTERVAL_END = 0x1  # a flag of an element
 
 _RULE_EVENTS = frozenset((NEW_CHAIN, DELETE_CHAIN, 0x0A1B, NEW_RULE, DELETE_RULE, 0x0A1C))  # and DESTROY*
 _SET_EVENTS = frozenset((NEW_SET, DELETE_SET, DESTROY_SET, NEW_ELEMENTS, DELETE_ELEMENTS, DESTROY_ELEMENTS))
@@ -52,7 +55,8 @@ FAMILIES = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7, "ip6": 10}
 _FLAGS = {0x1: "anonymous", 0x2: "constant", 0x4: "interval", 0x8: "map", 0x10: "timeout", 0x20: "dynamic",
           0x40: "object map"}  # fmt: skip
 _TIMEOUT = 0x10
-_UNFIT = 0x1 | 0x2 | 0x4 | 0x8 | 0x40  # flags of a set that cannot take single addresses one by one
+_INTERVAL = 0x4
+_UNFIT = 0x1 | 0x2 | 0x8 | 0x40  # flags of a set that cannot take single addresses one by one
 _KEY_TYPES = {"ipv4_addr": (7, 4), "ipv6_addr": (8, 16), "inet_proto": (12, 4), "inet_service": (13, 4)}
 _TYPE_NAMES = {5: "string", 9: "ether_addr", 19: "mark", 41: "ifname"} | {
     n: t for t, (n, _) in _KEY_TYPES.items()
@@ -77,8 +81,15 @@ class Shape:
         """Whether elements may have timeouts."""
         return bool(self.flags & _TIMEOUT)
 
+    @property
+    def has_intervals(self) -> bool:
+        """Whether each element needs an end."""
+        return bool(self.flags & _INTERVAL)
+
     def fits(self, spec: SetSpec) -> bool:
         """Tell whether such a set takes single elements of the kind that `spec` wants."""
+        if self.has_intervals and (spec.ours or spec.ports):
+            return False
         return (self.key_type, self.key_length) == key_shape(spec) and not self.flags & _UNFIT
 
     def __str__(self) -> str:
@@ -88,12 +99,24 @@ class Shape:
         return f"type {types or 'unknown'}" + (f", flags {flags}" if flags else "")
 
 
+class Boundary(NamedTuple):
+    """An element, which in an interval set is the start or the end of an interval."""
+
+    is_end: bool
+    comment: str
+    expires: bool
+
+
 # --- To the kernel ---
 
 
-def batch(requests: Sequence[Request], sequence: int) -> bytes:
-    """Return one transaction; its requests have the numbers after `sequence`, which is that of BEGIN."""
-    parts = [message(Request(BATCH_BEGIN, 0, 0, b""), sequence, _NF_TABLES)]
+def batch(requests: Sequence[Request], sequence: int, only_at: bytes = b"") -> bytes:
+    """Return one transaction; its requests have the numbers after `sequence`, which is that of BEGIN.
+
+    With `only_at`, the kernel refuses it with ERESTART unless the ruleset still has that generation.
+    """
+    condition = attribute(1, only_at) if only_at else b""  # NFNL_BATCH_GENID
+    parts = [message(Request(BATCH_BEGIN, 0, 0, condition), sequence, _NF_TABLES)]
     parts += [message(request, sequence + number) for number, request in enumerate(requests[:-1], 1)]
     last = requests[-1]
     parts.append(message(last._replace(flags=last.flags | ACK), sequence + len(requests)))
@@ -156,6 +179,15 @@ def read_elements(body: bytes, *, timed: bool = False) -> Iterator[tuple[bytes, 
         found = attributes(item, 0)
         if 1 in found and (timed or 5 not in found):
             yield found[1][4:], _read_comment(found.get(6, b""))
+
+
+def read_boundaries(body: bytes) -> Iterator[tuple[bytes, Boundary]]:
+    """Yield all elements of one message that have a key."""
+    for item in nested(attributes(body).get(ELEMENT_LIST, b"")):
+        found = attributes(item, 0)
+        if 1 in found:
+            is_end = bool(_whole(found.get(3, b"")) & INTERVAL_END)
+            yield found[1][4:], Boundary(is_end, _read_comment(found.get(6, b"")), expires=5 in found)
 
 
 def read_timed_elements(body: bytes, now: float) -> Iterator[tuple[bytes, str]]:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.firewall.elements import comment
 from dnsproxy.firewall.maps import Key, Shape, dynamic_size, shape
+from dnsproxy.firewall.user_sets import successor
 from dnsproxy.linux.netlink import CREATE, DUMP, Request, attribute
 from dnsproxy.nftables import declarations, expressions
 from dnsproxy.nftables.messages import (
@@ -39,6 +40,7 @@ from dnsproxy.nftables.messages import (
     GET_RULES,
     GET_SETS,
     GET_TABLES,
+    INTERVAL_END,
     NEW_CHAIN,
     NEW_ELEMENTS,
     NEW_RULE,
@@ -190,6 +192,31 @@ def delete_elements(
     if destroy:
         return _lists(DESTROY_ELEMENTS, 0, spec, packed)
     return add_elements(spec, elements, timeout=timeout) + _lists(DELETE_ELEMENTS, 0, spec, packed)
+
+
+def add_intervals(spec: SetSpec, elements: Iterable[Element], timeout: int | None) -> list[Request]:
+    """Return the requests that add single addresses to an interval set that does not have them."""
+    packed = []
+    for _, address, name in elements:
+        text = comment(name).encode("ascii")
+        before, between, after = _stencil(len(address), len(text), timeout)
+        packed.append(before + address + between + text + after + _end_behind(address))
+    return _lists(NEW_ELEMENTS, CREATE, spec, packed)
+
+
+def delete_intervals(spec: SetSpec, addresses: Iterable[bytes]) -> list[Request]:
+    """Return the requests that delete existing intervals of one address each."""
+    packed = [_stencil(len(address))[0] + address + _end_behind(address) for address in addresses]
+    return _lists(DELETE_ELEMENTS, 0, spec, packed)
+
+
+def _end_behind(address: bytes) -> bytes:
+    end = successor(address)
+    if end is None:
+        return b""
+    key = _stencil(len(end))[0][4:] + end  # without the header of the element
+    flags = attribute(3, INTERVAL_END.to_bytes(4))  # NFTA_SET_ELEM_FLAGS
+    return attribute(1, key + flags)  # NFTA_LIST_ELEM
 
 
 @lru_cache(4096)

@@ -22,9 +22,10 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, PartRefusedError, RightsError, SetError
 from dnsproxy.firewall.elements import SetSpec, add_set, add_table, key_types, split_end
+from dnsproxy.firewall.user_sets import UserContent, has_mark, with_mark
 from dnsproxy.linux.netlink import DUMP, Request, attributes, messages, text_of
+from dnsproxy.nftables import intervals, packing
 from dnsproxy.nftables import messages as netlink
-from dnsproxy.nftables import packing
 from dnsproxy.nftables.connection import (
     DATAGRAM,
     NO_NF_TABLES,
@@ -48,6 +49,7 @@ _T = TypeVar("_T")
 
 _READS = 64  # events read per turn of the loop
 _SETS = 500  # sets created per transaction
+_ATTEMPTS = 100  # to write between two transactions of other programs
 _FEW = 16  # sets that are asked for one by one
 
 
@@ -99,11 +101,14 @@ class NftSets:
     The methods are those that the NameManager wants. A refused call has changed nothing, except for `ensure`
     with more than 500 sets to create. They raise SetError with its cause, RightsError without
     CAP_NET_ADMIN, KernelError without nf_tables; the constructor already may raise the last two.
+
+    With an `owner`, our elements in the user's sets carry its mark.
     """
 
     enforces: bool = True
 
-    def __init__(self, connection: Connection | None = None) -> None:
+    def __init__(self, connection: Connection | None = None, *, owner: str = "") -> None:
+        self._owner = owner
         self._events = event_socket()
         self.connection = connection or Connection()
         drop_events_of(self._events, self.connection.port)
@@ -137,6 +142,8 @@ class NftSets:
         found: dict[bytes, str] = {}
         try:
             async with self._one_read:
+                if not spec.ours:
+                    return await self._read_users_set(spec)
                 with closing(self._reader.dump(packing.get_elements(spec))) as parts:
                     for part in parts:
                         if spec.until == TIMED:
@@ -148,12 +155,34 @@ class NftSets:
             raise await self.run(self._error, refusal) from None
         return found
 
-    async def commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> None:
+    async def _read_users_set(self, spec: SetSpec) -> UserContent:
+        self.watch((netlink.FAMILIES[spec.family], spec.table, spec.name))  # even if no rule names it now
+        shape = self._reader.find([packing.get_set(spec)], netlink.read_sets).get(spec.name)
+        content = UserContent(self._owner)
+        starts: dict[bytes, netlink.Boundary] = {}
+        ends: list[bytes] = []
+        if shape is not None and not shape.fits(spec):
+            return content
+        with closing(self._reader.dump(packing.get_elements(spec))) as parts:
+            for part in parts:
+                for key, element in netlink.read_boundaries(part):
+                    if element.is_end:
+                        ends.append(key)
+                    elif shape is not None and shape.has_intervals:
+                        starts[key] = element
+                    elif not element.expires:
+                        content.add_address(key, element.comment)
+                await asyncio.sleep(0)
+        await intervals.pair_up(starts, ends, content)
+        return content
+
+    async def commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> list[Element] | None:
         """Delete, then add, in one transaction; return when the kernel has applied it.
 
+        Returns the elements, if any, that were left alone because an element of the user's covers them.
         Raises ValueError for more than a transaction can hold; 1,000 elements always fit.
         """
-        await self.run(self._commit, deletes, adds)
+        return await self.run(self._commit, deletes, adds) or None
 
     async def count_rules(self) -> int:
         """Return the number of rules, in any table, that look into sets that were asked for."""
@@ -284,7 +313,67 @@ class NftSets:
             self.connection.transact(requests[at : at + _SETS])
         return {spec for spec, shape in shapes.items() if shape is None or shape.elements == 0}
 
-    def _commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> None:
+    def _commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> list[Element]:
+        leaving, coming = _by_set(deletes), _by_set(adds)
+        declared = list(filter(self._may_be_redeclared, leaving | coming))
+        requests: list[Request] = []
+        for spec in leaving | coming:
+            if not self._may_be_redeclared(spec):
+                requests += self._plain_changes(leaving.get(spec, ()), coming.get(spec, ()))
+        for _ in range(_ATTEMPTS):
+            # If the user made a plain set anew as an interval set, a plain element would open all later
+            # addresses. So the transaction applies only if nothing has changed since we looked at the sets.
+            generation = self.connection.generation() if declared else b""
+            batch, covered = list(requests), []
+            for spec in declared:
+                old, new = leaving.get(spec, []), coming.get(spec, [])
+                changes, untouched = self._checked_changes(spec, old, new)
+                batch += changes
+                covered += [element for element in old + new if element.key in untouched]
+            try:
+                if batch:
+                    self.connection.transact(batch, generation)
+            except Refusal as refusal:
+                if refusal.number != errno.ERESTART:
+                    raise
+            else:
+                return covered
+        raise SetError(Cause.OTHER, "other programs change the ruleset without a pause: nothing was applied")
+
+    def _may_be_redeclared(self, spec: SetSpec) -> bool:
+        """Tell whether the user's ruleset may turn a set into one in which our elements need ends."""
+        is_in_our_firewall = (netlink.FAMILIES[spec.family], spec.table, "") in self._watched
+        return not spec.ports and not (spec.ours and is_in_our_firewall)
+
+    def _checked_changes(
+        self, spec: SetSpec, deletes: Sequence[Element], adds: Sequence[Element]
+    ) -> tuple[list[Request], set[bytes]]:
+        """Return the requests for a set as it is now, and the keys that the user's elements cover."""
+        sets = self._sets([spec])
+        if problem := _problem(spec, sets):
+            raise problem
+        assert sets is not None
+        shape = sets[spec.name]
+        if shape.timed and not spec.until:
+            self._timed.add(spec)
+        else:
+            self._timed.discard(spec)
+        covered: set[bytes] = set()
+        if self._owner and not spec.ours:
+            covered = self._unmarked(spec, adds) - {element.key for element in deletes}
+            adds = [add._replace(name=with_mark(add.name, self._owner, add.key)) for add in adds]
+        if not shape.has_intervals:
+            return self._plain_changes(deletes, adds), covered
+        requests, in_ranges = intervals.changes(self.connection, spec, deletes, adds, self._timeout(spec))
+        return requests, covered | in_ranges
+
+    def _unmarked(self, spec: SetSpec, elements: Iterable[Element]) -> set[bytes]:
+        """Return the keys of those elements that are in their set already, without our mark."""
+        requests = [packing.get_element(spec, element.key) for element in elements]
+        present = self.connection.find(requests, netlink.read_elements)
+        return {key for key, text in present.items() if not has_mark(text, self._owner, key)}
+
+    def _plain_changes(self, deletes: Sequence[Element], adds: Sequence[Element]) -> list[Request]:
         destroy = self._probe()
         requests: list[Request] = []
         replaced = self._vanishing(adds) if self._timed else []
@@ -300,8 +389,7 @@ class NftSets:
             for until, alike in groupby(elements, lambda element: split_end(element.key)[1]):
                 timeout = self._timeout(spec._replace(until=until))
                 requests += packing.add_elements(spec, map(_without_end, alike), timeout=timeout)
-        if requests:
-            self.connection.transact(requests)
+        return requests
 
     def _timeout(self, spec: SetSpec) -> int | None:
         """Return the milliseconds after which the kernel deletes an element, as `add_elements` wants them."""
@@ -377,7 +465,8 @@ def _problem(spec: SetSpec, sets: dict[str, Shape] | None) -> SetError | None:
     shape = sets[spec.name]
     if shape.fits(spec):
         return None
-    needed = f"type {' . '.join(key_types(spec))}, without the flags constant, interval or map"
+    flags = "constant, interval or map" if spec.ours else "constant or map"
+    needed = f"type {' . '.join(key_types(spec))}, without the flags {flags}"
     mend = f"delete it and the rules that use it, then run `{add_set(spec)}`"
     return SetError(
         Cause.MISMATCH, f"set {spec} has {shape}, but must have {needed}: {mend}, or use another set"

@@ -235,7 +235,7 @@ class Renewer:
         if query is None or query.server != server:
             return
         try:
-            addresses, _ = _read(wire, query)
+            addresses, _ = read_addresses(wire, query)
         except FormError:
             return
         if queued is not None:
@@ -257,7 +257,7 @@ class Renewer:
         """Take the answer of a server. An empty one means that there is none."""
         attempt.asked += (query.client.asked,)
         try:
-            addresses, ttl = _read(wire, query)
+            addresses, ttl = read_addresses(wire, query)
         except FormError:
             attempt.has_failed = True
         else:
@@ -302,7 +302,7 @@ def is_renewed(verdict: Verdict) -> bool:
     return verdict.audited and not verdict.by_deny
 
 
-def _read(wire: bytes, query: Query) -> tuple[frozenset[bytes], int]:
+def read_addresses(wire: bytes, query: Query) -> tuple[frozenset[bytes], int]:
     """Return the addresses that a lookup would get, and their TTL. FormError if the answer tells nothing."""
     if not wire or wire[2] & TRUNCATED or wire[3] & 15 not in (NOERROR, NXDOMAIN):
         raise FormError("no usable answer")

@@ -80,7 +80,7 @@ class WarmUp:
         if isinstance(asker, bytes):
             self._from_address(asker, query(next(self._idents), name, qtype), stream=False).start()
             return 0.0
-        client, now = self._stand_in(asker, name), self._clock()
+        client, now = stand_in_for(self._exchange, asker, name), self._clock()
         if client is None:
             return 0.0
         pace = self._exchange.flights.pace_for(routed_query(client, name, qtype, now), now)
@@ -90,20 +90,24 @@ class WarmUp:
             return 0.0
         return pace.pause(now)
 
-    def _stand_in(self, key: str, name: bytes) -> Client | None:
-        clients, endpoints = self._exchange.clients, self._exchange.endpoints
-        endpoint, known = endpoints.claims.get(key), self._exchange.servers_of(key)
-        if endpoint is None or known is None:
-            return None
-        servers = clients.servers_for(endpoint, name, known)
-        if not (servers and known.has_addresses(name)):
-            servers = *servers, clients.usual_server(endpoint), b""
-        source = address_of(endpoint, endpoints) or NO_ADDRESS
-        for server in servers:
-            client = clients.stand_in(endpoint, server, name, source)
-            if client is not None and client.view is not None and client.view.verdict(name).allowed:
-                return client
+
+def stand_in_for(exchange: Exchange, key: str, name: bytes, *, learns: bool = True) -> Client | None:
+    """Return a client that may ask for a wire name for an endpoint; unless it `learns`, without a source."""
+    clients, endpoints = exchange.clients, exchange.endpoints
+    endpoint, known = endpoints.claims.get(key), exchange.servers_of(key)
+    if endpoint is None or known is None:
         return None
+    servers = clients.servers_for(endpoint, name, known)
+    if not (servers and known.has_addresses(name)):
+        servers = *servers, clients.usual_server(endpoint), b""
+    source = b""
+    if learns:
+        source = address_of(endpoint, endpoints) or NO_ADDRESS
+    for server in servers:
+        client = clients.stand_in(endpoint, server, name, source)
+        if client is not None and client.view is not None and client.view.verdict(name).allowed:
+            return client
+    return None
 
 
 def exact_names(force: InForce) -> Iterator[tuple[str, bytes]]:

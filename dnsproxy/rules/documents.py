@@ -185,6 +185,19 @@ class Allow(Resolve):
     ports: list[NativePorts] | None = None
     cidrs: list[Prefix] | None = None
     sets: SetNames = Field((), alias="set")
+    follow: bool = False
+
+    @model_validator(mode="after")
+    def _can_follow(self) -> Self:
+        if not self.follow:
+            return self
+        if self.name is None:
+            raise FaultError("only an exact name can be followed: use the key `name`", "follow")
+        if not self.sets:
+            raise FaultError("there is no set that could follow the name: add the key `set`", "follow")
+        if self.ports == []:
+            raise FaultError("an entry with an empty list of ports fills no set: remove this key", "ports")
+        return self
 
     @model_validator(mode="after")
     def _fits_its_subject(self) -> Self:

@@ -58,6 +58,7 @@ class Grant:
     check: Check | None = None
     server_names: tuple[Pattern, ...] = ()
     except_web: bool = False
+    follow: bool = False  # the daemon keeps the `sets` equal to what the name has
 
     def opens(self, port: tuple[int, int] | None) -> bool:
         """Tell whether it opens a port, with or without a check. None is a protocol that has no ports."""

@@ -79,6 +79,7 @@ class Grants:
     open: dict[str, set[bytes]] = field(default_factory=dict)
     guarded: bool = field(init=False)  # a grant keeps some addresses closed, even public ones
     checks_tls: bool = False
+    is_own_name: bool = False  # of a Domain document, so it may lead to a machine behind this host
 
     def __post_init__(self) -> None:
         self.guarded = any(grant.never for grant in self.grants)
@@ -354,7 +355,7 @@ class _TimedScope:
 class View:
     """The policy for one endpoint at one port of one DNS server. `audit`: no policy is enforced."""
 
-    __slots__ = ("_audit", "_memo", "_scope", "denied_names", "endpoint", "verdicts")
+    __slots__ = ("_audit", "_memo", "_own_names", "_scope", "denied_names", "endpoint", "verdicts")
 
     def __init__(
         self,
@@ -364,7 +365,13 @@ class View:
         denied_names: Sequence[DeniedNames] = (),
         *,
         audit: bool = False,
+        own_names: Iterable[bytes] = (),
     ) -> None:
+        self._own_names: dict[bytes, Verdict] = {}
+        for name in own_names:
+            verdict = scope.decide(name)
+            grants = replace(verdict.grants, open={}, is_own_name=True)  # Other names share the original.
+            self._own_names[name] = replace(verdict, grants=grants)
         self.denied_names = denied_names
         self._audit = audit
         self.endpoint = endpoint
@@ -378,7 +385,7 @@ class View:
         return found or self._memo.put(self.verdicts, name, self._decide(name))
 
     def _decide(self, name: bytes) -> Verdict:
-        verdict = self._scope.decide(name)
+        verdict = self._own_names.get(name) or self._scope.decide(name)
         denial = denial_of(self.denied_names, name) if self.denied_names else None
         if denial is None:
             return verdict
@@ -447,6 +454,7 @@ class Policy:
         self.sets = frozenset[str]().union(*(outline.sets for outline in self._outlines.values()))
         self.timed: Mapping[str | None, tuple[Timed, ...]] = {}
         self._limits = QueryLimits()  # of the settings
+        self._own_names: frozenset[bytes] = frozenset()
         self._views: dict[tuple[Any, ...], View] = {}
         self._scopes: dict[tuple[Any, ...], _Scope] = {}
         self._host = endpoints.host
@@ -491,6 +499,12 @@ class Policy:
             {key for key, selection in selections.items() if self.limits_of(selection) != former[key]}
         )
 
+    def set_own_names(self, own_names: frozenset[bytes]) -> None:
+        """Replace the wire names that may lead to the prefixes of the inside interfaces."""
+        if own_names != self._own_names:
+            self._own_names = own_names
+            self._drop_views(set(self._selections))
+
     def terms(self, endpoint: Endpoint) -> tuple[Selection, tuple[Timed, ...]]:
         """Return all that decides about an endpoint. The result is equal for as long as its rules stay."""
         return self.selection(endpoint), self._timed_for(endpoint)
@@ -500,6 +514,7 @@ class Policy:
         self.retire()
         self.timed = dict(former.timed)
         self._limits = former._limits
+        self._own_names = former._own_names
         # The former policy gets our closed memos, so late readers leave nothing behind.
         self.memo, former.memo = former.memo, self.memo
         self._views, former._views = former._views, {}
@@ -564,6 +579,7 @@ class Policy:
                 self.memo,
                 selection.denied_names,
                 audit=self.enforcement == "audit",
+                own_names=self._own_names,
             )
             self.memo.put(self._views, key, view)
         return view

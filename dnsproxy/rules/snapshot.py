@@ -78,10 +78,12 @@ class InForce:
     ipvs: bool = False  # kube-proxy runs in IPVS mode on this host
     follow_cnames: bool = False  # the setting of that name
     switched_off: bool = False  # by `dnsproxy firewall off --all`
+    inside: tuple[Network, ...] = ()  # public prefixes of the inside interfaces, which count as private
+    own_names: frozenset[bytes] = frozenset()  # of Domain documents, which may lead there
 
     def shapes_answers_like(self, other: InForce) -> bool:
         """Tell whether an endpoint that has the same policy under both values gets the same answers."""
-        settings = attrgetter("strip", "private", "dns", "dns_servers", "hosts")
+        settings = attrgetter("strip", "private", "inside", "own_names", "dns", "dns_servers", "hosts")
         # The veth of each new pod brings a link-local address. Those lead back whoever has them.
         changed = self.endpoints.host_addresses ^ other.endpoints.host_addresses
         return settings(self) == settings(other) and all(map(is_own, changed))

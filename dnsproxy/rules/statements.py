@@ -309,7 +309,7 @@ def _open_ranges(
         statement.opened.append(Access(rule, EVERY_PORT if ranges is None else ranges, peers))
     elif allow.names is not None:
         ports = None if ranges is None else port_set(ranges)
-        grant = Grant(rule, ports, allow.sets, tuple(allow.cidrs or ()), check=check)
+        grant = Grant(rule, ports, allow.sets, tuple(allow.cidrs or ()), check=check, follow=allow.follow)
         statement.grants.append((allow.names, grant))
 
 

@@ -23,9 +23,12 @@ _IPV6: Final = IPv6Network("::/0")
 
 
 @lru_cache(1)
-def reachable(private: tuple[Network, ...]) -> Peers:
-    """Return the public addresses and those of `policy.private`, also behind NAT64."""
-    networks: list[tuple[Network, tuple[Network, ...]]] = [(_IPV4, NON_PUBLIC), (_IPV6, NON_PUBLIC)]
+def reachable(private: tuple[Network, ...], inside: tuple[Network, ...] = ()) -> Peers:
+    """Return the public addresses that are not `inside`, and those of `policy.private`, also behind NAT64."""
+    networks: list[tuple[Network, tuple[Network, ...]]] = [
+        (_IPV4, NON_PUBLIC),
+        (_IPV6, (*NON_PUBLIC, *inside)),
+    ]
     networks += [(network, _behind_nat64(NON_PUBLIC)) for network in _behind_nat64([_IPV4])]
     networks += [(network, ()) for network in (*private, *_behind_nat64(private))]
     return Peers(networks=tuple(networks))

@@ -173,12 +173,14 @@ class TimedGrants:
             found.setdefault(grant.endpoint, []).append(timed)
         return {endpoint: tuple(timed) for endpoint, timed in found.items()}
 
-    def audits(self, private: Sequence[Network]) -> dict[str, TimedAudit]:
+    def audits(self, private: Sequence[Network], inside: tuple[Network, ...] = ()) -> dict[str, TimedAudit]:
         """Return the audits by the key of their endpoint. `private` is the setting `policy.private`."""
         found = {}
         for grant in self:
             if grant.is_audit and grant.endpoint is not None:
-                found[grant.endpoint] = TimedAudit(grant.endpoint, grant.until, reachable(tuple(private)))
+                found[grant.endpoint] = TimedAudit(
+                    grant.endpoint, grant.until, reachable(tuple(private), inside)
+                )
         return found
 
     async def add(

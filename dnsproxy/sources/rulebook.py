@@ -29,6 +29,7 @@ from dnsproxy.sources.strangers import HeldQueries, is_newcomer
 from dnsproxy.sources.units import LocalEndpoints
 from dnsproxy.util import times
 from dnsproxy.util.stored import skipping_unreadable
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from dnsproxy.sources.source import Source
     from dnsproxy.sources.switched_off import Unrestricted
     from dnsproxy.state.keeper import Keeper
+    from dnsproxy.wire.addresses import Network
 
 SNAPSHOT_PERIOD: Final = 5.0  # seconds by which the stored peers of a source may be behind
 
@@ -99,7 +101,12 @@ class Rulebook:
     """
 
     def __init__(
-        self, section: PolicySection, loaded: Loaded, local: Collection[bytes], sources: Sequence[Source] = ()
+        self,
+        section: PolicySection,
+        loaded: Loaded,
+        local: Collection[bytes],
+        sources: Sequence[Source] = (),
+        inside: tuple[Network, ...] = (),
     ) -> None:
         self._neighbours: Neighbours | None = None  # while an endpoint is a machine
         self._macs: dict[bytes, bytes] = {}  # the table of the neighbours
@@ -120,6 +127,7 @@ class Rulebook:
         self._section = section
         self._loaded = loaded
         self._local, self._ipvs = _without_services(local, ipvs.service_addresses())
+        self._inside = inside
         self._dns = DnsSettings()
         self._gaps: tuple[str, ...] = ()
         self._contributions = {files.NAME: files.contribution(loaded)}
@@ -293,9 +301,18 @@ class Rulebook:
         endpoints, policy = _combined(contributions.values(), loaded.policy, self.force.policy)
         return loaded._replace(endpoints=endpoints, policy=policy)
 
-    def on_host(self, local: Collection[bytes], services: frozenset[bytes] = frozenset()) -> None:
+    def on_host(
+        self,
+        local: Collection[bytes],
+        services: frozenset[bytes] = frozenset(),
+        inside: tuple[Network, ...] = (),
+    ) -> None:
         """Take over other addresses of this host. `services` are those among them that IPVS translates."""
-        if (host := _without_services(local, services)) != (self._local, self._ipvs):
+        if (host := _without_services(local, services)) != (
+            self._local,
+            self._ipvs,
+        ) or inside != self._inside:
+            self._inside = inside
             self._local, self._ipvs = host
             self._hand_over()
 
@@ -337,7 +354,9 @@ class Rulebook:
     async def _apply_grants(self) -> None:
         """Put a change of the grants in force; return when the kernel has it, also for known addresses."""
         self.force.policy.grant(self.grants.for_policy())
-        self.force.policy.audit(self.force.endpoints.endpoints, self.grants.audits(self.force.private))
+        self.force.policy.audit(
+            self.force.endpoints.endpoints, self.grants.audits(self.force.private, self._inside)
+        )
         self._apply(replace(self.force))
         if self._enforcer is not None:
             await self._enforcer.applied(elements=True)
@@ -361,7 +380,9 @@ class Rulebook:
         policy.limit_queries(QueryLimits() if is_off else self._dns.limits)
         self.grants.end_inherited(endpoints)
         policy.grant(self.grants.for_policy())
-        policy.audit(endpoints.endpoints, self.grants.audits(section.private))
+        policy.audit(endpoints.endpoints, self.grants.audits(section.private, self._inside))
+        own_names = self._own_names()
+        policy.set_own_names(own_names)
         return InForce(
             policy,
             endpoints.on_host(self._local, self._macs),
@@ -371,6 +392,8 @@ class Rulebook:
             tuple(section.private),
             dns=self._dns,
             ipvs=self._ipvs,
+            inside=self._inside,
+            own_names=own_names,
             follow_cnames=section.follow_cnames,
             interfaces=interfaces,
             switched_off=is_off,
@@ -383,6 +406,11 @@ class Rulebook:
             hosts=dict(entry for contribution in contributions for entry in contribution.hosts.items()),
             dns_servers=frozenset().union(*(contribution.dns_servers for contribution in contributions)),
         )
+
+    def _own_names(self) -> frozenset[bytes]:
+        if not self._inside:
+            return frozenset()
+        return frozenset(names.from_text(domain.hostname) for domain in self._loaded.records.domains)
 
     def _peers(self) -> dict[Group, Members]:
         return dict(

@@ -72,7 +72,8 @@ async def test_an_open_address_comes_with_name_rule_lease_and_element(world):
     await world.manager.resync()
     found = await why(world.state, ADDRESS)
     assert (found.answer, found.fine) == (
-        f"default/ci may connect to {ADDRESS} ({WWW}) on 443/tcp, 443/udp", True,
+        f"{ADDRESS} ({WWW}) is in the sets of default/ci on 443/tcp, 443/udp; your firewall rules decide",
+        True,
     )  # fmt: skip
     assert of(found.evidence, "rule") == ["*.example.com opens 443/tcp, 443/udp (policies.yaml:18)"]
     assert of(found.evidence, "lease") == [f"{ADDRESS}, ends in 5 min"]
@@ -128,7 +129,7 @@ async def test_an_address_that_is_gone_says_when_and_why(world, cause):
         world.now - 600, (names.from_text(WWW),), cause
     )
     answer = (await why(world.state, ADDRESS, CI)).answer
-    assert answer.startswith(f"{ADDRESS}, an old address of {WWW}, was closed to default/ci 10 min ago, ")
+    assert answer.startswith(f"{ADDRESS}, an old address of {WWW}, left the sets of default/ci 10 min ago, ")
 
 
 @pytest.mark.parametrize("last", ["a.corp.example", WWW, "b.example.com"])
@@ -295,12 +296,14 @@ async def test_for_a_name_the_proxy_asks_in_the_place_of_the_client(world):
     Upstream(world, www_example_com=[(WWW, "A", ADDRESS)])
     found = await why(world.state, WWW, CI)
     assert (found.answer, found.fine) == (
-        f"default/ci may reach {WWW}, but was never seen: no query has come from 10.1.0.5, fd00::5",
+        f"default/ci gets {WWW} into its sets, but was never seen: no query has come from 10.1.0.5, fd00::5",
         True,
     )
     assert of(found.evidence, "answer") == [ADDRESS]
     await client_asks(world, WWW)
-    assert (await why(world.state, WWW)).answer == f"default/ci may connect to {WWW} on 443/tcp, 443/udp"
+    assert (
+        await why(world.state, WWW)
+    ).answer == f"{WWW} is in the sets of default/ci on 443/tcp, 443/udp; your firewall rules decide"
     assert (await why(world.state, "typo.example.com")).answer.startswith("typo.example.com does not exist")
 
 
@@ -391,7 +394,10 @@ async def test_a_set_that_takes_no_address_is_the_cause(world):
     (spec, _), *_ = world.plan.places[CI].slots(world.view().grants(names.from_text(WWW)), 4)
     world.manager.writer.failing[spec] = "set x is full: make it larger"
     found = await why(world.state, WWW)
-    assert (found.answer, found.advice) == (f"{WWW} is closed to default/ci: set x is full", "make it larger")
+    assert (found.answer, found.advice) == (
+        f"{WWW} is not in the sets of default/ci: set x is full",
+        "make it larger",
+    )
 
 
 async def test_a_granted_port_that_no_rule_names_is_open(world):
@@ -401,7 +407,10 @@ async def test_a_granted_port_that_no_rule_names_is_open(world):
         assert "never seen" in (await why(world.state, WWW, CI)).answer
     await client_asks(world, WWW)
     found = await why(world.state, f"{WWW}:8443", CI)
-    assert found.answer == f"{CI} may connect to {WWW} on 443/tcp, 443/udp, 8443/tcp, 8443/udp"
+    assert (
+        found.answer
+        == f"{WWW} is in the sets of {CI} on 443/tcp, 443/udp, 8443/tcp, 8443/udp; your firewall rules decide"
+    )
 
 
 async def test_an_alias_of_a_name_that_does_not_exist_is_told_from_a_wrong_name(world):
@@ -418,7 +427,7 @@ async def test_the_endpoint_that_was_refused_last_is_meant(world):
     for who in (WEB, CI):
         refuse(world, who, ADDRESS, 22)
         world.now += 60
-        assert f"closed to {who}" in (await why(world.state, f"{ADDRESS}:22")).answer
+        assert f"not in the sets of {who}" in (await why(world.state, f"{ADDRESS}:22")).answer
     assert of((await why(world.state, ADDRESS)).evidence, "refused") == [
         f"{ADDRESS} on port 22/tcp, once 60 s ago"
     ]
@@ -441,7 +450,7 @@ async def test_without_a_target_the_last_refusal_is_explained(world):
         assert (await why(world.state, client)).answer.startswith("evil.test is denied to default/ci")
     refuse(world, CI, ADDRESS, 22)
     found = await why(world.state, "", "ci")
-    assert found.answer.startswith(f"{ADDRESS} is closed to default/ci")
+    assert found.answer.startswith(f"{ADDRESS} is not in the sets of default/ci")
     assert len(of(found.evidence, "refused")) == 2
     assert (await why(world.state, "host")).answer == f"nothing was refused to {HOST} in the last week"
 

@@ -122,7 +122,7 @@ def test_a_connection_outlives_the_ttl_and_its_address_goes_with_it(place):
     refused(place, address)
     why = place.admin("GET", f"/v1/why?target={address}&endpoint=default/client")
     assert why["answer"].startswith(
-        f"{address}, an old address of one.open.test, was closed to default/client"
+        f"{address}, an old address of one.open.test, left the sets of default/client"
     )
 
 

@@ -181,7 +181,7 @@ async def test_a_thousand_sets_and_more_are_made(sets):
 @pytest.mark.parametrize(
     ("declaration", "words"),
     [
-        ("set github { type ipv4_addr; flags interval; }", "type ipv4_addr, flags interval"),
+        ("set github { type ipv6_addr; flags interval; }", "type ipv6_addr, flags interval"),
         ("set github { type ipv4_addr; flags constant; elements = { 192.0.2.1 } }", "flags constant"),
         ("set github { type ipv6_addr; }", "type ipv6_addr"),
         ("set github { type mark; }", "type mark"),

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from firewall_world import CI, OTHER, SERVER, again, ask, connected, world
-from sites import SAMPLE_RULES
+from firewall_world import OTHER, SERVER, again, ask, connected, world
+from sites import SAMPLE_MAC, SAMPLE_RULES, mac_of
 
 pytestmark = pytest.mark.kernel
 
@@ -26,7 +26,7 @@ def net(network):
 
 
 def load(net):
-    rules = SAMPLE_RULES.read_text().replace("10.1.0.5", CI[4]).replace("fd00:1::5", CI[6])
+    rules = SAMPLE_RULES.read_text().replace(SAMPLE_MAC, mac_of(net.ci))
     net.router.run(
         "nft", "-f", "-", stdin=rules.replace("th dport 53 redirect", "th dport 53 redirect to :5353")
     )

@@ -43,7 +43,7 @@ def test_a_misfit_says_what_is_there_what_is_needed_and_what_to_do():
     assert problem.cause is Cause.MISMATCH
     assert str(problem) == (
         "set inet fw4 github has type ipv6_addr, flags interval, but must have type ipv4_addr, "
-        "without the flags constant, interval or map: delete it and the rules that use it, then run "
+        "without the flags constant or map: delete it and the rules that use it, then run "
         "`nft add set inet fw4 github '{ type ipv4_addr; }'`, or use another set"
     )
 

@@ -1,0 +1,171 @@
+"""Keeps the sets of entries with `follow` equal to what their names have, without any client.
+
+This is a warm-up at each TTL. It asks past the answer cache, which would hide an outage behind a stale
+answer. Only leases keep the addresses: each round extends them before it asks, so a failure or a restart
+closes nothing, and a valid answer ends those that it lacks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import DnsproxyError, FormError
+from dnsproxy.proxy.lookup import look_up, routed_query
+from dnsproxy.proxy.renewer import QUERY_TYPES, read_addresses
+from dnsproxy.proxy.warmup import PACE, stand_in_for
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from dnsproxy.namemanager.manager import NameManager
+    from dnsproxy.namemanager.plan import Place, Plan
+    from dnsproxy.proxy.exchange import Exchange
+
+SHORTEST_PAUSE: Final = 10.0  # seconds between two rounds for a name, and after a failure
+LONGEST_PAUSE: Final = 3_600.0
+LEASE: Final = 7_200  # seconds, which outlast the longest pause
+
+
+class Follower:
+    """One task for each name that an endpoint follows. Set `rules_changed` after each change of the rules."""
+
+    def __init__(
+        self,
+        exchange: Exchange,
+        plan: Plan,
+        manager: NameManager,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.rules_changed = asyncio.Event()
+        self._exchange = exchange
+        self._plan = plan
+        self._manager = manager
+        self._clock = clock
+        self._warnings: dict[tuple[str, bytes], str] = {}
+
+    def warnings(self) -> list[str]:
+        """Return a sentence for each name that its sets cannot follow at present."""
+        return sorted(set(filter(None, self._warnings.values())))
+
+    async def run(self) -> None:
+        """Go on until cancelled."""
+        running: dict[tuple[str, bytes], asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self.rules_changed.clear()
+                wanted = set(self._targets())
+                for target in running.keys() - wanted:
+                    running.pop(target).cancel()
+                    self._warnings.pop(target, None)
+                for target in wanted - running.keys():
+                    running[target] = tasks.create_task(self._follow(*target))
+                    await asyncio.sleep(PACE)
+                await self.rules_changed.wait()
+
+    def _targets(self) -> Iterator[tuple[str, bytes]]:
+        policy = self._plan.policy
+        if not policy.sets:
+            return
+        for statement in policy.statements:
+            for pattern, grant in statement.grants:
+                if grant.follow:
+                    for endpoint in policy.selected_by(statement):
+                        yield endpoint.key, names.from_text(pattern.text)
+
+    async def _follow(self, key: str, name: bytes) -> None:
+        while True:
+            pause = await self._round(key, name)
+            await asyncio.sleep(pause)
+
+    async def _round(self, key: str, name: bytes) -> float:
+        """Ask for both families, and follow the answers. Return the seconds until the next round."""
+        self._extend_leases(key, name)
+        ttls, unanswered = [], set()
+        for size, qtype in QUERY_TYPES.items():
+            try:
+                addresses, ttl = await self._ask(key, name, qtype)
+            except FormError:
+                unanswered.add(size)
+                continue
+            if addresses:
+                ttls.append(ttl)
+            await self._replace(key, name, size, addresses)
+        warning = self._warnings[key, name] = self._warning(key, name, unanswered)
+        if warning or not ttls:
+            return SHORTEST_PAUSE
+        return max(SHORTEST_PAUSE, min(*ttls, LONGEST_PAUSE))
+
+    def _extend_leases(self, key: str, name: bytes) -> None:
+        place = self._plan.places.get(key)
+        if place is None:
+            return
+        addresses = place.cache.addresses(name)
+        is_first_round = (key, name) not in self._warnings
+        if not addresses and (is_first_round or not self._judges_connections(place)):
+            # The leases have ended while the daemon was down, or while the host slept.
+            addresses = tuple(place.zombies.addresses(name))
+        place.cache.learn(name, addresses, LEASE, self._clock())
+
+    async def _ask(self, key: str, name: bytes, qtype: int) -> tuple[frozenset[bytes], int]:
+        """Return the addresses of one family and their TTL. FormError if there is no valid answer."""
+        client = stand_in_for(self._exchange, key, name, learns=False)
+        if client is None:
+            raise FormError("the endpoint may ask no server for this name")
+        query = routed_query(client, name, qtype, self._clock())
+        if query.server and not query.route.covers(query.verdict):
+            raise FormError("this server may not fill shared sets")
+        answers: asyncio.Queue[bytes] = asyncio.Queue()
+        look_up(self._exchange, client, name, qtype, self._clock, answers.put_nowait)
+        return read_addresses(await answers.get(), query)
+
+    async def _replace(self, key: str, name: bytes, size: int, addresses: frozenset[bytes]) -> None:
+        """Make these the only addresses of their family that a name has."""
+        plan, now = self._plan, self._clock()
+        place = plan.places.get(key)
+        if place is None:
+            return
+        grants = place.view.verdict(name).grants
+        if addresses and plan.observe(place.view, grants, name, tuple(sorted(addresses)), LEASE, now):
+            plan.worklist.endpoints.add(key)
+            with suppress(DnsproxyError, OSError):  # The manager reports it, and tries again.
+                await self._manager.in_force()
+        known = {*place.cache.addresses(name), *place.zombies.addresses(name)}
+        lost = [address for address in known - addresses if len(address) == size]
+        if not lost:
+            return
+        for _ in self._exchange.answers.forget(name.__eq__):  # A cached answer would bring them back.
+            await asyncio.sleep(0)
+        self._exchange.packets.clear()
+        for address in lost:
+            self._end(place, name, address)
+        with suppress(DnsproxyError, OSError):
+            await self._manager.collect()
+
+    def _end(self, place: Place, name: bytes, address: bytes) -> None:
+        if place.cache.release(name, address):
+            place.zombies.add(name, address, self._clock(), forced=True)
+        if self._judges_connections(place):
+            place.zombies.end_renewal(name, address)
+        else:
+            place.zombies.forget(name, address, self._clock())
+
+    def _judges_connections(self, place: Place) -> bool:
+        """Tell whether our firewall would cut the endpoint's open connections to an address that goes."""
+        endpoint = place.view.endpoint
+        return self._plan.governs(endpoint) and self._plan.policy.restricts(endpoint)
+
+    def _warning(self, key: str, name: bytes, unanswered: set[int]) -> str:
+        place, text = self._plan.places.get(key), names.to_text(name).removesuffix(".")
+        if place is None:
+            return ""
+        addresses = sorted(place.cache.addresses(name))
+        if not addresses:
+            return f"the followed name {text} has no address in its sets: `dnsproxy why {text}` says why"
+        if kept := [to_text(address) for address in addresses if len(address) in unanswered]:
+            return f"the followed name {text} gets no valid answer, so its sets keep {', '.join(kept)}"
+        return ""

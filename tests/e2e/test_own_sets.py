@@ -1,0 +1,358 @@
+"""The guide "Sets for your own firewall" with real traffic. Settings, policies and rules are its blocks."""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+import sites
+import yaml
+from patience import PATIENCE, wait_for
+
+pytestmark = pytest.mark.kernel
+
+GUIDE = (Path(__file__).parents[2] / "docs/sets.md").read_text()
+RESTRICT, VPN, ADMIT = "Restrict a host", "Route some names through a VPN", "Admit a DynDNS name"
+# Documentation prefixes count as private anyway. These are not allocated, and the site has no way out.
+TODAY, TOMORROW = "3000:1::", "3000:2::"
+ZONE = f"""
+updates A 198.51.100.10
+updates AAAA 2001:db8:1::10
+other A 198.51.100.11
+other AAAA 2001:db8:1::11
+video A 198.51.100.10
+video AAAA 2001:db8:1::10
+a.cdn.video A 198.51.100.20
+mine.video A 198.51.100.30
+covered.video A 198.51.101.7
+*.house AAAA {TODAY}5
+*.house AAAA {TOMORROW}5
+"""
+QUICK = "import dnsproxy.daemon.follower as follower; follower.SHORTEST_PAUSE = 0.2"
+
+
+@pytest.fixture
+def site():
+    with sites.site() as made, made.serve() as made.web:
+        yield made
+
+
+def block(heading, language):
+    section = GUIDE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.search(f"```{language}\n(.*?)```", section, re.DOTALL)[1]
+
+
+def load(site, rules):
+    site.router.run("nft", "-f", "-", stdin=f"flush ruleset\n{rules}")
+
+
+def set_up(site, recipe, *listen):
+    settings = yaml.safe_load(block("Set up", "yaml"))
+    settings["listen"] += listen
+    site.write(block(recipe, "yaml"), **settings)
+    (site.policies / "endpoints.yaml").unlink()
+    load(site, block(recipe, "nft"))
+
+
+def command(site, *arguments):
+    return site.dnsproxy(*arguments, "--config", site.config, check=False)
+
+
+def said(site, *arguments):
+    return " ".join(command(site, *arguments).stdout.split())
+
+
+def change_policy(site, text):
+    (site.policies / "policy.yaml").write_text(text)
+    assert command(site, "reload").returncode == 0
+
+
+def resolve(namespace, server, name):
+    name += ".example.com"
+    return namespace.run("dig", "+short", f"@{server}", name, "A", name, "AAAA").stdout.split()
+
+
+def reaches(namespace, address):
+    try:
+        sites.open_connection(namespace, address).close()
+    except (ConnectionRefusedError, PermissionError):
+        return False
+    return True
+
+
+def renumber(site, machine, prefix):
+    """Replace the IPv6 prefix on the link between the router and a machine."""
+    for namespace, peer, host in (site.router, machine, 1), (machine, site.router, 5):
+        namespace.run("ip", "-6", "address", "flush", "dev", peer.name, "scope", "global")
+        namespace.address(peer.name, f"{prefix}{host}/64")
+    machine.run("ip", "-6", "route", "replace", "default", "via", f"{prefix}1")
+    if machine is site.world:
+        site.router.run("ip", "-6", "route", "replace", "2001:db8:1::/64", "via", f"{prefix}5")
+
+
+def test_restrict_a_host(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, RESTRICT)
+    resolv_conf = site.directory / "resolv.conf"
+    resolv_conf.write_text(block(RESTRICT, "text"))
+    site.start()
+
+    def connect_by_name(name):
+        program = f"import socket; socket.create_connection(('{name}.example.com', 443), 5)"
+        shell = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
+        in_own_mounts = "unshare", "--mount", "sh", "-c", shell, str(resolv_conf)
+        return site.router.run(*in_own_mounts, sys.executable, "-c", program, check=False)
+
+    assert "SETS ONLY" in said(site, "status")
+    assert not reaches(site.router, "198.51.100.10")
+    for prefix in TODAY, TOMORROW:
+        assert connect_by_name("updates").returncode == 0
+        assert "gaierror" in connect_by_name("other").stderr
+        renumber(site, site.world, prefix)
+        load(site, block(RESTRICT, "nft"))
+        wait_for(lambda: reaches(site.router, "198.51.100.10") and reaches(site.router, "2001:db8:1::10"))
+        assert not reaches(site.router, "198.51.100.11")
+        assert not reaches(site.router, "2001:db8:1::11")
+    assert "is in the sets of default/host" in said(site, "why", "updates.example.com")
+    closed = command(site, "why", "198.51.100.11", "-o", "json")
+    assert (closed.returncode, json.loads(closed.stdout)["fine"]) == (1, False)
+    assert "is not in the sets of default/host" in closed.stdout
+
+
+def test_route_names_through_a_vpn(site):
+    site.nsd({"example.com": ZONE})
+    # A cable stands in for the tunnel. Like a tunnel, it delivers all packets without asking for neighbours.
+    far_end = site.lab.namespace("wg0")
+    site.lab.link(far_end, site.router, ["10.9.0.1/24", "fd00:9::1/64"], ["10.9.0.2/24", "fd00:9::2/64"])
+    for namespace, link in (far_end, "router"), (site.router, "wg0"):
+        namespace.run("ip", "link", "set", link, "address", "02:00:00:00:09:09", "arp", "off")
+    for network in sites.PRIVATE:
+        far_end.run("ip", "route", "add", "local", network, "dev", "lo")
+    set_up(site, VPN, "10.1.0.1:53")
+    site.router.run("sh", "-ec", block(VPN, "sh"))
+    site.start()
+
+    def is_tunnelled(address):  # Only the usual route leads to a server on port 443.
+        if reaches(site.client, address):
+            return False
+        sites.open_connection(site.client, address, 8443).close()
+        return True
+
+    with far_end.call(
+        lambda: socket.create_server(("::", 8443), family=socket.AF_INET6, dualstack_ipv6=True)
+    ):
+        routed = resolve(site.client, "10.1.0.1", "video") + resolve(site.client, "10.1.0.1", "a.cdn.video")
+        others = resolve(site.client, "10.1.0.1", "other")
+        assert [is_tunnelled(address) for address in routed + others] == [True] * 3 + [False] * 2
+        renumber(site, site.client, TOMORROW)
+        load(site, block(VPN, "nft"))
+        wait_for(lambda: all(map(is_tunnelled, routed)))
+        assert not any(map(is_tunnelled, others))
+
+
+def test_admit_a_dyndns_name(site):
+    old, new = ("198.51.100.1", "2001:db8:1:0:1::5"), ("198.51.100.2", "2001:db8:1:0:2::5")
+    site.world.address("router", f"{old[1]}/128", f"{new[1]}/128")
+
+    def publish(addresses):
+        return site.nsd({"example.com": f"{ZONE}home 1 A {addresses[0]}\nhome 1 AAAA {addresses[1]}"})
+
+    def stop(server):
+        server.terminate()
+        server.wait(PATIENCE)
+        wait_for(lambda: not site.world.run("ss", "-Hlntu", "sport = :53").stdout)
+
+    def log_in(source):
+        target = "2001:db8:53::1" if ":" in source else "192.0.2.1"
+        return site.world.call(lambda: socket.create_connection((target, 22), 5, (source, 0)))
+
+    def admitted():
+        found = []
+        for source in old + new:
+            try:
+                log_in(source).close()
+            except ConnectionRefusedError:
+                continue
+            found.append(source)
+        return tuple(found)
+
+    def warnings():
+        return site.admin("GET", "/v1/status")["set-warnings"]
+
+    server = publish(old)
+    set_up(site, ADMIT)
+    site.amend(upstream={"attempt": 0.5, "timeout": 1.0})
+    site.start(patch=QUICK)
+    options = {"family": socket.AF_INET6, "dualstack_ipv6": True, "backlog": 4096}
+    with site.router.call(lambda: socket.create_server(("::", 22), **options)) as sshd:
+        wait_for(lambda: old[0] in site.router.run("nft", "list", "table", "inet", "admit").stdout)
+        with log_in(old[0]) as session, sshd.accept()[0] as served:
+            wait_for(lambda: admitted() == old)
+            assert resolve(site.router, "127.0.0.1", "other") == ["198.51.100.11", "2001:db8:1::11"]
+            assert resolve(site.router, "127.0.0.1", "home") == list(old)
+            stop(server)
+            server = publish(new)
+            wait_for(lambda: admitted() == new)
+            session.sendall(b"still here")
+            served.settimeout(PATIENCE)
+            assert served.recv(99) == b"still here"
+
+        stop(server)
+        wait_for(lambda: new[0] in str(warnings()))
+        assert f"home.example.com gets no valid answer, so its sets keep {new[1]}" in said(site, "status")
+        resolve(site.router, "127.0.0.1", "home")  # No stale answer may bring the old addresses back.
+        assert admitted() == new
+
+        server = site.nsd({"example.com": "a broken zone gets SERVFAIL"})
+        site.stop()
+        load(site, block(ADMIT, "nft"))
+        site.start(patch=QUICK)
+        wait_for(warnings)
+        site.collect()
+        assert admitted() == new
+        load(site, block(ADMIT, "nft"))
+        wait_for(lambda: admitted() == new)
+
+        stop(server)
+        site.nsd({"example.com": f"home 1 A {old[0]}"})
+        wait_for(lambda: admitted() == old[:1] and not warnings())
+
+
+def routed(site):
+    return site.router.run("nft", "list", "set", "inet", "vpn", "routed4").stdout
+
+
+def add_routed(site, elements):
+    site.router.run("nft", "-f", "-", stdin=f"add element inet vpn routed4 {{ {elements} }}")
+
+
+def without_names(site):
+    change_policy(site, re.sub(r"  allow:\n(    - .*\n)+", "", block(VPN, "yaml")))
+
+
+@pytest.mark.parametrize("flags", ["", "flags interval;"])
+def test_saved_rules_bring_back_only_the_users_elements(site, flags):
+    site.nsd({"example.com": ZONE})
+    set_up(site, VPN, "10.1.0.1:53")
+    load(site, block(VPN, "nft").replace("flags interval;", flags))
+    add_routed(site, '198.51.100.30 comment "mine.video.example.com."')
+    users_own = routed(site)
+    site.start()
+    for name in "video", "mine.video":
+        assert resolve(site.client, "10.1.0.1", name)
+    saved = site.router.run("nft", "list", "table", "inet", "vpn").stdout
+    assert '198.51.100.10 comment "video.example.com. (dnsproxy ' in saved
+    without_names(site)
+    assert routed(site) == users_own
+    load(site, saved)
+    wait_for(lambda: routed(site) == users_own)
+    site.stop()
+    load(site, saved)
+    site.start()
+    wait_for(lambda: routed(site) == users_own)
+
+
+def test_a_merged_address_is_reported_with_a_command_that_removes_it(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, VPN, "10.1.0.1:53")
+    load(site, block(VPN, "nft").replace("interval;", "interval; auto-merge;"))
+    add_routed(site, "198.51.101.0/24")
+    site.start()
+    for name in "video", "covered.video", "a.cdn.video":
+        assert resolve(site.client, "10.1.0.1", name)
+    add_routed(site, "198.51.100.11")
+    assert command(site, "sets", "resync").returncode == 0
+    status = site.admin("GET", "/v1/status")
+    assert (status["set-warnings"], status["sets"]["drift"]) == ([], 0)
+    without_names(site)
+    site.stop()
+    site.start()
+    (warning,) = site.admin("GET", "/v1/status")["set-warnings"]
+    assert "merged into the range 198.51.100.10-198.51.100.11" in warning
+    for arguments in ["status"], ["why", "video.example.com"], ["why", "198.51.100.10"]:
+        assert "stays in the set inet vpn routed4" in said(site, *arguments)
+    site.router.run("sh", "-c", warning.split("`")[1])
+    wait_for(lambda: not site.admin("GET", "/v1/status")["set-warnings"])
+    assert re.findall(r"198[\d./]+", routed(site)) == ["198.51.100.11", "198.51.101.0/24"]
+
+
+def test_the_sample_rules_restrict_a_device_under_a_new_prefix(site):
+    site.nsd({"example.com": ZONE})
+    site.write(sites.POLICY.replace("*.open.test", "video.example.com"), listen=["10.1.0.1:53"])
+    site.load_rules()
+    site.start()
+    renumber(site, site.client, TOMORROW)
+    assert resolve(site.client, "10.1.0.1", "video")
+    assert reaches(site.client, "2001:db8:1::10")
+    assert not reaches(site.client, "2001:db8:1::11")
+
+
+HOUSE = """
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: test}
+spec:
+  endpointSelector: {matchLabels: {app: test}}
+  allow: ["*.house.example.com:443/TCP"]
+---
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: own}
+spec: {fqdn: own.house.example.com, enabled: false, interval: 5, password: {name: own}}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: own}
+data: {password: cGFzc3dvcmQ=}
+"""
+
+
+@pytest.mark.parametrize("firewall", [{}, {"inside": ["client", "other"]}], ids=["own", "managed"])
+def test_a_foreign_name_opens_no_machine_in_the_house(site, firewall):
+    site.nsd({"example.com": ZONE})
+    site.write(HOUSE, defaults="0.5.0", firewall=firewall)
+    if not firewall:
+        site.load_rules()
+    renumber(site, site.other, TODAY)
+    site.start()
+
+    def opened():
+        return site.addresses("ep.default.client.port6")
+
+    with site.other.call(lambda: socket.create_server(("::", 443), family=socket.AF_INET6)):
+        assert len(resolve(site.client, "10.1.0.1", "nas.house")) == 2
+        assert opened() == {f"{TOMORROW}5"}  # That is somebody else's address today.
+        assert not reaches(site.client, f"{TODAY}5")
+        why = command(site, "why", f"[{TODAY}5]:443", "-e", "client")
+        assert "private address" in why.stdout, why.stderr
+        entry = re.search(r"\{name: .*?\}", why.stdout)[0]
+
+        renumber(site, site.other, TOMORROW)
+        wait_for(lambda: f"{TOMORROW}5" not in opened())
+        resolve(site.client, "10.1.0.1", "nas.house")
+        assert not reaches(site.client, f"{TOMORROW}5")
+
+        change_policy(site, HOUSE.replace("allow: [", f"allow: [{entry}, "))
+        resolve(site.client, "10.1.0.1", "nas.house")
+        assert reaches(site.client, f"{TOMORROW}5")
+
+        change_policy(site, HOUSE)
+        assert not reaches(site.client, f"{TOMORROW}5")
+        resolve(site.client, "10.1.0.1", "own.house")
+        assert reaches(site.client, f"{TOMORROW}5")
+
+
+def test_older_defaults_have_no_marks_and_no_private_prefix(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, VPN, "10.1.0.1:53")
+    (site.policies / "policy.yaml").write_text(block(VPN, "yaml").replace("video", "house"))
+    site.amend(defaults="0.4.0")
+    renumber(site, site.client, TODAY)
+    site.start()
+    resolve(site.client, "10.1.0.1", "nas.house")
+    table = site.router.run("nft", "list", "table", "inet", "vpn").stdout
+    assert f'{TODAY}5 comment "nas.house.example.com."' in table
