@@ -718,9 +718,16 @@ class Case:
         yield from shared_address_lines(self._tried, self._name)
         for fault in dict.fromkeys(state.faults().values()):  # the rule that is missing may be in this file
             yield f"error    not applied: {fault}"
-        for server in state.servers():
+        yield from self._server_lines()
+
+    def _server_lines(self) -> Iterator[str]:
+        for server in self._state.servers():
             if server.is_down:
                 yield f"server   {server} has not answered the last {server.failures} queries"
+        if self._reply and self._reply.code == "SERVFAIL" and not self._server:
+            for server in self._state.exchange.flights.upstreams_for(self._name):
+                if server.certificate and server.problem:
+                    yield f"server   {server}: {server.problem}"
 
 
 async def _enforcement(state: Daemon, endpoint: Endpoint) -> tuple[str, str]:

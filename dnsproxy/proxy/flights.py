@@ -134,6 +134,10 @@ class Flights:
         """Tell whether port 53 of a packed address is a default server, or one of the route for a name."""
         return self._routes.has(address, name)
 
+    def upstreams_for(self, name: bytes) -> tuple[Server, ...]:
+        """Return the configured servers for a wire name."""
+        return self._routes.of(name)
+
     def pace_for(self, query: Query, now: float) -> Pace | None:
         """Return the pace of the server that a query would go to first, or None if there is no server."""
         servers = self._kept_server(query, now) if query.server else self._routes.of(query.name)

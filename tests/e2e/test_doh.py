@@ -169,3 +169,9 @@ def test_doctor_has_the_same_reasons_and_nothing_shows_the_path(place):
     metrics = place.admin("GET", "/metrics")
     assert metrics.count(f'server="https://{SERVER}:4431#dns.test"') == 1
     assert TOKEN not in said + metrics + place.log.read_text()
+
+
+def test_why_tells_what_a_server_has_responded(place):
+    done = place.dnsproxy("why", "n1.alone.path.test", "-e", "client", "--config", place.config, check=False)
+    assert FAULTY["path"][1] in done.stdout
+    assert TOKEN not in done.stdout
