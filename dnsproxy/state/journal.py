@@ -95,6 +95,7 @@ class Batch:
     started: float = 0.0
     memo: dict[str, bytes | None] = field(default_factory=dict)
     tables: dict[str, Changes] = field(default_factory=lambda: {table: Changes() for table in KEY_COLUMNS})
+    is_last: bool = False  # before the daemon stops
 
     def __bool__(self) -> bool:
         """Tell whether there is anything to write."""
@@ -159,7 +160,8 @@ class Journal:
         lasting = (spec for spec in self._sets() if not spec.until)  # the others empty themselves
         yield from self._compare(batch, "sets", lasting, _set_row)
         if batch.extended and self._seen is not None:
-            yield from self._seen.take(batch.memo, batch.started, offset, whole=batch.whole)
+            # After a stop, an older release may follow, which reads only whole records.
+            yield from self._seen.take(batch.memo, batch.started, offset, whole=batch.whole or batch.is_last)
 
     def values(self, stored: Stored) -> dict[str, bytes]:
         """Return the stored values that no batch of this journal will have."""

@@ -79,6 +79,7 @@ class Keeper:
         self._clock = clock
         self._wall = wall
         self._released = False
+        self._is_closing = False
         self._remembered: dict[str, bytes] = {}  # goes into each whole batch, since the file may be a new one
         self._unstored: dict[str, bytes | None] = {}  # what `remember` has not written yet
         self._extended_at = -EXTENDED_PERIOD
@@ -137,7 +138,9 @@ class Keeper:
             if self._released:
                 return False
             started = self._clock()
-            batch = Batch(whole=self._store.whole_due, extended=extended, started=started)
+            batch = Batch(
+                whole=self._store.whole_due, extended=extended, started=started, is_last=self._is_closing
+            )
             if batch.whole:
                 batch.memo.update(self._remembered)
             batch.memo.update(self._unstored)
@@ -166,6 +169,7 @@ class Keeper:
 
     async def close(self) -> None:
         """Write the rest, unlock the file, and end the thread."""
+        self._is_closing = True
         await self.release()
         self._thread.shutdown()
 
