@@ -50,7 +50,7 @@ class _DeniableRow(Row):
     """A row that has its optional keys, such as `denied-by`, only where they apply."""
 
     def __post_init__(self) -> None:
-        for key in "denied_by", "server_name", "checks", "wanted_name", "senders", "in_audit":
+        for key in "denied_by", "server_name", "checks", "wanted_name", "senders", "in_audit", "open_ports":
             if vars(self).get(key, "") is None:
                 del vars(self)[key]  # the attribute falls back to the default of the class
 
@@ -62,7 +62,8 @@ class SeenNameRow(_DeniableRow):
     `denied-by` is the denial that would override an entry for it, by the present policy. `wanted-name` is the
     name that the program wanted, if the search list of its resolver seems to have made this one. On this
     host, `senders` are those who have asked, the last one first. `in-audit`: it was needed during a timed
-    audit, whatever its last verdict is.
+    audit, whatever its last verdict is. Other names had then opened the `open-ports` of its addresses, so it
+    may have used those unseen.
     """
 
     type: Literal["name"]
@@ -78,6 +79,7 @@ class SeenNameRow(_DeniableRow):
     wanted_name: str | None = None
     senders: list[SenderRow] | None = None
     in_audit: bool | None = None
+    open_ports: list[str] | None = None
 
 
 @dataclass
@@ -133,7 +135,7 @@ def _is_stopped_replica(state: State, key: str) -> bool:
 
 def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Iterator[tuple[int, list[Row]]]:
     groups = state.exchange.seen.names(key), state.exchange.seen.connections(key)
-    in_audit = _in_timed_audits(state, key)
+    in_audit, open_ports = _in_timed_audits(state, key), _open_ports(state, key)
     workload = state.exchange.seen.workloads.known.get(key)
     if workload is not None:
         key = workload.endpoint
@@ -163,6 +165,7 @@ def _rows(state: State, key: str, most: int | None, allowed: bool | None) -> Ite
                             _name(state, key, refusal),
                             denied_by=denial,
                             wanted_name=origin,
+                            open_ports=sorted(open_ports.get(refusal.name, ())) or None,
                             in_audit=was_needed,
                         )
                     ],
@@ -187,6 +190,16 @@ def _in_timed_audits(state: State, key: str) -> set[object]:
     record = state.exchange.seen
     audit_key = timed_key(record, key)
     return {*map(_subject, record.names(audit_key)), *map(_subject, record.connections(audit_key))}
+
+
+def _open_ports(state: State, key: str) -> dict[bytes, set[str]]:
+    """Return the ports that `AuditRecord.note_open_ports` has noted for each name."""
+    record = state.exchange.seen
+    ports: dict[bytes, set[str]] = {}
+    for connection in record.connections(timed_key(record, key)):
+        for name in connection.names:
+            ports.setdefault(name, set()).add(f"{connection.port}/{PROTOCOLS[connection.protocol].upper()}")
+    return ports
 
 
 def _subject(refusal: SeenName | SeenConnection) -> object:

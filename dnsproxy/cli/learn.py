@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -84,7 +85,7 @@ def learn(
 
 
 def _learn_endpoint(admin: Admin, config: Path, text: str, wildcards: Sequence[str], *, apply: bool) -> None:
-    from dnsproxy.cli import records
+    from dnsproxy.cli import policy_files, records
     from dnsproxy.explain import homes
 
     record = records.find(admin, text)
@@ -99,11 +100,13 @@ def _learn_endpoint(admin: Admin, config: Path, text: str, wildcards: Sequence[s
         raise click.UsageError(
             "the policy of a pod belongs in the cluster: pass the output to `kubectl apply`"
         )
-    learned = _learned(admin, settings, who, record, wildcards)
-    _check_wildcards(wildcards, [learned])
-    _show(learned, who, apply=apply)
+    with policy_files.locked(settings.policy.directory) if apply else nullcontext():
+        learned = _learned(admin, settings, who, record, wildcards)
+        _check_wildcards(wildcards, [learned])
+        _show(learned, who, apply=apply)
+        if apply and learned.document:
+            _save(admin, settings, learned)
     if apply and learned.document:
-        _save(admin, learned)
         print(f"# {learned.path} is in effect.")
         if who.users and config.resolve() == inputs.DEFAULT_CONFIG:
             _close_users_at_boot(settings)
@@ -153,7 +156,7 @@ def _learn_unit(admin: Admin, config: Path, text: str, wildcards: Sequence[str],
     complete = learned.complete and not warnings
     _show(replace(learned, warnings=[*learned.warnings, *warnings], complete=complete), who, apply=apply)
     if apply and learned.document:
-        _save(admin, learned)
+        _save(admin, settings, learned)
         print(f"# {learned.path} is in effect.")
     elif learned.document:
         print(f"# To save it as {learned.path}, run this command again with --apply.")
@@ -162,6 +165,7 @@ def _learn_unit(admin: Admin, config: Path, text: str, wildcards: Sequence[str],
 
 
 def _show(learned: LearnedRules, who: Endpoint, *, apply: bool) -> None:
+    from dnsproxy.cli import policy_files
     from dnsproxy.explain import homes
     from dnsproxy.rules import containers
 
@@ -172,6 +176,8 @@ def _show(learned: LearnedRules, who: Endpoint, *, apply: bool) -> None:
         print(f"{learned.label}\n# Set this label, and {step}.")
         if containers.UNIT in who.labels and containers.service_of(who.labels) is None:
             print(f"# In a Quadlet file: {homes.as_quadlet_label(who, learned.proposals)}")
+    elif learned.change:
+        policy_files.show(learned.change)
     elif learned.document:
         print(learned.document)
     for line in _pattern_offers(learned):
@@ -180,9 +186,13 @@ def _show(learned: LearnedRules, who: Endpoint, *, apply: bool) -> None:
         print(ALL_ALLOWED)
 
 
-def _save(admin: Admin, learned: LearnedRules) -> None:
+def _save(admin: Admin, settings: Config, learned: LearnedRules) -> None:
+    from dnsproxy.cli import policy_files
     from dnsproxy.explain import homes
 
+    if learned.change:
+        policy_files.apply(admin, settings, learned.change)
+        return
     homes.write(learned.path, learned.document)
     admin.post("/v1/reload")
 
@@ -244,8 +254,15 @@ def _learned(
     if part is not None:
         rows, changes = part.rows, [row for row in changes if row["name"] in part.subjects]
     answers = ChangedAnswers.from_rows(changes)
-    audited = [Observation.from_row(row) for row in rows if records.is_from_audit(row)]
-    refused = [Observation.from_row(row) for row in rows if not records.is_from_audit(row)]
+    is_timed = part is None and records.follows_timed_audit(admin, record)
+    audited, refused = [], []
+    for row in rows:
+        # The operator may have deleted an entry of an earlier audit mode. It must not come back.
+        is_wanted = "in-audit" in row if is_timed else records.is_from_audit(row)
+        if is_wanted:
+            audited.append(Observation.from_row(row))
+        else:
+            refused.append(Observation.from_row(row))
     variants = {}
     if any("wanted-name" in row for row in rows):
         key = who.key if part is None else record.key
@@ -260,6 +277,8 @@ def _learned(
         is_audited=record.is_audited,
         answers=answers,
         senders=SenderRemarks(record.rows),
+        is_timed=is_timed,
+        running=records.running_endpoints(admin) if is_timed else (),
     )
     if private := _private_in_audit(rows, learned, settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"

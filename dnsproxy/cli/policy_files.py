@@ -9,13 +9,15 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.cli.client import FaultsError
 from dnsproxy.explain import homes
-from dnsproxy.util.files import read_text
+from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
     from dnsproxy.cli.client import Admin
+    from dnsproxy.config import Config
+    from dnsproxy.explain.saving import Change
 
 
 @contextmanager
@@ -29,12 +31,19 @@ def locked(folder: Path) -> Iterator[None]:
         yield
 
 
-def apply(admin: Admin, path: Path, text: str) -> None:
+def show(change: Change) -> None:
+    """Print a change as a unified diff."""
+    print(*map(printable, change.diff()), sep="\n", flush=True)
+
+
+def apply(admin: Admin, settings: Config, change: Change) -> None:
     """Write a file and reload. If the daemon finds an error, the file is put back as it was."""
-    before = read_text(path) if path.exists() else None
-    homes.write(path, text)
+    # A link stays a link. In the daemon's own folder, a link must not lead root to another file.
+    follows_link = change.before is not None and change.path.parent != settings.policy.saved
+    path = change.path.resolve() if follows_link else change.path
+    homes.write(path, change.after)
     try:
         admin.post("/v1/reload")
     except FaultsError:
-        homes.restore(path, before)
+        homes.restore(path, change.before)
         raise

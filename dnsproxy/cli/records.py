@@ -91,6 +91,25 @@ def timed_audits(admin: Admin, record: Record) -> list[Row]:
     return [audit for audit in audits if audit["endpoint-id"] in keys]
 
 
+def follows_timed_audit(admin: Admin, record: Record) -> bool:
+    """Tell whether `learn` is about a timed audit: there was one, and the policies are still enforced."""
+    if not (any("in-audit" in row for row in record.rows) or timed_audits(admin, record)):
+        return False
+    if record.workload is not None:
+        return not record.is_audited
+    rows = _optional(admin, "/v1/endpoints", endpoint=record.key)
+    return any(row["restricted"] and not row["audited"] for row in rows)
+
+
+def running_endpoints(admin: Admin) -> list[Endpoint]:
+    """Return all endpoints of the daemon, with as much as a policy needs to select them."""
+    endpoints = []
+    for row in admin.get("/v1/endpoints"):
+        namespace, _, name = row["endpoint-id"].partition("/")
+        endpoints.append(Endpoint(namespace, name, row["labels"], (), source=row["source"]))
+    return endpoints
+
+
 def endpoint_of(admin: Admin, settings: Config, record: Record) -> Endpoint:
     """Return an endpoint of the documents, or one that the daemon has from another source."""
     namespace, _, name = record.key.partition("/")

@@ -13,22 +13,21 @@ import click
 
 from dnsproxy.cli import policy_files, records
 from dnsproxy.cli.client import WrongError
-from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import homes, overrides, saving
 from dnsproxy.explain.homes import Home
 from dnsproxy.explain.learned import policy_texts
 from dnsproxy.rules import containers
-from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.sources import inputs
 from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from pathlib import Path
 
     from dnsproxy.cli.client import Admin
     from dnsproxy.config import Config
     from dnsproxy.explain.proposal import Proposal
+    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
 
 
@@ -43,7 +42,7 @@ def save(admin: Admin, config: Path, text: str, client: str) -> None:
     with policy_files.locked(settings.policy.directory):
         is_in_files = homes.home_of(endpoint) is Home.FILE
         texts = dict(inputs.policies(settings)) if is_in_files else policy_texts(settings, endpoint)
-        policy = _load(admin, settings, texts)
+        policy = saving.load(settings, texts, records.running_endpoints(admin))
         if denial := overrides.of_entry(policy, endpoint, entry):
             raise DnsproxyError(overrides.message(proposal.subject, denial))
         if not _is_restricted(admin, policy, endpoint):
@@ -57,27 +56,17 @@ def save(admin: Admin, config: Path, text: str, client: str) -> None:
             admin.post("/v1/reload")
             print(f"{endpoint.key} has this entry already, in {place}")
         else:
-            change = saving.change_for(proposal, texts, policy, endpoint, settings.policy.directory)
+            entries = [(proposal, saving.COMMENT)]
+            change = saving.change_for(entries, texts, policy, endpoint, settings.policy.directory)
             texts[str(change.path)] = change.after
-            policy = _load(admin, settings, texts)
-            if not saving.place_of(entry, texts, policy, endpoint):
-                message = f"no longer selects {endpoint.key}: correct its endpointSelector, or delete it"
-                raise DocumentError.of(change.path, message)
-            _apply(admin, settings, change)
+            former, policy = policy, saving.load(settings, texts, ())
+            saving.check_change(change, former, policy, endpoint)
+            policy_files.show(change)  # first, so that the user can make it if the file cannot be written
+            policy_files.apply(admin, settings, change)
             print(f"saved: {proposal.as_label_entry()} for {containers.workload_key(endpoint)}")
     for note in filter(None, (*saving.notes(proposal, policy, endpoint), record.caveat)):
         print(f"note: {note}")
     _check_effect(admin, proposal, endpoint)
-
-
-def _load(admin: Admin, settings: Config, texts: Mapping[str, str]) -> Policy:
-    """Return the policy of some files, for their endpoints and for those that only the daemon knows."""
-    table, policy = inputs.load(list(texts.items()), settings, lenient=True)
-    for row in admin.get("/v1/endpoints"):
-        if row["endpoint-id"] not in table.claims:
-            namespace, _, name = row["endpoint-id"].partition("/")
-            policy.selection(Endpoint(namespace, name, row["labels"], (), source=row["source"]))
-    return policy
 
 
 def _is_restricted(admin: Admin, policy: Policy, endpoint: Endpoint) -> bool:
@@ -99,14 +88,6 @@ def _print_for_source(admin: Admin, proposal: Proposal, endpoint: Endpoint, sett
     if containers.UNIT in endpoint.labels and containers.service_of(endpoint.labels) is None:
         print(f"# In a Quadlet file: {homes.as_quadlet_label(endpoint, [proposal])}")
     return f"the rules of {endpoint.key} are in its labels. Set this label, and recreate the container"
-
-
-def _apply(admin: Admin, settings: Config, change: saving.Change) -> None:
-    # The change is shown first, so that the user can make it if the file cannot be written.
-    print(*map(printable, change.diff()), sep="\n", flush=True)
-    # A link stays a link. In the daemon's own folder, a link must not lead root to another file.
-    follows_link = change.before is not None and change.path.parent != settings.policy.saved
-    policy_files.apply(admin, change.path.resolve() if follows_link else change.path, change.after)
 
 
 def _check_effect(admin: Admin, proposal: Proposal, endpoint: Endpoint) -> None:

@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 NO_POLICY: Final = "an EgressPolicy that selects it"
 ALLOW_PATH: Final = "spec", "allow"
+_BYTE_ORDER_MARK: Final = "\ufeff"
+_KEPT_ATTRIBUTES: Final = "system.posix_acl_access", "security.selinux", "user."
 _GENERATED: Final = "learned-", "saved-", "allowed-"  # the beginnings of the names of our policies
 
 
@@ -196,7 +198,7 @@ def allowed_head(endpoint: Endpoint, *, audit: bool) -> str:
     if endpoint.source != containers.SOURCE:
         labels[ENDPOINT_LABEL] = endpoint.name
     policy = egress_policy(_object_name(f"allowed-{endpoint.name}"), endpoint.namespace, labels, audit=audit)
-    return f"# Written by `dnsproxy allow --save`. Change it as you like.\n{policy}"
+    return f"# Written by dnsproxy for this endpoint alone. Change it as you like.\n{policy}"
 
 
 def alike(endpoint: Endpoint, others: Iterable[Endpoint]) -> list[str]:
@@ -262,31 +264,46 @@ def write(path: Path, text: str) -> None:
             path.parent.mkdir()
             path.parent.chmod(0o755)  # for the user of the service, whatever the umask
         beside.unlink(missing_ok=True)  # somebody else may have left a link there
-        with beside.open("x", encoding="utf-8", newline=_line_end(path)) as file:
+        with beside.open("xb") as file:
             _copy_permissions(path, file.fileno())
-            file.write(text)
+            file.write(_encoded_like(path, text))
             file.flush()
             os.fsync(file.fileno())  # after a power cut, an empty policy file would stop the daemon
         beside.replace(path)
     except OSError as error:
+        with suppress(OSError):
+            beside.unlink()
         message = f"cannot be written: {error.strerror}; run as root, or copy the text there yourself"
         raise DocumentError.of(path, message) from None
 
 
-def _line_end(path: Path) -> str:
+def _encoded_like(path: Path, text: str) -> bytes:
+    """Encode a text with the byte order mark and the line ends of the file that it replaces."""
     if not path.is_file():
-        return "\n"
+        return text.encode()
     with path.open("rb") as file:
-        return "\r\n" if file.readline(4096).endswith(b"\r\n") else "\n"
+        beginning = file.read(4096)
+    encoding = "utf-8"
+    for candidate in "utf-8", "utf-16-le", "utf-16-be":
+        if beginning.startswith(_BYTE_ORDER_MARK.encode(candidate)):
+            encoding, text = candidate, _BYTE_ORDER_MARK + text.removeprefix(_BYTE_ORDER_MARK)
+    first_line, _, _ = beginning.decode(encoding, "ignore").partition("\n")
+    if first_line.endswith("\r"):
+        text = text.replace("\n", "\r\n")
+    return text.encode(encoding)
 
 
 def _copy_permissions(path: Path, descriptor: int) -> None:
-    """Give a new file the mode and the owner of the one that it replaces, so that the daemon can read it."""
+    """Give a new file the permissions of the one that it replaces, so that the daemon can read it."""
     if not path.exists():
         os.fchmod(descriptor, 0o644)
         return
     former = path.stat()
     os.fchmod(descriptor, former.st_mode & 0o777)
+    with suppress(OSError):  # Not every file system has extended attributes.
+        for name in os.listxattr(path):
+            if name.startswith(_KEPT_ATTRIBUTES):
+                os.setxattr(descriptor, name, os.getxattr(path, name))
     # Only root may give a file away.
     if os.geteuid() == 0 and (former.st_uid, former.st_gid) != (0, os.getegid()):
         with suppress(OSError):

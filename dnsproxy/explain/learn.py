@@ -89,12 +89,14 @@ class Observation(NamedTuple):
     denial: str = ""  # the rule that would override an entry for it, as far as its source knows
     checks: tuple[str, ...] = ()  # TLS or HTTP, which an entry for its names should have
     stripped: tuple[str, ...] = ()  # addresses that the answers for its name keep only with permission
+    open_ports: tuple[str, ...] = ()  # that other names had opened at the addresses of its name
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> Observation:
         """Read a row of `/v1/seen`."""
         if row["type"] == "name":
-            return cls((row["name"],), row["count"], denial=row.get("denied-by") or "")
+            open_ports = tuple(row.get("open-ports") or ())
+            return cls((row["name"],), row["count"], denial=row.get("denied-by") or "", open_ports=open_ports)
         (port,) = _ports(f"{row['port']}/{row['protocol'].upper()}")
         # A row has no ICMP type. Errors are not reported, and a ping is the only request in common use.
         port = next((ping for ping in icmp.PINGS if ping[0] == port[0]), port)
@@ -157,6 +159,7 @@ def needs(
         for subject in seen.subjects:
             if seen.port is None:
                 counts[subject] += seen.times
+                ports[subject].update(seen.open_ports)
                 private[subject].update(
                     text
                     for text in seen.stripped

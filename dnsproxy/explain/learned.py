@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import defaults
-from dnsproxy.explain import homes, learn, server_names
+from dnsproxy.explain import homes, learn, saving, server_names
 from dnsproxy.explain.changed_answers import ChangedAnswers, server_warnings
 from dnsproxy.explain.homes import Home
 from dnsproxy.explain.proposal import address_warnings
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 SHOWN: Final = 3  # names that are shown of those with the same reason
 DENIED: Final = "already refused earlier; only what happened in audit mode is learned"
+OUTSIDE_TIMED_AUDIT: Final = "seen only outside of the timed audit"
 NOTHING_SEEN: Final = (
     "Nothing was recorded that needs an entry. If it has not done all its work yet, let it, and learn again."
 )
@@ -50,6 +51,7 @@ class LearnedRules:
     possible: Counter[str]  # further patterns, each with the number of its names
     warnings: list[str]
     complete: bool  # everything that was seen would be allowed
+    change: saving.Change | None = None  # after a timed audit, how `document` differs from its file
 
 
 def learn_rules(
@@ -63,11 +65,14 @@ def learn_rules(
     is_audited: bool = False,
     answers: ChangedAnswers | None = None,
     senders: SenderRemarks | None = None,
+    is_timed: bool = False,
+    running: Sequence[Endpoint] = (),
 ) -> LearnedRules:
     """Return rules that allow what passed in audit mode. What was `refused` is only reported.
 
     `variants` are names that only a search list has made, each with the name that the program wanted. An
     endpoint that `is_audited` gets rules even if it needs no entry, because only those end its audit.
+    If the audit `is_timed`, the entries are saved so that no other `running` endpoint gets them.
     """
     answers = answers or ChangedAnswers()
     audited = [*audited, *answers.stripped]
@@ -80,7 +85,8 @@ def learn_rules(
     audited = [seen for seen in audited if seen.subjects[0] not in variants]
     refused = [seen for seen in refused if seen.subjects[0] not in variants]
     home, path = homes.home_of(endpoint), homes.place(settings.policy.directory, endpoint)
-    texts = policy_texts(settings, endpoint)
+    edits_policy = is_timed and home is Home.FILE
+    texts = dict(inputs.policies(settings)) if edits_policy else policy_texts(settings, endpoint)
     table, policy = inputs.load(list(texts.items()), settings, lenient=True)
     needs = partial(
         learn.needs,
@@ -104,7 +110,14 @@ def learn_rules(
     proposals = [proposal for proposal, _ in entries]
     if home is Home.LABEL and (entries or is_audited):
         label = homes.as_label(endpoint, proposals)
-    if entries or (is_audited and str(path) not in texts):
+    change = None
+    if entries and edits_policy:
+        former = saving.load(settings, texts, running)
+        change = saving.change_for(entries, texts, former, endpoint, settings.policy.directory)
+        path, document = change.path, change.after
+        policy = saving.load(settings, {**texts, str(path): document}, ())
+        saving.check_change(change, former, policy, endpoint)
+    elif entries or (is_audited and str(path) not in texts):
         document = texts[str(path)] = homes.as_learned_policy(endpoint, entries, path)
         _, policy = inputs.load(list(texts.items()), settings, lenient=True)
     reasons |= learn.without_denied(refused, policy, endpoint)[1] | denied
@@ -113,9 +126,11 @@ def learn_rules(
         for need in needs([*audited, *refused])
         if need.subject in denied or not learn.allows(policy, endpoint, need)
     ]
-    warnings = [*_still_refused(left, reasons), *server_warnings(replaced_servers)]
+    usual_reason = OUTSIDE_TIMED_AUDIT if is_timed else DENIED
+    warnings = [*_still_refused(left, reasons, usual_reason), *server_warnings(replaced_servers)]
     warnings += address_warnings(proposals, server_names.checks_by_port(policy, endpoint))
-    if others := [key for key in homes.alike(endpoint, table.endpoints) if key != endpoint.key]:
+    others = [key for key in homes.alike(endpoint, table.endpoints) if key != endpoint.key]
+    if others and not edits_policy:
         warnings.append(f"Endpoints with the same labels get the same policy: {', '.join(others)}")
     selection = policy.selection(endpoint)
     if selection.audited and (selection.refuses_names or selection.connections.despite_audit):
@@ -137,6 +152,7 @@ def learn_rules(
         possible=learn.possible_wildcards(lines),
         warnings=warnings,
         complete=not (left or replaced_servers or is_truncated),
+        change=change,
     )
 
 
@@ -166,11 +182,11 @@ def policy_texts(settings: Config, endpoint: Endpoint) -> dict[str, str]:
     return texts
 
 
-def _still_refused(needs: Iterable[Need], reasons: Mapping[str, str]) -> Iterator[str]:
+def _still_refused(needs: Iterable[Need], reasons: Mapping[str, str], usual_reason: str) -> Iterator[str]:
     """Yield lines about everything that was seen and would be refused now."""
     by_reason = defaultdict(list)
     for need in needs:
-        by_reason[reasons.get(need.subject, DENIED)].append(need.subject.removesuffix(".") or ".")
+        by_reason[reasons.get(need.subject, usual_reason)].append(need.subject.removesuffix(".") or ".")
     if by_reason:
         yield "Of everything that was seen, this would be refused now:"
     for reason, subjects in sorted(by_reason.items(), key=lambda group: -len(group[1])):

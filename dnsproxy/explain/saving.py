@@ -1,4 +1,4 @@
-"""Works out the change of a policy file by which `dnsproxy allow --save` allows an entry for good."""
+"""Works out the change of a file by which `allow --save`, or `learn` after a timed audit, adds entries."""
 
 from __future__ import annotations
 
@@ -8,24 +8,28 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.errors import DocumentError
+from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain import homes
 from dnsproxy.explain.proposal import Proposal
 from dnsproxy.explain.server_names import checks_by_port
 from dnsproxy.rules import documents
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.grants import TCP
+from dnsproxy.sources import inputs
 from dnsproxy.util import yamledit
 from dnsproxy.util.yamldoc import Document, check, parse
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+    from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.statements import Statement
 
 COMMENT: Final = "added with `dnsproxy allow`"
+_UNLISTED_NAME: Final = names.from_text("unlisted.invalid")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,22 +84,51 @@ def place_of(entry: documents.Allow, texts: Mapping[str, str], policy: Policy, e
     return ""
 
 
+def load(settings: Config, texts: Mapping[str, str], running: Iterable[Endpoint]) -> Policy:
+    """Return the policy of some files, for their endpoints and for those that only the daemon knows."""
+    table, policy = inputs.load(list(texts.items()), settings, lenient=True)
+    for endpoint in running:
+        if endpoint.key not in table.claims:
+            policy.selection(endpoint)
+    return policy
+
+
+def check_change(change: Change, before: Policy, after: Policy, endpoint: Endpoint) -> None:
+    """Raise DnsproxyError if a change misses the endpoint, or takes something away from it."""
+    if not any(statement.place.file == str(change.path) for statement in after.selecting(endpoint)):
+        message = f"no longer selects {endpoint.key}: correct its endpointSelector, or delete it"
+        raise DocumentError.of(change.path, message)
+    # As in Cilium, a rule for all ports allows every name only until some rule lists names.
+    former = before.view(endpoint).verdict(_UNLISTED_NAME)
+    if former.allowed and former.rule and not after.view(endpoint).verdict(_UNLISTED_NAME).allowed:
+        raise DnsproxyError(
+            f"nothing was saved: {former.rule.place} lets {endpoint.key} look up every name, "
+            "and a first list of names would end that. "
+            'To keep it, first add `resolve: ["*"]` to an EgressPolicy that selects it'
+        )
+
+
 def change_for(
-    proposal: Proposal, texts: Mapping[str, str], policy: Policy, endpoint: Endpoint, folder: Path
+    entries: Sequence[tuple[Proposal, str]],
+    texts: Mapping[str, str],
+    policy: Policy,
+    endpoint: Endpoint,
+    folder: Path,
 ) -> Change:
-    """Return the change that gives an entry to one endpoint alone. `texts` are the files of the policy."""
+    """Return the change that gives entries, each with its comment, to one endpoint alone."""
     statement = homes.statement_for_entries(policy, endpoint)
     if statement is not None and not homes.is_shared(policy, statement, endpoint):
         file, (number, source) = statement.place.file, _source_of(statement, texts)
         allow = *source.document.at, *homes.ALLOW_PATH
         with suppress(yamledit.EditError):  # Other policies may share the list through a YAML anchor.
-            edited = yamledit.append(texts[file], number, allow, [(proposal.as_entry(), COMMENT)])
+            lines = [(proposal.as_entry(), comment) for proposal, comment in entries]
+            edited = yamledit.append(texts[file], number, allow, lines)
             return Change(Path(file), texts[file], edited)
     path = homes.allowed_place(folder, endpoint)
     # An enforced policy would end the audit mode that the endpoint's other policies have.
     is_audited = policy.selection(endpoint).audited
     head = homes.allowed_head(endpoint, audit=is_audited)
-    text = homes.as_learned_policy(endpoint, [(proposal, COMMENT)], path, head=head)
+    text = homes.as_learned_policy(endpoint, entries, path, head=head)
     return Change(path, texts.get(str(path)), text)
 
 

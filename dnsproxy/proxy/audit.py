@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.proxy.seen import NAMES
-from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS
 from dnsproxy.wire import message
 from dnsproxy.wire.addresses import DNS_PORT, is_public
 
@@ -23,9 +23,10 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.queries import Answer, Client, Query
     from dnsproxy.proxy.seen import Seen
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.policy import Verdict
+    from dnsproxy.rules.policy import Grant, Verdict
 
 PAIRS: Final = 4_000  # of name and address, for each endpoint
+FEW_PORTS: Final = 8  # of an entry; TCP and UDP count separately
 ADDRESSES: Final = 64  # of one answer
 ECH_NAMES: Final = 1_000  # for each endpoint
 SERVER_NAMES: Final = 4  # of one DNS server that are recorded
@@ -59,6 +60,21 @@ def timed_key(seen: Seen, endpoint: str) -> str:
     Its usual memory keeps only the last verdict, and a client tries again when the audit has ended.
     """
     return f"{seen.key_of(endpoint)}@audit"
+
+
+def _likely_ports(grants: Iterable[Grant]) -> set[tuple[int, int]]:
+    """Return the ports that grants open without a check. Of many ports, only those of the web count."""
+    found: set[tuple[int, int]] = set()
+    for grant in grants:
+        if grant.check is not None:  # The check reports the name itself.
+            continue
+        if grant.ports is None or len(grant.ports) > FEW_PORTS:
+            found.update(filter(grant.opens, WEB_PORTS))
+            continue
+        for protocol, port in grant.ports:
+            if port != DNS_PORT and protocol in (PROTOCOLS["TCP"], PROTOCOLS["UDP"]):
+                found.add((protocol, port))
+    return found
 
 
 class AuditRecord:
@@ -95,6 +111,20 @@ class AuditRecord:
         """Note a query that no rule allows, if the endpoint has a timed audit."""
         if self._plan.policy.selection(endpoint).has_timed_audit:
             self._seen.query(timed_key(self._seen, endpoint.key), name, verdict, now)
+
+    def note_open_ports(self, query: Query, answer: Answer, now: float) -> None:
+        """In a timed audit, note the ports that allowed names have opened at the addresses of a missing name.
+
+        The firewall reports no connection to them, but the name needs them once it gets other addresses.
+        """
+        key = query.endpoint_key
+        place = self._plan.places.get(key)
+        if place is None or not self._plan.policy.selection(place.view.endpoint).has_timed_audit:
+            return
+        record = timed_key(self._seen, key)
+        for address in answer.addresses[:ADDRESSES]:
+            for protocol, port in _likely_ports(self._plan.grants_of(key, address)):
+                self._seen.connection(record, (address, protocol, port), [query.owner], now, audited=True)
 
     def note_timed_removal(self, query: Query, addresses: Iterable[bytes]) -> None:
         """Note the addresses that were removed from an answer, if the endpoint has a timed audit."""

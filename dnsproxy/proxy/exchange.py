@@ -699,6 +699,8 @@ class Exchange:
         elements = self._learner.learn(query, answer, now)
         if query.route.records_answers and query.is_from_client:
             self.audit.note_answer(query, answer, now)
+        if query.verdict.audited and query.is_from_client:
+            self.audit.note_open_ports(query, answer, now)
         for target in answer.cnames:
             self.used_entries.note_lookup(query, target, now)
         wire = message.readdressed(answer.wire, query.wire, query.end)

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.query_limits import QueryLimits
     from dnsproxy.util.yamldoc import Path
 
-ENDPOINT_LABEL = "dnsproxy/endpoint"  # selects an endpoint by its name, unless it is a pod or a container
+ENDPOINT_LABEL = "reserved:endpoint"  # selects an endpoint by its name, unless it is a pod or a container
 NAMESPACE_LABEL = "io.kubernetes.pod.namespace"
 NAMESPACE_NAME_LABEL = "io.cilium.k8s.namespace.labels.kubernetes.io/metadata.name"
 SERVER_NAMES = "serverNames"
@@ -164,13 +164,16 @@ def labels_of(endpoint: Endpoint) -> Labels:
     """Return the labels of an endpoint under every form of the key: `app`, `any:app`, `k8s:app`."""
     found: dict[str, tuple[str, ...]] = {}
     implied = dict.fromkeys((NAMESPACE_LABEL, NAMESPACE_NAME_LABEL), endpoint.namespace)
-    if endpoint.source in ("files", "api"):
-        implied[ENDPOINT_LABEL] = endpoint.name
     own = {key: value for key, value in endpoint.labels.items() if key.rpartition(":")[2] not in implied}
     for key, value in (own | implied).items():
         source, _, bare = key.rpartition(":")
         for spelled in (bare, f"any:{bare}", f"{source or 'k8s'}:{bare}"):
             found[spelled] = (*found.get(spelled, ()), value)
+    # This key has no other spelling, so it is never taken for a user's label `endpoint`.
+    if endpoint.source in ("files", "api"):
+        found[ENDPOINT_LABEL] = (*found.get(ENDPOINT_LABEL, ()), endpoint.name)
+    else:
+        found.pop(ENDPOINT_LABEL, None)  # A container must not pass for another endpoint.
     return found
 
 

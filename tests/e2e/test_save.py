@@ -16,7 +16,7 @@ apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {name: own}
 spec:
-    endpointSelector: {matchLabels: {dnsproxy/endpoint: client}}
+    endpointSelector: {matchLabels: {reserved:endpoint: client}}
     allow:
         - a.test:443   # for updates
     # Never this one.
@@ -165,3 +165,15 @@ def test_a_unit_a_user_and_the_host(tmp_path):
             assert reaches(program, "nobody.test")
         assert not reaches(place.job, "nobody.test")
         assert files(place).keys() == before
+
+
+def test_a_first_name_does_not_take_all_other_names_away(gateway):
+    head = "apiVersion: cilium.io/v2\nkind: CiliumNetworkPolicy\nmetadata: {name: wide}\n"
+    put(gateway, policy=head + "spec: {endpointSelector: {}, egress: [{toEntities: [all]}]}")
+    assert reaches(gateway.client, "a.test")
+    done = save(gateway, "new.test:443")
+    assert reaches(gateway.client, "a.test")
+    assert (done.returncode, "nothing was saved" in done.stderr) == (1, True)
+    put(gateway, own=POLICY.replace("*.lookup.test", "*"))  # as the message advises
+    assert save(gateway, "new.test:443").returncode == 0
+    assert reaches(gateway.client, "a.test")

@@ -251,3 +251,23 @@ def test_a_unit_a_user_and_the_host(tmp_path):
             command(place, "grants", "revoke", str(number))
             assert connects(program, look_up(program, "nobody.test"))
             assert not connects(program, ADDRESS["job"][4])
+
+
+@pytest.mark.parametrize("labels", [", labels: {app: test}", ""], ids=["equal labels", "no labels"])
+def test_learn_adds_only_what_this_endpoint_needed_in_the_timed_audit(gateway, labels):
+    (gateway.policies / "endpoints.yaml").write_text(ENDPOINTS.replace(", labels: {app: test}", labels))
+    (gateway.policies / "policy.yaml").write_text(POLICY + "  mode: audit\n")
+    gateway.admin("POST", "/v1/reload")
+    assert look_up(gateway.client, "unwanted.test") == NEW  # The operator then leaves it out of the policy.
+    (gateway.policies / "policy.yaml").write_text(POLICY)
+    gateway.admin("POST", "/v1/reload")
+    command(gateway, "audit", "client")
+    assert "unwanted.test: seen only outside of the timed audit" in command(gateway, "learn", "client").stdout
+    # As with a CDN, an allowed name has opened the address, so the firewall does not report this connection.
+    assert look_up(gateway.client, "old.test") == OLD
+    assert connects(gateway.client, look_up(gateway.client, "twin.test"))
+    command(gateway, "grants", "revoke", "1")
+    assert '\n+  - "twin.test:443/TCP"' in command(gateway, "learn", "client", "--apply").stdout
+    assert connects(gateway.client, look_up(gateway.client, "twin.test"))
+    assert look_up(gateway.other, "twin.test") != OLD
+    assert look_up(gateway.client, "unwanted.test") != NEW

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import ip_network
 
 import pytest
@@ -360,6 +361,19 @@ def test_a_key_of_two_sources_has_both_values():
     assert holds(requirement("app", "In", "a"), labels)
     assert holds(requirement("app", "In", "b"), labels)
     assert not holds(requirement("k8s:app", "In", "b"), labels)
+
+
+@pytest.mark.parametrize("key", ["endpoint", "dnsproxy/endpoint"])
+def test_the_name_of_an_endpoint_changes_no_label_of_the_user(key):
+    assert labels_of(endpoint({key: "mine"}))[key] == ("mine",)
+    assert holds(requirement(key, "DoesNotExist"), labels_of(endpoint({})))
+
+
+@pytest.mark.parametrize("source", ["docker", "kubernetes"])
+@pytest.mark.parametrize("key", ["reserved:endpoint", "k8s:reserved:endpoint", "endpoint"])
+def test_a_workload_cannot_claim_the_name_of_an_endpoint(source, key):
+    workload = replace(endpoint({key: "tv"}), name="tv", source=source)
+    assert not holds(requirement("reserved:endpoint", "In", "tv"), labels_of(workload))
 
 
 # --- which endpoints are selected
