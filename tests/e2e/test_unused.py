@@ -1,14 +1,19 @@
 """`endpoints show --unused` with a real daemon and the kernel's notes of connections."""
 
+import os
+import struct
 from pathlib import Path
 
 import pytest
 from home import BY_UPSTREAM, PROXY, ask, connects, native
 from home import home as make_home
 from patience import wait_for
+from sites import POLICY, numbered, open_connection, site
+from unit_site import look_up
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(120)]
 
+MOVED_CLOCK = Path(__file__).parents[2] / "bench/moved_clock.py"
 APP = native("app", "www.good.test:443", "*.asked.test:443", "*.planted.test:443", "192.0.2.0/24:22")
 
 
@@ -55,3 +60,42 @@ def test_a_name_that_only_gets_ready_replies_stays_in_use():
 
         wait_for(has_advanced, "later dates of use")
         assert home.admin("GET", "/v1/status")["queries"]["hits"]
+
+
+def test_an_idle_address_is_used_by_a_connection_but_not_by_its_renewal(tmp_path):
+    clock = tmp_path / "clock"
+    clock.write_bytes(struct.pack("d", 0))
+    # Each jump of the daemon's clock counts as watched time here.
+    patch = f"""
+import runpy, sys
+run_module, runpy.run_module = runpy.run_module, lambda *_, **__: None
+sys.argv.insert(1, {str(clock)!r})
+runpy.run_path({str(MOVED_CLOCK)!r}, run_name="__main__")
+runpy.run_module = run_module
+from dnsproxy.admin import use_watcher
+use_watcher.LONGEST_TICK = float("inf")
+"""
+    with site() as place, place.serve(), clock.open("r+b") as file:
+        entries = "n1.test:443, n2.test:443, 192.0.2.1:22"
+        place.write(
+            POLICY.replace('"*.open.test:443/TCP"', entries), firewall={"inside": ["client", "other"]}
+        )
+        place.nsd({"test": numbered(3)})
+        place.start(patch=patch)
+        address, _ = look_up(place.client, "n1.test"), look_up(place.client, "n2.test")
+
+        def unused():
+            rows = place.admin("GET", "/v1/endpoints/default/other/unused?seconds=10800")["unused"]
+            return [row["text"] for row in rows]
+
+        assert unused() == []
+        for hour in range(1, 6):
+            os.pwrite(file.fileno(), struct.pack("d", hour * 3600), 0)
+            place.look(2)
+            place.collect()
+            if hour == 3:
+                wait_for(lambda: place.admin("GET", "/v1/status")["queries"]["answers"] >= 4, "the renewals")
+        assert [row["stage"] for row in place.admin("GET", "/v1/lookups")] == ["renewed"] * 2
+        assert unused() == ["n1.test", "n2.test"]
+        open_connection(place.client, address).close()
+        assert unused() == ["n2.test"]
