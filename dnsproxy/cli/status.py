@@ -81,7 +81,9 @@ def _modes(found: Row) -> str:
     modes = found["modes"]
     others = f"{modes['audited']} audited, {modes['free']} free"
     if found["state"] not in ("enforcing", "auditing"):
-        return f"{modes['enforced'] + modes['unfiltered']} with a policy to enforce, {others}"
+        if wanted := modes["enforced"] + modes["unfiltered"]:
+            return f"{wanted} with a policy to enforce, {others}"
+        return f"0 enforced, {others}"  # Policies that are switched off count as audits.
     told = f"{modes['enforced']} enforced, {others}"
     if modes["unfiltered"]:
         told += f", {modes['unfiltered']} with a policy but outside the firewall"

@@ -377,6 +377,9 @@ class Proxy:
             await asyncio.to_thread(self._writer.stop)
         if self.manager.governor.firewall is None:
             log.info("stopped; the sets stay as they are")
+        elif self._plane and self._standalone and self.stop_asked.is_set() and switch.is_off():
+            await self._plane.remove()  # Its rules would still redirect the clients' queries to us.
+            log.info("stopped; the firewall rules are removed, because all restrictions are switched off")
         else:
             log.info("stopped; the firewall rules stay in effect until `dnsproxy firewall off` removes them")
 
@@ -491,6 +494,9 @@ class Proxy:
         if self._standalone:
             start("switch", partial(switch.follow, self._follow_switch))
             start("watchdog", reassure_watchdog)
+        if self._standalone and self._plane is None:
+            confirm = partial(switch.confirm_without_firewall, self._config.sets.table)
+            start("switch confirmation", partial(confirm, lambda: self.rules.force.switched_off))
 
     def _start_late(self, sockets: list[socket.socket], former: Handover | None) -> None:
         """Start the companions that may wait until queries are answered."""
@@ -697,7 +703,7 @@ class Proxy:
         self.domains.update(loaded.records)
 
     def _follow_switch(self) -> None:
-        is_off = self._standalone and self._plane is not None and switch.is_off()
+        is_off = self._standalone and self.manager.writer.sets.enforces and switch.is_off()
         if is_off == self.rules.force.switched_off:
             return
         if is_off:

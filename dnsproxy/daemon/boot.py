@@ -190,6 +190,13 @@ def save(config: Config) -> None:
         _update(_CONDITION_FILES, _conditions(config, closes=bool(texts)))
 
 
+def save_users(config: Config) -> None:
+    """Update only the users that a boot closes. Their policies decide that, so guessed settings will do."""
+    if closes_users():
+        with_users = config.model_copy(update={"firewall": FirewallSection(units=True)})
+        _update((_USERS_FILE,), _users_file(with_users))
+
+
 def forget() -> None:
     """Delete the files by which the next boot would close traffic, or keep the network waiting."""
     for path in (*RULES.glob("*.nft"), RULES / _NETWORK_WAITS):

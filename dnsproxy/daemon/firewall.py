@@ -216,6 +216,11 @@ class Plane:
         """Delete the sets of endpoints that no chain names, apart from those with these names."""
         await self._kept.prune(kept)
 
+    async def remove(self) -> None:
+        """Take the firewall out of the kernel, when the daemon ends."""
+        await self._kept.remove()
+        gate.route_sources(present=False)
+
     async def former(self) -> FormerFirewall:
         """Return what the firewall in the kernel knows of containers. Ask before the first `enforce`."""
         chains, keys = await self._kept.read(LINKED.values())

@@ -60,6 +60,19 @@ def open_slice(table: TableId, key: str) -> None:
         asyncio.run(_set_closed(table, key, number, must_close=False))
 
 
+def open_users(table: TableId, endpoints: Sequence[Endpoint]) -> None:
+    """Open the users of some endpoints, if a boot has closed them."""
+
+    async def run() -> None:
+        sets = NftSets()
+        try:
+            await release(sets, table, endpoints, unknown=False)
+        finally:
+            await sets.close()
+
+    asyncio.run(run())
+
+
 async def _set_closed(table: TableId, key: str, number: int, *, must_close: bool) -> None:
     firewall = closed.for_slice(table, slice_path(key), number)
     sets = NftSets()

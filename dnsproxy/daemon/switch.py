@@ -8,11 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from dnsproxy.firewall.elements import TableId
 
 FILE: Final = Path("/var/lib/dnsproxy-boot/switched-off")
 # With this empty chain, a daemon confirms that the rules in its table refuse nothing.
@@ -30,3 +34,26 @@ async def follow(apply: Callable[[], None]) -> None:
     while True:
         await asyncio.sleep(PERIOD)
         apply()
+
+
+async def confirm_without_firewall(table: TableId, has_followed: Callable[[], bool]) -> None:
+    """Hold an abstract socket while a daemon is switched off. One that only fills sets has no chains."""
+    while True:
+        await asyncio.sleep(PERIOD)
+        if not has_followed():
+            continue
+        # The name is taken while the instance that this one replaces still runs.
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sign:
+            sign.bind(_socket_name(table))
+            while has_followed():  # noqa: ASYNC110 - the switch is polled too
+                await asyncio.sleep(PERIOD)
+
+
+def is_confirmed_without_firewall(table: TableId) -> bool:
+    """Tell whether the daemon that fills the sets of a table denies no name."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        return probe.connect_ex(_socket_name(table)) == 0
+
+
+def _socket_name(table: TableId) -> str:
+    return f"\0dnsproxy off {table[1]}"

@@ -76,6 +76,7 @@ spec:
   allow: [video.demo.test, pictures.demo.test, login.demo.test, update.demo.test]
 """
 
+_BOOT_FILES = "/var/lib/dnsproxy-boot"
 _WAIT = 60.0  # seconds until a step has failed; a small or busy machine is slow
 CURL_REFUSED = 7  # curl: could not connect
 
@@ -199,6 +200,8 @@ def _start_servers(walk: Walk) -> None:
 def _start(walk: Walk) -> None:
     walk.step("On the router: three settings, and a policy for the television")
     walk.run(walk.router, "head -3 dnsproxy.yaml; cat policies.d/television.yaml")
+    if Path(_BOOT_FILES).is_dir():  # The demo must restrict, even after `dnsproxy firewall off --all`.
+        walk.router.run("mount", "-t", "tmpfs", "tmpfs", _BOOT_FILES)
     proxy = walk.start(walk.router, "dnsproxy run", "dnsproxy.log")
     log = walk.directory / "dnsproxy.log"
     wait_for(lambda: re.search(r"\bready\b", log.read_text()) or proxy.poll() is not None, _WAIT, "the proxy")

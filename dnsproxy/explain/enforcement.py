@@ -58,10 +58,10 @@ def enforcement(daemon: Daemon, *, endpoint_gaps: bool = True) -> Enforcement:
     mode, problem = Mode(status["state"]), status["problem"]
     if mode is Mode.SETS_ONLY and not daemon.sets.enforces:
         return Enforcement(Mode.ONLY_SHOWN, problem)
+    if mode in (Mode.ENFORCING, Mode.SETS_ONLY) and daemon.plan.force.switched_off:
+        return Enforcement(Mode.NOT_ENFORCING, SWITCHED_OFF)
     if mode is not Mode.ENFORCING:
         return Enforcement(mode, problem)
-    if daemon.plan.force.switched_off:
-        return Enforcement(Mode.NOT_ENFORCING, SWITCHED_OFF)
 
     # The manager knows that the kernel has the rules. Whether they refuse anything is up to the policies.
     policy, gaps = daemon.plan.policy, daemon.plan.force.gaps

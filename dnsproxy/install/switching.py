@@ -22,7 +22,7 @@ from dnsproxy import config
 from dnsproxy.config import Config, SocketAddress
 from dnsproxy.daemon import boot, build, firewall, switch
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError, RightsError
-from dnsproxy.install import machine, service
+from dnsproxy.install import machine, service, setups
 from dnsproxy.linux import systemd
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
@@ -59,6 +59,8 @@ def switch_off(file: Path) -> Iterator[str]:
     yield "All restrictions are switched off, and stay off after a boot."
     if has_daemon:
         yield "The daemon keeps answering DNS queries, and refuses none."
+        if not _tables_in_kernel():
+            yield "It keeps no firewall. If your own rules use its sets, they still refuse other addresses."
     else:
         yield from _who_lacks_dns(file)
     yield "To switch them on again: dnsproxy firewall on"
@@ -75,7 +77,13 @@ def switch_on(file: Path) -> str:
     if not is_daemon_running(settings):
         if service.show("dnsproxy.service").get("LoadState") != "loaded":
             return "The restrictions come back when you start the daemon."
-        systemctl("start", "dnsproxy.service")
+        try:
+            systemctl("start", "dnsproxy.service")
+        except DnsproxyError:
+            _set_switch()  # Otherwise the gates and the next boot would close, with no daemon to open them.
+            raise DnsproxyError(
+                "the restrictions stay off, because the daemon does not start: see `journalctl -u dnsproxy`"
+            ) from None
     if not _daemon_follows(settings, is_off=False):
         raise DnsproxyError("the daemon has not switched the restrictions on: see `dnsproxy status`")
     forget_denials()
@@ -94,14 +102,13 @@ def _open_table(settings: Config, *, is_of_service: bool) -> bool:
     if is_daemon_running(settings):
         if _daemon_follows(settings, is_off=True):
             return True
-        if settings.sets.table[1] not in _tables_in_kernel():  # Stopping it would only take DNS away.
-            raise DnsproxyError(
-                f"the daemon has no firewall in {settings.sets.table}, and still denies names: if it only "
-                "fills sets, remove your own rules that use them, and set `policy.enforcement: audit`"
-            )
         # The daemon hangs, still waits for something, or is of an earlier release.
         if is_of_service and service.show("dnsproxy.service").get("ActiveState") in RUNNING:
+            has_socket = service.show("dnsproxy.socket").get("ActiveState") == "active"
             _end_service(settings)
+            if not is_daemon_running(settings):
+                firewall.remove(settings)
+                return _start_unrestricted(settings, has_socket=has_socket)
         if is_daemon_running(settings):
             raise NetworkError(
                 f"the daemon with the table {settings.sets.table} does not follow the switch, as when it "
@@ -122,11 +129,26 @@ def _end_service(settings: Config) -> None:
     systemctl("stop", "--job-mode=ignore-dependencies", "dnsproxy.service")
 
 
+def _start_unrestricted(settings: Config, *, has_socket: bool) -> bool:
+    """Start the service again if it is sure to follow the switch, and tell whether it runs."""
+    command = service.show("dnsproxy.service").get("ExecStart", "")
+    if not switch.is_off() or f"argv[]={shlex.join(setups.installed_program())} " not in command:
+        return False
+    units = ["dnsproxy.socket", "dnsproxy.service"] if has_socket else ["dnsproxy.service"]
+    with suppress(subprocess.TimeoutExpired):  # The traffic is open already, whatever comes of this.
+        subprocess.run(["systemctl", "start", *units], check=False, timeout=2 * PATIENCE)
+    return _daemon_follows(settings, is_off=True)
+
+
 def _daemon_follows(settings: Config, *, is_off: bool) -> bool:
     deadline = time.monotonic() + PATIENCE
     while time.monotonic() < deadline and is_daemon_running(settings):
         chains = _tables_in_kernel().get(settings.sets.table[1], ())
-        if (switch.CONFIRMATION in chains) == is_off:
+        if chains:
+            is_confirmed = switch.CONFIRMATION in chains
+        else:
+            is_confirmed = switch.is_confirmed_without_firewall(settings.sets.table)
+        if is_confirmed == is_off:
             return True
         time.sleep(0.1)
     return False
@@ -172,7 +194,7 @@ def settings_or_guess(file: Path) -> Config:
     with suppress(DocumentError):
         if named := re.search(r"""(?m)^[^#\n]*\btable["']?: *["']?([\w -]+)""", read_text(file)):
             return config.read(f"sets: {{table: {named[1]}}}", str(file))
-    return Config()
+    return config.read("", str(file))  # Relative paths start at the file.
 
 
 def known_settings(file: Path) -> list[Config]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
+import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -17,12 +19,16 @@ from dnsproxy.install import drop_ins, installed, service, setups, switching, wr
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.switching import systemctl
 from dnsproxy.rules import units
+from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.util import yamldoc, yamledit
 from dnsproxy.util.files import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.statements import Statement
 
 ASIDE: Final = "etc/dnsproxy/undone"
 _PLACEHOLDER: Final = """\
@@ -34,6 +40,7 @@ spec:
   endpointSelector: {matchLabels: {placeholder: nobody}}
   allow: []
 """
+_WAY_OUT: Final = "`dnsproxy firewall off --all` lifts all restrictions at once"
 _SETTING_OF: Final = {"host": ("firewall", "host"), "router": ("firewall", "inside"), "docker": ("docker",)}
 
 
@@ -44,6 +51,8 @@ class Changes:
     policies: list[Path] = field(default_factory=list)
     drop_ins: list[Path] = field(default_factory=list)
     gates: list[str] = field(default_factory=list)  # the keys of their endpoints
+    freed: set[str] = field(default_factory=set)  # the keys of the endpoints that lose their policies
+    users: list[Endpoint] = field(default_factory=list)
     engine_files: list[Path] = field(default_factory=list)
     settings: str | None = None
     notes: list[str] = field(default_factory=list)
@@ -58,16 +67,18 @@ def undo(root: Path, use: str, names: Sequence[str]) -> Iterator[str]:
     changes = planner.plan(use, names)
     if changes.settings is not None:
         file = root / setups.SETTINGS
+        copy = shutil.copy2(file, _place_aside(file, root))
         writing.write_new({file: changes.settings}, (), [file])
-        yield f"changed {file}"
+        yield f"changed {file}, and kept a copy in {copy}"
     yield from switching.remove_drop_ins(dict.fromkeys(changes.drop_ins))
     if changes.policies and set(planner.documents) <= set(changes.policies):
         writing.write_new({planner.folder / "placeholder.yaml": _PLACEHOLDER}, ())
     for path in dict.fromkeys((*changes.policies, *changes.engine_files)):
-        yield f"moved {path} to {_move_aside(path, root / ASIDE)}"
+        target = shutil.move(path, _place_aside(path, root))
+        yield f"moved {path} to {target}"
     yield from changes.notes
     if is_live:
-        yield _put_in_force(changes, planner.settings, root / setups.SETTINGS)
+        yield _put_in_force(changes, root / setups.SETTINGS)
 
 
 class _Planner:
@@ -76,10 +87,19 @@ class _Planner:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._changes = Changes()
+        self._error: DocumentError | None = None
         try:
             installation = installed.find(root) or installed.empty(root)
-        except DocumentError:
-            installation = installed.empty(root)
+        except DocumentError as error:
+            installation, self._error = installed.empty(root), error
+        self._selections: list[tuple[Endpoint, Statement]] = []
+        try:
+            table, policy = installed.load(root, installation.policies())
+        except DocumentError as error:
+            self._error = self._error or error
+        else:
+            for endpoint in table.endpoints:
+                self._selections += [(endpoint, statement) for statement in policy.selecting(endpoint)]
         self.settings = installation.settings
         self.folder = root / installation.policy_folder
         self.documents: dict[Path, list[Any]] = {}
@@ -103,7 +123,29 @@ class _Planner:
         else:
             self._remove_setting(use, names)
             self._remove_files_of(use)
+        if use in ("unit", "user") and self.settings.firewall.host:
+            self._changes.notes += [f"{name} follows the host's policy from now on" for name in names]
+        self._check_selections(use)
         return self._changes
+
+    def _check_selections(self, use: str) -> None:
+        """Refuse to take a policy away from another endpoint, and name the policies that still apply."""
+        changes = self._changes
+        moved = set(map(str, changes.policies))
+        for endpoint, statement in self._selections:
+            file = statement.place.file
+            if endpoint.key not in changes.freed:
+                if file in moved:
+                    raise ChoiceError(
+                        f"nothing was changed, because a policy in {file} also applies to {endpoint.key}: "
+                        "move it to a file of your own, and run this again"
+                    )
+            elif use == "user":
+                changes.users.append(endpoint)
+            elif use != "unit" and file not in moved and not statement.audit:
+                changes.notes.append(
+                    f"your policy in {file} still denies names to {endpoint.name} if it asks the proxy itself"
+                )
 
     def _of_kind(self, kind: str) -> Iterator[tuple[Path, Any]]:
         for path, documents in self.documents.items():
@@ -155,12 +197,14 @@ class _Planner:
                     + ("this again" if kind == "unit" else "`dnsproxy reload` and `dnsproxy firewall save`")
                 )
             self._changes.policies.append(path)
-            self._remove_generated(f"default_{name}")
+            self._remove_generated(f"default/{name}")
             return f"default/{name}"
         return ""
 
-    def _remove_generated(self, endpoint: str) -> None:
+    def _remove_generated(self, key: str) -> None:
         """Add the policies that `learn`, `allow --save` and the dashboard have written for an endpoint."""
+        self._changes.freed.add(key)
+        endpoint = key.replace("/", "_")
         for prefix in "learned", "allowed":
             self._changes.policies += self.folder.glob(f"{prefix}_{endpoint}.yaml")
         if saved := self.settings.policy.saved:
@@ -181,8 +225,12 @@ class _Planner:
 
     def _remove_setting(self, use: str, interfaces: Sequence[str]) -> None:
         file, path = self._root / setups.SETTINGS, _SETTING_OF[use]
+        if self._error:
+            raise ChoiceError(
+                f"nothing was changed, because the daemon has to restart, and its files have an error. Fix "
+                f"it first; {_WAY_OUT}.\n{self._error}"
+            )
         text = read_text(file)
-        config.read(text, str(file))  # The daemon has to restart with it.
         present = yamledit.lookup(yamledit.values(text), path)
         if present in (None, False, []):
             raise _not_set_up(f"the use `{use}`")
@@ -198,22 +246,30 @@ class _Planner:
     def _remove_files_of(self, use: str) -> None:
         changes = self._changes
         if use == "router":
-            # Without their endpoints, the devices that ask the proxy would have no DNS.
-            changes.notes.append(
-                f"the files in {self.folder} stay: a device that asks the proxy itself is still denied the "
-                "names that its policy lacks"
-            )
+            self._free_devices()
             return
         changes.policies += self.folder.glob(f"audit-{use}.yaml")
         first = self.folder / "audit.yaml"
         if self.documents.get(first) == [yamledit.values(setups.fill(f"{use}-policy.yaml"))]:
             changes.policies.append(first)
         if use == "host":
-            self._remove_generated("default_host")
+            self._remove_generated(HOST_KEY)
             return
         own = f"{setups.PROXY_UNIT}.d"
         for name in (f"{own}/engine.conf", f"{own}/podman.conf", *setups.QUADLET_DROP_INS):
             changes.engine_files += self._root.glob(name)
+
+    def _free_devices(self) -> None:
+        """Add the generated policies of all devices. Their endpoints stay, or they would have no DNS."""
+        if yamledit.lookup(yamledit.values(self._changes.settings or ""), _SETTING_OF["router"]):
+            self._changes.notes.append(
+                "the policies stay for the other interfaces, so a device that asks the proxy itself is still "
+                "denied the names that its policy lacks"
+            )
+            return
+        for endpoint, _ in self._selections:
+            if not endpoint.is_local and endpoint.key != HOST_KEY:
+                self._remove_generated(endpoint.key)
 
 
 def _names_of_user(name: str) -> set[str]:
@@ -227,33 +283,57 @@ def _not_set_up(subject: str) -> ChoiceError:
     return ChoiceError(f"nothing was changed, because `dnsproxy init` has not set up {subject}")
 
 
-def _move_aside(path: Path, folder: Path) -> Path:
+def _place_aside(path: Path, root: Path) -> Path:
+    folder = root / ASIDE
     folder.mkdir(exist_ok=True)
     target, numbers = folder / path.name, count(2)
     while os.path.lexists(target):
         target = folder / f"{path.name}.{next(numbers)}"
-    shutil.move(path, target)
     return target
 
 
-def _put_in_force(changes: Changes, settings: config.Config, file: Path) -> str:
+def _put_in_force(changes: Changes, file: Path) -> str:
+    settings = switching.settings_or_guess(file)
     systemctl("daemon-reload")
     for key in changes.gates:
         systemctl("stop", "--job-mode=ignore-dependencies", units.gate_name(key))
         gate.open_slice(settings.sets.table, key)
+    if changes.users:
+        gate.open_users(settings.sets.table, changes.users)
+        boot.save_users(settings)
     with suppress(DocumentError):  # The reload reports it.
         boot.save(config.read(read_text(file), str(file)))
-    way_out = "`dnsproxy firewall off --all` lifts all restrictions at once"
+    way_out = _WAY_OUT
+    if changes.drop_ins:
+        way_out = f"a restart of your service frees it too, and {way_out}"
     if not any(service.show(name).get("ActiveState") == "active" for name in service.SERVICES):
-        return f"The service does not run, so the daemon's rules stay until it starts; {way_out}."
+        return f"The daemon does not run, so any rules that it has left stay until it starts; {way_out}."
     if changes.settings is not None:
         systemctl("restart", "dnsproxy.service")
-    elif subprocess.run(
-        [*setups.installed_program(), "reload"], stdout=subprocess.DEVNULL, check=False
-    ).returncode:
-        raise DnsproxyError(
-            "the files are changed, but the daemon keeps its former rules: fix the error above, and run "
-            f"`dnsproxy reload`; {way_out}"
-        )
+    elif _ask_daemon("reload").returncode:
+        if not (changes.freed and _daemon_forgets(changes.freed)):
+            raise DnsproxyError(
+                "the files are changed, but the daemon keeps its former rules: fix the error that `dnsproxy "
+                f"reload` shows; {way_out}"
+            )
+        switching.forget_denials()
+        return "The change is in force, but the settings have an error: see `dnsproxy check`."
     switching.forget_denials()
     return "The change is in force."
+
+
+def _daemon_forgets(keys: set[str]) -> bool:
+    """Wait until some endpoints are gone. The daemon follows its policy folder despite broken settings."""
+    deadline = time.monotonic() + switching.PATIENCE
+    while time.monotonic() < deadline:
+        listed = _ask_daemon("endpoints", "list", "--output=json")
+        if listed.returncode:
+            return False
+        if keys.isdisjoint(row["endpoint-id"] for row in json.loads(listed.stdout)):
+            return True
+        time.sleep(0.5)
+    return False
+
+
+def _ask_daemon(*arguments: str) -> subprocess.CompletedProcess[bytes]:
+    return subprocess.run([*setups.installed_program(), *arguments], capture_output=True, check=False)

@@ -89,3 +89,56 @@ def test_now_stops_at_a_step_that_fails(capfd):
     with pytest.raises(DnsproxyError, match="`exit 7` failed with exit code 7"):
         steps.run(Setup({}, ["exit 7", "echo last"]), [])
     assert capfd.readouterr().out.endswith("Next:\n  exit 7\n  echo last\n")
+
+
+def write_policy(root, file, labels):
+    head = f"apiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {{name: {file.replace('_', '-')}}}\n"
+    spec = f"spec: {{endpointSelector: {{matchLabels: {labels}}}, allow: [example.com]}}\n"
+    (root / POLICIES / file).write_text(head + spec)
+
+
+def test_a_policy_that_restricts_others_too_is_not_taken_away(run, tmp_path):
+    run("unit nginx cron")
+    write_policy(tmp_path, "learned_default_nginx.yaml", "{}")
+    before = files(tmp_path)
+    assert "also applies to default/cron" in run("unit nginx --undo")
+    assert files(tmp_path) == before
+
+
+def test_undoing_a_router_frees_its_devices_and_no_service(run, tmp_path):
+    run("router --inside br-lan --inside port")
+    run("unit nginx")
+    (tmp_path / POLICIES / "tv.yaml").write_text(
+        "{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: tv, labels: {device: tv}}, "
+        "spec: {addresses: [192.168.1.20]}}"
+    )
+    write_policy(tmp_path, "learned_default_nginx.yaml", "{unit: nginx}")
+    write_policy(tmp_path, "mine.yaml", "{device: tv}")
+    staying = files(tmp_path / POLICIES)
+    for prefix in "learned", "allowed":
+        write_policy(tmp_path, f"{prefix}_default_tv.yaml", "{device: tv}")
+    assert "moved" not in run("router --inside port --undo")
+    assert "mine.yaml" in run("router --undo")
+    assert files(tmp_path / POLICIES) == staying
+
+
+def test_the_former_settings_are_kept(run, tmp_path):
+    run("host")
+    settings = (tmp_path / SETTINGS).read_text()
+    run("host --undo")
+    assert settings in files(tmp_path / "etc/dnsproxy/undone").values()
+
+
+@pytest.mark.parametrize("file", [SETTINGS, f"{POLICIES}/mine.yaml"])
+def test_the_daemon_is_not_restarted_into_an_error(run, tmp_path, file):
+    run("host")
+    (tmp_path / file).write_text("typo: [")
+    before = files(tmp_path)
+    assert "firewall off --all" in run("host --undo")
+    assert files(tmp_path) == before
+
+
+def test_a_freed_service_is_told_of_the_policy_of_the_host(run):
+    run("host")
+    run("unit nginx")
+    assert "follows the host's policy" in run("unit nginx --undo")

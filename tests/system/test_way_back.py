@@ -98,9 +98,10 @@ def test_the_life_of_a_service(site):
     site.sh("dnsproxy learn nginx --apply; dnsproxy grants revoke 1")
     assert site.visit("nginx", saved, audited, NAME) == ["ok", "ok", "failed"]
 
-    site.follow("host.md", "Free the service")
-    assert site.visit("nginx", ADDRESS, NAMES["host"]) == ["ok", "ok"]
-    site.sh("dnsproxy check; dnsproxy status")
+    site.sh(f"echo 'typo: [' >>{SETTINGS}")
+    assert "in force" in site.follow("host.md", "Free the service")
+    wait_for(lambda: site.visit("nginx", ADDRESS, NAMES["host"]) == ["ok", "ok"], "the free service", 20)
+    site.sh(f"sed -i '$d' {SETTINGS}; dnsproxy reload; dnsproxy check; dnsproxy status")
     site.follow("install.md", "Remove the service")
     assert site.sh("nft list tables | grep dnsproxy || find /etc /var/lib -name 'dnsproxy*'") == ""
     assert site.show("MainPID", "nginx") == master
@@ -128,6 +129,7 @@ def test_a_running_daemon_opens_all_despite_a_typo(site):
     assert site.box.sh(f"ip netns exec tv curl -s --max-time 9 --interface 192.168.1.99 {ADDRESS}") == "ok\n"
     site.sh("dnsproxy firewall on", code=3)
     assert "NOT ENFORCING" in site.sh(f"sed -i '$d' {SETTINGS}; dnsproxy status", code=1)
+    assert "0 enforced" in site.sh("dnsproxy status", code=1)
     assert "switched off" in site.show("StatusText")
     site.sh("systemctl stop system-dnsproxy-nginx.slice; systemctl start nginx")  # without its gate
     site.sh("dnsproxy firewall on; dnsproxy status")
@@ -163,11 +165,29 @@ def test_the_recipe_without_python(site):
     site.sh(f"mv /root/dnsproxy {DNSPROXY}; dnsproxy firewall on")
 
 
-def test_a_daemon_that_hangs_is_ended(site):
+def test_a_daemon_that_hangs_is_replaced(site):
     site.sh("systemctl kill --signal=STOP dnsproxy")
-    assert "No daemon runs" in site.sh("dnsproxy firewall off --all")
+    assert "keeps answering" in site.sh("dnsproxy firewall off --all")
+    assert site.reaching(ADDRESS) == FIVE
+
+
+def test_a_stop_and_a_failed_start_leave_everything_off(site):
+    site.sh("systemctl stop dnsproxy")
+    wait_for(lambda: site.reaching(NAME) == FIVE, "answers without the daemon", 20)
+    site.sh(f"chmod 600 {SETTINGS}")
+    assert "stay off" in site.sh("dnsproxy firewall on", code=1)
+    site.sh(f"chmod 644 {SETTINGS}; systemctl restart dnsproxy-boot dnsproxy-gate@nginx")
     assert site.reaching(ADDRESS) == FIVE
     site.sh("dnsproxy firewall on")
+
+
+def test_a_user_is_freed_after_a_failed_boot(site):
+    site.sh("systemctl stop dnsproxy; dnsproxy firewall off; systemctl restart dnsproxy-boot")
+    site.sh(f"nft delete table inet dnsproxy; echo 'typo: [' >>{SETTINGS}")  # The host is closed too.
+    assert site.visit("alice", ADDRESS) == ["refused"]
+    site.sh("dnsproxy init user alice --undo; test ! -e /var/lib/dnsproxy-boot/30-users.nft")
+    assert site.visit("alice", ADDRESS) == ["ok"]
+    site.sh(f"sed -i '$d' {SETTINGS}; mv /etc/dnsproxy/undone/user-* {POLICIES}; systemctl start dnsproxy")
 
 
 def test_each_init_is_undone_alone(site):
@@ -176,3 +196,12 @@ def test_each_init_is_undone_alone(site):
         site.sh(f"dnsproxy init {use} --undo")
         assert site.reaching(ADDRESS) == FIVE[:number]
     assert site.sh(f"cat {POLICIES}/mine.yaml") == RESTRICTIONS
+
+
+def test_a_daemon_without_a_firewall_denies_no_name(site):
+    site.sh(f"sed -i '/units: true/d' {SETTINGS}; systemctl restart dnsproxy")
+    ask = f"dig +short @192.168.1.1 {NAME}"
+    assert "your own rules" in site.sh("dnsproxy firewall off --all")
+    assert ADDRESS in site.sh(ask)
+    site.sh("dnsproxy firewall on")
+    assert ADDRESS not in site.sh(ask)
