@@ -103,7 +103,8 @@ def _judged(target: str, endpoint: str | None, config: Path) -> Row:
     clients = table.endpoints[1:] or table.endpoints  # the first one is this host
     who = causes.read_client(table, endpoint) if endpoint else clients[0] if len(clients) == 1 else None
     if isinstance(who, str):
-        return causes.explain(causes.Facts(client=who, known=False))._asdict() | {"evidence": []}
+        stranger = causes.Facts(client=who, known=False, sets_only=not settings.firewall.governs)
+        return causes.explain(stranger)._asdict() | {"evidence": []}
     if who is None:
         keys = ", ".join(each.key for each in table.endpoints)
         wrong = (

@@ -594,7 +594,8 @@ def _is_open(facts: Facts) -> Finding:
     why = f", allowed by {facts.opened}" if facts.opened else f" on {ports}"
     answer = f"{facts.client} may connect to {facts.target}{why}{_about_check(facts)}"
     if facts.sets_only:
-        answer = f"{facts.target} is in the sets of {facts.client}{why}; your firewall rules decide"
+        verb = "is in" if facts.address else "goes into"
+        answer = f"{facts.target} {verb} the sets of {facts.client}{why}; your firewall rules decide"
     return Finding(answer, _beyond(facts), fine=True)
 
 
@@ -680,6 +681,7 @@ def by_policy(
     if winner := server_names.winner_without_check(connections, anywhere, lambda _: grants, grants):
         firewall = replace(firewall, unchecked_by=rule_place(winner))
     question = Facts(client=endpoint.key, port=target.port)
+    firewall = replace(firewall, sets_only=not governed)
     finding = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
     verb = "denies" if decision.allowed else "opens"
     return finding, [

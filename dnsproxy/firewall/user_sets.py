@@ -63,6 +63,11 @@ class UserContent(dict[bytes, str]):
         self[address] = without_mark(text)
         self._note_mark(address, text)
 
+    def add_expiring(self, address: bytes, text: str) -> None:
+        """Add a single address with a timeout if it is surely the user's. Any other counts as missing."""
+        if self.owner and not has_mark(text, self.owner, address):
+            self[address] = ""
+
     def add_range(self, start: bytes, end: bytes | None, text: str) -> None:
         """Add a range above all former ones. `end` is the first address behind it, if there is one."""
         self._starts.append(start)

@@ -34,7 +34,9 @@ async def pair_up(starts: Mapping[bytes, Boundary], ends: Sequence[bytes], into:
         end = ends[position] if position < len(ends) else None
         if end != successor(address):
             into.add_range(address, end, starts[address].comment)
-        elif not starts[address].expires:
+        elif starts[address].expires:
+            into.add_expiring(address, starts[address].comment)
+        else:
             into.add_address(address, starts[address].comment)
         if count % _STEP == 0:
             await asyncio.sleep(0)

@@ -43,7 +43,7 @@ NEW_ELEMENTS, GET_ELEMENTS, DELETE_ELEMENTS, DESTROY_ELEMENTS = 0x0A0C, 0x0A0D, 
 NEW_CHAIN, GET_CHAINS, DELETE_CHAIN = 0x0A03, 0x0A04, 0x0A05
 NEW_RULE, GET_RULES, DELETE_RULE = 0x0A06, 0x0A07, 0x0A08
 GET_FLOWTABLES = 0x0A17
-GET_GENERATION = 0x0A10
+NEW_GENERATION, GET_GENERATION = 0x0A0F, 0x0A10
 INTERVAL_END = 0x1  # a flag of an element
 
 _RULE_EVENTS = frozenset((NEW_CHAIN, DELETE_CHAIN, 0x0A1B, NEW_RULE, DELETE_RULE, 0x0A1C))  # and DESTROY*
@@ -104,7 +104,7 @@ class Boundary(NamedTuple):
 
     is_end: bool
     comment: str
-    expires: bool
+    expires: float  # seconds until the kernel deletes it, or 0 if it stays
 
 
 # --- To the kernel ---
@@ -187,7 +187,8 @@ def read_boundaries(body: bytes) -> Iterator[tuple[bytes, Boundary]]:
         found = attributes(item, 0)
         if 1 in found:
             is_end = bool(_whole(found.get(3, b"")) & INTERVAL_END)
-            yield found[1][4:], Boundary(is_end, _read_comment(found.get(6, b"")), expires=5 in found)
+            expires = max(1, _whole(found[5])) / 1000 if 5 in found else 0.0
+            yield found[1][4:], Boundary(is_end, _read_comment(found.get(6, b"")), expires)
 
 
 def read_timed_elements(body: bytes, now: float) -> Iterator[tuple[bytes, str]]:

@@ -15,6 +15,7 @@ import os
 import threading
 from contextlib import closing, suppress
 from itertools import groupby
+from math import inf
 from operator import itemgetter
 from queue import SimpleQueue
 from time import CLOCK_BOOTTIME, clock_gettime
@@ -24,7 +25,7 @@ from dnsproxy.errors import Cause, DnsproxyError, KernelError, PartRefusedError,
 from dnsproxy.firewall.elements import SetSpec, add_set, add_table, key_types, split_end
 from dnsproxy.firewall.user_sets import UserContent, has_mark, with_mark
 from dnsproxy.linux.netlink import DUMP, Request, attributes, messages, text_of
-from dnsproxy.nftables import intervals, packing
+from dnsproxy.nftables import guarded, intervals, packing
 from dnsproxy.nftables import messages as netlink
 from dnsproxy.nftables.connection import (
     DATAGRAM,
@@ -49,7 +50,7 @@ _T = TypeVar("_T")
 
 _READS = 64  # events read per turn of the loop
 _SETS = 500  # sets created per transaction
-_ATTEMPTS = 100  # to write between two transactions of other programs
+_TICK = 0.02  # seconds by which the kernel may round a timeout
 _FEW = 16  # sets that are asked for one by one
 
 
@@ -122,6 +123,8 @@ class NftSets:
         self._firewall_changed = False
         self._watched: set[tuple[int, str, str]] = set()
         self._timed: set[SetSpec] = set()
+        self._next_expiry = inf  # of an element of the user's that stands in for ours, in the loop's time
+        self._expiry_timer: asyncio.TimerHandle | None = None
         self._destroys: bool | None = None  # whether the kernel has DESTROYSETELEM; None: not asked yet
 
     async def ensure(self, specs: Collection[SetSpec]) -> set[SetSpec]:
@@ -170,7 +173,9 @@ class NftSets:
                         ends.append(key)
                     elif shape is not None and shape.has_intervals:
                         starts[key] = element
-                    elif not element.expires:
+                    elif element.expires:
+                        content.add_expiring(key, element.comment)
+                    else:
                         content.add_address(key, element.comment)
                 await asyncio.sleep(0)
         await intervals.pair_up(starts, ends, content)
@@ -182,7 +187,20 @@ class NftSets:
         Returns the elements, if any, that were left alone because an element of the user's covers them.
         Raises ValueError for more than a transaction can hold; 1,000 elements always fit.
         """
-        return await self.run(self._commit, deletes, adds) or None
+        covered, seconds = await self.run(self._commit, deletes, adds)
+        # The kernel has no event for a timeout. The repair writes all covered elements again, and so
+        # finds the next one.
+        loop = asyncio.get_running_loop()
+        if loop.time() + seconds + _TICK < self._next_expiry:
+            self._next_expiry = loop.time() + seconds
+            if self._expiry_timer is not None:
+                self._expiry_timer.cancel()
+            self._expiry_timer = loop.call_later(seconds + _TICK, self._report_expiry)
+        return covered or None
+
+    def _report_expiry(self) -> None:
+        self._next_expiry = inf
+        self._changed.set()
 
     async def count_rules(self) -> int:
         """Return the number of rules, in any table, that look into sets that were asked for."""
@@ -313,32 +331,30 @@ class NftSets:
             self.connection.transact(requests[at : at + _SETS])
         return {spec for spec, shape in shapes.items() if shape is None or shape.elements == 0}
 
-    def _commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> list[Element]:
+    def _commit(self, deletes: Sequence[Element], adds: Sequence[Element]) -> tuple[list[Element], float]:
+        """Return the covered elements, and the seconds until the first of them loses its cover."""
         leaving, coming = _by_set(deletes), _by_set(adds)
         declared = list(filter(self._may_be_redeclared, leaving | coming))
         requests: list[Request] = []
         for spec in leaving | coming:
             if not self._may_be_redeclared(spec):
                 requests += self._plain_changes(leaving.get(spec, ()), coming.get(spec, ()))
-        for _ in range(_ATTEMPTS):
-            # If the user made a plain set anew as an interval set, a plain element would open all later
-            # addresses. So the transaction applies only if nothing has changed since we looked at the sets.
-            generation = self.connection.generation() if declared else b""
-            batch, covered = list(requests), []
+        covered: list[Element] = []
+        timeouts: list[float] = []
+
+        def prepare() -> list[Request]:
+            batch = list(requests)
+            covered.clear()
             for spec in declared:
                 old, new = leaving.get(spec, []), coming.get(spec, [])
-                changes, untouched = self._checked_changes(spec, old, new)
+                changes, untouched = self._checked_changes(spec, old, new, timeouts)
                 batch += changes
-                covered += [element for element in old + new if element.key in untouched]
-            try:
-                if batch:
-                    self.connection.transact(batch, generation)
-            except Refusal as refusal:
-                if refusal.number != errno.ERESTART:
-                    raise
-            else:
-                return covered
-        raise SetError(Cause.OTHER, "other programs change the ruleset without a pause: nothing was applied")
+                covered.extend(element for element in old + new if element.key in untouched)
+            return batch
+
+        # If the user declared a set anew with intervals, a plain element would open all later addresses.
+        guarded.transact(self.connection, declared, prepare)
+        return covered, min(timeouts, default=inf)
 
     def _may_be_redeclared(self, spec: SetSpec) -> bool:
         """Tell whether the user's ruleset may turn a set into one in which our elements need ends."""
@@ -346,9 +362,12 @@ class NftSets:
         return not spec.ports and not (spec.ours and is_in_our_firewall)
 
     def _checked_changes(
-        self, spec: SetSpec, deletes: Sequence[Element], adds: Sequence[Element]
+        self, spec: SetSpec, deletes: Sequence[Element], adds: Sequence[Element], timeouts: list[float]
     ) -> tuple[list[Request], set[bytes]]:
-        """Return the requests for a set as it is now, and the keys that the user's elements cover."""
+        """Return the requests for a set as it is now, and the keys that the user's elements cover.
+
+        The seconds that such elements have left are added to `timeouts`.
+        """
         sets = self._sets([spec])
         if problem := _problem(spec, sets):
             raise problem
@@ -359,19 +378,24 @@ class NftSets:
         else:
             self._timed.discard(spec)
         covered: set[bytes] = set()
+        users: dict[bytes, netlink.Boundary] = {}
+        if not spec.ours and (self._owner or (shape.timed and shape.has_intervals)):
+            users = self._unmarked(spec, adds)
+            timeouts.extend(element.expires for element in users.values() if element.expires)
         if self._owner and not spec.ours:
-            covered = self._unmarked(spec, adds) - {element.key for element in deletes}
+            covered = users.keys() - {element.key for element in deletes}
+            adds = [add for add in adds if add.key not in covered]
             adds = [add._replace(name=with_mark(add.name, self._owner, add.key)) for add in adds]
         if not shape.has_intervals:
             return self._plain_changes(deletes, adds), covered
         requests, in_ranges = intervals.changes(self.connection, spec, deletes, adds, self._timeout(spec))
         return requests, covered | in_ranges
 
-    def _unmarked(self, spec: SetSpec, elements: Iterable[Element]) -> set[bytes]:
-        """Return the keys of those elements that are in their set already, without our mark."""
+    def _unmarked(self, spec: SetSpec, elements: Iterable[Element]) -> dict[bytes, netlink.Boundary]:
+        """Return the addresses and the starts of ranges that cover these elements, without our mark."""
         requests = [packing.get_element(spec, element.key) for element in elements]
-        present = self.connection.find(requests, netlink.read_elements)
-        return {key for key, text in present.items() if not has_mark(text, self._owner, key)}
+        present = self.connection.find(requests, netlink.read_boundaries)
+        return {key: found for key, found in present.items() if not has_mark(found.comment, self._owner, key)}
 
     def _plain_changes(self, deletes: Sequence[Element], adds: Sequence[Element]) -> list[Request]:
         destroy = self._probe()

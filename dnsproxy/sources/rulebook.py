@@ -308,10 +308,8 @@ class Rulebook:
         inside: tuple[Network, ...] = (),
     ) -> None:
         """Take over other addresses of this host. `services` are those among them that IPVS translates."""
-        if (host := _without_services(local, services)) != (
-            self._local,
-            self._ipvs,
-        ) or inside != self._inside:
+        host = _without_services(local, services)
+        if host != (self._local, self._ipvs) or inside != self._inside:
             self._inside = inside
             self._local, self._ipvs = host
             self._hand_over()

@@ -34,14 +34,26 @@ def judged(dnsproxy, folder, *arguments):
 @pytest.mark.parametrize(
     ("arguments", "code", "answer"),
     [
-        (("-e", "ci-runner", "GitHub.com."), 0, "build/ci-runner may connect to github.com on 443/tcp"),
-        (("-e", "fd00::77", "any.example"), 0, "build/ci-runner may connect to any.example on every port"),
+        (
+            ("-e", "ci-runner", "GitHub.com."),
+            0,
+            "github.com goes into the sets of build/ci-runner on 443/tcp",
+        ),
+        (
+            ("-e", "fd00::77", "any.example"),
+            0,
+            "any.example goes into the sets of build/ci-runner on every port",
+        ),
         (
             ("-e", "10.1.0.5", "x.corp.example"),
             1,
-            "build/ci-runner may resolve x.corp.example, but not connect",
+            "build/ci-runner may resolve x.corp.example, but its addresses go into no set",
         ),
-        (("-e", "ci-runner", "github.com:22"), 1, "github.com is closed to build/ci-runner on port 22/tcp"),
+        (
+            ("-e", "ci-runner", "github.com:22"),
+            1,
+            "github.com is not in the sets of build/ci-runner on port 22/tcp",
+        ),
         (("-e", "ci-runner", "evil.example"), 1, "evil.example is denied to build/ci-runner: no rule allows"),
         (("-e", "host", "evil.example"), 0, "nothing here blocks evil.example for default/host: no policy"),
         (("-e", "203.0.113.9", "github.com"), 1, "203.0.113.9 is an unknown client"),

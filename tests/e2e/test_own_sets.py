@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import sites
 import yaml
+from firewall_world import control_group
 from patience import PATIENCE, wait_for
 
 pytestmark = pytest.mark.kernel
@@ -38,6 +39,13 @@ QUICK = "import dnsproxy.daemon.follower as follower; follower.SHORTEST_PAUSE = 
 @pytest.fixture
 def site():
     with sites.site() as made, made.serve() as made.web:
+        yield made
+
+
+@pytest.fixture
+def group(tmp_path):
+    """A control group for the daemon. Ask for it before `site`, so that the daemon ends first."""
+    with control_group(tmp_path) as made:
         yield made
 
 
@@ -98,7 +106,8 @@ def test_restrict_a_host(site):
     site.nsd({"example.com": ZONE})
     set_up(site, RESTRICT)
     resolv_conf = site.directory / "resolv.conf"
-    resolv_conf.write_text(block(RESTRICT, "text"))
+    resolv_conf.touch()
+    site.router.run("sh", "-ec", block(RESTRICT, "sh").replace("/etc/", f"{site.directory}/"))
     site.start()
 
     def connect_by_name(name):
@@ -118,6 +127,7 @@ def test_restrict_a_host(site):
         assert not reaches(site.router, "198.51.100.11")
         assert not reaches(site.router, "2001:db8:1::11")
     assert "is in the sets of default/host" in said(site, "why", "updates.example.com")
+    assert "goes into the sets" in said(site, "why", "--files", "updates.example.com")
     closed = command(site, "why", "198.51.100.11", "-o", "json")
     assert (closed.returncode, json.loads(closed.stdout)["fine"]) == (1, False)
     assert "is not in the sets of default/host" in closed.stdout
@@ -154,17 +164,18 @@ def test_route_names_through_a_vpn(site):
         assert not any(map(is_tunnelled, others))
 
 
+def stop_server(site, server):
+    server.terminate()
+    server.wait(PATIENCE)
+    wait_for(lambda: not site.world.run("ss", "-Hlntu", "sport = :53").stdout)
+
+
 def test_admit_a_dyndns_name(site):
     old, new = ("198.51.100.1", "2001:db8:1:0:1::5"), ("198.51.100.2", "2001:db8:1:0:2::5")
     site.world.address("router", f"{old[1]}/128", f"{new[1]}/128")
 
     def publish(addresses):
         return site.nsd({"example.com": f"{ZONE}home 1 A {addresses[0]}\nhome 1 AAAA {addresses[1]}"})
-
-    def stop(server):
-        server.terminate()
-        server.wait(PATIENCE)
-        wait_for(lambda: not site.world.run("ss", "-Hlntu", "sport = :53").stdout)
 
     def log_in(source):
         target = "2001:db8:53::1" if ":" in source else "192.0.2.1"
@@ -194,14 +205,14 @@ def test_admit_a_dyndns_name(site):
             wait_for(lambda: admitted() == old)
             assert resolve(site.router, "127.0.0.1", "other") == ["198.51.100.11", "2001:db8:1::11"]
             assert resolve(site.router, "127.0.0.1", "home") == list(old)
-            stop(server)
+            stop_server(site, server)
             server = publish(new)
             wait_for(lambda: admitted() == new)
             session.sendall(b"still here")
             served.settimeout(PATIENCE)
             assert served.recv(99) == b"still here"
 
-        stop(server)
+        stop_server(site, server)
         wait_for(lambda: new[0] in str(warnings()))
         assert f"home.example.com gets no valid answer, so its sets keep {new[1]}" in said(site, "status")
         resolve(site.router, "127.0.0.1", "home")  # No stale answer may bring the old addresses back.
@@ -217,9 +228,32 @@ def test_admit_a_dyndns_name(site):
         load(site, block(ADMIT, "nft"))
         wait_for(lambda: admitted() == new)
 
-        stop(server)
+        stop_server(site, server)
         site.nsd({"example.com": f"home 1 A {old[0]}"})
         wait_for(lambda: admitted() == old[:1] and not warnings())
+
+
+@pytest.mark.parametrize("firewall", [{}, {"host": True}], ids=["own", "managed"])
+def test_a_followed_address_outlasts_weeks_without_the_daemon_and_then_moves(group, site, firewall):
+    def admitted():
+        return re.findall(r"198[\d.]+", site.router.run("nft", "list set inet admit home4").stdout)
+
+    server = site.nsd({"example.com": "home 1 A 198.51.100.1"})
+    set_up(site, ADMIT)
+    site.amend(firewall=firewall, upstream={"attempt": 0.5, "timeout": 1.0})
+    site.start(group, patch=QUICK)
+    wait_for(admitted)
+    site.stop()
+    stop_server(site, server)
+    load(site, block(ADMIT, "nft"))
+    site.start(
+        group, patch=f"import time; wall = time.time; time.time = lambda: wall() + 14 * 86_400; {QUICK}"
+    )
+    wait_for(lambda: site.admin("GET", "/v1/status")["set-warnings"])
+    site.collect()
+    assert admitted() == ["198.51.100.1"]
+    site.nsd({"example.com": "home 1 A 198.51.100.2"})
+    wait_for(lambda: admitted() == ["198.51.100.2"], "only the new address", 10)
 
 
 def routed(site):
@@ -254,6 +288,22 @@ def test_saved_rules_bring_back_only_the_users_elements(site, flags):
     load(site, saved)
     site.start()
     wait_for(lambda: routed(site) == users_own)
+
+
+@pytest.mark.parametrize(
+    ("flags", "brief"), [("timeout", "198.51.100.10"), ("interval, timeout", "198.51.100.8/30")]
+)
+def test_the_users_elements_stay_until_their_timeouts_and_then_ours_come(site, flags, brief):
+    site.nsd({"example.com": ZONE})
+    set_up(site, VPN, "10.1.0.1:53")
+    load(site, block(VPN, "nft").replace("interval", flags))
+    site.start()
+    add_routed(site, f'198.51.100.30 timeout 1d comment "guest", {brief} timeout 2s')
+    for name in "video", "mine.video":
+        assert resolve(site.client, "10.1.0.1", name)
+    wait_for(lambda: '"video.example.com. (dnsproxy ' in routed(site), "our element", 10)
+    without_names(site)
+    assert re.search(r'= { 198.51.100.30 timeout 1d expires \w+ comment "guest" }', routed(site))
 
 
 def test_a_merged_address_is_reported_with_a_command_that_removes_it(site):
@@ -344,6 +394,31 @@ def test_a_foreign_name_opens_no_machine_in_the_house(site, firewall):
         assert not reaches(site.client, f"{TOMORROW}5")
         resolve(site.client, "10.1.0.1", "own.house")
         assert reaches(site.client, f"{TOMORROW}5")
+
+
+def test_the_house_stays_out_of_the_users_sets_beside_our_firewall_for_the_host(group, site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, VPN, "10.1.0.1:53")
+    (site.policies / "policy.yaml").write_text(block(VPN, "yaml").replace("video", "house"))
+    site.amend(firewall={"host": True})
+    renumber(site, site.client, TODAY)
+    site.start(group)
+    resolve(site.client, "10.1.0.1", "nas.house")
+    table = site.router.run("nft", "list", "table", "inet", "vpn").stdout
+    assert re.findall(r"3000:\S+", table) == [f"{TOMORROW}5"]
+
+
+def test_a_timed_audit_keeps_the_house_closed_and_learn_outlasts_the_prefix(site):
+    site.nsd({"example.com": ZONE})
+    site.write(HOUSE.replace("*.house", "video"), firewall={"inside": ["client", "other"]})
+    renumber(site, site.other, TODAY)
+    site.start()
+    assert command(site, "audit", "client", "--for", "10m").returncode == 0
+    with site.other.call(lambda: socket.create_server(("::", 443), family=socket.AF_INET6)):
+        resolve(site.client, "10.1.0.1", "nas.house")
+        assert reaches(site.client, "2001:db8:1::11")
+        assert not reaches(site.client, f"{TODAY}5")
+        wait_for(lambda: "2000::/3" in said(site, "learn", "client"), "the proposal", 10)
 
 
 def test_older_defaults_have_no_marks_and_no_private_prefix(site):

@@ -6,6 +6,7 @@ import json
 import random
 import subprocess
 from ipaddress import ip_address, ip_network
+from itertools import count
 
 import pytest
 from netns import network_namespace
@@ -48,7 +49,7 @@ def declare(flags, elements=(), version=4):
 def intervals():
     """The first and the last address of each element."""
     found = set()
-    for entry in json.loads(nft("-j", "list", "ruleset"))["nftables"][-1]["set"].get("elem", ()):
+    for entry in json.loads(nft("-j", "list table inet mine"))["nftables"][-1]["set"].get("elem", ()):
         value = entry["elem"]["val"] if "elem" in entry else entry
         if "prefix" in value:
             network = ip_network((value["prefix"]["addr"], value["prefix"]["len"]))
@@ -122,3 +123,34 @@ async def test_a_mark_counts_only_for_its_address_and_fits_beside_a_long_name(se
     content = await sets.read(SPEC)
     assert set(content) == {FIRST.packed, (FIRST + 9).packed}
     assert set(content.marked) == {FIRST.packed}
+
+
+async def test_a_write_succeeds_although_another_table_changes_whenever_it_is_prepared(sets, monkeypatch):
+    declare("flags interval;")
+    find, numbers = sets.connection.find, count()
+
+    def find_during_a_change(*arguments):
+        nft("add", "table", "inet", f"other{next(numbers)}")
+        return find(*arguments)
+
+    monkeypatch.setattr(sets.connection, "find", find_during_a_change)
+    await sets.commit([], elements([FIRST]))
+    assert intervals() == {(FIRST, FIRST)}
+
+
+async def test_a_set_that_gets_intervals_among_other_changes_opens_nothing_else(sets, monkeypatch):
+    declare("")
+    transact, numbers = sets.connection.transact, count()
+    await sets.ensure([SPEC])
+
+    def change_first(*arguments):
+        number = next(numbers)
+        if number == 2:
+            declare("flags interval;")
+        if number < 4:
+            nft("add", "table", "inet", f"other{number}")
+        transact(*arguments)
+
+    monkeypatch.setattr(sets.connection, "transact", change_first)
+    await sets.commit([], elements([FIRST]))
+    assert intervals() == {(FIRST, FIRST)}
