@@ -239,6 +239,7 @@ class Exchange:
                 self._learner.forget(endpoint.key)
                 self.denied_targets.forget(endpoint.key)
                 self.audit.forget(endpoint.key)
+                self.used_entries.forget(endpoint)
                 if endpoint.source == "api":
                     self.seen.retire(endpoint.key, keys)
                 elif endpoint.managed and endpoint.source != containers.SOURCE:

@@ -37,6 +37,10 @@ class UsedEntries:
             self._policy = policy
             self.forget_recent()
 
+    def forget(self, endpoint: Endpoint) -> None:
+        """Drop the recent names of an endpoint that has gone."""
+        self._recent_count -= len(self._recent.pop(endpoint, ()))
+
     def forget_recent(self) -> None:
         """Let the next lookup of each name count again."""
         self._recent = {}

@@ -49,7 +49,7 @@ def test_a_rule_for_all_public_addresses_opens_a_name_on_its_port(peers):
 
 
 def test_a_rule_for_some_addresses_is_named_and_the_proposed_document_opens_the_name():
-    finding, (document, exception) = why("toCIDR: [93.184.0.0/16]")
+    finding, (_save, document, exception) = why("toCIDR: [93.184.0.0/16]")
     assert not finding.fine
     assert exception.endswith("opens: 93.184.0.0/16")
     assert why(f"toCIDR: [93.184.0.0/16]\n---\n{document.removeprefix('policy')}")[0].fine
@@ -78,6 +78,6 @@ def test_an_endpoint_without_an_egress_policy_is_given_a_whole_one_that_helps(na
         table, policy = load([("new.yaml", text) for text in texts], enforcement="always")
         return by_policy(policy, table, endpoint, read_target("a.test:22"), governed=True)
 
-    finding, (line,) = explained()
+    finding, (*_, line) = explained()
     assert (finding.fine, f"apiVersion: {version}," in line) == (False, True)
     assert explained(line.removeprefix("policy").strip())[0].fine

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from datetime import UTC, datetime
 from itertools import count, cycle
 from threading import RLock
 
@@ -54,7 +55,11 @@ class Client:
         def give_up():
             return False in dns_works() or not self._daemon.running()
 
-        return resolve(self.machine.namespace, server, target.name, target.version, give_up)
+        try:
+            return resolve(self.machine.namespace, server, target.name, target.version, give_up)
+        except OSError as error:
+            error.add_note(f"{self.machine.name} asked {server} at {datetime.now(UTC):%T.%f}")
+            raise
 
     def check(self, target):
         """Ask for the target's name if it has one, and connect to it whatever the answer is."""
