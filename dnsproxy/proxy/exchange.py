@@ -41,7 +41,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from dnsproxy.cache.answers import OPT, RETRY, STALE_TTL, Answers, at_server
 from dnsproxy.errors import FormError
 from dnsproxy.namemanager.waiting import Hold
-from dnsproxy.proxy.audit import AuditRecord
+from dnsproxy.proxy.audit import AuditRecord, timed_key
 from dnsproxy.proxy.backlog import Backlog, CallLater
 from dnsproxy.proxy.clients import Clients
 from dnsproxy.proxy.denied_targets import DeniedTargets
@@ -244,6 +244,7 @@ class Exchange:
                     self.seen.retire(endpoint.key, keys)
                 elif endpoint.managed and endpoint.source != containers.SOURCE:
                     self.seen.forget(endpoint.key)  # A container, or one of a file, may come back.
+                    self.seen.forget(timed_key(self.seen, endpoint.key))
         self.seen.follow(force)
         self.senders.on_rules(force)
         self.used_entries.enforce(force.policy)
