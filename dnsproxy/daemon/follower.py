@@ -166,6 +166,7 @@ class Follower:
         addresses = sorted(place.cache.addresses(name))
         if not addresses:
             return f"the followed name {text} has no address in its sets: `dnsproxy why {text}` says why"
-        if kept := [to_text(address) for address in addresses if len(address) in unanswered]:
+        kept = [to_text(address) for address in addresses if len(address) in unanswered]
+        if kept:
             return f"the followed name {text} gets no valid answer, so its sets keep {', '.join(kept)}"
         return ""

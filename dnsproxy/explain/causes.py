@@ -123,7 +123,8 @@ def replicas_of(table: EndpointTable, text: str) -> list[Endpoint]:
 
 def where_to_look(table: EndpointTable, text: str) -> str:
     """Return a hint for a text that names no endpoint. It may name a Compose service."""
-    if keys := [endpoint.key for endpoint in containers_of(table, text)]:
+    keys = [endpoint.key for endpoint in containers_of(table, text)]
+    if keys:
         return f"for the Compose service, name one of its containers: {', '.join(keys)}"
     return "see `dnsproxy endpoints list`"
 

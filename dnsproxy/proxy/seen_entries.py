@@ -119,8 +119,12 @@ class Recent(Generic[_K, _E]):
 
     def take_unsaved(self) -> dict[_K, _E]:
         """Return the entries that have changed since the last call."""
-        keys, self.unsaved = self.unsaved or (), set()
-        return {key: entry for key in keys if (entry := self.get(key)) is not None}
+        changed = {}
+        for key in self.unsaved or ():
+            if (entry := self.get(key)) is not None:
+                changed[key] = entry
+        self.unsaved = set()
+        return changed
 
     def entries(self) -> list[_E]:
         """Return all entries, the last one first."""
