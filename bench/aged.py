@@ -255,6 +255,9 @@ def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
     site.process.kill()
     site.process.wait()
     figures = {RESTART: site.start(command)}
+    if name == "office":  # The first scans of its million addresses would take too long.
+        yield name, figures | {MEMORY: Tree(site.process.pid).resident()}
+        return
     if site.model.is_audited:
         site.ask_for_all(TXT)  # This fills the audit record, and changes no lease.
     settle(site)
