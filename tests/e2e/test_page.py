@@ -79,10 +79,7 @@ def test_the_page_shows_what_is_refused_and_allows_it(gateway):
 
 
 def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gateway):
-    searches = []
-
     def delay(route):
-        searches.append(route)
         time.sleep(1)  # as for a month of audit
         route.continue_()
 
@@ -90,11 +87,11 @@ def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gate
     with chromium(gateway) as browser:
         page = log_in(gateway, browser)
         refusal(page, "www.shut.test").wait_for()
+        wait_for(lambda: page.evaluate("reloadedAt > 0 && 'rules' in lastSearch"), "the first search")
         page.route(re.compile("allowed=true"), delay)
         page.evaluate("getLists()")
-        searches.clear()
-        page.evaluate("getLists({routine: true})")
-        assert searches == []
+        page.evaluate("get('/v1/status').then(status => receive({status}))")
+        assert page.evaluate("getLists({routine: true}).then(({lists}) => lists.allowed === allowed)")
         (gateway.policies / "policy.yaml").write_text(POLICY.replace("open.test", "shut.test"))
         gateway.admin("POST", "/v1/reload")
         refusal(page, "www.shut.test").wait_for(state="detached")

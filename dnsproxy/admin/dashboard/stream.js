@@ -32,7 +32,9 @@ function receive({events, status, lists, past, refused}) {
   }
   if (status || lists) showClients();
   if (status) {
-    reloadedAt = status.reload.at;
+    // The daemon converts this time from its monotonic clock for each request, so it varies a little.
+    const reported = Date.parse(status.reload.at);
+    if (Math.abs(reported - reloadedAt) > 500) reloadedAt = reported;
     showState(status);
     showUpstreams(status);
     sample(status);
@@ -69,7 +71,7 @@ async function getLists({routine} = {}) {
   return {lists: {endpoints, clients, domains, grants, totals, allowed: settled, askedAt}};
 }
 
-let reloadedAt = null, lastSearch = {};
+let reloadedAt = 0, lastSearch = {};
 
 // For this the daemon judges each refusal again, and a long audit has many thousands. So the search is repeated after
 // a reload or a grant. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 % of the time.
