@@ -89,13 +89,17 @@ use_watcher.LONGEST_TICK = float("inf")
             return [row["text"] for row in rows]
 
         assert unused() == []
-        for hour in range(1, 6):
+        for hour in range(1, 6):  # past the lease and the grace
             os.pwrite(file.fileno(), struct.pack("d", hour * 3600), 0)
             place.look(2)
             place.collect()
-            if hour == 3:
-                wait_for(lambda: place.admin("GET", "/v1/status")["queries"]["answers"] >= 4, "the renewals")
-        assert [row["stage"] for row in place.admin("GET", "/v1/lookups")] == ["renewed"] * 2
+
+        def both_are_renewed():
+            place.look()
+            stages = [row["stage"] for row in place.admin("GET", "/v1/lookups")]
+            return stages == ["renewed"] * 2 and place.admin("GET", "/v1/status")["queries"]["answers"] >= 4
+
+        place.wait_for_collected(both_are_renewed, "the renewals")
         assert unused() == ["n1.test", "n2.test"]
         open_connection(place.client, address).close()
         assert unused() == ["n2.test"]

@@ -25,11 +25,11 @@ def refuse(router, monkeypatch, is_refused):
     connection, refused = router.proxy.manager.writer.sets.connection, []
     transact = connection.transact
 
-    def without_memory(requests):
+    def without_memory(requests, *generation):
         for request in filter(is_refused, requests):
             refused.append(request.about)
             raise Refusal(errno.ENOMEM, request.about)
-        transact(requests)
+        transact(requests, *generation)
 
     monkeypatch.setattr(connection, "transact", without_memory)
     return refused

@@ -24,8 +24,8 @@ def after_each_transaction(monkeypatch, probe):
     """Return the set of the results that a probe has from now on."""
     transact, results = Connection.transact, set()
 
-    def transact_and_probe(connection, requests):
-        transact(connection, requests)
+    def transact_and_probe(*arguments):
+        transact(*arguments)
         results.add(probe())
 
     monkeypatch.setattr(Connection, "transact", transact_and_probe)
