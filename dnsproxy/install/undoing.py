@@ -238,8 +238,7 @@ class _Planner:
             if name not in present:
                 raise _not_set_up(f"the interface {name}")
         text = yamledit.remove(text, path)
-        staying = [name for name in present if name not in interfaces]
-        if interfaces and staying:
+        if interfaces and (staying := [name for name in present if name not in interfaces]):
             text = yamledit.put(text, path, staying, setups.fill("router.yaml", inside=staying))
         config.read(text, str(file))
         self._changes.settings = text
