@@ -143,7 +143,6 @@ spec:
       - name: config
         projected:
           sources:
-          - configMap: {name: dnsproxy-agent, items: [{key: revision-93f81148e1e2, path: revision}]}
           - configMap: {name: dnsproxy-agent}
       - {name: cni, hostPath: {path: "/var/lib/cni", type: DirectoryOrCreate}}
       containers:
@@ -153,6 +152,17 @@ spec:
         - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
         - {name: DNSPROXY_DAEMON_SET, value: kube-system/dnsproxy-agent}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - name: DNSPROXY_POD_SETTINGS
+          value: |-
+            kubernetes:
+              unknown: hold
+            listen:
+            - 127.0.0.1:334
+            metrics:
+              listen: '[::]:9353'
+              public: true
+            policy:
+              directory: /etc/dnsproxy/policies.d
         image: "localhost/dnsproxy:0.5.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError

@@ -144,7 +144,6 @@ spec:
       - name: config
         projected:
           sources:
-          - configMap: {name: dnsproxy-agent, items: [{key: revision-8ebb40a49e5d, path: revision}]}
           - configMap: {name: dnsproxy-agent}
       - {name: cni, hostPath: {path: "/var/lib/cni", type: DirectoryOrCreate}}
       containers:
@@ -154,6 +153,18 @@ spec:
         - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
         - {name: DNSPROXY_DAEMON_SET, value: kube-system/dnsproxy-agent}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - name: DNSPROXY_POD_SETTINGS
+          value: |-
+            defaults: 0.5.0
+            kubernetes:
+              unknown: hold
+            listen:
+            - 127.0.0.1:334
+            metrics:
+              listen: '[::]:9353'
+              public: true
+            policy:
+              directory: /etc/dnsproxy/policies.d
         image: "localhost/dnsproxy:0.5.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError

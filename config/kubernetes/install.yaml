@@ -148,7 +148,6 @@ spec:
       - name: config
         projected:
           sources:
-          - configMap: {name: dnsproxy-agent, items: [{key: revision-0de30937d4ba, path: revision}]}
           - configMap: {name: dnsproxy-agent}
       - {name: cni, hostPath: {path: "/var/lib/cni", type: DirectoryOrCreate}}
       containers:
@@ -158,6 +157,22 @@ spec:
         - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
         - {name: DNSPROXY_DAEMON_SET, value: kube-system/dnsproxy-agent}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - name: DNSPROXY_POD_SETTINGS
+          value: |-
+            firewall:
+              transparent: true
+            kubernetes:
+              node_backends: deny
+              port_53: policy
+              unknown: hold
+            listen:
+            - 127.0.0.1:334
+            metrics:
+              listen: '[::]:9353'
+              public: true
+            policy:
+              directory: /etc/dnsproxy/policies.d
+              server_names: check
         image: "localhost/dnsproxy:0.5.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError

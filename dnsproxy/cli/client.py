@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError, RightsError
+from dnsproxy.sources import pod_settings
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 from dnsproxy.util.text import decode
 
@@ -162,7 +163,7 @@ def _configured(config: Path) -> Path:
         raise _unreadable(config, error.strerror or "") from None
     except (OSError, UnicodeDecodeError) as error:
         raise _unreadable(config, getattr(error, "strerror", None) or "it is not UTF-8") from None
-    found = _setting(text, config)
+    found = _setting(pod_settings.in_effect(config, text), config)
     if found is None:
         raise NetworkError(f"admin.socket is null in {config}: set it to a path to use this command")
     return config.parent / found

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
+from dnsproxy.defaults import LATEST
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import firewall_commands, other_firewalls
 from dnsproxy.firewall.arrivals import ARRIVAL, DIRECT, SENT_BY_CLIENTS, SENT_BY_HOST, Way, way_of
@@ -171,7 +172,10 @@ class ArrivalWatch:
         if has_pods and not (blocker.certain if blocker else _lacks_address(firewalls, interface, queries)):
             command = ASK_FOR_POD
         if has_pods and not settings.transparent_ports:
-            cause += " (if that is a NetworkPolicy, set firewall.transparent)"
+            cause += (
+                " (if that is a NetworkPolicy, set firewall.transparent, "
+                f"or the chart's value agent.defaults={LATEST}, which includes it)"
+            )
         transports, versions = frozenset([PROTOCOLS[way.protocol].upper()]), frozenset([way.version])
         return Loss(interface, transports, versions, cause, command, bool(managed))
 

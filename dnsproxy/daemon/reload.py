@@ -21,8 +21,8 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify
 from dnsproxy.sources.files import dropped, load_documents, opened, oversized, watched
+from dnsproxy.sources.inputs import settings as read_settings
 from dnsproxy.sources.units import unusable
-from dnsproxy.util import files
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Policy
     from dnsproxy.sources.files import Loaded
+    from dnsproxy.util import files
 
 READ_AGAIN = {
     "dns": ("intercept", "servers", "any_server", "unfiltered", "strict", "budget"),
@@ -204,7 +205,7 @@ class Reloader:
         if self._path is None:
             message = "cannot reload: this proxy runs inside another program, which supplies its policies"
             raise DocumentError.of("settings", message)
-        wanted = settings.read(files.read_text(self._path), str(self._path))
+        wanted = read_settings(self._path)
         settings.check_loops(wanted, self._upstream.local)
         for note in wanted.notes:
             log.warning("a setting has no effect", note=str(note))

@@ -15,7 +15,8 @@ from dnsproxy.config import Config
 from dnsproxy.daemon import boot, firewall, last_rules
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.kube import cni_gate, credentials, placement
-from dnsproxy.kube.client import ApiError, Client, Resource
+from dnsproxy.kube.client import ApiError, Client
+from dnsproxy.kube.placement import DAEMON_SETS
 from dnsproxy.sources import inputs
 from dnsproxy.state.store import FILE
 
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.kube.client import Json
 
-DAEMON_SETS: Final = Resource("apps/v1", "daemonsets")
 TIMEOUT: Final = 120  # seconds for all nodes
 LEAVING_TIMEOUT: Final = 10  # seconds for the API server's answers; the kubelet kills a pod after 30
 

@@ -109,7 +109,8 @@ def defaults(case: Case) -> Iterator[Finding]:
     if case.settings is None or not (gains := newer_defaults.gains(case.settings)):
         return
     message = f"with {newer_defaults.LINE}, {'; '.join(gains)}"
-    yield Finding(OK, message, "to get that, put this line in the settings, and restart dnsproxy")
+    place = newer_defaults.place_of_line(case.settings)
+    yield Finding(OK, message, f"to get that, put this line {place}, and restart dnsproxy")
 
 
 def daemon(case: Case) -> Iterator[Finding]:

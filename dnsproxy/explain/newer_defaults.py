@@ -47,12 +47,19 @@ def gains(settings: Config) -> list[str]:
     return found
 
 
+def place_of_line(settings: Config) -> str:
+    """Return where the user writes `LINE`."""
+    if settings.kubernetes is not None:
+        return "under `agent` in the chart's values"
+    return "in the settings"
+
+
 def advice(settings: Config, setting: str) -> str:
     """Return the line that gives a setting such as `cache.renew` its recommended value; "" if it has it."""
     recommendation = _not_followed(settings).get(setting)
     if recommendation is None:
         return ""
-    line, place = LINE, "in the settings"
+    line, place = LINE, place_of_line(settings)
     if _is_written(settings, recommendation):  # That would win over `defaults`.
         line = f"{recommendation.key}: {json.dumps(recommendation.value)}"
         place = f"under `{recommendation.section}` in the settings"

@@ -9,6 +9,7 @@ from dnsproxy.kube.client import Json, Resource
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+DAEMON_SETS: Final = Resource("apps/v1", "daemonsets")
 NODES: Final = Resource("v1", "nodes")
 # These taints describe a passing state of a node, and Kubernetes lets a DaemonSet's pods tolerate them.
 _CONDITION_TAINTS: Final = "node.kubernetes.io/"

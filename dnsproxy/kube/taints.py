@@ -26,7 +26,7 @@ class Tainter:
         self._nodes = Watch(placement.NODES, placement.node, self._changed)
         self._ready_agents = Watch(Resource("v1", "pods"), self._node_if_ready, self._changed, namespace)
         self._demands = Watch(
-            Resource("apps/v1", "daemonsets"),
+            placement.DAEMON_SETS,
             placement.demands,
             self._changed,
             namespace,

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.sources import pod_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -30,7 +31,8 @@ def settings(path: Path) -> Config:
             "does not exist: create it with `dnsproxy init`, or name another settings file with --config"
         )
         raise DocumentError.of(path, message)
-    return config.read(files.read_text(path), str(path))
+    text = pod_settings.in_effect(path, files.read_text(path))
+    return config.read(text, str(path))
 
 
 def _is_missing(path: Path) -> bool:

@@ -208,6 +208,32 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     cluster.kubectl("delete", "pods", "early", "placed", "late", "--wait=false")
 
 
+def test_an_undone_template_has_its_own_settings_until_the_configmap_is_replaced(cluster):
+    restrict(cluster)
+    configmap = cluster.get("configmap", "dnsproxy-agent", *SYSTEM)
+    helm(cluster, "--set=agent.settings.kubernetes.unknwon=allow")
+    wait_for(lambda: "unknwon" in cluster.kubectl("logs", *AGENTS, check=False), "a new agent's error")
+    cluster.kubectl(*SYSTEM, "rollout", "undo", "ds/dnsproxy-agent")
+    wait_for_agents(cluster)
+
+    # After a boot, the node has no rules, and the agent's volumes are mounted anew.
+    cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1")
+    cluster.nodes["n1"].sh("nft delete table inet dnsproxy")
+    wait_for_agents(cluster)
+    expect(cluster, *RESTRICTED)
+
+    settings = yaml.safe_load(configmap["data"]["dnsproxy.yaml"])
+    settings["policy"]["enforcement"] = "audit"
+    configmap["data"] = {"dnsproxy.yaml": yaml.safe_dump(settings)}
+    del configmap["metadata"]["resourceVersion"]
+    cluster.kubectl("replace", "-f", "-", input=json.dumps(configmap))
+    cluster.kubectl(*SYSTEM, "rollout", "restart", "ds/dnsproxy-agent")
+    wait_for_agents(cluster)
+    expect(cluster, "good.example:80 bad.example:80")
+
+    restrict(cluster, "--force-conflicts")
+
+
 def test_a_node_that_is_no_longer_selected_loses_its_rules(cluster):
     restrict(cluster)
     helm(cluster, r"--set=agent.nodeSelector.kubernetes\.io/hostname=n1")
@@ -241,7 +267,15 @@ def test_rendered_manifests_install_and_only_the_guides_removal_frees_the_pods(c
     wait_for(lambda: not cluster.get("pods", *cleanup)["items"], "the cleanup pods to end")
     assert cluster.kubectl(*SYSTEM, "get", "daemonsets", "-o", "name") == "daemonset.apps/dnsproxy-agent\n"
 
+    def description():
+        return cluster.kubectl(*SYSTEM, "describe", "ds/dnsproxy-agent")
+
+    assert "OldDefaults" not in description()
+    cluster.apply(cluster.helm("template", "dnsproxy", CHART, *SYSTEM, "-f", "-", input=json.dumps(VALUES)))
+    wait_for(lambda: re.search("OldDefaults.*Set agent.defaults=0.5.0", description()), "the Event")
+
     follow_guide(cluster, "GitOps")
+    assert "assumed-defaults" not in description()
     assert cluster.kubectl(*SYSTEM, "get", "ds,jobs", "-o", "name") == "daemonset.apps/dnsproxy-agent\n"
     cluster.apply(ONE_SITE)
     wait_for_agents(cluster)

@@ -5,12 +5,10 @@ import os
 import re
 
 import pytest
-import yaml
 from system.api_proxy import ApiProxy
 from system.box import wait_for
 from system.cluster import BUSYBOX, INTERNET_DNS, SERVER
 from system.pods import (
-    AGENTS,
     BAD,
     DB,
     GOOD,
@@ -278,35 +276,6 @@ def test_a_tenant_with_many_ports_harms_nobody_also_after_a_restart(cluster):
         assert not traffic.errors()
     kill_agents(cluster)
     expect(cluster, "good:80", "good:81 bad:80")
-
-
-def test_a_new_agent_waits_while_its_node_has_the_former_settings(cluster):
-    def put_in_place(data):
-        metadata = {key: present["metadata"][key] for key in ("name", "namespace", "labels", "annotations")}
-        configmap = present | {"metadata": metadata, "data": data}
-        as_helm = "--server-side", "--field-manager=helm", "--force-conflicts"
-        cluster.kubectl("apply", *as_helm, "-f", "-", input=json.dumps(configmap))
-
-    def agents():
-        return {agent["metadata"]["name"] for agent in cluster.get("pods", *AGENTS)["items"]}
-
-    def has_failed_to_mount(names):
-        events = cluster.get("events", "-n", "kube-system", "--field-selector=reason=FailedMount")["items"]
-        messages = [event["message"] for event in events if event["involvedObject"]["name"] in names]
-        return any("revision-" in message for message in messages)
-
-    present = cluster.get("configmap", "dnsproxy-agent", "-n", "kube-system")
-    chart = cluster.helm("template", TREE / "config/helm/dnsproxy", "--show-only=templates/agent.yaml")
-    (former,) = (each for each in yaml.safe_load_all(chart) if each["kind"] == "ConfigMap")
-    running = agents()
-    put_in_place(former["data"])  # what a kubelet sees whose cache is behind
-    try:
-        cluster.kubectl("-n", "kube-system", "delete", "pod", min(running))
-        wait_for(lambda: has_failed_to_mount(agents() - running), "the new agent to wait")
-    finally:
-        put_in_place(present["data"])
-    wait_for(lambda: len(agents()) == len(NODES), "the new agent")
-    cluster.wait_until_ready("pods", *AGENTS)
 
 
 @pytest.mark.usefixtures("proxy")

@@ -156,19 +156,29 @@ containers:
 {{- end }}
 
 {{- /*
-A key of the ConfigMap that only these settings have, and the volume that needs it. A kubelet's cache can be
-behind, as after a restart of the API server. A new pod then waits for its settings, instead of starting with
-the former ones.
+A pod gets its settings twice: from the ConfigMap, which an operator may edit, and from its own template, which
+`kubectl rollout undo` restores. It uses the template's copy while the ConfigMap has the checksum of its own
+content as a key (dnsproxy/sources/pod_settings.py). These two take the settings.
 */}}
 {{- define "dnsproxy.revisionKey" -}}
 revision-{{ sha256sum . | trunc 12 }}
+{{- end }}
+
+{{- /* This is no annotation, because log collectors pass those on. The kubelet turns `$$` into `$`. */}}
+{{- define "dnsproxy.settingsVariable" -}}
+- name: DNSPROXY_POD_SETTINGS
+  value: |-
+    {{- replace "$" "$$" . | nindent 4 }}
 {{- end }}
 
 {{- define "dnsproxy.settingsVolume" -}}
 - name: config
   projected:
     sources:
+    {{- if regexMatch "^v?0\\.[234]\\." (toString .imageTag) }}
+    # This image ignores the template's copy. Its pod waits until the node has the right ConfigMap.
     - configMap: {name: {{ .name }}, items: [{key: {{ include "dnsproxy.revisionKey" .settings }}, path: revision}]}
+    {{- end }}
     - configMap: {name: {{ .name }}}
 {{- end }}
 

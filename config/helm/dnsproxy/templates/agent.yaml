@@ -1,5 +1,6 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := list . "agent" }}
+{{- $settings := include "dnsproxy.agentSettings" . }}
 {{- include "dnsproxy.refuseStrandedNodes" . }}
 apiVersion: v1
 kind: ServiceAccount
@@ -48,14 +49,19 @@ metadata:
   annotations:
     dnsproxy/defaults: {{ include "dnsproxy.defaultsVersion" . | quote }}
 data:
-  {{ include "dnsproxy.agentSettings" . | include "dnsproxy.revisionKey" }}: ""
+  {{ include "dnsproxy.revisionKey" $settings }}: ""
   dnsproxy.yaml: |
-    {{- include "dnsproxy.agentSettings" . | nindent 4 }}
+    {{- $settings | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   {{- include "dnsproxy.metadata" $agent | nindent 2 }}
+  {{- if not (or .Values.agent.defaults (fromYaml $settings).defaults (include "dnsproxy.seesCluster" .)) }}
+  annotations:
+    # The agents report this in an Event. Set agent.defaults to choose a version.
+    dnsproxy/assumed-defaults: {{ include "dnsproxy.defaultsVersion" . | quote }}
+  {{- end }}
 spec:
   selector:
     matchLabels:
@@ -69,7 +75,7 @@ spec:
       labels:
         {{- include "dnsproxy.labels" $agent | nindent 8 }}
       annotations:
-        checksum/settings: {{ include "dnsproxy.agentSettings" . | sha256sum }}
+        checksum/settings: {{ $settings | sha256sum }}
         {{- if .Values.agent.closedAtBoot }}
         kubectl.kubernetes.io/default-container: agent
         {{- end }}
@@ -79,7 +85,7 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}-agent
       {{- include "dnsproxy.nodePod" . | nindent 6 }}
-      {{- $volume := dict "name" (print .Release.Name "-agent") "settings" (include "dnsproxy.agentSettings" .) }}
+      {{- $volume := dict "name" (print .Release.Name "-agent") "settings" $settings "imageTag" .Values.image.tag }}
       {{- include "dnsproxy.settingsVolume" $volume | nindent 6 }}
       - {name: cni, hostPath: {path: {{ quote .Values.agent.cniDirectory }}, type: DirectoryOrCreate}}
       {{- $networks := .Values.agent.cniConfigDirectory | default "/etc/cni/net.d" }}
@@ -101,6 +107,7 @@ spec:
         - {name: DNSPROXY_CNI_GATE, value: "true"}
         {{- end }}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        {{- include "dnsproxy.settingsVariable" $settings | nindent 8 }}
         {{- include "dnsproxy.nodeContainer" (list . "NET_ADMIN" "NET_BIND_SERVICE") | nindent 8 }}
         - {name: cni, mountPath: /var/lib/cni, readOnly: true}
         resources: {{ include "dnsproxy.agentResources" . }}
@@ -109,7 +116,9 @@ spec:
       # A separate container, so that the process that reads queries cannot change programs on the node.
       - name: gate
         args: [chart, gate, {{ quote $networks }}, {{ quote .Values.agent.stateDirectory }}]
-        env: [{name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}]
+        env:
+        - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
+        {{- include "dnsproxy.settingsVariable" $settings | nindent 8 }}
         {{- include "dnsproxy.nodeContainer" (list .) | nindent 8 }}
         - {name: networks, mountPath: /etc/cni/net.d}
         - {name: plugins, mountPath: /opt/cni/bin}

@@ -89,7 +89,7 @@ spec:
       tolerations: {{ toJson $values.tolerations }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       volumes:
-      {{- include "dnsproxy.settingsVolume" (dict "name" $name "settings" $settings) | nindent 6 }}
+      {{- include "dnsproxy.settingsVolume" (dict "name" $name "settings" $settings "imageTag" .Values.image.tag) | nindent 6 }}
       - {name: run, emptyDir: {medium: Memory}}
       containers:
       - name: controller
@@ -108,7 +108,11 @@ spec:
         {{- with $values.namespace }}
         - {{ print "--namespace=" . | quote }}
         {{- end }}
-        env: {{ toJson $values.env }}
+        env:
+        {{- range $values.env }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- include "dnsproxy.settingsVariable" $settings | nindent 8 }}
         ports: [{name: metrics, containerPort: 9353}]
         resources: {{ toJson $values.resources }}
         terminationMessagePolicy: FallbackToLogsOnError
