@@ -231,7 +231,10 @@ def test_an_undone_template_has_its_own_settings_until_the_configmap_is_replaced
     wait_for_agents(cluster)
     expect(cluster, "good.example:80 bad.example:80")
 
-    restrict(cluster, "--force-conflicts")
+    helm(cluster, "--force-conflicts")
+    cluster.kubectl(*SYSTEM, "rollout", "restart", "ds/dnsproxy-agent")
+    wait_for_agents(cluster)
+    expect(cluster, *RESTRICTED)
 
 
 def test_a_node_that_is_no_longer_selected_loses_its_rules(cluster):
