@@ -95,18 +95,10 @@ def publish(bench: Bench, file: Path, document: Path | None) -> int:
     file.write_text(json.dumps({"about": about, "results": asdict(results), "checks": aims}, indent=1))
     if document is not None:
         page.fill(document, "queries", text)
-        page.fill(document, "limits", _missed_aims(found))
         bars = [(one.title, _middle(results, ALL, f"{one.name}, cached"), _middle(results, ALL, one.name))
                 for one in FORWARDERS]  # fmt: skip
         document.with_suffix(".svg").write_text(chart.draw(bars))
     return 1 if any(check.fails for check in found) else 0
-
-
-def _missed_aims(found: Sequence[Check]) -> str:
-    missed = [check for check in found if not check.reached]
-    rows = [[check.text, f"{check.value:.3g}", f"{check.aim:g}"] for check in missed]
-    summary = f"This run reached {len(found) - len(missed)} of our {len(found)} aims for queries."
-    return "\n".join([summary, "", *page.table(["not reached", "measured", "aim"], rows)])
 
 
 # --- the aims
@@ -227,8 +219,8 @@ def _added_median(results: Results, label: str) -> str:
 def tables(results: Results) -> list[str]:
     """Return the lines of all tables for which something was measured."""
     return [
-        *_real_traffic(results),
         *_known(results),
+        *_real_traffic(results),
         *_with_sets(results),
         *_beside_smartdns(results),
         *_ours(results),
@@ -237,15 +229,17 @@ def tables(results: Results) -> list[str]:
 
 
 def _real_traffic(results: Results) -> list[str]:
-    cases = [(name, traffic.title, "dnsdist", traffic.expected) for name, traffic in TRAFFIC.items()]
+    cases = [(name, traffic.title, "dnsdist") for name, traffic in TRAFFIC.items()]
+    ours = "dnsproxy, cached"
+    usual = _middle(results, FEW, ours)
     rows = []
-    for scenario, title, peer, expected in (*cases, ("n", "a node with 110 clients", "CoreDNS", "NOERROR")):
-        if loads := results.loads.get(scenario):
-            labels = "dnsproxy, cached", f"{peer.lower()}, cached"
-            ours, theirs = (_spread(loads.get(label), expected) for label in labels)
-            ratio = _ratio(results, scenario, *labels)
-            rows.append([title, ours, peer, theirs, f"{ratio:.2f}" if ratio else ""])
-    return page.table(["cached names, CPU µs per query", "dnsproxy", "beside", "its cost", "ratio"], rows)
+    for scenario, title, peer in (*cases, ("n", "a node with 110 clients", "CoreDNS")):
+        if cost := _middle(results, scenario, ours):
+            ratio = _ratio(results, scenario, ours, f"{peer.lower()}, cached")
+            beside_usual = f"{cost / usual:.2f}" if usual else f"({cost:.1f} µs)"
+            rows.append([title, beside_usual, f"{ratio:.2f} of {peer}" if ratio else ""])
+    head = ["CPU for a cached query", "as a multiple of the first figure above", "beside another program"]
+    return page.table(head, rows)
 
 
 def _known(results: Results) -> list[str]:
@@ -281,21 +275,19 @@ def _beside_smartdns(results: Results) -> list[str]:
 
 
 def _ours(results: Results) -> list[str]:
-    rows = [
-        [label, _spread(loads)]
-        for scenario, by_label in results.loads.items()
-        if scenario[0] in "dg"
-        for label, loads in by_label.items()
-    ]
-    table = page.table(["dnsproxy with", "CPU µs per query"], rows)
-    restarts = results.restarts
-    if restarts:
-        gap, cpu = median(each.gap for each in restarts), median(each.cpu for each in restarts)
-        line = (
-            f"A restart leaves {gap:.2f} s without answers, and takes {cpu:.2f} s of CPU until the first one."
+    lines = [f"- A denied name takes {_spread(loads)} µs." for loads in results.loads.get("d", {}).values()]
+    for kind in ("names", "patterns"):
+        if sizes := results.loads.get(f"g {kind}"):
+            few, many = sizes
+            ratio = _ratio(results, f"g {kind}", many, few)
+            lines.append(f"- With {many}, a query costs {ratio:.2f} times as much as with {few}.")
+    if results.restarts:
+        gap = median(each.gap for each in results.restarts)
+        cpu = median(each.cpu for each in results.restarts)
+        lines.append(
+            f"- A restart leaves {gap:.2f} s without answers, and takes {cpu:.2f} s of CPU until then."
         )
-        return [*table, line, ""]
-    return table
+    return [*lines, ""] if lines else []
 
 
 def _in_flight(results: Results) -> list[str]:
@@ -310,12 +302,12 @@ def _in_flight(results: Results) -> list[str]:
     )
 
 
-def _spread(loads: Sequence[Load] | None, expected: str = "NOERROR") -> str:
+def _spread(loads: Sequence[Load] | None) -> str:
     """Return the median cost, the lowest and the highest one, and the number of queries that failed."""
     if not loads:
         return ""
     costs = [load.cost for load in loads]
-    failed = sum(min(load.failed(expected), load.failed("NXDOMAIN")) for load in loads)
+    failed = sum(min(load.failed(), load.failed("NXDOMAIN")) for load in loads)
     mark = f", {failed:,} of {sum(load.sent for load in loads):,} failed" if failed else ""
     return f"{median(costs):.1f} ({min(costs):.1f}-{max(costs):.1f}{mark})"
 

@@ -5,7 +5,9 @@
     .venv/bin/python bench/run.py --scenario a --only dnsproxy,dnsdist
 
 Needs root, since it makes network namespaces and fills nftables sets; nothing outside of them is touched.
-Exit code 1: a query was lost, a part could not be measured, or a figure is a clear step back.
+Exit code 1: a query was lost, a part could not be measured, or a figure for queries is a clear step back.
+That is 1.5 times its aim in report.py, or 1.5 times a release's time where that is more, scaled to the
+machine by the Python floor. Other missed aims are only listed.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ def cost(asks: Namespace, daemon: Tree, questions: str) -> float:
 
 
 def main() -> None:
-    """Print both medians, and the number of events."""
+    """Print the ratio of the two medians, and the number of events."""
     with Lab() as lab:
         asks, scans, daemon = start(lab)
         questions = lab.directory / "questions"
@@ -89,7 +89,7 @@ def main() -> None:
         events = (lab.directory / "events.jsonl").read_text().count('"type":"connection"')
         quiet, busy = (statistics.median(found[scanning]) for scanning in (False, True))
         print(
-            f"A query takes {quiet:.1f} µs, and {busy:.1f} µs during a scan. The scans made {events} events."
+            f"During a scan, a query costs {busy / quiet:.2f} times as much. The scans made {events} events."
         )
 
 

@@ -13,7 +13,7 @@ from intercept import ONE, ROUTER, documents, network, start_daemon
 
 from dnsproxy.demo.lab import Lab
 
-TTLS = (3_600, 5)
+LONG_TTL, SHORT_TTL = 3_600, 5
 NAMES, ADDRESSES, ROUNDS, SECONDS = 100, 8, 3, 6
 
 
@@ -39,5 +39,7 @@ def query_cost(ttl: int) -> float:
 
 
 if __name__ == "__main__":
-    for seconds in TTLS:
-        print(f"- A cached query with a TTL of {seconds:,} s takes {query_cost(seconds):.1f} µs.", flush=True)
+    ratio = query_cost(SHORT_TTL) / query_cost(LONG_TTL)
+    print(
+        f"With a TTL of {SHORT_TTL} seconds, a cached query costs {ratio:.2f} times as much as with an hour."
+    )

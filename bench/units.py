@@ -53,7 +53,7 @@ def joining(stack: ExitStack, group: Path) -> tuple[str, ...]:
 
 
 def main() -> None:
-    """Print the median for each sender."""
+    """Print the ratio of the two medians."""
     root = cgroups.root()
     if root is None or cgroups.unsupported():
         raise DnsproxyError(cgroups.unsupported())
@@ -84,10 +84,9 @@ def main() -> None:
                 assert answered, said
                 costs[sender].append((daemon.cpu() - before) / int(answered[1]) * 1e6)
 
-    base = median(costs["the host"])
-    rows = [(sender, f"{median(each):.1f}", f"{median(each) / base:.2f}") for sender, each in costs.items()]
-    page.print_table(("sender", "CPU for each, µs", "compared with the host"), rows)
-    page.print_if_missed("a unit's CPU time as a multiple of the host's", median(costs["a unit"]) / base, 1.2)
+    ratio = median(costs["a unit"]) / median(costs["the host"])
+    print(f"A cached query of a service costs {ratio:.2f} times as much as one of the host.")
+    page.print_if_missed("a unit's CPU time as a multiple of the host's", ratio, 1.2)
 
 
 if __name__ == "__main__":
