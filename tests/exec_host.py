@@ -59,7 +59,7 @@ class Host:
         self._start_resolver()
         authority = trustme.CA()
         authority.cert_pem.write_to_path(self.home / "ca.pem")
-        certificate = authority.issue_cert("*.example.test", "example.com")
+        certificate = authority.issue_cert("*.example.test", "example.com", "example.org")
         certificate.private_key_and_cert_chain_pem.write_to_path(self.home / "server.pem")
         shutil.copy(exec_peers.__file__, self.home)
         for namespace, addresses in (self.far, ADDRESSES), (self.near, ["127.0.0.1"]):

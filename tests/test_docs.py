@@ -70,7 +70,9 @@ BLOCKS = [block for page in PAGES for block in blocks(page)]
 
 
 def of(*languages: str) -> pytest.MarkDecorator:
-    return pytest.mark.parametrize("block", [each for each in BLOCKS if each.language in languages], ids=str)
+    # The steps of the tutorial depend on each other, so tests/system/sandbox/test_tutorial.py runs them.
+    chosen = [each for each in BLOCKS if each.language in languages and each.page.name != "tutorial.md"]
+    return pytest.mark.parametrize("block", chosen, ids=str)
 
 
 @pytest.mark.parametrize("block", BLOCKS, ids=str)
@@ -205,7 +207,8 @@ def test_links_lead_somewhere(page):
 def test_the_map_names_every_page():
     index = (TREE / "docs" / "README.md").read_text()
     for page in (TREE / "docs").glob("*.md"):
-        assert page.name == "README.md" or f"({page.name})" in index, page.name
+        # Released files name image.md, which only has a link.
+        assert page.name in ("README.md", "image.md") or f"({page.name})" in index, page.name
     notes = (TREE / "docs" / "design" / "README.md").read_text()
     for page in (TREE / "docs" / "design").glob("*.md"):
         assert page.name == "README.md" or page.name in notes, page.name
@@ -215,10 +218,11 @@ def test_the_map_names_every_page():
 
 
 def test_the_readmes_first_screen_has_both_commands_and_the_guides():
-    first = "\n".join((TREE / "README.md").read_text().splitlines()[:30])
+    first = "\n".join((TREE / "README.md").read_text().splitlines()[:32])
+    assert "pipx install ." in first
     assert "make run" in first
     assert "make test" in first
-    for guide in "exec", "router", "host", "containers", "kubernetes", "dyndns":
+    for guide in "tutorial", "exec", "router", "host", "containers", "kubernetes", "dyndns":
         assert f"docs/{guide}.md" in first
 
 

@@ -95,7 +95,7 @@ def home(tmp_path_factory):
         machine = Home(box)
         machine.boot()
         machine.traces = machine.run("sh", "-c", TRACES).stdout
-        machine.follow("install.md", "Install", SOURCE="/root/dnsproxy-*.whl")
+        machine.follow("install.md", "Install with pip", SOURCE="/root/dnsproxy-*.whl")
         yield machine
 
 

@@ -109,7 +109,7 @@ def site(tmp_path_factory):
             ufw --force enable
             docker network create apps
         """)
-        machine.follow("install.md", "Install", SOURCE="/root/dnsproxy-*.whl")
+        machine.follow("install.md", "Install with pip", SOURCE="/root/dnsproxy-*.whl")
         yield machine
 
 

@@ -75,7 +75,7 @@ def test_without_dnsproxy(office):
 
 def test_under_the_learned_policy(office):
     server = office.server
-    server.follow("install.md", "Install", SOURCE="/root/dnsproxy-*.whl")
+    server.follow("install.md", "Install with pip", SOURCE="/root/dnsproxy-*.whl")
     office.init("host")
     office.init("router --inside lan")
     server.sh(f"cat >>/etc/dnsproxy/dnsproxy.yaml <<END\n{SHORT_TIMES}END\nsystemctl restart dnsproxy")
