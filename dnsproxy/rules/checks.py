@@ -10,7 +10,7 @@ The firewall has judged address and port by then (compiled.py). What is left dep
 `exec` also checks port 443 by default. There, the name must be allowed on that port, with or without a check,
 but need not have led to the address.
 
-docs/design/checked-entries.md has the reasons.
+docs/design/name-checks.md has the reasons.
 """
 
 from __future__ import annotations
