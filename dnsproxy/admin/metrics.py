@@ -57,7 +57,7 @@ QUERIES: Final = {  # key of `Exchange.counts` -> help
     "broken": "answers from upstream that cannot be read",
     "retries": "queries sent to another server",
     "timeouts": "queries that no server answered in time",
-    "failures": "queries that failed with an internal error",
+    "failures": "queries that failed because no upstream server gave a usable answer, including timeouts",
     "held": "answers that waited for the kernel",
     "hits": "queries answered from the cache",
     "misses": "queries for which the cache has no answer, or only a stale one",
