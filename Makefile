@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
 .PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-deep test-old-defaults
-.PHONY: deb dist check-release push-image publish
+.PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
 help:
@@ -93,6 +93,11 @@ test-ipvs: $(VENV)/.dev ## the real kube-proxy with IPVS in qemu, as root
 	$(BIN)/python -m compileall -q dnsproxy tests
 	MEMORY=4G tools/old-kernel $(KERNEL) 'modprobe -a br_netfilter dummy ip_vs ip_vs_rr && \
 		$(BIN)/python -m pytest -v --assert=plain --tb=short tests/system/test_kube_proxy.py -m release'
+
+generate: $(VENV)/.run ## write the schemas, the references of settings and options, and the manifests
+	$(BIN)/python -m tools.reference
+	@export $(WITH_HELM); if command -v helm >/dev/null; then tools/manifests config; \
+		else echo "helm is not installed, so the CRDs and manifests stay as they are."; fi
 
 manifests: $(VENV)/.run ## write the CRDs and the plain manifests for Kubernetes; needs helm
 	PATH=$(BIN):$$PATH tools/manifests config

@@ -89,15 +89,16 @@ def test_every_key_of_the_sample_says_why():
         assert lines[number - 1].strip().startswith("#"), line
 
 
-def test_the_manual_has_every_setting_with_its_default():
+def test_the_manual_has_every_setting_with_its_recommended_value_first():
     manual = (TREE / "docs" / "configuration.md").read_text()
-    rows = re.findall(r"^\| `([a-z_.]+)` \| `(.+?)` \|", manual, re.MULTILINE)
+    rows = re.findall(r"^\| `([a-z_.]+)` \| `(.+?)`", manual, re.MULTILINE)
+    rows = [(key, default) for key, default in rows if not key.startswith(("docker.", "kubernetes."))]
     assert {key for key, _ in rows} == set(keys(Config))
     told: dict[str, object] = {}
     for key, default in rows:
         section, _, name = key.rpartition(".")
         (told.setdefault(section, {}) if section else told)[name] = yaml.safe_load(default)
-    assert read(yaml.safe_dump(told), FILE).model_dump() == read("", FILE).model_dump()
+    assert read(yaml.safe_dump(told), FILE).model_dump() == settings(f'defaults: "{LATEST}"').model_dump()
 
 
 # -- what a text means ----------------------------------------------------------------------------------

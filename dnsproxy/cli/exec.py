@@ -84,7 +84,10 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
 
 @click.command("exec", cls=_Wrapper)
 @click.option(
-    "--allow", metavar="ENTRY", multiple=True, help="Allow a name, pattern or address, with an optional port."
+    "--allow",
+    metavar="ENTRY",
+    multiple=True,
+    help="Allow a name, pattern or address, with an optional port. Without a port, every port is allowed.",
 )
 @click.option(
     "--allow-file",
@@ -98,7 +101,8 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     "--deny",
     metavar="ENTRY",
     multiple=True,
-    help="Deny a name, pattern or network, even if it is allowed.",
+    help="Deny a name, pattern or network, even if it is allowed. This allows nothing else: for a block "
+    "list, add --allow '*'. With --learn, it passes but is not learned.",
 )
 @click.option(
     "--policy",
@@ -106,14 +110,17 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="FILE",
     type=_PATH,
     multiple=True,
-    help="Read EgressPolicy or Cilium policies from a file or directory.",
+    help="Read EgressPolicy or Cilium policies from a file or directory. The command gets the namespace "
+    "and labels that they select. Endpoint documents are ignored, and a policy in audit mode only "
+    "adds to what is allowed.",
 )
 @click.option(
     "--private",
     metavar="CIDR",
     type=_network,
     multiple=True,
-    help="Let allowed names resolve to addresses in this private network.",
+    help="Let allowed names resolve to addresses in this private network. Otherwise a name opens only "
+    "public addresses, even if it is in /etc/hosts.",
 )
 @click.option(
     "--host-port",
@@ -121,18 +128,30 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="PORT",
     type=click.IntRange(1, 65535),
     multiple=True,
-    help="Share a port of the host's loopback.",
+    help="Share a port of the host's loopback. The command has its own localhost, so it needs this to "
+    "reach a database on the host.",
 )
 @click.option(
     "--publish",
     metavar="PORT|auto",
     type=_published,
     multiple=True,
-    help="Open a TCP port of the command on the host's loopback.",
+    help="Open a TCP port of the command on the host's loopback. The port must be 1024 or higher. `auto` "
+    "publishes every port on which the command listens, up to 64.",
 )
-@click.option("--socket", "sockets", metavar="PATH", type=_socket, multiple=True, help="Share a Unix socket.")
 @click.option(
-    "--strict-sockets", is_flag=True, help="Also refuse Unix sockets that appear later (Linux 7.1)."
+    "--socket",
+    "sockets",
+    metavar="PATH",
+    type=_socket,
+    multiple=True,
+    help='Share a Unix socket. For ssh-agent, pass "$SSH_AUTH_SOCK".',
+)
+@click.option(
+    "--strict-sockets",
+    is_flag=True,
+    help="Also refuse Unix sockets that appear later (Linux 7.1). The command cannot mount then, so "
+    "bubblewrap fails inside.",
 )
 @click.option(
     "--write",
@@ -150,7 +169,7 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="PATH",
     type=_EXISTING,
     multiple=True,
-    help="Share a path in /run, such as /run/secrets.",
+    help="Share a path in /run, such as /run/secrets. A directory comes without its sockets.",
 )
 @click.option("--no-tls-check", is_flag=True, help="Do not check the TLS name on port 443.")
 @click.option("--server-names", is_flag=True, help="Open the ports that have serverNames in a Cilium policy.")
@@ -173,7 +192,8 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="FILE",
     type=_OUTPUT,
     callback=_creatable,
-    help="Refuse nothing, and write a policy for --policy.",
+    help="Refuse nothing, and write a policy for --policy. The host's loopback and Unix sockets stay "
+    "blocked.",
 )
 @click.option(
     "--summary", metavar="FILE", type=_OUTPUT, callback=_creatable, help="Append the report in Markdown."
@@ -183,7 +203,8 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="FILE",
     type=_OUTPUT,
     callback=_creatable,
-    help="Append each refusal immediately, as a line of JSON.",
+    help="Append each refusal immediately, as a line of JSON. A line has the time `ts`, and the fields of "
+    "--report without `count`. A repeated refusal is written once a minute.",
 )
 @click.option(
     "--fail-on-refusal", is_flag=True, help=f"Exit with {REFUSED} instead of 0 if anything was refused."
@@ -192,7 +213,7 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     "--name",
     metavar="NAME",
     type=sandbox_name,
-    help="Name this run, for `allow --exec` and `monitor --exec`.",
+    help="Name this run, for `allow --exec` and `monitor --exec`. The user `nobody` cannot name a run.",
 )
 @click.option(
     "--options-file",

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import inspect
 import time
 from typing import TYPE_CHECKING
 
-import click
+import command_help
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    import click
 
 SUMMARY = "egress firewall that works with names"
 _ESCAPES = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha", '"': r"\(dq"}
@@ -17,7 +18,7 @@ _ESCAPES = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "
 
 def render(root: click.Group, version: str, seconds: int) -> str:
     """Return the page in the format of man(7). `seconds` is its date."""
-    context = click.Context(root, info_name="dnsproxy", **root.context_settings)
+    top, *commands = command_help.read(root)
     date = time.strftime("%Y-%m-%d", time.gmtime(seconds))
     lines = [
         f'.TH DNSPROXY 1 {date} "dnsproxy {version}" "User Commands"',
@@ -26,15 +27,15 @@ def render(root: click.Group, version: str, seconds: int) -> str:
         ".SH NAME",
         rf"dnsproxy \- {SUMMARY}",
         ".SH SYNOPSIS",
-        _usage(context),
+        _usage(top),
         ".SH DESCRIPTION",
-        *_paragraphs(root.help),
+        *_paragraphs(top.description),
         ".SH OPTIONS",
-        *_options(context),
+        *_options(top),
         ".SH COMMANDS",
-        *_commands(context),
+        *_commands(commands),
         '.SH "EXIT STATUS"',
-        *_paragraphs(root.epilog),
+        *_paragraphs(top.epilog),
         '.SH "SEE ALSO"',
         ".BR nft (8),",
         ".BR systemctl (1)",
@@ -42,43 +43,30 @@ def render(root: click.Group, version: str, seconds: int) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _commands(parent: click.Context) -> Iterator[str]:
-    """Yield a subsection for each command below a group that its help lists."""
-    if not isinstance(parent.command, click.Group):
-        return
-    for name, command in sorted(parent.command.commands.items()):
-        if command.hidden:
-            continue
-        context = click.Context(command, parent, info_name=name, **command.context_settings)
-        yield f'.SS "{_escape(context.command_path)}"'
-        yield _usage(context)
-        yield from _paragraphs(command.help)
-        yield from _options(context)
+def _commands(commands: list[command_help.Help]) -> Iterator[str]:
+    for command in commands:
+        yield f'.SS "{_escape(command.path)}"'
+        yield _usage(command)
+        yield from _paragraphs(command.description)
+        yield from _options(command)
         yield from _paragraphs(command.epilog)
-        yield from _commands(context)
 
 
-def _usage(context: click.Context) -> str:
-    arguments = " ".join(context.command.collect_usage_pieces(context))
-    return rf"\fB{_escape(context.command_path)}\fR {_escape(arguments)}"
+def _usage(command: command_help.Help) -> str:
+    return rf"\fB{_escape(command.path)}\fR {_escape(command.arguments)}"
 
 
-def _options(context: click.Context) -> Iterator[str]:
-    # Every command has --help, so only the top level shows it.
-    parameters = context.command.params if context.parent else context.command.get_params(context)
-    for parameter in parameters:
-        if record := parameter.get_help_record(context):
-            flags, description = record
-            yield from (".TP", rf"\fB{_escape(flags)}\fR", _escape(" ".join(description.split())))
+def _options(command: command_help.Help) -> Iterator[str]:
+    for flags, description in command.options:
+        yield from (".TP", rf"\fB{_escape(flags)}\fR", _escape(description))
 
 
-def _paragraphs(text: str | None) -> Iterator[str]:
-    for paragraph in filter(None, inspect.cleandoc(text or "").split("\n\n")):
-        first, *others = paragraph.splitlines()
-        if first.strip() == "\b":  # click's sign for lines that stay as they are
-            yield from (".PP", ".EX", *map(_escape, others), ".EE")
+def _paragraphs(paragraphs: list[command_help.Paragraph]) -> Iterator[str]:
+    for paragraph in paragraphs:
+        if paragraph.is_verbatim:
+            yield from (".PP", ".EX", *map(_escape, paragraph.text.splitlines()), ".EE")
         else:
-            yield from (".PP", _escape(" ".join(paragraph.split())))
+            yield from (".PP", _escape(paragraph.text))
 
 
 def _escape(text: str) -> str:

@@ -1,0 +1,1 @@
+"""Generates the JSON Schemas and the reference parts of the manual. Start at `__main__.py`."""
