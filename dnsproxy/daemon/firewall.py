@@ -40,7 +40,7 @@ from dnsproxy.errors import (
 from dnsproxy.firewall import checks, disguise, managed, ruleset
 from dnsproxy.firewall.chains import PROHIBITED, Chain, Hook, Queue
 from dnsproxy.firewall.closed import CONTAINERS
-from dnsproxy.firewall.maps import FLOODING, LINKED, neighbour_sets
+from dnsproxy.firewall.maps import AUDITED_FLOWS, FLOODING, LINKED, neighbour_sets
 from dnsproxy.linux import cgroups, host, interfaces, version
 from dnsproxy.linux.interfaces import numbers, problems
 from dnsproxy.nftables import nflog
@@ -59,10 +59,12 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.firewall.elements import TableId
+    from dnsproxy.firewall.shares import Share
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.observe.refused import RefusedConnections
     from dnsproxy.proxy.floods import Floods
+    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.sources.rulebook import Rulebook
 
 
@@ -71,6 +73,7 @@ CONTROL_GROUP = Path("/proc/self/cgroup")
 SERVICE = "system.slice/dnsproxy.service"  # its control group, for people who read the rules
 COUNT_PERIOD = 2.0  # seconds between two readings of the counters
 RELEASE_PERIOD = 2.0  # seconds between two looks for slices that a gate has closed
+AUDIT_PERIOD = 86_400.0  # seconds between two reports of a lasting flow, whose record must not expire
 NO_QUEUE = (
     "this kernel has no netfilter queue, so ports with a check stay closed; use one with "
     "CONFIG_NETFILTER_NETLINK_QUEUE and CONFIG_NFT_QUEUE"
@@ -185,9 +188,11 @@ class Plane:
 
     async def _load(self, force: InForce) -> None:
         """Write the firewall. Endpoints that need a part which the kernel refuses are closed instead."""
-        loaded = self._last.shares
+        loaded, has_notes = self._last.shares, AUDITED_FLOWS[4] in self._last.maps
         while True:
             await self._compile(force)
+            if has_notes and self._begins_audit(loaded):
+                await self._forget_audited_flows()
             try:
                 await self._kept.enforce(self._goal(force))
             except PartRefusedError as error:
@@ -201,6 +206,28 @@ class Plane:
                 self._last = replace(self._last, shares={**self._last.shares, **closed})
             else:
                 return
+
+    def _begins_audit(self, former: Mapping[Endpoint, Share]) -> bool:
+        """Tell whether a known endpoint enters an audit. It may have notes from an earlier one."""
+        if self._last.shares is former:
+            return False
+        recorded_before = {endpoint.key: share.records_flows for endpoint, share in former.items()}
+        shares = self._last.shares.items()
+        return any(
+            share.records_flows and recorded_before.get(endpoint.key) is False for endpoint, share in shares
+        )
+
+    async def _forget_audited_flows(self) -> None:
+        """Have the kernel report the next packet of each audited flow."""
+        if AUDITED_FLOWS[4] in self._last.maps:
+            with suppress(DnsproxyError):  # The manager reports a table that is missing.
+                await self._kept.flush(AUDITED_FLOWS.values())
+
+    async def _repeat_audit_reports(self) -> None:
+        """Do that now and then, and at the start: nobody has read the reports while the daemon was down."""
+        while True:
+            await self._forget_audited_flows()
+            await asyncio.sleep(AUDIT_PERIOD)
 
     def closed(self) -> Mapping[str, str]:
         """Return the keys of the endpoints whose rules cannot be loaded, each with the reason."""
@@ -298,6 +325,7 @@ class Plane:
         return {
             "lost queries": ArrivalWatch(self._kept, settings, self._disguise, rewrite, self.arrivals).run,
             REFUSALS: partial(nflog.follow, report, table=self._settings.table),
+            "audited flows": self._repeat_audit_reports,
             "flowtables": partial(flowtables.watch, checks_forwarded, rules.set_gaps),
             "packet counters": partial(self._count, refused),
             "revocation of UDP flows": partial(revocation.follow, plan, self._settings, manager.rejudge),

@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import TooLargeError
 from dnsproxy.firewall import usage
+from dnsproxy.firewall.audit import THEN_RECORD, recording_rules
 from dnsproxy.firewall.chains import ACCEPT, TAG, Chain, Limit, Log, Lookup, Match, Verdict
 from dnsproxy.firewall.checks import THEN_LIMIT, hand_over, limiting_rules
 from dnsproxy.firewall.compaction import Compact, compact
 from dnsproxy.firewall.elements import PROTOCOLS, kind_text
 from dnsproxy.firewall.maps import (
+    AUDITED_FLOWS,
     HAIRPIN,
     audit_timer,
     digest,
@@ -82,6 +84,7 @@ class Program:
     With `notes_use`, a packet for a learned address gets its verdict in one of the `noting_chains`.
     With `limits_checks`, a packet for a checked port passes the `limiting_chains` on its way to the check.
     With `hairpin`, the table has the sets HAIRPIN.
+    With `notes_flows`, an audit reports through the `audit_chains`, and otherwise only new connections.
     """
 
     def __init__(
@@ -94,6 +97,7 @@ class Program:
         notes_use: bool = False,
         hairpin: bool = False,
         limits_checks: bool = False,
+        notes_flows: bool = False,
     ) -> None:
         # Audit mode reports such a connection, so that `learn` proposes the Service for its other backends.
         self._to_itself = _TO_ITSELF if hairpin and connections.restricted and not connections.audited else ()
@@ -106,15 +110,23 @@ class Program:
         self._learned: list[tuple[Side, int, Rule]] = []  # for each IP version, with its exceptions
         allow: tuple[Rule, ...] = ((ACCEPT,),)
         refuse: tuple[Rule, ...] = report("{}", log_rate), (REFUSE,)
-        if connections.audited:  # of a connection that goes on, only the first packet is news
-            deny = default = (Match("ct state", "new"), *report("{}", max(AUDITED, log_rate))), *allow
+        audit_rate = max(AUDITED, log_rate)
+        record: Rule = Match("ct state", "new"), *report("{}", audit_rate)
+        self._recording: tuple[Rule, ...] = ()
+        would_refuse = connections.restricted or connections.denied
+        if notes_flows and would_refuse and (connections.audited or connections.timed_audit):
+            record = (THEN_RECORD,)
+            self._recording = recording_rules(Log("{}", LOG_GROUP), audit_rate, self._translated)
+            self.sets |= {name: {} for name in AUDITED_FLOWS.values()}
+        if connections.audited:
+            deny = default = record, *allow
         else:
             deny, default = refuse, (_ERROR, *refuse)
         # What the check refuses comes back, and meets the default.
         self._check = THEN_LIMIT if limits_checks else hand_over(audited=connections.audited)
         self._limiting = limiting_rules(audited=connections.audited) if limits_checks else ()
         self._default = default if connections.restricted else allow
-        self._default = *self._timed_audit(connections, log_rate), *self._default
+        self._default = *self._timed_audit(connections, record), *self._default
         denying: list[Rule] = []
         allowing: list[Rule] = []
         checking: list[Rule] = []
@@ -147,6 +159,12 @@ class Program:
         """Return the chains that those rules jump to. Those of denials and checks name the endpoint."""
         return self._denying.parts(endpoint) | self._allowing.parts("") | self._checking.parts(endpoint)
 
+    def audit_chains(self, endpoint: str) -> dict[str, Chain]:
+        """Return the chain that reports the flows of an audited endpoint. Load it before the other parts."""
+        if not self._recording:
+            return {}
+        return {THEN_RECORD.chain.format(endpoint): Chain(self._recording, endpoint)}
+
     def limiting_chains(self, kinds: tuple[SetKind, ...], endpoint: str) -> dict[str, Chain]:
         """Return the chain that limits an endpoint's checked connections. Load it before the other parts."""
         _, checked = self._learned_rules(kinds)
@@ -154,15 +172,17 @@ class Program:
             return {}
         return {THEN_LIMIT.chain.format(endpoint): Chain(self._limiting, endpoint)}
 
-    def noting_chains(self, kinds: tuple[SetKind, ...], endpoint: str) -> dict[str, Chain]:
+    def noting_chains(
+        self, kinds: tuple[SetKind, ...], endpoint: str, *, is_local: bool = False
+    ) -> dict[str, Chain]:
         """Return the chains that note the use of the addresses in these kinds of sets."""
         if not self._notes_use:
             return {}
         learned, checked = self._learned_rules(kinds)
         versions = frozenset(kind.version for kind in kinds)
-        return usage.chains((*learned, *checked), endpoint, versions, self._check)
+        return usage.chains((*learned, *checked), endpoint, versions, self._check, is_local=is_local)
 
-    def _timed_audit(self, connections: Connections, log_rate: int) -> Iterator[Rule]:
+    def _timed_audit(self, connections: Connections, record: Rule) -> Iterator[Rule]:
         """Yield the rules that report and accept what no clause has matched, while an audit's timer runs."""
         audit = connections.timed_audit
         if audit is None:
@@ -172,7 +192,7 @@ class Program:
         elsewhere = Match("fib daddr type", "local", differs=True)
         for peer in self._peer(Clause(True, Networks(audit.peers), without=connections.guards)):
             passes = Lookup((TAG,), timer), *peer, elsewhere
-            yield Match("ct state", "new"), *passes, *report("{}", max(AUDITED, log_rate))
+            yield *passes, *record
             yield *passes, ACCEPT
 
     def _learned_rules(self, kinds: tuple[SetKind, ...]) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:

@@ -97,6 +97,11 @@ USED = {version: f"dnsproxy/used{version}" for version in VERSIONS}
 USED_SECONDS = 7200
 _USED_SIZE = 1 << 30
 
+# The kernel notes here which flows it has reported in audit mode (audit.py). Each packet renews its note.
+# The rules limit each endpoint here too.
+AUDITED_FLOWS = {version: f"dnsproxy/audited-flows{version}" for version in VERSIONS}
+_AUDITED_FLOW_SECONDS = 600
+
 # The kernel notes here who has sent a reported packet of this host (senders.py). As with TRANSLATIONS, a map
 # leads from both ports to the control group, and a set confirms the result. The map's name has no slash, so
 # that 0.3.0 passes over it after a rollback: that release cannot read its values. It serves both IP
@@ -149,6 +154,14 @@ _SHAPES = {
         name: Shape(("mark", "mark", f"ipv{version}_addr"), dynamic=True, seconds=USED_SECONDS)
         for version, name in USED.items()
     },
+    **{
+        name: Shape(
+            ("mark", "mark", f"ipv{version}_addr", "inet_service", "inet_service"),
+            dynamic=True,
+            seconds=_AUDITED_FLOW_SECONDS,
+        )
+        for version, name in AUDITED_FLOWS.items()
+    },
 }
 
 
@@ -197,7 +210,7 @@ def shape(name: str) -> Shape:  # noqa: C901 - one branch for each kind of set
 
 def dynamic_size(name: str) -> int:
     """Return how many elements the rules may put into a dynamic set."""
-    return _USED_SIZE if name in USED.values() else DYNAMIC_SIZE
+    return _USED_SIZE if name in (*USED.values(), *AUDITED_FLOWS.values()) else DYNAMIC_SIZE
 
 
 def audit_timer(endpoint_key: str, until: int) -> str:

@@ -9,7 +9,7 @@ from dnsproxy.errors import TooLargeError
 from dnsproxy.firewall import checks, senders
 from dnsproxy.firewall.chains import Chain
 from dnsproxy.firewall.endpoint import Program
-from dnsproxy.firewall.maps import CLIENTS, MACS, owned
+from dnsproxy.firewall.maps import AUDITED_FLOWS, CLIENTS, MACS, owned
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.peers import Connections
 from dnsproxy.util.tuples import new_fields_from
@@ -49,6 +49,11 @@ class Share(NamedTuple):
     def groups(self) -> Iterable[str]:
         """The names of the sets of groups that its rules look into."""
         return self.program.groups.values() if self.program and not self.problem else ()
+
+    @property
+    def records_flows(self) -> bool:
+        """Whether an audit reports the flows that its policy would refuse."""
+        return AUDITED_FLOWS[4] in self.opened
 
     def uses(self, name: str) -> bool:
         """Tell whether it needs a chain or a set."""
@@ -123,8 +128,8 @@ class ShareMaker:
         else:
             chain = Chain(program.rules(kinds, label), label, kinds=kinds)
             has_grants = any(kind.until for kind in kinds)
-            parts = program.limiting_chains(kinds, label)
-            parts |= program.parts(label) | program.noting_chains(kinds, label)
+            parts = program.audit_chains(label) | program.limiting_chains(kinds, label)
+            parts |= program.parts(label) | program.noting_chains(kinds, label, is_local=endpoint.is_local)
             if endpoint.is_local or (self._judges_host and endpoint.key == HOST_KEY):
                 chain, parts = senders.with_notes(chain, parts)
             has_checks = any(checks.is_used(each.rules) for each in (chain, *parts.values()))
@@ -152,6 +157,7 @@ class ShareMaker:
                 notes_use=self._notes_use,
                 hairpin=self._hairpin,
                 limits_checks=True,
+                notes_flows=True,
             )
         except TooLargeError as error:
             return None, str(error)

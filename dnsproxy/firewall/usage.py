@@ -32,23 +32,28 @@ _IP: Final = {4: "ip", 6: "ip6"}
 
 
 def chains(
-    rules: Iterable[Rule], endpoint: str, versions: frozenset[int], check: Verdict
+    rules: Iterable[Rule], endpoint: str, versions: frozenset[int], check: Verdict, *, is_local: bool = False
 ) -> dict[str, Chain]:
-    """Return the noting chains that the rules of an endpoint lead to, for these IP versions."""
+    """Return the noting chains that the rules of an endpoint lead to, for these IP versions.
+
+    For a unit or a user (`is_local`), each UDP packet counts. Its flow may be older than the endpoint, and
+    then lacks the label by which a reading of conntrack would find it.
+    """
+    skipped = (_NOT_NEW, Match("meta l4proto", "udp", differs=True)) if is_local else (_NOT_NEW,)
     endings = {rule[-1] for rule in rules}
     # After a `goto`, a packet that the check refuses returns to the endpoint's chain.
     verdicts = {THEN_ACCEPT: ACCEPT, THEN_CHECK: Verdict("goto", check.chain)}
     return {
-        entry.chain.format(endpoint): Chain(_noting_rules(versions, verdict), endpoint)
+        entry.chain.format(endpoint): Chain(_noting_rules(versions, skipped, verdict), endpoint)
         for entry, verdict in verdicts.items()
         if entry in endings
     }
 
 
 @lru_cache
-def _noting_rules(versions: frozenset[int], verdict: Verdict) -> tuple[Rule, ...]:
+def _noting_rules(versions: frozenset[int], skipped: Rule, verdict: Verdict) -> tuple[Rule, ...]:
     """Return rules that give every packet the same verdict, whether it can be noted or not."""
-    rules: list[Rule] = [(_NOT_NEW, verdict)]
+    rules: list[Rule] = [(*skipped, verdict)]
     for version in sorted(versions):
         family = Match("meta nfproto", f"ipv{version}")
         # Behind DNAT these two differ, and either may be the learned one.

@@ -138,7 +138,7 @@ FIELDS = {
         values={"invalid": 1, "established": 2, "related": 4, "new": 8, "untracked": 64},
         little=True,
     ),
-    "ct status": Field("ct", {"key": 2}, 4, values={"dnat": 0x20}, little=True),
+    "ct status": Field("ct", {"key": 2}, 4, values={"confirmed": 0x08, "dnat": 0x20}, little=True),
     "ct direction": Field("ct", {"key": 1}, 1, values={"original": 0, "reply": 1}),
     "ct original zone": Field("ct", {"key": 0x11, "direction": 0}, 2, little=True),
     "ct original ip daddr": Field("ct", {"key": 0x14, "direction": 0}, 4),

@@ -411,6 +411,11 @@ def map_elements(kind: int, wall: Firewall, keys: Iterable[tuple[str, Key]]) -> 
             yield _about(f"an element in map {name} of table", wall.table, kind, where + part, name)
 
 
+def flush_set(table: TableId, name: str) -> Request:
+    """Return the request that deletes all elements of a set."""
+    return _about(f"set {name} of table", table, DELETE_ELEMENTS, place(table[1], name), name)
+
+
 def _with_key(make: Callable[..., bytes], key: bytes, chain: str = "") -> bytes:
     """Return an element of a map: packed once for each length of its chain's name, with the key put in."""
     gap = b"\xaa" * len(key)

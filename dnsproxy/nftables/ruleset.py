@@ -191,6 +191,10 @@ class NftFirewall:
         additions = packing.map_elements(messages.NEW_ELEMENTS, Firewall(self._main.id, maps=sets), elements)
         await self._sets.transact(list(additions))
 
+    async def flush(self, names: Iterable[str]) -> None:
+        """Empty some sets that the rules fill."""
+        await self._sets.transact([packing.flush_set(self._main.id, name) for name in names])
+
     async def takes(self, rule: Rule) -> bool:
         """Tell whether the kernel accepts a rule. It is deleted again in the same transaction."""
         table, name = self._main.id, "dnsproxy/trial"

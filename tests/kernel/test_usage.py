@@ -246,6 +246,10 @@ def test_release_0_3_0_takes_the_table_over(router):
         await router.publish(allowing("www.test:443", "api.test:443/TLS"))
         await router.resolve("www.test")
         assert router.reaches(WWW)
+        await router.publish(
+            statements(policy_text("tenant", allow=["www.test:443", "api.test:443/TLS"], mode="audit"))
+        )
+        assert router.reaches(WWW, 22)
 
     router.run(connect)
     release = router.directory / "release"
