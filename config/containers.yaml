@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=schemas/settings.json
 # The settings of the proxy in compose.yaml. dnsproxy.yaml explains all keys.
 defaults: "0.5.0"
 docker:

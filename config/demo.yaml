@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=schemas/settings.json
 # The settings of `make run`: it needs no network and no root. demo.zone has the names, demo.d the policy. All
 # other settings have their defaults (dnsproxy.yaml).
 defaults: "0.5.0"

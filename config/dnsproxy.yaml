@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=schemas/settings.json
 # Every setting of dnsproxy, with its default and the reason for it. Only `defaults` differs from an empty file.
 # docs/configuration.md explains the settings; `dnsproxy check --config FILE` finds errors.
 

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import pytest
 import yaml
 from admin_world import World
+from editor import errors_in
 from patience import PATIENCE
 
 from dnsproxy import config
@@ -97,10 +98,12 @@ def check(block: Block, file: str) -> None:
     """Check a YAML block as what it is: documents if it has kinds, else settings."""
     if "\nkind:" in block.text:
         load([(file, block.text)])
+        assert errors_in(block.text, "documents.json") == []
     elif block.text.startswith("services:") or "\njobs:" in block.text:  # for compose, or for GitHub
         yaml.safe_load(block.text)
     else:
         config.read(block.text, file)
+        assert errors_in(block.text, "settings.json") == []
 
 
 @of("yaml")

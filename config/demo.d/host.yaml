@@ -1,4 +1,5 @@
 # The only client is this machine itself: the endpoint `host`, with all its addresses.
+# yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {name: demo}

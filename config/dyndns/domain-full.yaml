@@ -1,4 +1,5 @@
 # Every field of a Domain. Most of them are additions that the original controller's CRD lacks.
+# yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dyndns.contrib.strato.com/v1alpha1
 kind: Domain
 metadata:
@@ -26,6 +27,7 @@ spec:
   refreshDays: 30                 # resend an unchanged record after this many days; off by default
   afterAbuse: stop                # wait (an hour or longer) or stop (until `domains resume`)
 ---
+# yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dyndns.contrib.strato.com/v1alpha1
 kind: Domain
 metadata:

@@ -9,6 +9,7 @@ type: Opaque
 data:
   password: cGFzc3dvcmQ=          # base64; stringData takes plain text
 ---
+# yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dyndns.contrib.strato.com/v1alpha1
 kind: Domain
 metadata:

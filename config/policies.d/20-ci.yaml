@@ -1,4 +1,5 @@
 # The short form: clients may resolve a name under `allow`, and connect to it on these ports.
+# yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {name: ci}

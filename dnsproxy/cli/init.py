@@ -206,6 +206,7 @@ def _install(plan: Callable[[Machine], Setup], root: Path, *, now: bool) -> int:
     files = {root / path: text for path, text in setup.files.items()}
     replaced = [root / path for path in setup.replaced]
     written = writing.write_new(files, [root / path for path in setup.private], replaced)
+    _link_schemas(root, notes)
     for note in notes:
         print(f"note    {note}")
     for path in files:
@@ -220,6 +221,19 @@ def _install(plan: Callable[[Machine], Setup], root: Path, *, now: bool) -> int:
     if setup.examples:
         print("\nLater:", *setup.examples, sep="\n  ")
     return 0 if is_done else 1
+
+
+def _link_schemas(root: Path, notes: list[str]) -> None:
+    """Make the link that the files name for editors. The service works without it."""
+    from dnsproxy.util import schemas
+
+    try:
+        schemas.link(root)
+    except OSError as error:
+        notes.append(
+            f"editors may not find the schemas, because {root / schemas.LINK} could not be made a link to "
+            f"{schemas.directory()}: {error.strerror}"
+        )
 
 
 def _plan(plan: Callable[[Machine], Setup], root: Path, servers: dict[int, str]) -> Setup:

@@ -15,7 +15,7 @@ from dnsproxy.explain import workloads
 from dnsproxy.rules import containers
 from dnsproxy.rules.documents import CLUSTER_VERSION, EgressPolicy, read
 from dnsproxy.rules.statements import ENDPOINT_LABEL
-from dnsproxy.util import yamledit
+from dnsproxy.util import schemas, yamledit
 from dnsproxy.util.files import read_text
 from dnsproxy.util.yamldoc import parse
 
@@ -238,6 +238,8 @@ def as_learned_policy(
     lines = [(proposal.as_entry(), reason) for proposal, reason in entries]
     if home_of(endpoint) is Home.CLUSTER or not path.exists():
         head = head or learned_head(endpoint, [entry for entry, _ in lines], audit=audit)
+        if home_of(endpoint) is not Home.CLUSTER:
+            head = schemas.with_comment(head, path)
         return yamledit.append(head, 0, ALLOW_PATH, lines)
     text = read_text(path)
     with suppress(DocumentError, yamledit.EditError, IndexError):  # or there is no document any more

@@ -30,7 +30,7 @@ from dnsproxy.install.setups import (
     ChoiceError,
     Setup,
 )
-from dnsproxy.util import yamledit
+from dnsproxy.util import schemas, yamledit
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -272,6 +272,11 @@ def _has_use(use: str, installation: Installation) -> bool:
     return bool(uses[use])
 
 
+def _is_unedited(text: str, original: str) -> bool:
+    """Tell whether a file is as `init` has written it, in this release or an earlier one."""
+    return schemas.without_comments(text) == schemas.without_comments(original)
+
+
 def _add_first_policy(combined: Setup, setup: Setup, installation: Installation) -> None:
     if setup.use == "unit":  # It has looked at the installation itself, and has files for new endpoints only.
         folder = f"{installation.policy_folder}/"
@@ -281,7 +286,8 @@ def _add_first_policy(combined: Setup, setup: Setup, installation: Installation)
     path = f"{installation.policy_folder}/{name}.yaml"
     policies = installation.policies()
     first = setup.files[FIRST_POLICY]
-    if _has_use(setup.use, installation) or installation.has(path) or first in policies.values():
+    has_first = any(_is_unedited(text, first) for text in policies.values())
+    if _has_use(setup.use, installation) or installation.has(path) or has_first:
         return
     combined.files[path] = policies[path] = first.replace("{name: audit", f"{{name: {name}")
     # The user may have an endpoint with the name or the addresses of one of ours.
@@ -298,7 +304,7 @@ def _add_record(combined: Setup, setup: Setup, installation: Installation, progr
     path = f"{installation.policy_folder}/domain.yaml"
     # Without --fqdn, the new record is a disabled example, which is of no use beside another record.
     is_wanted = not any(record.hostname == new.hostname or not new.enabled for record in present.domains)
-    if policies.get(path) == setups.dyndns(program, None).files[RECORD]:
+    if _is_unedited(policies.get(path, ""), setups.dyndns(program, None).files[RECORD]):
         combined.files[path] = text
         combined.replaced.add(path)
     elif is_wanted:

@@ -243,7 +243,8 @@ def proxy(
     )
     files = {
         SETTINGS: shared + fill(f"{use}.yaml", **values),
-        FIRST_POLICY: _text(f"{use}-policy.yaml"),
+        # The policy for units keeps its variables here: it is filled in once for each endpoint.
+        FIRST_POLICY: Template(_text(f"{use}-policy.yaml")).safe_substitute(),
         **proxy_units(program),
     }
     return Setup(files, ["dnsproxy check", START_PROXY, "dnsproxy status"], use=use)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import __version__
 from dnsproxy.install import packaged, setups, switching, writing
+from dnsproxy.util import schemas
 from dnsproxy.util.files import read_text
 
 if TYPE_CHECKING:
@@ -31,6 +33,8 @@ def from_pip() -> Iterator[str]:
     if others:
         _rewrite_units(others)
         switching.systemctl("daemon-reload")
+        with suppress(OSError):  # Only editors need the link.
+            schemas.link(packaged.ROOT)
     for program in others:
         yield (
             f"the service now uses this package instead of {program}, with the same settings and state; "

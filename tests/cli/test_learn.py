@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 import yaml
+from editor import errors_in_file
 
 from dnsproxy.explain.learned import DENIED
+from dnsproxy.util import schemas
 
 STAMP = "2026-12-01T01:02:03.000004Z"
 ROW = {
@@ -87,6 +89,19 @@ def test_apply_writes_the_printed_policy_and_reloads_and_a_second_call_has_nothi
     code, out, _ = learn("--apply")
     assert (code, out.splitlines()[0]) == (0, "# Of everything that was seen, this would be refused now:")
     assert path.read_text() == before
+
+
+def test_a_learned_policy_names_its_schema_once_and_passes_it(learn, daemon, folder):
+    assert "$schema" not in learn()[1], "without the link, an editor would report the comment"
+    (folder / "schemas").symlink_to(schemas.directory())
+    learn("--apply")
+    private = [name("db.example.org."), connection("10.9.0.1", "db.example.org.", port=5432)]
+    daemon.says("GET /v1/seen", [*SEEN, *private, name("idle.example.org."), connection("93.184.216.9")])
+    learn("--apply")
+    path = folder / "policies.d" / "learned_build_ci-runner.yaml"
+    assert "cidrs" in path.read_text()
+    assert path.read_text().count("$schema") == 1
+    assert errors_in_file(path) == []
 
 
 def test_an_endpoint_that_was_added_to_the_daemon_has_its_labels_from_there(learn, daemon, folder):

@@ -7,6 +7,7 @@ import pytest
 
 from dnsproxy.install import packaged, setups, switching, takeover
 from dnsproxy.install.setups import PROXY_UNIT, SETTINGS
+from dnsproxy.util import schemas
 
 POSTRM = Path(__file__).parents[2] / "tools/release/debian/postrm"
 OF_PACKAGE = "/usr/lib/dnsproxy-egress/bin/dnsproxy"
@@ -51,9 +52,12 @@ def test_a_takeover_changes_only_the_program(tmp_path, monkeypatch):
     monkeypatch.setattr(takeover, "LINK", tmp_path / "link")
     monkeypatch.setattr(takeover, "_newer_version", lambda _: None)
     monkeypatch.setattr(setups, "installed_program", lambda: [OF_PACKAGE])
+    write(tmp_path, {SETTINGS: ""})
+    (tmp_path / schemas.LINK).symlink_to(tmp_path / "former/site-packages/dnsproxy/schemas")
 
     (said,) = takeover.from_pip()
 
+    assert (tmp_path / schemas.LINK / "settings.json").is_file()
     assert f"instead of {former}" in said
     assert (tmp_path / f"{PROXY_UNIT}.d/mine.conf").read_text() == mine
     expected = {**setups.proxy_units([OF_PACKAGE]), setups.GATE_UNIT: setups.gate_unit([OF_PACKAGE])}

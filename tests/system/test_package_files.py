@@ -70,6 +70,12 @@ def test_the_manual_page_has_the_commands_and_their_options(unpacked):
     assert "dnsproxy allow '**.example.com'" in shown.stdout, "an example can be pasted"
 
 
+def test_the_schemas_are_where_the_manual_says(unpacked):
+    for name in "settings.json", "documents.json":
+        shipped = unpacked / f"usr/lib/{NAME}/site/dnsproxy/schemas" / name
+        assert shipped.read_text() == (TREE / "dnsproxy/schemas" / name).read_text()
+
+
 def test_bash_completes_a_command(unpacked):
     script = f"""
         source {unpacked}/usr/share/bash-completion/completions/dnsproxy

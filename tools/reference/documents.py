@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from typing import Any, get_args
 
@@ -74,9 +75,10 @@ def _describe(node: Schema, model: type[BaseModel]) -> None:
             )
             child["doNotSuggest"] = True
             continue
-        child |= described(field.description or _description(model, field.alias))
+        text = field.description or _description(model, field.alias)
         if field.default and isinstance(field.default, str | int):
-            child["default"] = field.default
+            text += f"\n\nDefault: `{json.dumps(field.default)}`."
+        child |= described(text)
         if inner := _model_in(field.annotation):
             _describe(child.get("items", child), inner)
     if model in (Allow, Resolve, Deny):

@@ -35,8 +35,6 @@ def schema() -> Schema:
         text = DESCRIPTIONS[key]
         if "properties" not in node:
             text += f"\n\nDefault: {_defaults_text(key)}."
-            if (value := _default(key, LATEST)) not in (None, [], {}):
-                node["default"] = value  # An editor inserts it together with the key.
         node.update(described(text))
         _accept_lenient_forms(node)
     nodes["defaults"]["enum"] = [*reversed(BY_VERSION), None]

@@ -1,4 +1,5 @@
 # After a change: dnsproxy check && systemctl restart dnsproxy
+# yaml-language-server: $$schema=/etc/dnsproxy/schemas/settings.json
 
 # The values that this release recommends. An upgrade does not change them.
 defaults: "$defaults"

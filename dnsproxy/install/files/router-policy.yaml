@@ -1,4 +1,5 @@
 # All clients without an endpoint of their own. No policy selects them, so they are unrestricted.
+# yaml-language-server: $$schema=/etc/dnsproxy/schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: Endpoint
 metadata: {name: everybody}
@@ -9,6 +10,7 @@ spec:
 ---
 # Records what each endpoint with the label `device` does, and refuses nothing.
 # `dnsproxy learn NAME --apply` turns the record into a policy that refuses everything else.
+# yaml-language-server: $$schema=/etc/dnsproxy/schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {name: audit}

@@ -1,3 +1,4 @@
+# yaml-language-server: $$schema=/etc/dnsproxy/schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: Endpoint
 metadata:
@@ -8,6 +9,7 @@ spec:
 ---
 # Records what this $kind does, and refuses nothing.
 # `dnsproxy learn $name --apply` turns the record into a policy that refuses everything else.
+# yaml-language-server: $$schema=/etc/dnsproxy/schemas/documents.json
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {name: audit-$kind-$name}
