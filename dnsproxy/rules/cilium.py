@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, TypeAlias
 
-from pydantic import AfterValidator, Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
+from pydantic import AfterValidator, Field, ValidationInfo, model_validator
 
 from dnsproxy.rules import icmp
 from dnsproxy.rules.fields import (
@@ -28,6 +28,8 @@ from dnsproxy.rules.fields import (
 from dnsproxy.util.yamldoc import CamelModel, FaultError
 
 if TYPE_CHECKING:
+    from pydantic import ModelWrapValidatorHandler
+
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.util.yamldoc import Path
     from dnsproxy.wire.addresses import Network

@@ -62,7 +62,18 @@ def _inlined(node: Schema, definitions: Schema) -> Schema:
         result |= _inlined(first, definitions)
         for other in others:
             also_accept(result, other["type"])
-    return dict(sorted(result.items()))
+    return _normalized(result)
+
+
+def _normalized(node: Schema) -> Schema:
+    """Return a schema without what differs between the versions of pydantic."""
+    result = {}
+    for key, value in sorted(node.items()):
+        if isinstance(value, float) and value.is_integer():
+            result[key] = int(value)
+        elif (key, value) != ("format", "path"):
+            result[key] = value
+    return result
 
 
 def also_accept(node: Schema, json_type: str) -> None:
