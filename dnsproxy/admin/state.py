@@ -24,6 +24,7 @@ from dnsproxy.config import Config
 from dnsproxy.explain.reach import reach
 from dnsproxy.explain.surroundings import Surroundings, query_port
 from dnsproxy.linux import host, interfaces
+from dnsproxy.linux.hosts_file import HostsTable
 from dnsproxy.observe.checks import CheckNumbers
 from dnsproxy.observe.devices import DeviceNames
 from dnsproxy.observe.totals import Totals
@@ -144,6 +145,7 @@ class State:
         self.source_problems: Callable[[], Iterable[str]] = tuple
         self.awaited_sources: Callable[[], list[str]] = list  # what the start waits for, in sentences
         self.follow_warnings: Callable[[], list[str]] = list
+        self.hosts_of: Callable[[str], HostsTable] = lambda _: HostsTable()  # by the key of an endpoint
         self.awaited_server: Callable[[], str] = str
         self.rulebook: Rulebook | None = None
         self.left_out: Callable[[], list[str]] = list

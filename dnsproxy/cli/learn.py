@@ -182,7 +182,7 @@ def _show(learned: LearnedRules, who: Endpoint, *, apply: bool) -> None:
         print(learned.document)
     for line in _pattern_offers(learned):
         print(f"# {line}")
-    if learned.complete:
+    if learned.complete and not learned.is_empty:
         print(ALL_ALLOWED)
 
 
@@ -231,7 +231,7 @@ def _learn_project(admin: Admin, config: Path, project: str, wildcards: Sequence
         raise DnsproxyError(f"nothing to learn for the project {project}: {reason}")
     _check_wildcards(wildcards, results)
     print(compose.override(project, services))
-    if complete and results:
+    if complete and not all(learned.is_empty for learned in results):
         print(ALL_ALLOWED)
 
 

@@ -31,6 +31,7 @@ from dnsproxy.daemon import build, clock, eventloop, last_rules, logs, restart, 
 from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.follower import Follower
 from dnsproxy.daemon.handover import Succession
+from dnsproxy.daemon.hosts import HostsNames
 from dnsproxy.daemon.interception import OwnPorts, dns_settings, open_ports
 from dnsproxy.daemon.listening import Listening, awaited_addresses
 from dnsproxy.daemon.reload import Reloader
@@ -249,6 +250,7 @@ class Proxy:
             self.exchange, self.plan, relies_on_audit=config.has_defaults("0.5.0")
         )
         self.follower = Follower(self.exchange, self.plan, self.manager)
+        self._hosts = HostsNames(self.plan, self.manager, opens=config.has_defaults("0.5.0"))
         self.rules.after_change = self._after_change
         storage = SharedStorage(self.keeper) if self.keeper else None
         self.domains = Domains(
@@ -272,6 +274,7 @@ class Proxy:
             config.firewall.log_rate,
             self.exchange.audit,
             name_of=rules.name_of,
+            hosts_name=self._hosts.name_at,
         )
         self._senders = SenderFinder(self.exchange.senders, rules.force, for_host=config.firewall.host)
         self.refused.sender_of = self._senders.of_connection
@@ -301,7 +304,7 @@ class Proxy:
             self._exclusive_tasks[CHECKS] = partial(self._plane.check_names, self.plan, self.refused, floods)
         self._administration = AsyncExitStack()
         self._is_administered = False
-        self.shown = Shown(self, follow_warnings=self.follower.warnings)
+        self.shown = Shown(self, follow_warnings=self.follower.warnings, hosts_of=self._hosts.table_of)
         if self._standalone:
             self._exclusive_tasks["last rules"] = self._recorder.run
         self._exclusive_tasks["history"] = history.Recorder(self.shown, self.keeper).run
@@ -359,6 +362,7 @@ class Proxy:
                     await preload.load(self._config.state.preload, self.plan, self.keeper)
                 if former is not None:
                     await self._take_over(former)
+                self._hosts.follow_rules()
                 core = [tasks.create_task(self.manager.run()), tasks.create_task(self._keep_time())]
                 await self._begin(sockets, former, former_tables)
                 await self._stop.wait()
@@ -517,6 +521,7 @@ class Proxy:
             if former is not None:
                 start("former", partial(self._succession.outlive, former))
                 self._administer_again()
+        start("hosts file", self._hosts.run)
         start("followed names", self.follower.run)
         if self._config.cache.renew:
             start("renewal", partial(keep_renewing, self._config, self.plan, self.exchange, self.keeper))
@@ -693,6 +698,7 @@ class Proxy:
 
     def _after_change(self) -> None:
         self._first_answers.learn()
+        self._hosts.follow_rules()
         self.follower.rules_changed.set()
 
     def _enforce(self, section: PolicySection, loaded: Loaded) -> None:

@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.cache.stages import stay_of
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain import detours, judge, network_policies, newer_defaults, query_limits, server_names
+from dnsproxy.explain import (
+    detours,
+    guest_dns,
+    judge,
+    network_policies,
+    newer_defaults,
+    query_limits,
+    server_names,
+)
 from dnsproxy.explain.asking import ask_as
 from dnsproxy.explain.causes import (
     Finding,
@@ -147,16 +155,22 @@ class Case:
         self._place = place
         if address := self._endpoint.fixed_names.get(target.name):  # the client asks no server for it
             target = target._replace(name=b"", address=address)
+        self._hosts = state.hosts_of(place.key)
+        self._opens_hosts = state.settings.has_defaults("0.5.0")
+        needs_address_rule = target.name in self._hosts.addresses and not self._opens_hosts
+        if needs_address_rule:
+            target = target._replace(name=b"", address=self._hosts.addresses[target.name][0])
+        self._from_hosts = self._hosts.addresses.get(target.name, ())
         self._link_target = b""
         if owner := self._followed_from(target):
             self._link_target, target = target.name, target._replace(name=owner)
         self._target = target
         self._grants = Grants()
-        self._name = target.name or self._name_of(target.address)
+        self._name = b"" if needs_address_rule else target.name or self._name_of(target.address)
         if self._name:
             self._grants = place.view.grants(self._name)
         self._before = addresses_of(place, self._name) if self._name else ()
-        self._found = (target.address,) if target.address else self._before
+        self._found = (target.address,) if target.address else self._from_hosts or self._before
         self._sources: Sequence[bytes] = ()
         self._silent = False
         self._obstacles: Sequence[Obstacle] = ()
@@ -221,6 +235,8 @@ class Case:
             for found in self._obstacles
             if found.problem not in finding.answer
         ]
+        if facts.denied and endpoint is state.endpoints().host:
+            return guest_dns.explain(state, self._name, *await self._with_suspects(finding, evidence))
         return await self._with_suspects(finding, evidence)
 
     async def proposal(self) -> Proposal | NoProposal:
@@ -283,6 +299,8 @@ class Case:
         known = [client.source for client in islice(state.exchange.clients.of(endpoint), SHOWN)]
         self._sources = known or [*table.neighbours_of(endpoint)] or [address_of(endpoint, table) or b""]
         self._silent = endpoint.key not in state.exchange.clients.heard and self._is_silent()
+        if self._from_hosts:  # The client sends no query for this name.
+            ask = self._silent = False
         # In audit mode, `learn` would take a question outside of the policy for the client's own.
         if ask and self._target.name and self._sources[0] and self._view.verdict(self._name).allowed:
             self._reply = await ask_as(state, endpoint, self._sources[0], self._name)
@@ -301,7 +319,7 @@ class Case:
         policy = policy_facts(
             state.plan.policy, state.endpoints(), endpoint, self._name, self._view, self._verdict()
         )
-        if self._target.address and firewall.allowed:
+        if (self._target.address or self._from_hosts) and firewall.allowed:
             policy = replace(policy, denied="", stray="")  # it is open, whatever has become of its name
         question = Facts(
             client=endpoint.key,
@@ -375,7 +393,8 @@ class Case:
     def _history_facts(self) -> HistoryFacts:
         history = HistoryFacts(
             tried=self._tried is not None,
-            asked=bool(self._before) or bool(self._tried and self._name in self._tried.names),
+            asked=bool(self._before or self._from_hosts)
+            or bool(self._tried and self._name in self._tried.names),
             showed_no_name=self._tried is not None and self._tried.server_name == b"",
             silent=_claims(self._endpoint) if self._silent else "",
             renewal=newer_defaults.advice(self._state.settings, "cache.renew"),
@@ -601,6 +620,8 @@ class Case:
             *(departed.names if departed else ()),
             *(unlearned[1:] if unlearned else ()),
         ]
+        if self._opens_hosts:
+            known += self._hosts.names.get(address, [])[:NAMES]
         grants = place.view.grants
         opening = [name for name in known if grants(name).grants and plan.permits(grants(name), address)]
         tried = self._last_attempt(())
@@ -689,6 +710,7 @@ class Case:
             alias = f" as {', '.join(map(plain, self._reply.cnames))}" if self._reply.cnames else ""
             reason = f" ({self._reply.reason})" if self._reply.reason else ""
             yield f"answer   {_listed(self._reply.addresses) or self._reply.code}{alias}{reason}"
+        yield from self._hosts_lines()
         yield from self._alias_lines()
         yield from variant_lines(state, place.key, self._target.name)
         yield from query_limits.budget_lines(state, self._view)
@@ -719,6 +741,13 @@ class Case:
         for fault in dict.fromkeys(state.faults().values()):  # the rule that is missing may be in this file
             yield f"error    not applied: {fault}"
         yield from self._server_lines()
+
+    def _hosts_lines(self) -> Iterator[str]:
+        if aliases := self._hosts.names.get(self._address):
+            address, listed = addresses.to_text(self._address), ", ".join(map(plain, aliases[:SHOWN]))
+            yield f"hosts    /etc/hosts has {address} for {listed}, so programs send no query"
+            if not self._opens_hosts:
+                yield f"setting  {newer_defaults.LINE}   # in the settings; then {newer_defaults.HOSTS_GAIN}"
 
     def _server_lines(self) -> Iterator[str]:
         for server in self._state.servers():

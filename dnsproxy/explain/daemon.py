@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.explain.surroundings import Surroundings
+    from dnsproxy.linux.hosts_file import HostsTable
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.namemanager.writer import Sets
@@ -31,6 +32,7 @@ class Daemon(Protocol):
     probed: dict[str, set[bytes]]
     clock: Callable[[], float]
     endpoints: Callable[[], EndpointTable]
+    hosts_of: Callable[[str], HostsTable]
     cluster_domain: Callable[[], str]
     faults: Callable[[], Mapping[str, str]]
     left_out: Callable[[], list[str]]

@@ -306,12 +306,17 @@ def _gathered(lines: Lines, pattern_of: Callable[[str], str | None]) -> Lines:
 
 
 def entries(
-    lines: Lines, *, site_networks: bool = False, remark: Callable[[list[str]], str] = lambda _: ""
+    lines: Lines,
+    *,
+    site_networks: bool = False,
+    remark: Callable[[list[str]], str] = lambda _: "",
+    in_hosts: Collection[str] = (),
 ) -> list[tuple[Proposal, str]]:
     """Return the proposal of each line with its reason, sorted by domain.
 
     With `site_networks`, a name with private addresses may move within their networks, as a database does
     when it fails over. `remark` continues the reason, given the names or addresses behind the line.
+    `in_hosts` are the names that the endpoint finds in /etc/hosts.
     """
     found = []
     for (subject, ports), behind in sorted(lines.items(), key=_by_domain):
@@ -321,7 +326,8 @@ def entries(
         proposal = _propose(behind[0]._replace(ports=ports, private=private))
         if isinstance(proposal, NoProposal):
             raise DnsproxyError(f"cannot write a rule for {subject}: {proposal.reason}")
-        reason = _reason(subject, behind) + remark([need.subject for need in behind])
+        reason = "listed in /etc/hosts" if subject in in_hosts else _reason(subject, behind)
+        reason += remark([need.subject for need in behind])
         found.append((replace(proposal, subject=_written(subject)), reason))
     return found
 

@@ -9,17 +9,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import defaults
-from dnsproxy.explain import homes, learn, saving, server_names
+from dnsproxy.explain import changing_ports, homes, learn, saving, server_names, working_units
 from dnsproxy.explain.changed_answers import ChangedAnswers, server_warnings
 from dnsproxy.explain.homes import Home
 from dnsproxy.explain.proposal import address_warnings
 from dnsproxy.explain.senders import SenderRemarks
+from dnsproxy.linux import hosts_file
 from dnsproxy.proxy.seen import AUDIT_ENTRIES, ENTRIES
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.sources import inputs
 from dnsproxy.sources.docker import labels
 from dnsproxy.sources.inside import inside_prefixes
+from dnsproxy.wire import names
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -37,6 +39,7 @@ OUTSIDE_TIMED_AUDIT: Final = "seen only outside of the timed audit"
 NOTHING_SEEN: Final = (
     "Nothing was recorded that needs an entry. If it has not done all its work yet, let it, and learn again."
 )
+EMPTY_RECORD: Final = "Warning: the record is empty, so this policy refuses everything."
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +55,7 @@ class LearnedRules:
     warnings: list[str]
     complete: bool  # everything that was seen would be allowed
     change: saving.Change | None = None  # after a timed audit, how `document` differs from its file
+    is_empty: bool = False  # nothing was recorded, and nothing is allowed
 
 
 def learn_rules(
@@ -106,7 +110,12 @@ def learn_rules(
     replaced_servers = answers.add_zone_servers(lines, policy, endpoint, settings.policy.private)
     document = label = ""
     site_networks = defaults.includes(settings.defaults, "0.4.0")
-    entries = learn.entries(lines, site_networks=site_networks, remark=(senders or SenderRemarks()).about)
+    entries = learn.entries(
+        lines,
+        site_networks=site_networks,
+        remark=(senders or SenderRemarks()).about,
+        in_hosts=_hosts_names(endpoint),
+    )
     proposals = [proposal for proposal, _ in entries]
     if home is Home.LABEL and (entries or is_audited):
         label = homes.as_label(endpoint, proposals)
@@ -132,13 +141,19 @@ def learn_rules(
     others = [key for key in homes.alike(endpoint, table.endpoints) if key != endpoint.key]
     if others and not edits_policy:
         warnings.append(f"Endpoints with the same labels get the same policy: {', '.join(others)}")
+    changing = list(changing_ports.find(allowable, wanted, policy, endpoint))
+    warnings += _port_warnings(changing, endpoint)
     selection = policy.selection(endpoint)
     if selection.audited and (selection.refuses_names or selection.connections.despite_audit):
         warnings.append("Only the entries of deny are enforced yet: its other policies are in audit mode.")
     elif selection.audited:
         warnings.append("Nothing is refused yet: all its policies, or policy.enforcement, are in audit mode.")
+    allows_something = any(each.grants or each.opened or each.checked for each in policy.selecting(endpoint))
+    # The policies of a pod are in its cluster, and may allow all that it needs.
+    is_empty = is_silent and not (allows_something or is_timed or home is Home.CLUSTER)
     if is_silent:
-        warnings.append(NOTHING_SEEN)
+        warnings += [EMPTY_RECORD, NOTHING_SEEN] if is_empty else [NOTHING_SEEN]
+        warnings += working_units.warnings(endpoint, table)
     if is_truncated:
         warnings.append(
             f"Only the last {limit:,} names and connections are remembered: earlier ones may be missing."
@@ -151,9 +166,29 @@ def learn_rules(
         agreed={subject.removesuffix(".") for subject, _ in lines},
         possible=learn.possible_wildcards(lines),
         warnings=warnings,
-        complete=not (left or replaced_servers or is_truncated),
+        complete=not (left or replaced_servers or is_truncated or changing),
+        is_empty=is_empty,
         change=change,
     )
+
+
+def _hosts_names(endpoint: Endpoint) -> set[str]:
+    if endpoint.is_local or endpoint.key == HOST_KEY:
+        return set(map(names.to_text, hosts_file.read_table().addresses))
+    return set()
+
+
+def _port_warnings(changing: Iterable[changing_ports.ChangingPorts], endpoint: Endpoint) -> Iterator[str]:
+    """Yield each warning with its entry, written for the place where the endpoint's rules are."""
+    home = homes.home_of(endpoint)
+    for warning, proposal in changing:
+        yield f"Warning: {warning}"
+        if home is Home.FILE:
+            command = proposal.as_saving_command(endpoint.key)
+            yield f"  To allow all its ports, run this after --apply: {command}"
+        else:
+            entry = proposal.as_label_entry() if home is Home.LABEL else proposal.as_entry()
+            yield f"  To allow all its ports, add this entry: {entry}"
 
 
 def _are_ports_known(settings: Config, endpoint: Endpoint) -> bool:

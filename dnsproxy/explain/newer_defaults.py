@@ -22,6 +22,7 @@ GAINS: Final = {
     "zombies.grace": "an address stays open for two hours after its last use",
     "firewall.hold_dns_at_boot": "no lookup is discarded during a boot",
 }
+HOSTS_GAIN: Final = "an allowed name opens its addresses from /etc/hosts"
 AUDIT_GAIN: Final = "audit mode changes no answer"  # This has no setting of its own.
 
 
@@ -42,6 +43,8 @@ def gains(settings: Config) -> list[str]:
             found.append("the daemon is ready before the network comes up")
         if settings.firewall.inside:
             found.append("foreign names cannot open the IPv6 addresses of your own network")
+        if settings.firewall.host or settings.firewall.units:
+            found.append(HOSTS_GAIN)
         if settings.kubernetes is None:
             found.append("a missing address or an error in a policy does not stop a start")
     return found

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
+from dnsproxy.explain import ended_containers
 from dnsproxy.explain.case import Case, addresses_of, caveat_of
 from dnsproxy.explain.causes import (
     Facts,
@@ -64,6 +66,8 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
     who = read_client(state.endpoints(), client) if client else _client_in(state, text)
     if who is None and not namesakes(state.endpoints(), client or text):
         who = _container_of_service(state, client or text)
+        if who is None and (of_ended := _of_ended_container(state, text, client)):
+            return of_ended
     if isinstance(who, str):
         return _explained(explain(_unknown(state, who)))
     if client and who is None:
@@ -76,9 +80,27 @@ async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
             target = target._replace(name=full_name(target.name, who.namespace, state.cluster_domain()))
             target = _as_service(state, who, target)
         return _explained(*await Case(state, state.plan.places[who.key], target).explain())
+    return await _explain_last_refusal(state, who)
+
+
+def _of_ended_container(state: Daemon, text: str, client: str) -> Explanation | None:
+    """Explain a refusal of the container that the question names, if that is gone."""
+    if not (client or text):
+        return None
+    target = read_target(text) if client and text else None
+    ended = ended_containers.last_refusal(state, target, name=client or text)
+    return _explained(*ended_containers.explain(state, ended, target)) if ended else None
+
+
+async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explanation:
     last = await _last_refusal(state, who)
     stranger = next(_strangers(state), None) if who is None else None
-    if stranger and (last is None or stranger.refused[0] > wanted_refusals(state, last[0].key)[0].last):
+    ended = ended_containers.last_refusal(state) if who is None else None
+    known_at = wanted_refusals(state, last[0].key)[0].last if last else -inf
+    stranger_at = stranger.refused[0] if stranger else -inf
+    if ended and ended.refusal.last > max(known_at, stranger_at):
+        return _explained(*ended_containers.explain(state, ended))
+    if stranger and stranger_at > known_at:
         told = f"refused  {plain(stranger.refused[1])}, {relative(state.clock() - stranger.refused[0])}"
         return _explained(explain(_unknown(state, addresses.to_text(stranger.source))), [told])
     if last is None:
@@ -93,12 +115,28 @@ async def _for_any_client(state: Daemon, text: str) -> Explanation:
     """Explain a text that names no single endpoint. The user may have meant one, though."""
     if namesakes(state.endpoints(), text) or _is_key(text):
         raise ValueError(no_such_endpoint(state.endpoints(), text))
-    found = await _search(state, read_target(text))
+    target = read_target(text)
+    ended = ended_containers.last_refusal(state, target)
+    if ended and not await _concerns_running(state, target, ended):
+        return _explained(*ended_containers.explain(state, ended, target))
+    found = await _search(state, target)
     if "." not in text and ":" not in text:
         hint = where_to_look(state.endpoints(), text)
         note = f"no endpoint is called {text}, so this is about the DNS name; {hint}"
         found.evidence.insert(0, f"note     {note}")
     return found
+
+
+async def _concerns_running(state: Daemon, target: Target, ended: ended_containers.Ended) -> bool:
+    """Tell whether an endpoint was refused a target after a container that is gone, or has replaced that."""
+    had_label = home_of(ended.endpoint) is Home.LABEL
+    async for place in _places(state):
+        refusals = refusals_of(state, place.key)
+        if any(is_about(each, target) and each.last >= ended.refusal.last for each in refusals):
+            return True
+        if had_label and home_of(place.view.endpoint) is Home.LABEL and addresses_of(place, target.name):
+            return True
+    return False
 
 
 def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.config import socket_address
 from dnsproxy.defaults import LATEST
 from dnsproxy.firewall.settings import HOST_INTERFACE
-from dnsproxy.install import host_dns
+from dnsproxy.install import guest_dns, host_dns
 from dnsproxy.install.engines import PODMAN_SOCKET, bridges
 from dnsproxy.install.errors import ChoiceError as ChoiceError  # noqa: PLC0414 - a released name
 from dnsproxy.linux import interfaces
@@ -113,6 +113,8 @@ def host(machine: Machine, program: Sequence[str], upstream: Sequence[str]) -> S
     if dns.resolver_users:
         _require(setup, ("firewall", "resolver_users"), dns.resolver_users, resolver_users_text())
         setup.notes.append(note_on_resolver_users(dns.resolver_users))
+    elif not machine.has_host_dns:
+        setup.notes += guest_dns.notes(machine)
     setup.required.append(("firewall", "host"))
     setup.client_interfaces = [HOST_INTERFACE]
     _propose_docker_dns(setup, machine, upstream)

@@ -46,7 +46,8 @@ class RefusedConnections:
     """Counts reports in `counts`, by sender and by the outcome `denied` or `audited`.
 
     A sender is the key of an endpoint, `stranger` or `forged`. Former endpoints add up as `removed`.
-    `name_of` returns the name of the Service or the pod at a destination.
+    `name_of` returns the name of the Service or the pod at a destination. `hosts_name` returns the name
+    that an endpoint has for an address in /etc/hosts, given the server name of the connection.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class RefusedConnections:
         audit: AuditRecord | None = None,
         *,
         name_of: Callable[[Destination], tuple[bytes, Destination] | None] = lambda _: None,
+        hosts_name: Callable[[str, bytes, bytes | None], bytes | None] = lambda *_: None,
     ) -> None:
         self._audit = audit or AuditRecord(plan, seen)
         self._rate = rate
@@ -64,6 +66,7 @@ class RefusedConnections:
         self.packets: dict[str, int] = {}  # all `refused` and `forged` ones, as the kernel has counted them
         self.latest: deque[Refused] = deque(maxlen=LATEST)  # for `why`: with DNAT and the type of ICMP
         self._name_of = name_of
+        self._hosts_name = hosts_name
         # Returns the sender of an endpoint's packet; None if the endpoint is not on this host.
         self.sender_of: Callable[[str, Refused, float], Sender | None] = lambda _key, _packet, _now: None
         self.checks = CheckNumbers()
@@ -96,7 +99,7 @@ class RefusedConnections:
         self.counts[sender, "audited" if audited else "denied"] += 1
         self.latest.appendleft(packet)
         program = self.sender_of(key, packet, now)
-        known = self._names(key, packet.target)
+        known = self._with_hosts_name(key, packet.target, server_name, now)
         if audited:
             unopened = dict.fromkeys(self._audit.names(key, packet.target), now)
             known = tuple((unopened | dict(known)).items())
@@ -219,6 +222,15 @@ class RefusedConnections:
             for key, outcome in [count for count in self.counts if count[0] not in senders]:
                 self.counts[REMOVED, outcome] += self.counts.pop((key, outcome))
         return self._found.get(sender)
+
+    def _with_hosts_name(
+        self, key: str, address: bytes, server_name: bytes | None, now: float
+    ) -> tuple[tuple[bytes, float], ...]:
+        """Return `_names`, and the name from /etc/hosts, which has no lease unless it is allowed."""
+        known = dict(self._names(key, address))
+        if listed := self._hosts_name(key, address, server_name):
+            known.setdefault(listed, now)
+        return tuple(known.items())
 
     def _names(self, key: str, address: bytes) -> tuple[tuple[bytes, float], ...]:
         """Return some names that an endpoint has, or had, for an address, with the ends of their leases.

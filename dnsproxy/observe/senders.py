@@ -17,7 +17,7 @@ from dnsproxy.errors import KernelError
 from dnsproxy.linux import cgroups, conntrack, flows, sock_diag
 from dnsproxy.linux.unit_names import UnitNames
 from dnsproxy.linux.user_names import UserNames
-from dnsproxy.proxy.senders import UNKNOWN, Sender
+from dnsproxy.proxy.senders import UNKNOWN, Forwarder, Sender
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.transport.tcp import ClientConnection
 from dnsproxy.transport.udp import UdpListener
@@ -86,7 +86,7 @@ class SenderFinder:
                 self._diag = self._tracker = self._units = None
 
     def _of_query(self, sink: object, peer: object, now: float) -> Sender | None:
-        """Return the sender of a query. That of a resolver is unknown, since it asks for somebody else."""
+        """Return the sender of a query. A resolver is a `Forwarder`, since it asks for somebody else."""
         if self._tracker is None:
             return UNKNOWN
         with suppress(OSError):
@@ -100,7 +100,7 @@ class SenderFinder:
             owner = self._owner(flows.original_of(self._tracker, reply) or reply.reversed(), now)
             if owner is not None:
                 sender = self._named(owner)
-                return UNKNOWN if self._is_resolver(owner.cgroup, sender.unit) else sender
+                return Forwarder(*sender) if self._is_resolver(owner.cgroup, sender.unit) else sender
         return UNKNOWN
 
     def of_connection(self, endpoint: str, packet: Refused, now: float) -> Sender | None:

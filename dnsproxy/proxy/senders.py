@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.snapshot import InForce
 
 SENDERS: Final = 32  # of one name or connection
+FORWARDED_NAMES: Final = 1_000  # whose forwarder is remembered
 SHOWN: Final = 5  # in one line
 # Queries of one endpoint in a second whose sender is looked for. A flood of one name leaves room for others.
 LOOKUPS: Final = 1_000
@@ -42,6 +44,12 @@ class Sender(NamedTuple):
     def from_json(cls, row: Mapping[str, str | None]) -> Sender:
         """Read a sender in an event, or in an answer of the admin API."""
         return cls(row["unit"] or "", row["user"] or "")
+
+
+class Forwarder(Sender):
+    """A resolver of this host. It asks for somebody else, who stays unknown."""
+
+    __slots__ = ()
 
 
 UNKNOWN: Final = Sender()
@@ -74,6 +82,7 @@ class QuerySenders:
         self.endpoints: Collection[str] = ()
         self.find: Callable[[object, object, float], Sender | None] = lambda _sink, _peer, _now: None
         self.on_rules: Callable[[InForce], None] = lambda _force: None
+        self.forwarders: dict[bytes, Forwarder] = {}  # of the host's names, if they were the last to ask
         self._of_endpoint: Counter[str] = Counter()  # the lookups in this second
         self._of_name: Counter[tuple[str, bytes]] = Counter()
         self._second_ends = 0.0
@@ -94,4 +103,11 @@ class QuerySenders:
             return UNKNOWN
         self._of_endpoint[endpoint] += 1
         self._of_name[endpoint, name] += 1
-        return self.find(sink, peer, now)
+        sender = self.find(sink, peer, now)
+        if endpoint == HOST_KEY and sender not in (None, UNKNOWN):
+            self.forwarders.pop(name, None)
+            if isinstance(sender, Forwarder):
+                self.forwarders[name] = sender
+            if len(self.forwarders) > FORWARDED_NAMES:
+                del self.forwarders[next(iter(self.forwarders))]
+        return UNKNOWN if isinstance(sender, Forwarder) else sender

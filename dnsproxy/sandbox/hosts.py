@@ -3,47 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from functools import cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.linux.hosts_file import HOSTS, read_table
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.util import files
-from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
 
     from dnsproxy.daemon.app import Proxy
     from dnsproxy.sandbox.record import Record
 
-HOSTS: Final = Path("/etc/hosts")
 _PAUSE: Final = 0.1  # seconds between a change of the file and the look at it
 _LONGEST_TTL: Final = 2**31 - 1
-_BLOCKED: Final = ("0.0.0.0", "::")  # lists of advertisers give these to 100,000 names
-
-
-def read() -> Iterator[tuple[bytes, list[str]]]:
-    """Yield the packed address and the names of each line. Like the C library, skip bad lines (hosts(5))."""
-    parse = cache(addresses.from_text)
-    with suppress(OSError):
-        for line in HOSTS.read_text(errors="replace").lower().splitlines():
-            fields = line.partition("#")[0].split()
-            if len(fields) > 1 and fields[0] not in _BLOCKED:
-                with suppress(ValueError):
-                    yield parse(fields[0]), fields[1:]
-
-
-def loopback_names() -> set[str]:
-    """Return the names that mean the loopback."""
-    return {"localhost"}.union(*(texts for address, texts in read() if is_loopback(address)))
-
-
-def is_loopback(address: bytes) -> bool:
-    """Tell whether an address means the machine, or the sandbox, that uses it."""
-    address = addresses.judged(address)
-    return address[0] in (0, 127) if len(address) == 4 else int.from_bytes(address) <= 1
 
 
 class Hosts:
@@ -58,16 +31,9 @@ class Hosts:
 
     async def open(self) -> None:
         """Open the addresses of the names that are allowed now. Call it again when more names are."""
-        outside: dict[bytes, tuple[bytes, ...]] = {}
-        first_names: dict[bytes, bytes] = {}
-        for address, texts in read():
-            for text in () if is_loopback(address) else texts:
-                with suppress(ValueError):
-                    name = names.from_text(text)
-                    outside[name] = tuple(dict.fromkeys((*outside.get(name, ()), address)))
-                    first_names.setdefault(address, name)
-        self._record.host_names = first_names
-        await self._learn(outside)
+        table = read_table()
+        self._record.host_names = {address: aliases[0] for address, aliases in table.names.items()}
+        await self._learn(table.addresses)
         self._changed()
 
     async def _learn(self, answers: Mapping[bytes, tuple[bytes, ...]]) -> None:

@@ -13,6 +13,7 @@ from socket import IPPROTO_TCP, IPPROTO_UDP, inet_pton
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.explain.judge import ANY_PUBLIC
+from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.linux.links import family_of
 from dnsproxy.proxy.denied_targets import as_alias
 from dnsproxy.proxy.events import ConnectionEvent, RequestEvent
@@ -21,7 +22,6 @@ from dnsproxy.rules.checks import Check, Outcome
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sandbox.addresses import COMMAND
-from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.reading import NameCheck
 from dnsproxy.sandbox.record import HTTPS, UNKNOWN_ADDRESS, Refusal
 from dnsproxy.wire import addresses

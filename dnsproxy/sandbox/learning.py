@@ -7,11 +7,11 @@ from socket import IPPROTO_TCP
 from typing import TYPE_CHECKING, TypeAlias
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.explain import homes, learn
+from dnsproxy.explain import changing_ports, homes, learn
 from dnsproxy.explain.judge import ANY_PUBLIC
+from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
-from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.outputs import Output
 from dnsproxy.sandbox.policy import MISSING, missing_names, read_policies, selected_by
 from dnsproxy.sandbox.record import HTTPS, host_of_service
@@ -63,7 +63,8 @@ class LearnedPolicy:
         """
         observations = list(_observations(record, denial, checks_tls=checks_tls))
         allowable, denied = learn.without_denied(observations, self._policy, self._endpoint)
-        lines, doubts = learn.lines_for(learn.needs(allowable), self._policy, self._endpoint, agreed=())
+        needs = learn.needs(allowable)
+        lines, doubts = learn.lines_for(needs, self._policy, self._endpoint, agreed=())
         doubts |= {subject: f"{reason}, but --learn refuses nothing" for subject, reason in denied.items()}
         path = self._output.safe_path()
         text = self._text(lines).removesuffix("\n") + "\n"
@@ -75,6 +76,8 @@ class LearnedPolicy:
             subjects[reason].append(subject.removesuffix(".") or ".")
         for reason, (first, *others) in subjects.items():
             yield f"not learned: {first}{f' and {len(others)} more' if others else ''}: {reason}"
+        for warning, proposal in changing_ports.find(allowable, needs, self._policy, self._endpoint):
+            yield f"note: {warning} To allow all its ports, add this entry: {proposal.as_entry()}"
         quic = {
             addresses.to_text(each.address) for each in record.connections if each.may_be_quic and each.names
         }

@@ -6,8 +6,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from dnsproxy.linux import netns
-from dnsproxy.sandbox import hosts
+from dnsproxy.linux import hosts_file, netns
 from dnsproxy.sandbox.resolver import Resolver
 from dnsproxy.wire import names
 
@@ -27,8 +26,8 @@ class OwnName:
 
     def update(self) -> None:
         """Follow /etc/hosts and the policy. Call it at the start, and when either has changed."""
-        own = [(address, texts) for address, texts in hosts.read() if self._name in texts]
-        is_loopback = bool(own) and all(hosts.is_loopback(address) for address, _ in own)
+        own = [(address, texts) for address, texts in hosts_file.read() if self._name in texts]
+        is_loopback = bool(own) and all(hosts_file.is_loopback(address) for address, _ in own)
         listed = [text for _, texts in own for text in texts]
         aliases = list(dict.fromkeys([*listed, self._name]))
         if is_loopback:
@@ -54,7 +53,7 @@ class OwnName:
         if not (aliases or self._has_copy):
             return
         try:
-            lines = hosts.HOSTS.read_bytes().splitlines()
+            lines = hosts_file.HOSTS.read_bytes().splitlines()
         except OSError:
             return
         if aliases:

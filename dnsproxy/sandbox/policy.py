@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.explain.judge import DENY_OPTION
+from dnsproxy.linux import hosts_file
 from dnsproxy.rules import documents
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.fields import PING
 from dnsproxy.rules.statements import labels_of, statements
-from dnsproxy.sandbox import hosts
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sources import folder
 from dnsproxy.sources.source import Contribution
@@ -80,12 +80,12 @@ def _policy(name: str, endpoint: Endpoint, option: str, lists: dict[str, list[st
 
 def _loopback_hints(entries: Iterable[tuple[str, int, str]], host_ports: Sequence[int]) -> Iterator[Problem]:
     """Yield a hint for each entry that means the host's loopback, which no entry opens."""
-    local_names = hosts.loopback_names()
+    local_names = hosts_file.loopback_names()
     for origin, line, text in entries:
         subject, ports, is_address = split_entry(text)
         is_local = subject.lower() in local_names
         if is_address and "/" not in subject:
-            is_local = hosts.is_loopback(addresses.from_text(subject.removesuffix(".")))
+            is_local = hosts_file.is_loopback(addresses.from_text(subject.removesuffix(".")))
         port = ports.partition("/")[0]
         is_shared = int(port) in host_ports if port.isdecimal() else bool(host_ports)
         if is_local and not is_shared:

@@ -16,9 +16,9 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.daemon.eventloop import Threads
+from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.linux.links import family_of
 from dnsproxy.sandbox import proxy_variables
-from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.proxy_http import RequestError, Session
 from dnsproxy.sandbox.record import ENTRIES, Refusal
 from dnsproxy.sandbox.sockets import bound

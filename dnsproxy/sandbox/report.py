@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 from dnsproxy.explain import judge
 from dnsproxy.explain.proposal import Blocked, Proposal, is_reverse, propose
+from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.rules.fields import WEB_PORTS
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sandbox.addresses import GATEWAY
-from dnsproxy.sandbox.hosts import is_loopback
 from dnsproxy.sandbox.record import HTTPS, WRONG_NAMES, Refusal, host_of_service
 from dnsproxy.wire import addresses, names, search_list
 

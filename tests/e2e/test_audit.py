@@ -229,7 +229,9 @@ def test_a_resolver_of_the_clients_choice_answers_and_learn_says_that_it_will_no
         assert ask(home.guest, name, RED) == BY_UPSTREAM
     assert connects(home.app, BY_RED, 443)
     assert not connects(home.guest, BY_RED)
-    assert BY_RED not in home.router.run("nft", "list", "table", "inet", "dnsproxy").stdout
+    blocks = home.router.run("nft", "list", "table", "inet", "dnsproxy").stdout.split("\n\n")
+    (note,) = (block for block in blocks if BY_RED in block)
+    assert "set dnsproxy/audited-flows4 " in note  # That set opens nothing.
     assert "while it is in audit mode" in why(home, f"{RED}:53")
     said = learn(home)
     assert f"DNS servers that you have not named: {RED}." in said

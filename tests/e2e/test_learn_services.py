@@ -1,19 +1,38 @@
 """What `learn` and `why` make of ordinary programs on a host. All tests share one daemon."""
 
+import re
+import shlex
+
+import needs
 import pytest
+import yaml
 from firewall_world import again, ask, connected
 from patience import wait_for
-from unit_site import ADDRESS, ALICE, WEB, change, command, look_up, start, udp_socket, unit_site
+from unit_site import ADDRESS, ALICE, JOB, SERVER, WEB, change, command, look_up, start, udp_socket, unit_site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 AUDIT = {"allow": [], "mode": "audit"}
 FREE = {"allow": None}
+NAS, LISTED, MOVED = "10.77.0.9", "198.51.100.60", "198.51.100.61"
+HOSTS = f"127.0.0.1 localhost\n{NAS} nas.home.test nas\n{LISTED} listed.test\n198.51.100.62 unwanted.test\n"
+VSFTPD = """listen=YES
+run_as_launching_user=YES
+anonymous_enable=YES
+write_enable=YES
+anon_upload_enable=YES
+seccomp_sandbox=NO
+"""
 
 
 @pytest.fixture(scope="module")
 def shared_site(tmp_path_factory):
     with unit_site(tmp_path_factory.mktemp("groups"), host=True, started=False, defaults="0.5.0") as made:
+        made.hosts = made.directory / "hosts"
+        made.hosts.write_text(HOSTS)
+        made.router.run("mount", "--bind", str(made.hosts), "/etc/hosts")
+        made.world.run("ip", "address", "add", f"{NAS}/32", "dev", "lo")
+        made.router.route(f"{NAS}/32", SERVER)
         start(made)
         made.await_refusal_log()
         yield made
@@ -68,3 +87,127 @@ def test_a_connection_from_before_the_audit_is_learned_and_goes_on(place, endpoi
         await_connections(place, endpoint, address)
         command(place, "learn", endpoint, "--apply")
         assert (again(connection), ask(program, "198.51.100.78", port=443)) == ("world", "refused")
+
+
+def reaches(program, name):
+    """Connect as a real program does, which reads /etc/hosts."""
+    return program.run("bash", "-c", f"exec 3<>/dev/tcp/{name}/443", check=False).returncode == 0
+
+
+def why(place, *words):
+    return " ".join(command(place, "why", *words, check=False).stdout.split())
+
+
+def restart(place, **settings):
+    place.stop()
+    place.amend(**settings)
+    start(place)
+
+
+def test_passive_ftp_gets_a_warning_whose_command_lets_the_next_upload_pass(place, tmp_path):
+    def uploads(name, data_port):
+        options = f"anon_root={tmp_path}\npasv_min_port={data_port}\npasv_max_port={data_port}\n"
+        (tmp_path / "vsftpd.conf").write_text(VSFTPD + options)
+        server = place.world.popen("vsftpd", str(tmp_path / "vsftpd.conf"))
+        wait_for(lambda: place.world.run("ss", "-Hltn", "sport = 21").stdout, "the FTP server")
+        place.web.run(
+            "curl", "-4sm10", "--noproxy", "*", "-T", "/etc/hosts", f"ftp://web.test/{name}", check=False
+        )
+        server.kill()
+        server.wait()
+        return (tmp_path / name).exists()
+
+    needs.programs("vsftpd", "curl")
+    change(place, web=AUDIT)
+    assert uploads("first", 30100)
+    await_connections(place, WEB, ADDRESS["web"][4], 2)
+    said = command(place, "learn", WEB, "--apply").stdout
+    assert "web.test seems to choose a new port each time, as in passive FTP (30100/TCP)" in said
+    assert "would be allowed now" not in said
+    assert not uploads("second", 30200)
+    command(place, *shlex.split(re.search("after --apply: dnsproxy (.*)", said)[1]))
+    assert uploads("third", 30300)
+    assert not reaches(place.web, ADDRESS["job"][4])
+    assert "Warning" not in command(place, "learn", WEB).stdout
+
+
+def test_an_empty_record_gets_a_warning_with_the_working_units(place):
+    change(place, job=AUDIT | {"units": ["unattended-upgrades.service", f"{JOB}@.service"]}, host=FREE)
+    said = command(place, "learn", JOB, "--apply").stdout
+    assert "Warning: the record is empty" in said
+    assert "dnsproxy init unit apt-daily-upgrade.service apt-daily.service" in said
+    assert "would be allowed now" not in said
+    assert [reaches(program, "job.test") for program in (place.job, place.router)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("owner", "endpoint"), [("web", WEB), ("alice", ALICE), ("host", "host")], ids=["unit", "user", "host"]
+)
+def test_a_name_from_the_hosts_file_opens_as_an_answer_would(place, owner, endpoint):
+    program = getattr(place, owner, place.router)
+    change(place, **{owner: {"allow": ["*.test:443", "nas:443"], "deny": ["unwanted.test"]}})
+    assert [reaches(program, name) for name in ("listed.test", "unwanted.test", "nas")] == [
+        True,
+        False,
+        False,
+    ]
+    said = why(place, "listed.test:443", "-e", endpoint)
+    assert "may connect" in said
+    assert f"/etc/hosts has {LISTED} for listed.test" in said
+    assert f'cidrs: ["{NAS}"]' in why(place, "nas:443", "-e", endpoint)
+
+
+def test_a_name_from_the_hosts_file_is_learned_and_followed(place):
+    def is_closed(address):
+        place.router.run("conntrack", "--flush")
+        place.look()
+        place.collect()
+        return address not in place.addresses(f"ep.default.{ALICE}.port4")
+
+    change(place, alice=AUDIT)
+    assert reaches(place.alice, "nas")
+    assert reaches(place.alice, "listed.test")
+    await_connections(place, ALICE, LISTED)
+    said = command(place, "learn", ALICE, "--apply").stdout
+    assert re.search(r'"listed.test:443/TCP" +# listed in /etc/hosts', said)
+    assert [reaches(program, "nas") for program in (place.alice, place.web)] == [True, False]
+    try:
+        place.hosts.write_text(HOSTS.replace(LISTED, MOVED))
+        wait_for(lambda: reaches(place.alice, "listed.test"), "the new address")
+        wait_for(lambda: is_closed(LISTED), "the end of the old address")
+        assert not reaches(place.alice, LISTED)
+    finally:
+        place.hosts.write_text(HOSTS)
+    wait_for(lambda: reaches(place.alice, "listed.test"), "the first address")
+
+
+def test_older_defaults_keep_such_a_name_closed_and_why_says_so(place):
+    restart(place, defaults="0.4.0")
+    try:
+        change(place, web={"allow": ["unwanted.test:443"]})
+        assert not reaches(place.web, "unwanted.test")
+        said = why(place, "unwanted.test:443", "-e", WEB)
+        assert all(words in said for words in ('- "198.51.100.62:443/TCP"', "/etc/hosts has", "defaults:"))
+    finally:
+        restart(place, defaults="0.5.0")
+    wait_for(lambda: reaches(place.web, "unwanted.test"), "the address from the file")
+
+
+def test_why_names_the_setting_for_the_dns_server_of_guests(place):
+    needs.programs("dnsmasq")
+    options = "--conf-file=/dev/null --pid-file --bind-dynamic --interface=client --except-interface=lo"
+    server = place.router.popen(
+        "dnsmasq", "--keep-in-foreground", "--user=nobody", "--no-negcache", *options.split()
+    )
+    try:
+        wait_for(lambda: "10.1.0.1" in place.router.run("ss", "-Hlun", "sport = 53").stdout, "dnsmasq")
+        assert look_up(place.client, "alice.test", "10.1.0.1") == "NXDOMAIN"
+        found = place.admin("GET", "/v1/why?target=alice.test&endpoint=host")
+        assert found["answer"].startswith("alice.test is denied to the DNS server of")
+        assert yaml.safe_load(found["advice"]) == {"resolver_users": ["nobody"]}
+        restart(place, firewall=yaml.safe_load(found["advice"]))
+        assert reaches(place.client, look_up(place.client, "alice.test", "10.1.0.1"))
+        assert not reaches(place.router, "alice.test")
+    finally:
+        server.terminate()
+        server.wait()

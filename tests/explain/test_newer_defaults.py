@@ -28,7 +28,10 @@ def doctor(text):
             "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
             ["still has it", "start"],
         ),
-        ('defaults: "0.4.0"\nfirewall: {host: true}', ["discarded", "before the network", "start"]),
+        (
+            'defaults: "0.4.0"\nfirewall: {host: true}',
+            ["discarded", "before the network", "/etc/hosts", "start"],
+        ),
         (
             "kubernetes: {}",
             ["NetworkPolicy", "backend", "port 53", "serverNames", "CNAME", "has it", "use", "audit"],

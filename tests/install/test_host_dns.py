@@ -84,3 +84,12 @@ def test_a_further_init_leaves_a_resolver_filtered_and_adds_a_new_vpn(run, tmp_p
     assert "Next" in run("host", **SPLIT | LOCAL)
     settings = inputs.settings(tmp_path / SETTINGS)
     assert (settings.dns.servers, settings.firewall.resolver_users) == ([VPN], [])
+
+
+def test_the_dns_server_of_guests_is_named_but_not_exempted(run, tmp_path, owners):
+    addresses = {"wan": ["10.0.0.2"], "virbr0": ["192.168.122.1"]}
+    assert "resolver_users" not in run("host", addresses=addresses)
+    said = run("host", addresses=addresses, dns_listeners=frozenset(addresses["virbr0"]))
+    assert "answers on virbr0" in said
+    assert "set firewall.resolver_users to [4711]" in said
+    assert inputs.settings(tmp_path / SETTINGS).firewall.resolver_users == []

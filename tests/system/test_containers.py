@@ -279,6 +279,41 @@ def test_a_build_step_goes_on_as_before(host):
 
 
 @docker_only
+@pytest.mark.parametrize("buildkit", [1, 0])
+def test_why_knows_what_a_build_was_refused(host, buildkit):
+    def allow(*lines):
+        head = "apiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {name: all, namespace: docker}\nspec:"
+        host.box.write(path, "\n  ".join([head, "endpointSelector: {}", "allow:", *lines]))
+        host.dnsproxy("reload")
+
+    def builds():
+        words = f"DOCKER_BUILDKIT={buildkit} /usr/bin/docker build --no-cache /run/build".split()
+        return host.box.run("env", *words, check=False).returncode == 0
+
+    path = "/etc/dnsproxy/policies.d/all.yaml"
+    host.box.write("/run/build/Dockerfile", f"FROM {BUSYBOX}\nRUN timeout 30 wget -O /got http://bad.example")
+    try:
+        allow("- good.example:80")
+        assert not builds()
+        wait_for(lambda: host.status()["endpoints"] == 1, "the end of the step", 30)
+        step = re.match(r"bad.example was refused .* to (docker/\S+), a .* has ended", host.dnsproxy("why"))[
+            1
+        ]
+        assert "bad.example was refused" in host.dnsproxy("why", step)
+        line = '- "bad.example:80/TCP"'
+        assert f"{line} # under `allow` in {path}" in host.dnsproxy("why", "bad.example:80")
+        allow("- bad.example:443")
+        assert not builds()
+        wait_for(lambda: host.status()["endpoints"] == 1, "the end of the step", 30)
+        assert line in host.dnsproxy("why")
+        allow(line)
+        assert "allows that now" in host.dnsproxy("why")
+        assert builds()
+    finally:
+        host.box.sh(f"rm {path}; dnsproxy reload")
+
+
+@docker_only
 def test_learn_prints_a_label_that_works_after_the_container_has_ended(host):
     assert host.run(fetch(*TARGETS), "--name=job", ALLOW, "--label=dnsproxy.mode=audit").split() == FREE
     label = wait_for(lambda: re.search(r'allow: (".*/TCP")', host.dnsproxy("learn", "job")), "the label", 30)[

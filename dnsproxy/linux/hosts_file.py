@@ -1,0 +1,63 @@
+"""The file /etc/hosts, in which programs find addresses without a query."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+HOSTS: Final = Path("/etc/hosts")
+_BLOCKED: Final = ("0.0.0.0", "::")  # lists of advertisers give these to 100,000 names
+
+
+def read() -> Iterator[tuple[bytes, list[str]]]:
+    """Yield the packed address and the names of each line. Like the C library, skip bad lines (hosts(5))."""
+    parse = cache(addresses.from_text)
+    with suppress(OSError):
+        for line in HOSTS.read_text(errors="replace").lower().splitlines():
+            fields = line.partition("#")[0].split()
+            if len(fields) > 1 and fields[0] not in _BLOCKED:
+                with suppress(ValueError):
+                    yield parse(fields[0]), fields[1:]
+
+
+def loopback_names() -> set[str]:
+    """Return the names that mean the loopback."""
+    return {"localhost"}.union(*(texts for address, texts in read() if is_loopback(address)))
+
+
+def is_loopback(address: bytes) -> bool:
+    """Tell whether an address means the machine, or the sandbox, that uses it."""
+    address = addresses.judged(address)
+    return address[0] in (0, 127) if len(address) == 4 else int.from_bytes(address) <= 1
+
+
+class HostsTable:
+    """The wire names and packed addresses of some lines, in their order. The loopback is left out."""
+
+    def __init__(self, lines: Iterable[tuple[bytes, list[str]]] = ()) -> None:
+        self.addresses: dict[bytes, tuple[bytes, ...]] = {}  # by name
+        self.names: dict[bytes, list[bytes]] = {}  # by address
+        for address, texts in lines:
+            if is_loopback(address):
+                continue
+            for text in texts:
+                with suppress(ValueError):
+                    self._add(names.from_text(text), address)
+
+    def _add(self, name: bytes, address: bytes) -> None:
+        known = self.addresses.get(name, ())
+        if address not in known:
+            self.addresses[name] = (*known, address)
+            self.names.setdefault(address, []).append(name)
+
+
+def read_table() -> HostsTable:
+    """Return what the file has now; nothing if it cannot be read."""
+    return HostsTable(read())
