@@ -162,6 +162,8 @@ class StatusRow(Row):
     modes: ModesRow = field(default_factory=ModesRow)
     failed_hooks: dict[str, str] = field(default_factory=dict)
     set_warnings: list[str] = field(default_factory=list)  # about followed names and merged addresses
+    unit_warnings: list[str] = field(default_factory=list)  # about services and users with a policy
+    unit_notes: list[str] = field(default_factory=list)  # what their policies do not cover in any case
 
 
 @dataclass
@@ -266,7 +268,20 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         modes=_modes(state),
         failed_hooks=dict(state.failed_hooks),
         set_warnings=[*state.follow_warnings(), *user_sets.warnings(state.plan)],
+        unit_warnings=list(_unit_remarks(state, warnings=True)),
+        unit_notes=list(_unit_remarks(state, warnings=False)),
     )
+
+
+def _unit_remarks(state: State, *, warnings: bool) -> Iterator[str]:
+    if state.rulebook is None:
+        return
+    policy = state.plan.policy
+    for endpoint in state.endpoints().local:
+        if policy.selecting(endpoint) or policy.restricts(endpoint):
+            for remark in state.rulebook.units.remarks(endpoint.key):
+                if remark.is_warning == warnings:
+                    yield f"{endpoint.key} {remark.problem}; {remark.fix}"
 
 
 def _modes(state: State) -> ModesRow:

@@ -59,6 +59,7 @@ _ELSEWHERE = {
     "exec": "exec.exec_",
     "firewall": "firewall.firewall",
     "gate": "gate.gate",
+    "copy-resolv-conf": "resolv_conf.copy_resolv_conf",
     "audit": "allow.audit",
     "grants": "allow.grants",
     "health": "health.health",

@@ -42,7 +42,7 @@ def status(admin: Admin, output: str) -> int:
             _line("ERROR", problem, "red")
         for setting, reason in found.get("failed-hooks", {}).items():
             _line("hook", f"the last call of {setting} failed: {reason}", "yellow")
-        for warning in found.get("set-warnings", []):
+        for warning in (*found.get("set-warnings", []), *found.get("unit-warnings", [])):
             _line("warning", warning, "yellow")
         for audit in found.get("audits", []):
             ending = f"ends {moment(audit['until'])}, or with `dnsproxy grants revoke {audit['number']}`"
@@ -51,6 +51,8 @@ def status(admin: Admin, output: str) -> int:
             _line("flood", flood["problem"], "yellow")
         for word, told in _facts(found).items():
             _line(word, told)
+        for note in found.get("unit-notes", []):
+            _line("note", note)
     else:
         show_value(found, output)
     answered = any(server["usable"] for server in found["upstreams"]) and not found.get("lost-queries")

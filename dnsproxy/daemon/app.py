@@ -58,6 +58,7 @@ from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import DaemonServices, attach
 from dnsproxy.sources.switched_off import Unrestricted
+from dnsproxy.sources.units import LocalEndpoints
 from dnsproxy.state import journal
 from dnsproxy.state.storage import SharedStorage
 from dnsproxy.util import files
@@ -229,7 +230,14 @@ class Proxy:
         self._standalone = path is not None and not embedded
         self._config = config
         self._servers = upstream
-        self.rules = Rulebook(config.policy, loaded, upstream.local, sources, inside_prefixes(config))
+        self.rules = Rulebook(
+            config.policy,
+            loaded,
+            upstream.local,
+            sources,
+            inside_prefixes(config),
+            units=LocalEndpoints(config),
+        )
         self._stop = asyncio.Event()
         self.served: list[str] = []
         caches = build.make_caches(config)

@@ -50,7 +50,10 @@ log = structlog.get_logger("dnsproxy")
 
 
 class ArrivalWatch:
-    """Keeps `arrivals` current. `rewrite` puts another choice of `disguise` in force."""
+    """Keeps `arrivals` current. `rewrite` puts another choice of `disguise` in force.
+
+    `filtered_units` returns the services whose IPAddressDeny= drops their queries.
+    """
 
     def __init__(
         self,
@@ -59,7 +62,9 @@ class ArrivalWatch:
         disguise: Disguise,
         rewrite: Callable[[], Awaitable[None]],
         arrivals: Arrivals,
+        filtered_units: Callable[[], list[str]],
     ) -> None:
+        self._filtered_units = filtered_units
         self._firewall, self._settings, self._arrivals = firewall, settings, arrivals
         self._disguise, self._rewrite = disguise, rewrite
         self._started = time.monotonic()
@@ -157,7 +162,12 @@ class ArrivalWatch:
             self._settled[way] = time.monotonic()  # the rule that dropped them is gone
             return None
         has_pods = any(known.between_ports for known in managed)
-        if blocker is None:
+        filtered = self._filtered_units() if interface == HOST_INTERFACE else []
+        if filtered and not (blocker and blocker.certain):
+            cause = f"IPAddressDeny= of {', '.join(filtered)} drops them"
+            cause += " (`dnsproxy doctor` names the addresses to allow)"
+            command = f"systemctl edit {shlex.join(filtered)}"
+        elif blocker is None:
             cause, command = _other_cause(firewalls, interface, queries, settings.redirect_ports)
         else:
             self._blockers[way] = blocker
@@ -248,6 +258,8 @@ def _other_cause(
         return cause, f"ip address add ADDRESS dev {shlex.quote(interface)}"
     tool = "iptables-legacy" if query.version == 4 else "ip6tables-legacy"
     cause = "an iptables-legacy rule drops them, or another program's NAT rule redirects them"
+    if interface == HOST_INTERFACE:
+        cause += " (if only one service lacks DNS, see whether its IPAddressDeny= covers the loopback)"
     ports = sorted({DNS_PORT, *redirect_ports})  # so that it helps whichever of them is being tried
     return cause, firewall_commands.iptables(
         tool, query.hook.upper(), firewall_commands.Opening(query, ports)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -25,6 +26,7 @@ from dnsproxy.firewall.closed import for_users, is_enforced, wanted
 from dnsproxy.sources import folder
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
+from dnsproxy.sources.units import subordinate_ids
 from dnsproxy.util.files import read_text, replace_durably
 
 if TYPE_CHECKING:
@@ -133,7 +135,12 @@ def _users_file(config: Config) -> dict[Path, str]:
         return {saved: text for saved, text in saved_files().items() if saved == path}
     enforced = [endpoint for endpoint in loaded.endpoints.local if is_enforced(loaded.policy, endpoint)]
     uids = sorted(uid for endpoint in enforced for uid in endpoint.uids)
-    return {path: _file_text(for_users(config.sets.table, uids))} if uids else {}
+    blocked = [range(uid, uid + 1) for uid in uids]
+    if config.has_defaults("0.5.0"):
+        subordinates = subordinate_ids(loaded.endpoints.local)
+        for endpoint in enforced:
+            blocked += subordinates[endpoint.key]
+    return {path: _file_text(for_users(config.sets.table, blocked))} if blocked else {}
 
 
 def closes_users() -> bool:
@@ -194,6 +201,9 @@ def save_users(config: Config) -> None:
     """Update only the users that a boot closes. Their policies decide that, so guessed settings will do."""
     if closes_users():
         with_users = config.model_copy(update={"firewall": FirewallSection(units=True)})
+        # A guess has no `defaults`, and the other users must keep their subordinate IDs.
+        if re.search(r"skuid \d+-", read_text(RULES / _USERS_FILE)):
+            with_users = with_users.model_copy(update={"defaults": "0.5.0"})
         _update((_USERS_FILE,), _users_file(with_users))
 
 

@@ -323,7 +323,9 @@ class Plane:
             return has_clients and self._with_checks.is_set() and checks.uses_queue(self._settings)
 
         return {
-            "lost queries": ArrivalWatch(self._kept, settings, self._disguise, rewrite, self.arrivals).run,
+            "lost queries": ArrivalWatch(
+                self._kept, settings, self._disguise, rewrite, self.arrivals, rules.units.with_dns_filter
+            ).run,
             REFUSALS: partial(nflog.follow, report, table=self._settings.table),
             "audited flows": self._repeat_audit_reports,
             "flowtables": partial(flowtables.watch, checks_forwarded, rules.set_gaps),

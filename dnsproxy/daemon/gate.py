@@ -8,6 +8,7 @@ unless the daemon takes the slice.
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -15,7 +16,7 @@ from dnsproxy.config import Config
 from dnsproxy.daemon import switch
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall import closed
-from dnsproxy.linux import cgroups, rtnetlink
+from dnsproxy.linux import cgroups, rtnetlink, subuid
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.units import SOURCES, slice_path
@@ -109,12 +110,25 @@ async def release(sets: NftSets, table: TableId, governed: Sequence[Endpoint], *
 
 async def _release_users(sets: NftSets, table: TableId, governed: Sequence[Endpoint]) -> None:
     kept = _kept(sets, closed.gate_table(table, closed.USERS))
-    uids = {int.from_bytes(value, "little") for value in await kept.compared_values("dnsproxy/output")}
-    remaining = uids.difference(*(endpoint.uids for endpoint in governed))
+    blocked = [_user_ids(values) for values in await kept.compared_values("dnsproxy/output") if values]
+    uids = [uid for endpoint in governed for uid in endpoint.uids]
+    subordinates = await asyncio.to_thread(subuid.ranges_of, uids)
+    released = [*(range(uid, uid + 1) for uid in uids), *subordinates]
+
+    def is_released(ids: range) -> bool:
+        return any(ids[0] in each and ids[-1] in each for each in released)
+
+    remaining = [ids for ids in blocked if not is_released(ids)]
     if not remaining:
         await kept.remove()
-    elif remaining != uids:
-        await kept.enforce(closed.for_users(table, sorted(remaining)))
+    elif remaining != blocked:
+        await kept.enforce(closed.for_users(table, remaining))
+
+
+def _user_ids(compared: Sequence[bytes]) -> range:
+    """Return the IDs that a rule matches. Only the two ends of a range are in network byte order."""
+    numbers = [int.from_bytes(value, sys.byteorder if len(compared) == 1 else "big") for value in compared]
+    return range(numbers[0], numbers[-1] + 1)
 
 
 def route_sources(*, present: bool) -> None:

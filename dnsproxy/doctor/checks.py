@@ -574,16 +574,28 @@ def units(case: Case) -> Iterator[Finding]:
 
 def services(case: Case) -> Iterator[Finding]:
     """Check that no unit or user with a policy can get around it. This needs no daemon."""
-    if case.endpoints is None or case.policy is None:
+    if case.settings is None or case.endpoints is None or case.policy is None:
         return
-    from dnsproxy.sources.units import caveats
+    from dnsproxy.sources.unit_work import Coverage, Remark, users_with_policy
+    from dnsproxy.sources.units import findings
 
+    coverage = Coverage(
+        users_with_policy(case.endpoints, case.policy),
+        containers=case.settings.docker is not None,
+        subordinate_ids=case.settings.has_defaults("0.5.0"),
+    )
     for endpoint in case.endpoints.local:
         if not (case.policy.selecting(endpoint) or case.policy.restricts(endpoint)):
             continue
-        found = caveats(endpoint)
-        for caveat in found:
-            yield Finding(FAIL if caveat.gap else WARN, f"{endpoint.key} {caveat.problem}", caveat.fix)
+        found = findings(endpoint, coverage)
+        for each in found:
+            message = f"{endpoint.key} {each.problem}"
+            if not isinstance(each, Remark):
+                yield Finding(FAIL if each.gap else WARN, message, each.fix)
+            elif each.is_warning:
+                yield Finding(WARN, message, each.fix)
+            else:
+                yield Finding(OK, f"{message}; {each.fix}")
         if not found:
             yield Finding(OK, f"{endpoint.key} has no known way around its policy")
 

@@ -45,6 +45,8 @@ def gains(settings: Config) -> list[str]:
             found.append("foreign names cannot open the IPv6 addresses of your own network")
         if settings.firewall.host or settings.firewall.units:
             found.append(HOSTS_GAIN)
+        if settings.firewall.units:
+            found.append("a user's IDs in /etc/subuid follow the user's policy")
         if settings.kubernetes is None:
             found.append("a missing address or an error in a policy does not stop a start")
     return found

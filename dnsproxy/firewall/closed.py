@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall import common
+from dnsproxy.firewall import common, units
 from dnsproxy.firewall.chains import (
     ACCEPT,
     DROP,
@@ -91,9 +91,9 @@ def for_slice(table: TableId, path: str, number: int) -> Firewall:
     return _for_programs(gate_table(table, number), [InSlice(path, number)])
 
 
-def for_users(table: TableId, uids: Sequence[int]) -> Firewall:
+def for_users(table: TableId, uids: Sequence[range]) -> Firewall:
     """Return the firewall that blocks the programs of some users, beside the daemon's `table`."""
-    return _for_programs(gate_table(table, USERS), [Match("meta skuid", str(uid)) for uid in uids])
+    return _for_programs(gate_table(table, USERS), [units.sent_by(ids) for ids in uids])
 
 
 def _for_programs(table: TableId, senders: Sequence[Statement]) -> Firewall:

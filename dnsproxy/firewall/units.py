@@ -70,6 +70,11 @@ SHARED_FLOW: Final[Rule] = (
 )
 
 
+def sent_by(ids: range) -> Match:
+    """Return the test for the sockets of a range of user IDs."""
+    return Match("meta skuid", str(ids[0]) if ids[0] == ids[-1] else f"{ids[0]}-{ids[-1]}")
+
+
 def _senders(endpoints: Sequence[Endpoint]) -> Iterator[tuple[Statement, Endpoint]]:
     """Yield the tests for the sockets of each endpoint. A slice counts before the user that runs in it."""
     for endpoint in endpoints:
@@ -78,6 +83,8 @@ def _senders(endpoints: Sequence[Endpoint]) -> Iterator[tuple[Statement, Endpoin
     for endpoint in endpoints:
         for uid in endpoint.uids:
             yield Match("meta skuid", str(uid)), endpoint
+        for ids in endpoint.subordinate_ids:
+            yield sent_by(ids), endpoint
 
 
 def _label(endpoint: Endpoint) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.install.setups import UNITS
+from dnsproxy.linux import resolved_copy
 from dnsproxy.rules import units
 
 if TYPE_CHECKING:
@@ -14,11 +15,9 @@ if TYPE_CHECKING:
 
 NAME: Final = "dnsproxy.conf"
 HEADER: Final = "# `dnsproxy init unit` writes this file anew. Put your own settings into another drop-in.\n"
-# Hiding the socket alone would last only until systemd-resolved restarts.
-_HIDE_RESOLVED: Final = """\
+_HIDE_RESOLVED: Final = f"""\
 # systemd-resolved would look names up for this service, and the proxy could not tell who asks.
-TemporaryFileSystem=/run/systemd/resolve:ro
-BindReadOnlyPaths=-/run/systemd/resolve/stub-resolv.conf -/run/systemd/resolve/resolv.conf
+BindReadOnlyPaths=-{resolved_copy.COPY}:{resolved_copy.ORIGINAL}
 """
 _HIDE_NSCD: Final = """\
 # nscd would look names up for this service, and the proxy could not tell who asks.
@@ -36,7 +35,10 @@ def for_service(key: str, helpers: Helpers) -> str:
     gate = units.gate_name(key)
     # The folder of nscd can be hidden only when it exists.
     earlier = f"{gate} dnsproxy.service nscd.service" if helpers.nscd else f"{gate} dnsproxy.service"
-    text = f"{HEADER}[Unit]\nRequires={gate}\nAfter={earlier}\n\n[Service]\nSlice={units.slice_name(key)}\n"
+    text = f"{HEADER}[Unit]\nRequires={gate}\nAfter={earlier}\n"
+    if helpers.resolve:
+        text += f"Wants={resolved_copy.UNIT}\nAfter={resolved_copy.UNIT}\n"
+    text += f"\n[Service]\nSlice={units.slice_name(key)}\n"
     if helpers.resolve:
         text += _HIDE_RESOLVED
     if helpers.nscd:

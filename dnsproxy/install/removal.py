@@ -91,6 +91,7 @@ def _retire_units() -> Iterator[str]:
     # The pattern spares the slices, in which the restricted services still run.
     systemctl("stop", "dnsproxy*.socket", "dnsproxy*.service")
     systemctl("reset-failed", "dnsproxy*")
+    (ROOT / setups.RESOLV_UNIT).unlink(missing_ok=True)  # Only the drop-ins have used it.
     yield "the service is stopped and disabled"
 
 

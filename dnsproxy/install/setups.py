@@ -39,6 +39,7 @@ UNITS: Final = "etc/systemd/system"
 PROXY_UNIT: Final = f"{UNITS}/dnsproxy.service"
 BOOT_UNIT: Final = f"{UNITS}/dnsproxy-boot.service"
 GATE_UNIT: Final = f"{UNITS}/dnsproxy-gate@.service"
+RESOLV_UNIT: Final = f"{UNITS}/dnsproxy-resolv.service"
 DYNDNS_UNIT: Final = f"{UNITS}/dnsproxy-dyndns.service"
 QUADLET_DROP_INS: Final = (
     "etc/containers/systemd/container.d/dnsproxy.conf",
@@ -262,6 +263,11 @@ def proxy_units(program: Sequence[str]) -> dict[str, str]:
     """Return the units of the proxy by their paths."""
     names = "dnsproxy.service", "dnsproxy-boot.service", "dnsproxy-hold.service", "dnsproxy-wait.service"
     return {f"{UNITS}/{name}": _unit(name, program) for name in names}
+
+
+def resolv_unit(program: Sequence[str]) -> str:
+    """Return the unit that keeps resolv.conf current for services from which systemd-resolved is hidden."""
+    return _unit("dnsproxy-resolv.service", program)
 
 
 def gate_unit(program: Sequence[str]) -> str:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 import shlex
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.install import service
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.resolvers import TAILSCALE
-from dnsproxy.linux import nss
+from dnsproxy.linux import ip_filter, nss, systemd
 from dnsproxy.rules import units
+from dnsproxy.sources import unit_work
 
 if TYPE_CHECKING:
     from dnsproxy.install.machine import Machine
@@ -49,6 +51,12 @@ class Service:
     def has_mount_namespace(self) -> bool:
         """Whether its own settings keep its mounts from other programs already."""
         return any(self.properties.get(key, "no") != "no" for key in _MOUNT_NAMESPACE)
+
+    @cached_property
+    def details(self) -> systemd.Properties:
+        """The properties that can have several values, such as its commands."""
+        names = *unit_work.PROPERTIES, *ip_filter.PROPERTIES
+        return systemd.show(self.name.replace("@.", "@dnsproxy."), names) if self.properties else {}
 
     def sockets(self) -> list[str]:
         """Return the socket units that pass it their sockets."""
@@ -120,6 +128,7 @@ def check(unit: Service, key: str, machine: Machine) -> None:
         or _resolves_for_the_host(unit, machine)
         or _loses_its_slice(unit, units.slice_name(key))
         or _needs_the_hosts_mounts(unit, machine.lookup_helpers)
+        or _filters_its_queries(unit, key, machine)
     )
     if obstacle:
         raise ChoiceError(f"nothing was written, because {unit.name} {obstacle}")
@@ -137,6 +146,11 @@ def _stands_for_others(unit: Service) -> str:
 
 def _leaves_the_slice(unit: Service) -> str:
     properties = unit.properties
+    if unit_work.is_container(unit.details):
+        return (
+            "runs a container, and the policy of a service does not apply to a container's packets. Restrict "
+            "the container instead, with `dnsproxy init docker`"
+        )
     if properties.get("PAMName"):
         user = "NAME" if unit.is_template else properties.get("User") or "NAME"
         return (
@@ -149,6 +163,20 @@ def _leaves_the_slice(unit: Service) -> str:
             "--inside INTERFACE`"
         )
     return ""
+
+
+def _filters_its_queries(unit: Service, key: str, machine: Machine) -> str:
+    """Name a service that can look names up today, and whose own filter would keep it from the proxy."""
+    own_filter = ip_filter.of_service(unit.details, units.slice_path(key))
+    missing = own_filter.missing_for_dns(machine.resolvers)
+    has_dns = machine.lookup_helpers.names or any(map(own_filter.passes, machine.resolvers))
+    if not (missing and has_dns):
+        return ""
+    return (
+        "would lose DNS, even in audit mode: its IPAddressDeny= drops queries on their way to the proxy. If "
+        f"it may reach the programs that listen there, add `IPAddressAllow={' '.join(missing)}` with "
+        f"`systemctl edit {unit.name}`, and run this again"
+    )
 
 
 def _starts_before_the_daemon(unit: Service) -> str:

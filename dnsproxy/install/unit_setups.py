@@ -12,9 +12,11 @@ from dnsproxy.install import drop_ins, installed, service, setups, unit_obstacle
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.linux import cgroups, nss
 from dnsproxy.rules import units
+from dnsproxy.sources import unit_work
+from dnsproxy.sources.units import filter_remarks, subordinate_remarks
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
     from pathlib import Path
 
     from dnsproxy.install.machine import Machine
@@ -34,6 +36,8 @@ def for_units(
     is_preview = root != root.parent
     setup = _proxy(machine, program, upstream, service.cannot_restrict_units(), is_preview=is_preview)
     setup.files[setups.GATE_UNIT] = setups.gate_unit(program)
+    if machine.lookup_helpers.resolve:
+        setup.files[setups.RESOLV_UNIT] = setups.resolv_unit(program)
     _give_the_daemon_a_user(setup)
     endpoints = _Endpoints(setup, root)
     found = [unit_obstacles.find(name, must_exist=not is_preview) for name in names]
@@ -42,6 +46,9 @@ def for_units(
         key = endpoints.of_unit(unit.name)
         unit_obstacles.check(unit, key, machine)
         _add_drop_ins(setup, root, unit, key, machine.lookup_helpers)
+        if unit.details:
+            _add_notes(setup, key, unit_work.findings(unit.name, unit.details, endpoints.coverage()))
+            _add_notes(setup, key, filter_remarks(key, unit.name, unit.details, machine.resolvers))
         if not _runs_as_set_up(setup, root, unit, key):
             commands = _commands_to_restart(unit)
             restarts += commands
@@ -73,7 +80,8 @@ def for_users(
                 f"nothing was written, because the user {name} looks names up for all programs of this host. "
                 "To restrict those, use `dnsproxy init host`"
             )
-        endpoints.of_user(name, uid)
+        key = endpoints.of_user(name, uid)
+        _add_notes(setup, key, subordinate_remarks([uid], endpoints.coverage()))
     if helpers := machine.lookup_helpers.names:
         setup.notes.append(
             f"with {helpers}, the proxy cannot tell which user asks, so the first steps let all programs "
@@ -83,6 +91,10 @@ def for_users(
         setup.manual[setup.steps[0]] = "changes how all programs of this machine look names up"
     endpoints.describe()
     return setup
+
+
+def _add_notes(setup: Setup, key: str, findings: Iterable[unit_work.Finding]) -> None:
+    setup.notes += [f"{key} {finding.problem}; {finding.fix}" for finding in findings]
 
 
 def _proxy(
@@ -119,6 +131,15 @@ class _Endpoints:
         self._table, self._policy = installed.load(root, self._texts)
         self._new: list[str] = []
         self._keys: list[str] = []
+
+    def coverage(self) -> unit_work.Coverage:
+        """Return what has policies here. The settings of a new proxy get the latest defaults."""
+        settings = self._installation.settings
+        return unit_work.Coverage(
+            unit_work.users_with_policy(self._table, self._policy),
+            containers=settings.docker is not None,
+            subordinate_ids=settings.has_defaults("0.5.0") or not self._installation.has_proxy,
+        )
 
     def of_unit(self, name: str) -> str:
         """Return the key of the endpoint that lists a service, or its template."""

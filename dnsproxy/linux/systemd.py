@@ -109,12 +109,18 @@ def is_running() -> bool:
     return os.path.isdir("/run/systemd/system")  # noqa: PTH112 - raises nothing
 
 
-def show(unit: str, names: Sequence[str]) -> Properties:
-    """Return some properties of a unit, each with its values; none if systemd cannot be asked."""
+def words(shown: Properties, name: str) -> list[str]:
+    """Return the entries of a property that is a list."""
+    return " ".join(shown.get(name, ())).split()
+
+
+def show(unit: str | list[str], names: Sequence[str]) -> Properties:
+    """Return some properties of one or more units, each with its values; none if systemd cannot be asked."""
     found: Properties = {}
     if not is_running():
         return found
-    command = ["systemctl", "show", *(f"--property={name}" for name in names), "--", unit]
+    units = [unit] if isinstance(unit, str) else unit
+    command = ["systemctl", "show", *(f"--property={name}" for name in names), "--", *units]
     # With this variable, systemctl would report its own exit as that of our service.
     environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
     with suppress(OSError, subprocess.SubprocessError):

@@ -402,7 +402,12 @@ def _compared(match: Match) -> Iterator[Tree]:
     """Yield a load and its comparison. Of several bits, one is enough."""
     each = field(match.field)
     yield _load(each, 1)
-    if match.field.endswith((" dport", " proto-dst", " saddr")) and "-" in match.value:
+    if match.field.endswith((" dport", " proto-dst", " saddr", " skuid")) and "-" in match.value:
+        if each.little:  # The kernel compares octet by octet, so the highest one has to come first.
+            yield expression(
+                "byteorder", {"sreg": 1, "dreg": 1, "op": 1, "len": each.octets, "size": each.octets}
+            )
+            each = each._replace(little=False)
         first, last = match.value.split("-")
         yield _cmp(_octets(each, first), 5)
         yield _cmp(_octets(each, last), 3)

@@ -171,8 +171,8 @@ class NftFirewall:
         """Return the packets that the counters of a chain have seen; 0 if it is missing."""
         return await self._sets.run(self._main.count, chain)
 
-    async def compared_values(self, chain: str) -> list[bytes]:
-        """Return the values with which the rules of a chain compare packets."""
+    async def compared_values(self, chain: str) -> list[list[bytes]]:
+        """Return for each rule of a chain the values with which it compares packets."""
         return await self._sets.run(self._main.compared_values, chain)
 
     async def remaining(self, name: str) -> dict[bytes, float]:
@@ -346,16 +346,20 @@ class _Table:
             int.from_bytes(attributes(part[2], 0)[2]) for part in parts if text_of(part[1]) == "counter"
         )
 
-    def compared_values(self, chain: str) -> list[bytes]:
-        """Return the values with which the rules of a chain compare packets."""
-        values = []
+    def compared_values(self, chain: str) -> list[list[bytes]]:
+        """Return for each rule of a chain the values with which it compares packets."""
+        # NFTA_CMP_DATA, and NFTA_RANGE_FROM_DATA with _TO_DATA. Newer versions of nft write the latter.
+        places = {"cmp": (3,), "range": (3, 4)}
+        rules = []
         for rule in self._list(GET_RULES, _read_rule, chain).values():
+            values = []
             for part in nested(rule):
                 expression = attributes(part, 0)
-                if text_of(expression[1]) == "cmp":
-                    data = attributes(expression[2], 0)[3]  # NFTA_CMP_DATA
+                for place in places.get(text_of(expression[1]), ()):
+                    data = attributes(expression[2], 0)[place]
                     values.append(attributes(data, 0)[1])  # NFTA_DATA_VALUE
-        return values
+            rules.append(values)
+        return rules
 
     def remaining(self, name: str) -> dict[bytes, float]:
         """Return the keys of a set, each with the seconds until it expires."""

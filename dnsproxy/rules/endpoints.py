@@ -80,6 +80,7 @@ class Endpoint:
     units: tuple[str, ...] = ()
     users: tuple[User, ...] = ()
     cgroup: int = 0  # the kernel's number for the slice of its units, while that exists
+    subordinate_ids: tuple[range, ...] = ()  # from /etc/subuid; they count as its users
     key: str = field(init=False)  # `namespace/name`, unique
 
     def __post_init__(self) -> None:

@@ -26,6 +26,7 @@ from dnsproxy.sources.api import ApiSource
 from dnsproxy.sources.grants import TimedGrants
 from dnsproxy.sources.source import Contribution, PodNetwork, ServiceDirectory, SlowSource, memo_key
 from dnsproxy.sources.strangers import HeldQueries, is_newcomer
+from dnsproxy.sources.unit_work import users_with_policy
 from dnsproxy.sources.units import LocalEndpoints
 from dnsproxy.util import times
 from dnsproxy.util.stored import skipping_unreadable
@@ -107,6 +108,8 @@ class Rulebook:
         local: Collection[bytes],
         sources: Sequence[Source] = (),
         inside: tuple[Network, ...] = (),
+        *,
+        units: LocalEndpoints | None = None,
     ) -> None:
         self._neighbours: Neighbours | None = None  # while an endpoint is a machine
         self._macs: dict[bytes, bytes] = {}  # the table of the neighbours
@@ -139,7 +142,7 @@ class Rulebook:
         self._held = HeldQueries()
         self._unrestricted: Unrestricted | None = None
         self._compiled = loaded.policy  # the policy in force, unless the restrictions are switched off
-        self.units = LocalEndpoints()
+        self.units = units or LocalEndpoints()
         self._enforcer: Enforcer | None = None
         self._keeper: Keeper | None = None
         self.force = self._made(loaded.policy)  # may already learn of neighbours
@@ -342,7 +345,7 @@ class Rulebook:
     async def examine_units(self, *, anew: bool = False) -> None:
         """Find the caveats of units and users, and take them over. `anew` always asks systemd."""
         if self.force.endpoints.local:
-            await self.units.examine(anew=anew)
+            await self.units.examine(users_with_policy(self.force.endpoints, self.force.policy), anew=anew)
             self.update_units()
 
     async def add(self, document: Mapping[str, object], seconds: float) -> Endpoint:

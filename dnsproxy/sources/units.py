@@ -10,11 +10,13 @@ import shlex
 import time
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import ip_address
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Problem
-from dnsproxy.linux import cgroups, nss, systemd
+from dnsproxy.linux import cgroups, ip_filter, nss, resolved_copy, subuid, systemd
 from dnsproxy.rules.endpoints import Caveat, EndpointTable
 from dnsproxy.rules.units import (
     UNKNOWN_USER_FIX,
@@ -26,6 +28,9 @@ from dnsproxy.rules.units import (
     template_of,
     user_id,
 )
+from dnsproxy.sources import unit_work
+from dnsproxy.sources.unit_work import Coverage, Finding, Remark
+from dnsproxy.util import resolver_file
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -37,13 +42,14 @@ if TYPE_CHECKING:
 POLL: Final = 2.0  # seconds between two looks at the control groups
 RECHECK: Final = 30.0  # seconds after which systemd is asked again although no unit has started or stopped
 
-RESOLVED_FOLDER: Final = Path("/run/systemd/resolve")
+RESOLVED_FOLDER: Final = resolved_copy.ORIGINAL
 NSCD_FOLDER: Final = Path("/run/nscd")
+_RESOLV_CONF: Final = Path("/etc/resolv.conf")
 _SYSTEM_BUS: Final = Path("/run/dbus/system_bus_socket")  # At boot, the daemon starts before it exists.
 
 _PROPERTIES: Final = (
     "LoadState", "Slice", "Requires", "PAMName", "TriggeredBy", "TemporaryFileSystem", "InaccessiblePaths",
-    "ExecStart", "ConsistsOf",
+    "ConsistsOf", "BindReadOnlyPaths", *unit_work.PROPERTIES, *ip_filter.PROPERTIES,
 )  # fmt: skip
 _LOCAL_SOCKET: Final = re.compile(r"[/@]|.*\((Netlink|FIFO|Special|MessageQueue)\)$")
 
@@ -88,9 +94,12 @@ def _unknown_names(endpoint: Endpoint) -> list[str]:
 class LocalEndpoints:
     """Gives the endpoints with units or users the numbers of their slices and users, and their caveats."""
 
-    def __init__(self) -> None:
+    def __init__(self, config: Config | None = None) -> None:
+        self._has_containers = config is not None and config.docker is not None
+        self._counts_subordinates = config is not None and config.has_defaults("0.5.0")
+        self._subordinates: Mapping[str, tuple[range, ...]] = {}  # by the key of the endpoint
         self._uids: Mapping[str, int | None] = {}  # by the names in the documents
-        self._caveats: Mapping[str, Caveat] = {}
+        self._findings: Mapping[str, Sequence[Finding]] = {}
         self._completed: dict[Endpoint, Endpoint] = {}  # by the endpoint as its document has it
         self._has_news = asyncio.Event()
         self._examined: object = None  # the state of the machine in which the caveats were found
@@ -99,6 +108,8 @@ class LocalEndpoints:
     def complete(self, table: EndpointTable) -> EndpointTable:
         """Return the same endpoints as they are now. Unchanged ones stay the same objects."""
         former, self._completed = self._completed, {}
+        if set(table.local) != former.keys():  # The first rules for a user must have all of its IDs.
+            self._subordinates = self._look_up_subordinates(table.local)
         for endpoint in table.local:
             present, known = self._present(endpoint), former.get(endpoint)
             self._completed[endpoint] = known if known and _is_same(known, present) else present
@@ -111,27 +122,50 @@ class LocalEndpoints:
     def _present(self, endpoint: Endpoint) -> Endpoint:
         number = cgroups.number(slice_path(endpoint.key)) if endpoint.units else 0
         return replace(
-            endpoint, users=self._users(endpoint), cgroup=number, caveat=self._caveats.get(endpoint.key)
+            endpoint,
+            users=self._users(endpoint),
+            cgroup=number,
+            subordinate_ids=self._subordinates.get(endpoint.key, ()),
+            caveat=_joined_caveat(self._findings.get(endpoint.key, ())),
         )
 
     def _users(self, endpoint: Endpoint) -> tuple[User, ...]:
         return tuple(User(name, self._uids.get(name, uid)) for name, uid in endpoint.users)
 
+    def _look_up_subordinates(self, endpoints: Sequence[Endpoint]) -> dict[str, tuple[range, ...]]:
+        if not self._counts_subordinates:
+            return {}
+        present = [replace(endpoint, users=self._users(endpoint)) for endpoint in endpoints]
+        return subordinate_ids(present)
+
+    def remarks(self, key: str) -> list[Remark]:
+        """Return the remarks on an endpoint, as of the last examination."""
+        return [finding for finding in self._findings.get(key, ()) if isinstance(finding, Remark)]
+
+    def with_dns_filter(self) -> list[str]:
+        """Return the services whose own packet filter drops their queries."""
+        remarks = [remark for endpoint in list(self._completed) for remark in self.remarks(endpoint.key)]
+        return [remark.dns_filter_of for remark in remarks if remark.dns_filter_of]
+
     def are_outdated(self) -> bool:
         """Tell whether `complete` would change an endpoint now."""
         return not all(_is_same(known, self._present(known)) for known in self._completed.values())
 
-    async def examine(self, *, anew: bool = False) -> None:
+    async def examine(self, users_with_policy: Mapping[int, str], *, anew: bool = False) -> None:
         """Find the caveats of all endpoints, if they may have changed, or in any case with `anew`."""
         async with self._examining:
             endpoints = list(self._completed)
             running = await asyncio.to_thread(_running, endpoints)
             self._uids = await asyncio.to_thread(self._look_up_users, endpoints)
+            subordinates = await asyncio.to_thread(self._look_up_subordinates, endpoints)
+            if endpoints == list(self._completed):  # Otherwise a reload has brought newer ones meanwhile.
+                self._subordinates = subordinates
+            coverage = Coverage(users_with_policy, self._has_containers, self._counts_subordinates)
             helpers = _shared_resolvers(), os.access(_SYSTEM_BUS, os.F_OK)
-            state = endpoints, running, self._uids, helpers, time.monotonic() // RECHECK
+            state = endpoints, running, self._uids, helpers, coverage, time.monotonic() // RECHECK
             if anew or state != self._examined:
                 present = [self._present(endpoint) for endpoint in endpoints]
-                self._caveats = await asyncio.to_thread(_caveats_by_key, present)
+                self._findings = await asyncio.to_thread(_findings_by_key, present, coverage)
                 self._examined = state
 
     def _look_up_users(self, endpoints: Sequence[Endpoint]) -> dict[str, int | None]:
@@ -151,7 +185,14 @@ class LocalEndpoints:
 
 
 def _is_same(known: Endpoint, present: Endpoint) -> bool:
-    return (known.users, known.cgroup, known.caveat) == (present.users, present.cgroup, present.caveat)
+    changing = attrgetter("users", "subordinate_ids", "cgroup", "caveat")
+    return changing(known) == changing(present)
+
+
+def subordinate_ids(endpoints: Sequence[Endpoint]) -> dict[str, tuple[range, ...]]:
+    """Return the subordinate IDs of each endpoint's users. Listed IDs and our own are left out."""
+    taken = {os.geteuid()}.union(*(endpoint.uids for endpoint in endpoints))
+    return {endpoint.key: subuid.ranges_of(endpoint.uids, without=taken) for endpoint in endpoints}
 
 
 def _present_id(user: User) -> int | None:
@@ -169,30 +210,89 @@ def _present_id(user: User) -> int | None:
     return None
 
 
-def _caveats_by_key(endpoints: Sequence[Endpoint]) -> dict[str, Caveat]:
-    """Return one caveat for each endpoint that has any, with all its problems and fixes. This blocks."""
-    joined = {}
-    for endpoint in endpoints:
-        if found := caveats(endpoint):
-            problems = dict.fromkeys(caveat.problem for caveat in found)
-            fixes = dict.fromkeys(caveat.fix for caveat in found)
-            has_gap = any(caveat.gap for caveat in found)
-            joined[endpoint.key] = Caveat(", and ".join(problems), "; ".join(fixes), gap=has_gap)
-    return joined
+def _findings_by_key(endpoints: Sequence[Endpoint], coverage: Coverage) -> dict[str, list[Finding]]:
+    return {endpoint.key: findings(endpoint, coverage) for endpoint in endpoints}
 
 
-def caveats(endpoint: Endpoint) -> list[Caveat]:
-    """Return the ways in which the units and users of an endpoint get around its policy. This blocks."""
+def _joined_caveat(found: Sequence[Finding]) -> Caveat | None:
+    """Return one caveat with the problems and fixes of all that were found."""
+    caveats = [finding for finding in found if isinstance(finding, Caveat)]
+    if not caveats:
+        return None
+    problems = dict.fromkeys(caveat.problem for caveat in caveats)
+    fixes = dict.fromkeys(caveat.fix for caveat in caveats)
+    return Caveat(", and ".join(problems), "; ".join(fixes), gap=any(caveat.gap for caveat in caveats))
+
+
+def findings(endpoint: Endpoint, coverage: Coverage) -> list[Finding]:
+    """Return the ways in which an endpoint gets around its policy, and remarks on it. This blocks."""
     resolvers = _shared_resolvers()
     running = _running([endpoint])
-    found: list[Caveat] = []
+    found: list[Finding] = []
     for unit in endpoint.units:
-        found += _of_unit(endpoint.key, unit, running, resolvers)
+        # systemd shows no template, but it shows any instance of one.
+        shown = systemd.show(unit.replace("@.service", "@dnsproxy.service"), _PROPERTIES)
+        found += _of_unit(endpoint.key, unit, shown, running, resolvers)
+        if shown.get("LoadState") == ["loaded"]:
+            found += unit_work.findings(unit, shown, coverage)
+            found += filter_remarks(endpoint.key, unit, shown, _name_servers())
+            found += _resolv_conf_remarks(unit, shown, running)
     for name in _unknown_names(endpoint):
         found.append(Caveat(f"lists the unknown user {name!r}", UNKNOWN_USER_FIX, gap=True))
     if endpoint.users:
         found += _of_users(endpoint.users[0].name, resolvers)
+        found += subordinate_remarks(endpoint.uids, coverage)
     return found
+
+
+def filter_remarks(key: str, unit: str, shown: Properties, servers: Sequence[str]) -> Iterator[Remark]:
+    """Yield a remark if a service's own packet filter drops its queries to the host's `servers`."""
+    if missing := ip_filter.of_service(shown, slice_path(key)).missing_for_dns(servers):
+        yield Remark(
+            f"has {unit}, whose IPAddressDeny= drops DNS queries on their way to the proxy",
+            f"if it needs DNS and may reach the programs that listen there, add `IPAddressAllow="
+            f"{' '.join(missing)}` with `systemctl edit {unit}`, and restart it",
+            dns_filter_of=unit,
+        )
+
+
+def _name_servers() -> list[str]:
+    """Return the valid addresses in the host's resolv.conf."""
+    servers = []
+    with suppress(OSError):
+        for text in resolver_file.parse(_RESOLV_CONF.read_text(errors="replace")).nameservers:
+            with suppress(ValueError):
+                servers.append(str(ip_address(text)))
+    return servers
+
+
+def subordinate_remarks(uids: Sequence[int], coverage: Coverage) -> Iterator[Remark]:
+    """Yield a remark if users can take other IDs, which the settings do not count as theirs."""
+    if not coverage.subordinate_ids and subuid.are_usable() and subuid.ranges_of(uids):
+        yield Remark(
+            f"has users whose programs leave its policy with an ID from {subuid.FILE}, as under Podman",
+            'set `defaults: "0.5.0"` in the settings, and restart the daemon',
+        )
+
+
+def _resolv_conf_remarks(unit: str, shown: Properties, running: Mapping[str, str]) -> Iterator[Remark]:
+    problem = f"has {unit}, whose resolv.conf does not follow the host's while it runs"
+    mounts = _mounts(shown)
+    if RESOLVED_FOLDER / "stub-resolv.conf" in mounts:  # The drop-ins of 0.4.0 mount the single files.
+        yield Remark(problem, f"run `dnsproxy init unit {unit}`, and the steps that it prints")
+    elif mounts.get(RESOLVED_FOLDER) == resolved_copy.COPY:
+        is_running = any(unit in (name, template_of(name)) for name in running)
+        if is_running and resolved_copy.UNIT not in dict(cgroups.running_services()):
+            yield Remark(problem, f"run `systemctl start {resolved_copy.UNIT}`")
+
+
+def _mounts(shown: Properties) -> dict[Path, Path]:
+    """Return the source of each read-only bind mount of a service, by its target."""
+    mounts = {}
+    for entry in systemd.words(shown, "BindReadOnlyPaths"):
+        source, _, rest = entry.removeprefix("-").partition(":")
+        mounts[Path(rest.partition(":")[0] or source)] = Path(source)
+    return mounts
 
 
 def _of_users(name: str, resolvers: Sequence[Path]) -> Iterator[Caveat]:
@@ -222,10 +322,10 @@ def _shared_resolvers() -> list[Path]:
     return found
 
 
-def _of_unit(key: str, unit: str, running: Mapping[str, str], resolvers: Sequence[Path]) -> Iterator[Caveat]:
+def _of_unit(
+    key: str, unit: str, shown: Properties, running: Mapping[str, str], resolvers: Sequence[Path]
+) -> Iterator[Caveat]:
     set_up = f"run `dnsproxy init unit {unit}`, and the steps that it prints"
-    # systemd shows no template, but it shows any instance of one.
-    shown = systemd.show(unit.replace("@.service", "@dnsproxy.service"), _PROPERTIES)
     if not shown and systemd.is_running():
         # D-Bus turns away the temporary user of DynamicUser=, so `init unit` gives the daemon a lasting one.
         problem = "is not checked for ways around its policy, because systemd does not answer over D-Bus"
@@ -233,11 +333,13 @@ def _of_unit(key: str, unit: str, running: Mapping[str, str], resolvers: Sequenc
     if shown.get("LoadState") == ["not-found"]:
         yield Caveat(f"lists {unit}, which is not installed", "install it, or remove it from `units`")
         return
-    if parts := " ".join(stood_for(shown.get("ExecStart", ()), _words(shown, "ConsistsOf"))):
+    if parts := " ".join(stood_for(shown.get("ExecStart", ()), systemd.words(shown, "ConsistsOf"))):
         problem = f"lists {unit}, which runs no program and only stands for {parts}"
         yield Caveat(problem, f"replace it in `units`, and run `dnsproxy init unit {parts}`", gap=True)
         return
-    is_gated = slice_name(key) in shown.get("Slice", ()) and gate_name(key) in _words(shown, "Requires")
+    is_gated = slice_name(key) in shown.get("Slice", ()) and gate_name(key) in systemd.words(
+        shown, "Requires"
+    )
     outside = [
         name
         for name, group in running.items()
@@ -248,7 +350,7 @@ def _of_unit(key: str, unit: str, running: Mapping[str, str], resolvers: Sequenc
         yield Caveat(f"has {', '.join(outside)} running outside {slice_name(key)}", fix, gap=True)
     elif shown and not is_gated and shown.get("LoadState") != ["masked"]:
         yield Caveat(f"has {unit}, which would start without its slice or its gate", set_up, gap=True)
-    if _words(shown, "PAMName"):
+    if systemd.words(shown, "PAMName"):
         problem = f"has {unit}, which PAMName= moves out of its slice"
         yield Caveat(problem, "remove that setting, or list its user under `users` instead", gap=True)
     if shown and is_gated:
@@ -262,13 +364,9 @@ def _of_unit(key: str, unit: str, running: Mapping[str, str], resolvers: Sequenc
                 )
 
 
-def _words(shown: Properties, name: str) -> list[str]:
-    return " ".join(shown.get(name, ())).split()
-
-
 def _loose_sockets(key: str, unit: str, shown: Properties) -> Iterator[str]:
     """Yield the socket units that make IP sockets for a service in another slice."""
-    names = [name for name in _words(shown, "TriggeredBy") if name.endswith(".socket")]
+    names = [name for name in systemd.words(shown, "TriggeredBy") if name.endswith(".socket")]
     if "@" in unit:  # A socket with Accept=yes starts instances, and is no trigger of the template.
         names.append(f"{unit.partition('@')[0]}.socket")
     for name in dict.fromkeys(names):
@@ -280,5 +378,10 @@ def _loose_sockets(key: str, unit: str, shown: Properties) -> Iterator[str]:
 
 def _hides(shown: Properties, folder: Path) -> bool:
     """Tell whether a service cannot see the content of a folder."""
-    entries = *_words(shown, "TemporaryFileSystem"), *_words(shown, "InaccessiblePaths")
+    if _mounts(shown).get(folder) == resolved_copy.COPY:
+        # Without the copy, systemd skips the mount. Its unit makes it before the service starts.
+        return resolved_copy.COPY.exists() or systemd.show(resolved_copy.UNIT, ["LoadState"]) == {
+            "LoadState": ["loaded"]
+        }
+    entries = *systemd.words(shown, "TemporaryFileSystem"), *systemd.words(shown, "InaccessiblePaths")
     return any(folder.is_relative_to(entry.lstrip("-+").partition(":")[0]) for entry in entries)

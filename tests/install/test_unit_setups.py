@@ -26,6 +26,7 @@ def systemd(monkeypatch):
     units = Systemd()
     units.add("nginx.service")
     monkeypatch.setattr(service, "show", lambda name: units.get(name, {}))
+    monkeypatch.setattr("dnsproxy.linux.systemd.show", lambda *_: {})
     monkeypatch.setattr(service, "version", lambda: 252)
     monkeypatch.setattr(cgroups, "unsupported", str)
     monkeypatch.setattr(init, "_program", lambda: [setups.PROGRAM])
@@ -153,7 +154,8 @@ def test_a_mount_namespace_comes_only_with_a_helper_to_hide(run, tmp_path):
     run("unit nginx")
     assert "/run/" not in drop_in.read_text()
     assert "gets a mount namespace" in run("unit nginx", lookup_helpers=nss.Helpers(resolve=True, nscd=True))
-    assert "TemporaryFileSystem=/run/systemd/resolve" in drop_in.read_text()
+    assert "/run/dnsproxy-resolv:/run/systemd/resolve" in drop_in.read_text()
+    assert (tmp_path / setups.RESOLV_UNIT).exists()
     assert "InaccessiblePaths=-/run/nscd" in drop_in.read_text()
 
 

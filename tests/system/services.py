@@ -38,7 +38,7 @@ class Services:
 
     more_packages = (
         "nginx-light", "curl", "libpam-systemd", "libnss-systemd", "wireguard-go", "wireguard-tools",
-        "procps",
+        "procps", "uidmap",
     )  # fmt: skip
 
     def __init__(self, box):
@@ -96,6 +96,10 @@ class Services:
         curl = "curl", "--silent", "--max-time", "30", "--output", "/dev/null", "--write-out", "%{http_code}"
         words = {"200": "ok", "502": "failed"}
         return [words.get(self.box.run(*curl, f"{WAN}/{host}", check=False).stdout) for host in hosts]
+
+    def visit_with_subordinate_id(self, user, *hosts):
+        """Visit with an ID from the user's range in /etc/subuid, as a rootless container does."""
+        return self.run_as(user, f"unshare --map-auto --setuid 5 --setgid 5 visit {' '.join(hosts)}").split()
 
     def assert_free(self, *clients):
         for client in clients:

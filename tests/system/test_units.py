@@ -5,6 +5,7 @@ a free host, and passes through all four combinations of systemd-resolved and `f
 """
 
 import re
+from contextlib import contextmanager
 
 import pytest
 from system.box import Box, wait_for
@@ -14,6 +15,11 @@ from system.services import ADDRESSES, GATEWAY, NAMES, PEER, UNITS, WAN, Debian1
 
 SERVICES = "nginx", "backup", "worker"
 SETTINGS = "/etc/dnsproxy/dnsproxy.yaml"
+QUADLET = "/etc/containers/systemd/quadlet.container"
+HIDING_OF_0_4 = """\
+TemporaryFileSystem=/run/systemd/resolve:ro
+BindReadOnlyPaths=-/run/systemd/resolve/stub-resolv.conf -/run/systemd/resolve/resolv.conf
+"""
 # Prints the reply code for a name, or `none`, for each pair of a source address and a server with its port.
 ASK = """
 import socket, sys
@@ -102,6 +108,46 @@ def test_a_second_init_changes_and_restarts_nothing(server):
     assert (server.show("MainPID"), server.show("MainPID", "nginx")) == processes
 
 
+def inside_nginx(server, command):
+    """Run a command with the mounts and the control group of the running nginx."""
+    group, master = server.show("ControlGroup", "nginx"), server.show("MainPID", "nginx")
+    return server.sh(f"(echo 0 >/sys/fs/cgroup{group}/cgroup.procs; nsenter --mount -t {master} {command})")
+
+
+def set_search_domain(server, domain):
+    server.sh(f"resolvectl domain wan {domain}")
+    line = f"search {domain}\n"
+    wait_for(lambda: line in inside_nginx(server, "cat /etc/resolv.conf"), "the service's resolv.conf", 20)
+
+
+def write_drop_in_of_0_4(server):
+    drop_in = f"{UNITS}/nginx.service.d/dnsproxy.conf"
+    server.write(drop_in, server.sh(f"grep -v dnsproxy-resolv {drop_in}") + HIDING_OF_0_4)
+    server.sh("systemctl daemon-reload; systemctl restart nginx; dnsproxy reload")
+
+
+@on_debian13_only
+def test_a_drop_in_of_0_4_still_restricts_and_init_renews_it(server):
+    write_drop_in_of_0_4(server)
+    server.assert_restricted("nginx")
+    assert "resolv.conf does not follow" in unwrapped(server.sh("dnsproxy status"))
+    assert "resolv.conf" not in server.init("unit nginx")
+
+
+def test_resolv_conf_follows_the_hosts_while_the_socket_stays_hidden(server):
+    set_search_domain(server, "example.net")
+    server.sh("systemctl restart systemd-resolved")
+    set_search_domain(server, "example.com")
+    assert inside_nginx(server, "find /run -name 'io.systemd.Resolve*'") == ""
+    assert inside_nginx(server, f"visit nginx host {ADDRESSES['host']}").split() == [
+        "ok",
+        "denied",
+        "refused",
+    ]
+    server.sh("resolvectl revert wan")
+    wait_for(lambda: "example.com" not in inside_nginx(server, "cat /etc/resolv.conf"), "the former text", 20)
+
+
 def test_a_timer_and_a_template_with_a_dynamic_user(server):
     lookups = "cat /etc/resolv.conf; getent hosts localhost $(uname -n) | wc -l; getent ahostsv4 _gateway"
     before = server.run_as("worker", lookups)
@@ -122,7 +168,11 @@ def test_init_leaves_alone_what_it_would_harm(server):
     server.write(f"{UNITS}/share.service", "[Service]\nExecStart=/bin/mount /srv\n")
     server.write(f"{UNITS}/my-job@.service", plain)
     server.write(rf"{UNITS}/system-my\x2djob.slice", "[Slice]\nMemoryMax=1G\n")
+    server.write(f"{UNITS}/app.service", f"[Service]\nExecStart=docker run --rm {BUSYBOX} true\n")
+    server.write(QUADLET, f"[Container]\nImage={BUSYBOX}\n")
     reasons = {
+        "app": "dnsproxy init docker",
+        "quadlet": "dnsproxy init docker",
         "dbus-org.freedesktop.resolve1": "systemd-resolved.service looks names up",
         "login": "dnsproxy init user alice",
         "early": "starts before network-online.target",
@@ -166,7 +216,7 @@ def test_status_and_doctor_name_the_ways_around(server):
     server.write(login, "[Service]\nUser=alice\nPAMName=runuser-l\n")
     server.sh(f"""
         rm {UNITS}/nginx.service.d/dnsproxy.conf
-        sed -i /TemporaryFileSystem/d {UNITS}/worker@.service.d/dnsproxy.conf
+        sed -i /BindReadOnlyPaths/d {UNITS}/worker@.service.d/dnsproxy.conf
         systemctl daemon-reload; systemctl restart nginx
     """)
     server.assert_free("nginx")
@@ -178,6 +228,67 @@ def test_status_and_doctor_name_the_ways_around(server):
     )
     server.sh(f"rm {login}; systemctl daemon-reload")
     server.init("unit nginx worker@")
+
+
+@contextmanager
+def backup_with(server, settings):
+    """Give the restricted job further settings, as one may have had when an earlier release set it up."""
+    drop_in, reload = f"{UNITS}/backup.service.d/more.conf", "systemctl daemon-reload; dnsproxy reload"
+    server.write(drop_in, f"[Service]\n{settings}\n")
+    server.sh(reload)
+    try:
+        yield
+    finally:
+        server.write("/etc/backup.sh", "")
+        server.sh(f"rm {drop_in}; {reload}")
+
+
+@on_debian13_only
+def test_a_service_that_is_a_container_is_not_called_restricted(server):
+    server.load_busybox()
+    assert server.visit("backup", ADDRESSES["host"]) == ["refused"]
+    container = f"docker run --rm {BUSYBOX} wget -qO- {ADDRESSES['host']}"
+    with backup_with(server, f"ExecStart=\nExecStart={container}"):
+        assert server.run_as("backup", "") == "ok\n"
+        assert_is_named(server, "backup.service, which runs a container", "dnsproxy init docker")
+
+
+@on_debian13_only
+def test_su_is_named_as_a_way_around(server):
+    assert "nginx.service, which runs as root" in unwrapped(server.sh("dnsproxy status"))
+    visit = f"visit {ADDRESSES['host']}"
+    assert server.run_as("backup", f"su alice -c '{visit}'; runuser -u alice -- {visit}") == "ok\nrefused\n"
+    server.sh("dnsproxy reload")
+    assert_is_named(server, "backup.service, which runs programs as alice", "dnsproxy init user alice")
+    assert "dnsproxy init user alice" in unwrapped(server.sh("dnsproxy init unit backup"))
+
+    # No script shows this one, so only its session does.
+    server.write("/etc/runner.py", "import subprocess; subprocess.run(['su', 'alice', '-c', 'sleep 100'])")
+    with backup_with(server, "Type=exec\nExecStart=\nExecStart=python3 /etc/runner.py"):
+        server.sh("systemctl start backup")
+        wait_for(lambda: server.succeeds("pgrep", "-u", "alice", "sleep"), "the session", 30)
+        assert "runs programs as alice" in unwrapped(server.sh("dnsproxy doctor", code=1))
+        server.sh("systemctl stop backup; loginctl terminate-user alice")
+
+
+@on_debian13_only
+def test_the_services_own_packet_filter_is_named_and_left_alone(server):
+    own_filter = f"IPAddressDeny=any\nIPAddressAllow=127.0.0.53 {ADDRESSES['backup']}"
+    advice = "IPAddressAllow=127.0.0.1"
+    with backup_with(server, own_filter):
+        assert f"add `{advice}`" in unwrapped(server.sh("dnsproxy init unit backup", code=2))
+        # A loss is reported only if no other query has arrived lately.
+        server.sh("systemctl stop dnsproxy; dnsproxy firewall off; systemctl start dnsproxy; dnsproxy status")
+        assert server.visit("backup", NAMES["backup"]) == ["denied"]
+        cause = "IPAddressDeny= of backup.service drops them"
+        wait_for(lambda: cause in server.journal(), "the report of the lost queries", 30)
+        said = unwrapped(server.sh("dnsproxy doctor", code=1))
+        assert f"add `{advice}`" in said
+        assert "iptables-legacy" not in said
+    with backup_with(server, f"{own_filter}\n{advice}"):
+        assert server.visit("backup", NAMES["backup"], NAMES["host"]) == ["ok", "denied"]
+        wait_for(lambda: server.succeeds("dnsproxy", "status"), "the report to end", 30)
+        assert "IPAddressDeny" not in server.sh("dnsproxy status")
 
 
 def test_the_hosts_policy_is_that_of_all_other_programs(server):
@@ -193,6 +304,9 @@ def test_a_user(server):
     server.take_steps(server.follow("host.md", "One user"))
     server.learn("alice")
     server.assert_restricted(*SERVICES, "alice", "host")
+    hosts = NAMES["alice"], NAMES["host"], ADDRESSES["host"]
+    assert server.visit_with_subordinate_id("alice", *hosts) == ["ok", "denied", "refused"]
+    assert server.run_as("backup", f"su alice -c 'visit {' '.join(hosts)}'") == "ok\ndenied\nrefused\n"
     assert_is_sound(server)
 
 
@@ -259,6 +373,53 @@ def test_without_systemd_resolved_and_after_a_reboot(server):
     server.assert_free("host")
 
 
+@on_debian13_only
+def test_a_quadlet_is_restricted_only_in_the_hosts_network(server):
+    def run_quadlet(network):
+        container = f"Image={BUSYBOX}\nNetwork={network}\nVolume=/root/fetch:/fetch\nExec=sh /fetch"
+        job = "Type=oneshot\nStandardOutput=append:/run/quadlet.out\nStandardError=journal"
+        server.write(QUADLET, f"[Container]\n{container}\n[Service]\n{job}\n")
+        server.sh("rm -f /run/quadlet.out; systemctl daemon-reload; systemctl start quadlet")
+        return server.sh("cat /run/quadlet.out").split()[:2]
+
+    server.load_busybox("podman")
+    server.write("/root/fetch", fetch(NAMES["backup"], ADDRESSES["host"]))
+    assert run_quadlet("host") == ["ok", "ok"]
+    policy = "/etc/dnsproxy/policies.d/unit-quadlet.yaml"
+    server.sh(f"""
+        dnsproxy init unit quadlet
+        sed -i '/mode:/d; s/allow:.*/allow: [{NAMES["backup"]}]/' {policy}; dnsproxy reload
+    """)
+    assert run_quadlet("host") == ["ok", "refused"]
+
+    server.sh("ufw route allow in on podman0")
+    assert run_quadlet("podman") == ["ok", "ok"]
+    said = unwrapped(server.sh("dnsproxy reload; dnsproxy status", code=1))
+    assert "quadlet.service, which runs a container" in said
+    server.sh("dnsproxy init unit quadlet.service --undo")
+
+
+@on_debian13_only
+def test_older_defaults_leave_subordinate_ids_free_and_say_so(server):
+    server.sh(f"""sed -i 's/^defaults:.*/defaults: "0.4.0"/' {SETTINGS}; systemctl restart dnsproxy""")
+    assert server.visit_with_subordinate_id("alice", ADDRESSES["host"]) == ["ok"]
+    assert server.visit("alice", ADDRESSES["host"]) == ["refused"]
+    assert "/etc/subuid" in server.sh("dnsproxy status")
+    assert server.sh("grep -c skuid /var/lib/dnsproxy-boot/30-users.nft") == "1\n"
+    server.sh(f"cp /root/free-host.yaml {SETTINGS}; systemctl restart dnsproxy")
+
+
+def test_a_new_range_of_subordinate_ids_counts_without_a_reload(server):
+    assert server.visit_with_subordinate_id("alice", ADDRESSES["host"]) == ["refused"]
+    server.sh("usermod --add-subuids 300000-300999 alice; dnsproxy status")
+
+    def visit(uid):
+        return server.sh(f"setpriv --reuid {uid} visit {ADDRESSES['host']}").strip()
+
+    wait_for(lambda: visit(300_000) == "refused", "the new range", 20)
+    assert [visit(uid) for uid in (299_999, 300_999, 301_000)] == ["ok", "refused", "ok"]
+
+
 def test_while_the_daemon_is_stopped(server):
     server.sh("systemctl stop dnsproxy")
     server.assert_free("host")
@@ -268,6 +429,8 @@ def test_while_the_daemon_is_stopped(server):
 
 def test_a_boot_at_which_the_daemon_fails(server):
     server.sh(f"""
+        useradd bob; dnsproxy init user bob; sed -i /mode:/d /etc/dnsproxy/policies.d/user-bob.yaml
+        dnsproxy firewall save
         systemctl unmask systemd-resolved; systemctl enable systemd-resolved
         ln -sf ../run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
         echo 'typo: 1' >>{SETTINGS}
@@ -279,6 +442,10 @@ def test_a_boot_at_which_the_daemon_fails(server):
     for client in "worker", "alice":
         assert server.visit(client, ADDRESSES["host"]) == ["refused"]
     server.assert_free("host")
+    assert server.visit_with_subordinate_id("bob", ADDRESSES["host"]) == ["refused"]
+    server.sh("dnsproxy init user bob --undo; grep 100000-165535 /var/lib/dnsproxy-boot/30-users.nft")
+    assert server.visit_with_subordinate_id("bob", ADDRESSES["host"]) == ["ok"]
+    assert server.visit_with_subordinate_id("alice", ADDRESSES["host"]) == ["refused"]
 
     server.sh(f"sed -i /^typo/d {SETTINGS}; systemctl start dnsproxy; systemctl restart nginx")
     server.assert_restricted(*SERVICES, "alice")
@@ -296,6 +463,7 @@ def test_beside_docker_and_ufw(server):
 
 
 def test_one_step_frees_a_service(server):
+    write_drop_in_of_0_4(server)
     server.follow("host.md", "Free the service")
     server.assert_free("nginx")
     server.sh("systemctl restart nginx")
@@ -313,3 +481,4 @@ def test_removal_leaves_the_services_running_and_free(server):
     server.assert_free(*SERVICES, "alice", "host")
     server.sh("systemctl restart nginx")
     assert "dnsproxy" not in server.sh("nft list tables; systemctl cat nginx backup worker@")
+    assert "dnsproxy" not in server.sh(f"ls {UNITS}")

@@ -1,0 +1,37 @@
+"""Keeps a copy of systemd-resolved's folder that has its resolv.conf files, but none of its sockets.
+
+Restricted services see the copy in place of the folder. Mounts of single files would not do, because
+systemd-resolved replaces the files at each change, and its sockets at each restart.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dnsproxy.util import files
+
+UNIT: Final = "dnsproxy-resolv.service"
+ORIGINAL: Final = Path("/run/systemd/resolve")
+COPY: Final = Path("/run/dnsproxy-resolv")
+
+
+async def follow() -> None:
+    """Copy the files now and after each change, until this is cancelled."""
+    from dnsproxy.linux.inotify import FileWatcher  # noqa: PLC0415 - most commands need only the paths
+
+    originals = [ORIGINAL / "stub-resolv.conf", ORIGINAL / "resolv.conf"]
+    copied = files.signature(originals)
+    _copy(originals)
+    async for _ in FileWatcher(lambda: originals, is_urgent=True).changes(copied):
+        _copy(originals)
+
+
+def _copy(originals: list[Path]) -> None:
+    draft = COPY / ".new"
+    for original in originals:
+        with suppress(FileNotFoundError):  # systemd-resolved has not run yet.
+            shutil.copy2(original, draft)  # with its SELinux label
+            draft.replace(COPY / original.name)
