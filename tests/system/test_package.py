@@ -212,6 +212,7 @@ def test_the_service_follows_the_system_to_the_python_of_debian_13(taken_over):
     host.run("env", "PATH=/usr/sbin:/usr/bin", "bash", "-e", "/root/script", timeout=600)
     assert host.sh(f"readlink /proc/{host.show('MainPID')}/exe") == "/usr/bin/python3.13\n"
     assert host.succeeds("test", "-e", f"/usr/lib/{NAME}/site/dnsproxy/__pycache__/config.cpython-313.pyc")
+    assert host.succeeds("test", "-f", "/etc/dnsproxy/schemas/settings.json")
     host.sh("dnsproxy status")
     host.assert_restricted()
 
