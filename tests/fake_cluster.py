@@ -14,6 +14,7 @@ class FakeClient:
     def __init__(self):
         self.answers, self.slow = {}, {}
         self.objects = defaultdict(dict)
+        self.created = []
         self._history = []
         self._news = asyncio.Event()
 
@@ -47,6 +48,8 @@ class FakeClient:
 
     async def request(self, method, path, body=None, query=None):
         self._raise_refusal(path)
+        if method == "POST":
+            self.created.append(body)
         if path in self.answers or method != "GET":
             return self.answers.get(path, body)
         if path in self.slow and not query["fieldSelector"]:

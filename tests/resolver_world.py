@@ -53,6 +53,7 @@ class Resolver(World):
         self._follow, self._dns = follow, dns or DnsSettings()
         super().__init__(1, DOCUMENTS + spec, answers=Answers(100), **settings)
         self.zone, self.ttls, self.additional = {}, {}, []
+        self.dnames = {}
         self.flights.named.connect = lambda server: server.udp.append(self.channel(server, stream=False))
 
     def rules(self, documents):
@@ -79,6 +80,13 @@ class Resolver(World):
     def answer_from_zone(self, channel, query):
         response, (question,) = dns.message.make_response(query), query.question
         name = question.name.to_text(omit_final_dot=True).lower()
+        for old, new in self.dnames.items():
+            if name.endswith(f".{old}"):
+                former, name = name, name.removesuffix(old) + new
+                response.answer.append(dns.rrset.from_text(f"{old}.", 60, "IN", "DNAME", f"{new}."))
+                response.answer.append(dns.rrset.from_text(f"{former}.", 60, "IN", "CNAME", f"{name}."))
+        if response.answer and name not in self.zone:
+            response.set_rcode(dns.rcode.NXDOMAIN)
         while name in self.zone:
             for record in self.zone[name].split(", "):
                 kind, data = record.split(maxsplit=1)

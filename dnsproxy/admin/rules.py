@@ -115,6 +115,8 @@ def _openings(statement: Statement) -> Iterator[Opening]:
 def accesses(statement: Statement) -> Iterator[tuple[Access, Opening]]:
     """Yield the rules about addresses without names, each with its row; the denials come first."""
     for access in (*statement.denials, *statement.opened, *statement.checked):
+        if access.peers.to_host:  # It repeats another access of the same rule.
+            continue
         ports = access_ports(access)
         yield access, _opening(access.rule, "deny" if access in statement.denials else "connect", ports)
 

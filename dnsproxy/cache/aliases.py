@@ -77,6 +77,10 @@ class Aliases:
                 return alias
         return None
 
+    def find_all(self, endpoint: str, target: bytes, now: float) -> list[Alias]:
+        """Return all aliases of a name that have not ended."""
+        return [alias for alias in self._of(endpoint, target).values() if now < alias.expiry]
+
     def expiry(self, endpoint: str, target: bytes, owner: bytes) -> float:
         """Return when the alias of one owner ends; minus infinity if there is none."""
         alias = self._of(endpoint, target).get(owner)

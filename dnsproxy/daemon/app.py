@@ -283,6 +283,7 @@ class Proxy:
             self.exchange.audit,
             name_of=rules.name_of,
             hosts_name=self._hosts.name_at,
+            guards=self.exchange.guards,
         )
         self._senders = SenderFinder(self.exchange.senders, rules.force, for_host=config.firewall.host)
         self.refused.sender_of = self._senders.of_connection
@@ -297,6 +298,7 @@ class Proxy:
             closed_endpoints=lambda: manager.governor.closed,
             look_up=self._first_answers.look_up,
             lost_queries=self.arrivals.by_interface,
+            narrowings=self.exchange.guards.take,
             former_firewall=self._plane.former if self._plane else None,
         )
         for source in sources:

@@ -116,6 +116,8 @@ def dns_settings(
         limits=query_limits(config),
         audit_only_observes=config.has_defaults("0.4.0"),
         servers_by_name=config.has_defaults("0.4.0"),
+        follows_dnames=config.has_defaults("0.5.0"),
+        pods_as_in_cilium=config.has_defaults("0.5.0"),
     )
 
 

@@ -13,6 +13,7 @@ from dnsproxy.linux.host import link_of
 from dnsproxy.rules.destinations import (
     can_keep,
     destination,
+    destination_by_port,
     goes_direct,
     is_only_observed,
     is_selected,
@@ -51,6 +52,7 @@ def interception(
         return None
     found, address = destination(force, endpoint, server, protocol), to_text(server)
     advice = f"dnsproxy why NAME -e {endpoint.key}   # is a name allowed?"
+    by_port = None if found.server else destination_by_port(force, endpoint, server, protocol)
     if found.opened:
         answer = f"{endpoint.key} may send every DNS message to {address}"
     elif was_refused and not is_only_observed(force, endpoint):
@@ -58,7 +60,7 @@ def interception(
         return Finding(answer, _advice_to_open(force.policy, endpoint, address))
     elif found.server:
         answer = f"{endpoint.key} may ask {address} for the names that its rules allow there"
-    elif by_name:
+    elif by_name or by_port:
         answer = f"{endpoint.key} may ask {address} for its allowed names; those answers open no address"
     elif is_only_observed(force, endpoint) and can_keep(force, endpoint, server):
         answer = (

@@ -49,6 +49,8 @@ def gains(settings: Config) -> list[str]:
             found.append("a user's IDs in /etc/subuid follow the user's policy")
         if settings.kubernetes is None:
             found.append("a missing address or an error in a policy does not stop a start")
+        else:
+            found.append("pods reach the DNS servers and the node addresses that Cilium would allow")
     return found
 
 

@@ -109,6 +109,7 @@ def _by_template(clauses: Iterable[Clause]) -> dict[Clause, dict[Peer, list[span
             clause.port_side,
             clause.without,
             clause.checked,
+            clause.to_host,
         )
         if (peers := by_fields.get(fields)) is None:
             template = clause._replace(peer=Anyone(), ports=protocol, access=None)

@@ -247,8 +247,8 @@ class Program:
         return Lookup((_address(version, clause.address_side), *port), name), *self._without(clause, version)
 
     def _without(self, clause: Clause, version: int) -> Rule:
-        final = (_address(version, Side.FINAL),)
-        return tuple(Lookup(final, self._group_set(group, version), differs=True) for group in clause.without)
+        field = (_address(version, Side.ORIGINAL if clause.to_host else Side.FINAL),)
+        return tuple(Lookup(field, self._group_set(group, version), differs=True) for group in clause.without)
 
     def _group_set(self, group: Group, version: int) -> str:
         name = group_set(group, version)
@@ -300,6 +300,8 @@ def _check_size(rules: int) -> None:
 
 
 def _guard(clause: Clause, translated: Rule) -> Rule:
+    if clause.to_host:
+        return *BEHIND_DNAT, Match("fib daddr type", "local")
     if isinstance(clause.peer, Group) and clause.peer.before_dnat:
         return _FROM_CLIENT  # another machine may translate the connection
     return translated if Side.ORIGINAL in (clause.address_side, clause.port_side) else ()

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from dnsproxy.namemanager.plan import Plan
     from dnsproxy.nftables.nflog import Refused
     from dnsproxy.proxy.events import Events
+    from dnsproxy.proxy.guards import GuardRecord
     from dnsproxy.proxy.seen import Seen
     from dnsproxy.proxy.senders import Sender
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -59,7 +60,9 @@ class RefusedConnections:
         *,
         name_of: Callable[[Destination], tuple[bytes, Destination] | None] = lambda _: None,
         hosts_name: Callable[[str, bytes, bytes | None], bytes | None] = lambda *_: None,
+        guards: GuardRecord | None = None,
     ) -> None:
+        self._guards = guards
         self._audit = audit or AuditRecord(plan, seen)
         self._rate = rate
         self.counts: Counter[tuple[str, str]] = Counter()
@@ -98,6 +101,8 @@ class RefusedConnections:
         sender = key or ("forged" if packet.sender == "forged" else "stranger")
         self.counts[sender, "audited" if audited else "denied"] += 1
         self.latest.appendleft(packet)
+        if self._guards is not None and endpoint is not None and endpoint.is_pod and not (audited or reason):
+            self._guards.note_refusal(endpoint, self._flow(packet))
         program = self.sender_of(key, packet, now)
         known = self._with_hosts_name(key, packet.target, server_name, now)
         if audited:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.proxy.reader import is_open_anyway
 from dnsproxy.proxy.seen import NAMES
 from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS
 from dnsproxy.wire import message
@@ -96,7 +97,8 @@ class AuditRecord:
             if opens_nothing or not is_permitted:
                 lookups.add(address, query.owner, query.server if opens_nothing else b"")
             # Block lists answer with 0.0.0.0, which means the same as no address.
-            if address in answer.doubtful and any(address) and not is_permitted:
+            is_doubtful = address in answer.doubtful and any(address) and not is_permitted
+            if is_doubtful and not is_open_anyway(query.client, address):
                 self._seen.answer(key, "stripped", address, query.owner, now)
 
         if query.route.records_server:
@@ -106,6 +108,12 @@ class AuditRecord:
             lookups.with_ech[query.owner] = None
             if len(lookups.with_ech) > ECH_NAMES:
                 del lookups.with_ech[next(iter(lookups.with_ech))]
+
+    def note_origin(self, query: Query, answer: Answer) -> None:
+        """Note the server of an answer that opens nothing, to explain a refused connection later."""
+        lookups = self._lookups.setdefault(query.endpoint_key, _Lookups())
+        for address in answer.addresses[:ADDRESSES]:
+            lookups.add(address, query.owner, query.server)
 
     def note_timed_query(self, endpoint: Endpoint, name: bytes, verdict: Verdict, now: float) -> None:
         """Note a query that no rule allows, if the endpoint has a timed audit."""
@@ -164,12 +172,12 @@ class AuditRecord:
 
         If a server of the client's choice gave it, an entry with that server's name would not be enough.
         """
-        for server in filter(None, set(self._origins(key, address).values())):
+        for server in filter(None, set(self.origins(key, address).values())):
             self._seen.answer(key, "redirected", server, b"", now)
 
     def names(self, key: str, address: bytes) -> list[bytes]:
         """Return the names that have led an endpoint to an address without opening it, the latest first."""
-        return list(reversed(self._origins(key, address)))
+        return list(reversed(self.origins(key, address)))
 
     def may_use_ech(self, key: str, address: bytes) -> bool:
         """Tell whether an endpoint has keys to hide the server name at an address. Enforcing removes them."""
@@ -180,7 +188,8 @@ class AuditRecord:
         """Drop the lookups of an endpoint."""
         self._lookups.pop(key, None)
 
-    def _origins(self, key: str, address: bytes) -> dict[bytes, bytes]:
+    def origins(self, key: str, address: bytes) -> dict[bytes, bytes]:
+        """Return the names of an address that was not opened, each with its server if that is the cause."""
         lookups = self._lookups.get(key)
         return {} if lookups is None else lookups.names.get(address, {})
 

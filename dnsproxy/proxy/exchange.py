@@ -45,14 +45,17 @@ from dnsproxy.proxy.audit import AuditRecord, timed_key
 from dnsproxy.proxy.backlog import Backlog, CallLater
 from dnsproxy.proxy.clients import Clients
 from dnsproxy.proxy.denied_targets import DeniedTargets
+from dnsproxy.proxy.dnames import link_old_names
 from dnsproxy.proxy.events import Events, new_event, request, response
 from dnsproxy.proxy.excess import Excess
 from dnsproxy.proxy.flights import OwnQueryError
 from dnsproxy.proxy.floods import Floods
+from dnsproxy.proxy.guards import Guard, GuardRecord
 from dnsproxy.proxy.learner import Learner, target_addresses
 from dnsproxy.proxy.limiter import Limiter, Refusal
+from dnsproxy.proxy.lookup import look_up
 from dnsproxy.proxy.queries import Answer, Client, Query, fills_shared_sets
-from dnsproxy.proxy.reader import Reader
+from dnsproxy.proxy.reader import AAAA, A, Reader, is_open_anyway
 from dnsproxy.proxy.ready import ReadyReplies
 from dnsproxy.proxy.seen import AUDIT_ENTRIES, INVALID, Seen
 from dnsproxy.proxy.senders import QuerySenders, Sender
@@ -207,6 +210,7 @@ class Exchange:
         self.seen = Seen(audited_entries=AUDIT_ENTRIES)
         self.senders = QuerySenders()
         self.audit = AuditRecord(plan, self.seen)
+        self.guards = GuardRecord(plan, self.audit)
         self.floods = Floods()
         self.used_entries = UsedEntries(force.policy, self.aliases, self.seen.key_of)
         self.denied_targets = DeniedTargets()
@@ -335,6 +339,7 @@ class Exchange:
         asked_before = view.verdicts.get(name)
         verdict = asked_before or view.verdict(name)
         owner = name
+        link_old_names(self.aliases, view, name, now)
         if not verdict.allowed or wire[end - 3] > 250:  # no type that clients often ask for is that high
             owner, verdict = self._except(view, name, message.qtype(wire, end), verdict, now)
         sender = None if verdict.allowed else self.senders.of(view.endpoint.key, name, sink, peer, now)
@@ -364,6 +369,8 @@ class Exchange:
             )
         self.counts["malformed"] += 1
         code = message.refusal(wire)
+        if code == NOTIMP:
+            self.guards.note_query(client, Guard.UNSUPPORTED_MESSAGE)
         if code == NOTIMP and client.view is not None and client.asked and not client.may_send_anything:
             # `why` can then tell how to open that server, which is all that lets an UPDATE pass.
             target = client.asked, PROTOCOLS["TCP" if client.stream else "UDP"], DNS_PORT
@@ -380,9 +387,12 @@ class Exchange:
                 # `doctor` asks a server that does not exist for such a name, to see if queries come here.
                 return self._refuse(query, NEVER_EXISTS, now)
         query.route, query.server = route, route.server
+        if route.reports_redirect and query.is_from_client:
+            self.guards.note_query(client, Guard.REDIRECTED_QUERY)
         if len(query.wire) > query.end + OPT and not message.is_signed(query.wire, query.end):
             query.wire = message.between_servers(query.wire, query.end)  # cookies and padding end here
         if client.limited and (refusal := self._limiter.prepare(query, now)):
+            self.guards.note_query(client, Guard.UNSUPPORTED_MESSAGE)
             return self._refuse(query, refusal, now)
         if self.answers.most and route.uses_cache and (action := self._recall(query, now)) is not None:
             return action
@@ -400,6 +410,8 @@ class Exchange:
         counts["joined" if action is LATER else "forwarded"] += 1
         if query.payer is not None:
             self._limiter.charge(query.payer, query.name, action, now)
+        if action is None and query.server and not client.trusted:
+            self.guards.note_query(client, Guard.TOO_MANY_SERVERS)
         return action or self._fail(query, UNREACHABLE, now)
 
     def _refuse(self, query: Query, refusal: Refusal, now: float) -> Action:
@@ -721,7 +733,23 @@ class Exchange:
             return LATER
         if self._events is not None:
             self.report(query, wire, answer, "", now)
+        if not query.route.opens_addresses and answer.addresses and query.verdict.grants.grants:
+            return self._release_untrusted(query, answer, wire, now)
         return query.sink, wire, query.peer
+
+    def _release_untrusted(self, query: Query, answer: Answer, wire: bytes, now: float) -> Action:
+        """Pass on an answer that opens nothing. If the route says so, our own lookup opens the name first."""
+        client, qtype = query.client, message.qtype(query.wire, query.end)
+        assert client.view is not None
+        if client.view.endpoint.is_pod:
+            self.audit.note_origin(query, answer)
+        stand_in = None
+        if query.route.needs_own_lookup and qtype in (A, AAAA) and not self.flights.are_silent(query.name):
+            stand_in = self.clients.stand_in(client.view.endpoint, b"", query.name, client.source)
+        if stand_in is None:
+            return query.sink, wire, query.peer
+        look_up(self, stand_in, query.name, qtype, lambda: now, lambda _: query.sink.send(wire, query.peer))
+        return LATER
 
     def learn(self, query: Query, wire: bytes, now: float) -> None:
         """Learn an earlier answer for a query that is allowed now. Nobody waits for its elements."""
@@ -783,7 +811,11 @@ class Exchange:
             removed = set(answer.doubtful)
             for grants in all_grants:
                 removed = {address for address in removed if not self._plan.permits(grants, address)}
+            removed = {address for address in removed if not is_open_anyway(query.client, address)}
             if removed:
+                # Block lists answer with 0.0.0.0, which means the same as no address.
+                if any(example := max(removed)) and query.is_from_client:
+                    self.guards.note_query(query.client, Guard.REMOVED_ADDRESS, query.name, example)
                 self.audit.note_timed_removal(query, removed)
                 wire = message.strip(wire, query.end, lambda address: address not in removed)
         checks_tls = self.checks_all_tls or any(grants.checks_tls for grants in all_grants)

@@ -226,7 +226,7 @@ class Flights:
         """Return the server that a query was sent to; none if its endpoint has too many in use."""
         client = query.client
         endpoint = None if client.trusted or client.view is None else client.view.endpoint.key
-        server = self.named.get(query.server, endpoint, now, observed=client.route.records_answers)
+        server = self.named.get(query.server, endpoint, now, observed=client.route.has_many_servers)
         return () if server is None else (server,)
 
     def _draw(self) -> list[tuple[bytes, bytes]]:

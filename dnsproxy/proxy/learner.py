@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dnsproxy.cache.aliases import Alias, Aliases, zones_above
-from dnsproxy.proxy.links import Links, without_service_labels
+from dnsproxy.proxy import dnames
+from dnsproxy.proxy.links import ROUNDING, Links, without_service_labels
 from dnsproxy.proxy.queries import fills_shared_sets
 from dnsproxy.wire import message
-from dnsproxy.wire.message import NOERROR, WITH_TARGETS
+from dnsproxy.wire.message import NOERROR, NXDOMAIN, WITH_TARGETS
 
 if TYPE_CHECKING:
     from dnsproxy.firewall.elements import Element
@@ -55,9 +56,15 @@ class Learner:
             )
         if answer.cnames or self.aliases.find(key, query.name, now) is not None:
             elements += self.links.learn_chain(view, query, answer, now)
+        self._learn_dnames(query, answer, now)
         if query.wire[query.end - 3] in WITH_TARGETS:
             elements += self._learn_targets(view, query, answer, now)
         return elements
+
+    def _learn_dnames(self, query: Query, answer: Answer, now: float) -> None:
+        may_have_dname = answer.cnames or answer.wire[3] & 15 == NXDOMAIN
+        if may_have_dname and self._plan.force.dns.follows_dnames and query.route.counts_for == "all":
+            dnames.learn(self.aliases, query, answer, now + ROUNDING, now + self._alias_ttl)
 
     def _learn_targets(self, view: View, query: Query, answer: Answer, now: float) -> tuple[Element, ...]:
         """Teach the plan the additional addresses of targets, as if the client had asked for these names."""

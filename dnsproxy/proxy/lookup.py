@@ -18,9 +18,20 @@ from dnsproxy.wire.message import SIZE, TRUNCATED
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dnsproxy.proxy.exchange import Exchange
+    from dnsproxy.proxy.flights import Flights
     from dnsproxy.proxy.queries import Client
     from dnsproxy.wire.actions import Action, Sink
+
+
+class QueryHandler(Protocol):
+    """The exchange, as far as a lookup is concerned."""
+
+    flights: Flights
+
+    def query(
+        self, wire: bytes, source: bytes, sink: Sink, peer: None, now: float, *, stream: bool, client: Client
+    ) -> Action | None:
+        """Judge a query of a client, and return the action that leads to its reply."""
 
 
 class Ask(Protocol):
@@ -53,7 +64,7 @@ class Lookup:
 
 
 def look_up(
-    exchange: Exchange,
+    exchange: QueryHandler,
     stand_in: Client,
     name: bytes,
     qtype: int,

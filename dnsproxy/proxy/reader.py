@@ -6,29 +6,45 @@ address (RFC 1035 section 4.1.1; a chain that ends in NXDOMAIN has none, RFC 660
 Some addresses are stripped from answers with any code, unless the rule of the name or the settings permit
 them: loopback, link-local and the private addresses of this host if the name is public, and all private
 addresses if the settings say so. A client that gets no other address sees a name without addresses (NODATA).
-Answers in the zones of `dns.unfiltered` pass whole.
+Answers in the zones of `dns.unfiltered` pass whole, and a pod keeps the addresses that its policy opens.
 """
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import FormError
 from dnsproxy.proxy.events import new_event
 from dnsproxy.proxy.queries import Answer
+from dnsproxy.rules.compiled import opens_some_port
 from dnsproxy.wire import message
 from dnsproxy.wire.addresses import is_public as is_public_address
+from dnsproxy.wire.addresses import judged
 from dnsproxy.wire.message import NOERROR, TRUNCATED
 from dnsproxy.wire.names import is_public
 
 if TYPE_CHECKING:
-    from dnsproxy.proxy.queries import Query
+    from dnsproxy.proxy.queries import Client, Query
     from dnsproxy.proxy.servers import Server
     from dnsproxy.rules.snapshot import InForce
 
 A, AAAA = 1, 28  # types for which clients read the answer section only; further records need a look
 
 NOTHING: Final = ((), None, (), 0)  # like `read_answer`, for an error
+
+
+def is_open_anyway(client: Client, address: bytes) -> bool:
+    """Tell whether a pod may connect to an address without a name, so that its answers keep that address."""
+    force, view = client.force, client.view
+    if view is None or not (view.endpoint.is_pod and force.dns.pods_as_in_cilium):
+        return False
+    parsed = ip_address(judged(address))
+    if (
+        parsed.is_loopback or parsed.is_unspecified
+    ):  # These lead to the pod itself, and no rule is about them.
+        return False
+    return opens_some_port(force.policy.connections(view.endpoint), address, local=force.is_local(address))
 
 
 class Reader:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from dnsproxy.cache.answers import packet_of, renewed
+from dnsproxy.proxy.dnames import has_dnames
 from dnsproxy.proxy.events import new_event, request
 from dnsproxy.proxy.senders import UNKNOWN, QuerySenders
 from dnsproxy.rules.policy import BoundedMemo
@@ -132,7 +133,7 @@ class ReadyReplies:
     def _deny(self, client: Client, wire: bytes, denial: Denial, now: float, events: Events | None) -> bool:
         """Record one more denial. False: judge the query, to find its sender or since it is for an alias."""
         _, endpoint, name, end, verdict = denial
-        if self._aliases.find(endpoint, name, now) is not None:
+        if self._aliases.find(endpoint, name, now) is not None or has_dnames(self._aliases, endpoint, now):
             return False
         sender = None
         if endpoint in self._senders.endpoints:

@@ -44,6 +44,10 @@ class Route:
     records_server: bool = False  # Enforcing would send the query to another server.
     is_lasting: bool = True  # If not, the next answer can change the route, and not only the next policy.
     follows_default: bool = False  # The server is a default one, so its successor may renew the names.
+    # The answer opens nothing, so the daemon asks the upstream servers for the addresses of allowed names.
+    needs_own_lookup: bool = False
+    has_many_servers: bool = False  # The client may ask one server after another, as a resolver does.
+    reports_redirect: bool = False  # A pod has asked another server, and expects to reach it.
     detour: Detour | None = None
 
     def for_name(self, name: bytes, verdict: Verdict) -> Route:
@@ -79,6 +83,8 @@ def find_route(
     is_redirected = not found.server and destinations.can_keep(force, endpoint, asked)
     is_own_choice = destinations.goes_direct(force, endpoint, found.server)
     is_lasting = True
+    if is_redirected and (by_port := destinations.destination_by_port(force, endpoint, asked, protocol)):
+        return by_port, _to_open_port(endpoint, asked)
     if is_redirected and is_observed:
         found = destinations.observed_destination(force, endpoint, asked, protocol)
         is_own_choice = not found.trusted
@@ -88,6 +94,7 @@ def find_route(
 
     is_upstream = bool(found.server) and is_upstream_for(found.server, ROOT)
     gets_all_names = is_own_choice or (is_observed and bool(found.server))
+    is_replaced = is_redirected and not found.server and asked not in force.dns.upstreams
     route = Route(
         server=found.server,
         # A client that polls a server of its choice, as for a DNS-01 record, must see each change.
@@ -99,6 +106,8 @@ def find_route(
         records_answers=is_observed,
         is_lasting=is_lasting,
         follows_default=is_upstream or found.server in force.dns_servers,
+        has_many_servers=is_observed,
+        reports_redirect=is_replaced and destinations.expects_other_servers(force, endpoint),
     )
     if is_redirected and is_observed:
         recorded = replace(route, opens_addresses=False, records_server=True)
@@ -109,6 +118,20 @@ def find_route(
     elif not found.server and endpoint.is_local and force.dns.host_servers:
         route = _through_resolved(route, force, RESOLVED_STUBS[0], protocol)
     return found, route
+
+
+def _to_open_port(pod: Endpoint, server: bytes) -> Route:
+    """Return the route to a server that a pod has chosen among those whose port 53 it may reach."""
+    return Route(
+        server=server,
+        uses_cache=False,
+        opens_addresses=False,
+        counts_for="unshared",
+        creates_links=False,
+        strips_answers=False,
+        needs_own_lookup=not destinations.is_dns_pod(pod),  # The cluster's DNS only asks for others.
+        has_many_servers=True,
+    )
 
 
 def daemon_route(force: InForce, asked: bytes, protocol: str) -> Route:

@@ -19,11 +19,13 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from dnsproxy.rules import icmp
-from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.fields import EVERY_PORT, PROTOCOLS
 from dnsproxy.rules.groups import Group
 from dnsproxy.rules.peers import Connections, merged
-from dnsproxy.rules.ports import all_ports, ranges_of
+from dnsproxy.rules.ports import all_ports, by_protocol, ranges_of
+from dnsproxy.util import spans
 from dnsproxy.util.tuples import new_fields_from
+from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -121,6 +123,8 @@ class Clause(NamedTuple):
 
     It does not match if the final address is in one of the groups `without`. What a `checked` clause allows
     still has to show an allowed name (checks.py).
+
+    With `to_host`, it matches only where DNAT leads to this host, and `without` reads the original address.
     """
 
     allows: bool
@@ -131,6 +135,7 @@ class Clause(NamedTuple):
     access: Access | None = None
     without: tuple[Group, ...] = ()
     checked: bool = False
+    to_host: bool = False
 
 
 @new_fields_from("checked")
@@ -198,6 +203,10 @@ def _clauses(access: Access, *, allows: bool) -> Iterator[Clause]:
         if isinstance(peer, Group) and peer.before_dnat:  # its members have the ports
             yield Clause(allows, peer, None, Side.ORIGINAL, Side.ORIGINAL, access, without)
             continue
+        if access.peers.to_host:
+            for ports in (None,) if access.every_port else access.ports:
+                yield Clause(allows, peer, ports, Side.ORIGINAL, Side.ORIGINAL, access, without, to_host=True)
+            continue
         # Whoever may make a Service could map an allowed port to any other port of a pod.
         by_original_port = not isinstance(peer, Group) or peer.virtual
         by_own_port = isinstance(peer, Group) and peer.by_own_port
@@ -249,6 +258,26 @@ def decide(connections: Connections, flow: Flow, grants_of: GrantsOf = lambda _:
     return Decision(flow.hairpin or not connections.restricted)
 
 
+def opens_some_port(connections: Connections, address: bytes, *, local: bool) -> bool:
+    """Tell whether a TCP or UDP port of an address, other than that of DNS, is open without a lookup."""
+    allowed: list[PortRange] = [] if connections.restricted else [*EVERY_PORT]
+    for access in connections.opened + connections.checked:
+        if access.peers.has(address, local=local):
+            allowed += access.ports
+    if not allowed:
+        return False
+    denied: list[PortRange] = []
+    for access in connections.denied:
+        if access.peers.has(address, local=local):
+            denied += access.ports
+    open_ports, closed_ports = by_protocol(allowed), by_protocol(denied)
+    for protocol in PROTOCOLS["TCP"], PROTOCOLS["UDP"]:
+        closed = spans.union([(0, 0), (DNS_PORT, DNS_PORT), *closed_ports.get(protocol, ())])
+        if spans.subtract(open_ports.get(protocol, ()), closed):
+            return True
+    return False
+
+
 def only_records(connections: Connections, flow: Flow) -> bool:
     """Tell whether audit mode lets a connection pass, whatever the decision about it is."""
     return connections.audited and decide(connections.enforced, flow).allowed
@@ -278,7 +307,10 @@ def _matching(clause: Clause, flow: Flow, grants_of: GrantsOf) -> Rule | None:
     """Return the rule behind a clause if the clause matches."""
     destinations = {Side.ORIGINAL: flow.original, Side.FINAL: flow.translated or flow.original}
     address, port = destinations[clause.address_side].address, destinations[clause.port_side].port
-    if any(group.has(destinations[Side.FINAL].address) for group in clause.without):
+    if clause.to_host and not (flow.translated and flow.local):
+        return None
+    compared = destinations[Side.ORIGINAL if clause.to_host else Side.FINAL]
+    if any(group.has(compared.address) for group in clause.without):
         return None
     if isinstance(clause.peer, Learned):
         grants = (grant for grant in grants_of(address) if (grant.check is not None) == clause.checked)

@@ -84,7 +84,16 @@ def servers_by_name(force: InForce, endpoint: Endpoint) -> frozenset[bytes]:
 
 def may_keep_any_server(force: InForce, endpoint: Endpoint) -> bool:
     """Tell whether the proxy needs to know the server of each of an endpoint's queries."""
+    if expects_other_servers(force, endpoint):
+        return True
     return force.dns.any_server or is_only_observed(force, endpoint) or bool(servers_by_name(force, endpoint))
+
+
+def expects_other_servers(force: InForce, endpoint: Endpoint) -> bool:
+    """Tell whether a pod's policy opens port 53 of further servers, whose queries come to the proxy."""
+    if not endpoint.is_pod or not is_selected(force, endpoint) or chooses_server(force, endpoint):
+        return False
+    return force.policy.selection(endpoint).opens_other_servers
 
 
 def _has_no_names(force: InForce, endpoint: Endpoint) -> bool:
@@ -97,10 +106,10 @@ def _asks_directly(force: InForce, pod: Endpoint) -> bool:
     if selection.refuses_names:
         return False
     is_limited = not selection.audited and force.policy.limits_of(selection) is not None
-    return _has_no_names(force, pod) and (not is_limited or _is_dns_pod(pod))
+    return _has_no_names(force, pod) and (not is_limited or is_dns_pod(pod))
 
 
-def _is_dns_pod(pod: Endpoint) -> bool:
+def is_dns_pod(pod: Endpoint) -> bool:
     """Tell whether a pod is the cluster's DNS, which asks for everybody. Only the operator can make one."""
     if pod.namespace == "kube-system":
         return pod.labels.get("k8s-app") in ("kube-dns", "node-local-dns")
@@ -118,7 +127,7 @@ def named_servers(force: InForce, endpoint: Endpoint) -> frozenset[bytes]:
 def destination(force: InForce, endpoint: Endpoint, server: bytes, protocol: str) -> Destination:
     """Return the destination of a query that was sent to `server` over "UDP" or "TCP"; b"": to the proxy.
 
-    This is where it goes under enforcement. The next two functions can give its server back to such a query.
+    This is where it goes under enforcement. The next three functions can give such a query its server back.
     """
     policy = force.policy
     at_proxy = policy.view(endpoint, protocol)
@@ -157,6 +166,34 @@ def destination_by_name(
     if denial_at(denials, PROTOCOLS[protocol], DNS_PORT, server, local=local) is not None:
         return None
     return Destination(force.policy.view(endpoint, protocol, server=Via.BY_NAME), server, trusted=False)
+
+
+def destination_by_port(force: InForce, pod: Endpoint, server: bytes, protocol: str) -> Destination | None:
+    """Return the destination of a query if a pod may ask for every name, and may reach this port 53."""
+    is_switched_on = force.dns.pods_as_in_cilium and force.dns.pods_follow_policy
+    if not (is_switched_on and expects_other_servers(force, pod) and force.policy.may_ask_everything(pod)):
+        return None
+    if server in force.dns.upstreams or not can_keep(force, pod, server):
+        return None
+    selection, local = force.policy.selection(pod), force.is_local(server)
+    is_limited = force.policy.limits_of(selection) is not None
+    if is_limited and not is_dns_pod(pod):
+        return None  # A server of its own would get the data that `dns.strict` and `dns.budget` keep in.
+    port = PROTOCOLS[protocol], DNS_PORT
+    flow = compiled.Flow(compiled.Destination(server, port), local=local)
+    if not compiled.decide(selection.connections, flow).allowed:
+        return None
+    rules = [dns for dns in rules_at(selection.statements, *port, server, local=local) if dns.ports]
+    if rules and all(dns.everything is None for dns in rules):
+        return None  # This server has a list of names of its own.
+    is_inside = local or any(group.has(server) for group in force.peers if not group.external)
+    denied_groups = [group for denial in selection.connections.denied for group in denial.peers.groups]
+    if is_inside and not all(group.external for group in denied_groups):
+        return None  # It may be a Service of denied pods, and the proxy does not see its backends.
+    # An UPDATE passes unread, and a server in the cluster might trust this node as its sender.
+    gets_every_message = not (selection.refuses_names or is_limited or is_inside)
+    view = force.policy.view(pod, protocol, server=Via.OPEN_PORT)
+    return Destination(view, server, trusted=False, opened=gets_every_message)
 
 
 def can_keep(force: InForce, endpoint: Endpoint, server: bytes) -> bool:

@@ -53,6 +53,7 @@ class Peers:
     opaque: bool = False  # there are peers whose addresses only a cluster knows
     groups: tuple[Group, ...] = ()
     cluster: tuple[Group, ...] = ()  # what the networks, the world and external groups leave out
+    to_host: bool = False  # only connections that DNAT leads from these peers to this host
     _spans: tuple[spans.Spans, spans.Spans] = field(init=False, repr=False, compare=False)
     _hash: int = field(init=False, repr=False, compare=False)
 
@@ -180,7 +181,8 @@ def merged(found: Iterable[Access]) -> tuple[Access, ...]:
     alike: dict[object, list[Access]] = {}
     for access in found:
         long_list = access.peers if len(access.peers.networks) > LONG_LIST else None
-        alike.setdefault((access.ports, access.peers.cluster, long_list), []).append(access)
+        key = access.ports, access.peers.cluster, access.peers.to_host, long_list
+        alike.setdefault(key, []).append(access)
     return tuple(map(_merge, alike.values()))
 
 
@@ -202,6 +204,7 @@ def _union(peers: Iterable[Peers]) -> Peers:
         any(each.opaque for each in known),
         tuple(dict.fromkeys(group for each in known for group in each.groups)),
         next(iter(known)).cluster,
+        next(iter(known)).to_host,
     )
 
 

@@ -297,9 +297,14 @@ class _Scope:
         texts = {text for pattern in patterns for text in pattern.zones()}
         return texts, Matcher(Pattern(text, text) for text in texts if "*" in text)
 
+    @property
+    def has_every_name(self) -> bool:
+        """Whether a rule allows every name, or none is needed."""
+        return self._everything is not None or self._allowed
+
     def may_ask(self, name: bytes) -> bool:
         """Tell whether a rule allows queries for a name, or none is needed."""
-        return self._everything is not None or self._allowed or bool(self._allowing(self._match(name)))
+        return self.has_every_name or bool(self._allowing(self._match(name)))
 
 
 def _limits_at(
@@ -675,6 +680,10 @@ class Policy:
     def may_ask(self, endpoint: Endpoint, name: bytes) -> bool:
         """Tell whether a DNS rule of an endpoint covers a wire name, or the endpoint needs none."""
         return self._scope(self.selection(endpoint), "UDP", DNS_PORT, None).may_ask(name)
+
+    def may_ask_everything(self, endpoint: Endpoint) -> bool:
+        """Tell whether the DNS rules of an endpoint cover every name, or it needs none."""
+        return self._scope(self.selection(endpoint), "UDP", DNS_PORT, None).has_every_name
 
     def sets_only(self, *, inside: bool, host: bool) -> list[Problem]:
         """Return notes on rules that sets cannot enforce, for endpoints that our firewall does not see."""

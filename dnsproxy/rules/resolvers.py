@@ -10,6 +10,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.rules.groups import Kind
 from dnsproxy.rules.statements import DnsRules, Reach, covered
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT
@@ -68,6 +69,20 @@ def _lists_dns_port(ports: OpenPorts) -> bool:
     for protocol in PROTOCOLS["UDP"], PROTOCOLS["TCP"]:
         if (protocol, DNS_PORT) in ports:
             return (protocol, DNS_PORT - 1) not in ports and (protocol, DNS_PORT + 1) not in ports
+    return False
+
+
+def opens_other_servers(statement: Statement) -> bool:
+    """Tell whether a statement has a rule for port 53 of other peers than the cluster's DNS."""
+    rules = [(dns.peers, dns.ports or ()) for dns in statement.dns_rules]
+    rules += [(access.peers, access.ports) for access in statement.opened]
+    for peers, ports in rules:
+        if not (covered(ports, PROTOCOLS["UDP"], DNS_PORT) or covered(ports, PROTOCOLS["TCP"], DNS_PORT)):
+            continue
+        # A group of sockets has ports of its own, so its rule says nothing about port 53.
+        others = [group for group in peers.groups if not group.has_dns and group.kind is not Kind.SOCKETS]
+        if peers.anyone or peers.networks or peers.entities or others:
+            return True
     return False
 
 

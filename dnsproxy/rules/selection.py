@@ -9,6 +9,7 @@ for all endpoints, and an endpoint has the same rules as before exactly if it ha
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -18,7 +19,7 @@ from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.peers import merged
 from dnsproxy.rules.ports import all_ports, by_protocol, port_set
 from dnsproxy.rules.query_limits import strictest
-from dnsproxy.rules.resolvers import Resolvers, dns_server_names, resolvers_of
+from dnsproxy.rules.resolvers import Resolvers, dns_server_names, opens_other_servers, resolvers_of
 from dnsproxy.rules.statements import holds, labels_of
 
 if TYPE_CHECKING:
@@ -151,6 +152,11 @@ class Selection:
         parts = [part for access in summary.opened for part in access.parts or (access,)]
         kept = [part for part in parts if not is_denied(part.name)]
         return summary if len(kept) == len(parts) else replace(summary, opened=kept)
+
+    @cached_property
+    def opens_other_servers(self) -> bool:
+        """Whether it may allow port 53 of another server than the cluster's DNS."""
+        return not self.restricted or any(map(opens_other_servers, self.statements))
 
     @property
     def port_count(self) -> int:

@@ -45,6 +45,9 @@ class DnsSettings:
     # These two come with `defaults`; see destinations.py.
     audit_only_observes: bool = False
     servers_by_name: bool = False
+    # These two come with the defaults of 0.5.0.
+    follows_dnames: bool = False
+    pods_as_in_cilium: bool = False  # They keep the servers and the addresses that their policies open.
 
     def is_unfiltered(self, name: bytes) -> bool:
         """Tell whether a wire name is in a zone whose answers keep all their addresses."""

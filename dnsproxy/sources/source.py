@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 
     from dnsproxy.errors import Problem
+    from dnsproxy.proxy.guards import Narrowing
     from dnsproxy.proxy.seen import Seen
     from dnsproxy.rules.compiled import Destination
     from dnsproxy.rules.endpoints import Endpoint, ManagedInterface
@@ -96,6 +97,7 @@ class DaemonServices:
     `seen` has the refused names and connections. `closed_endpoints` returns the keys of the endpoints whose
     rules cannot be loaded, and `lost_queries` the interfaces on which queries are lost, each with the reason.
     `former_firewall` is None if the daemon manages no firewall; it is valid until the first `publish`.
+    `narrowings` returns what our guards have refused to pods since its last call.
     """
 
     seen: Seen
@@ -103,6 +105,7 @@ class DaemonServices:
     look_up: LookUp
     lost_queries: Callable[[], Mapping[str, str]]
     former_firewall: Callable[[], Awaitable[FormerFirewall]] | None = None
+    narrowings: Callable[[], Iterable[tuple[str, Narrowing]]] = tuple
 
 
 def attach(source: Source, services: DaemonServices) -> None:

@@ -97,6 +97,7 @@ _IN = 1
 _A, _CNAME, _AAAA, _DNAME = (kind << 16 | _IN for kind in (1, 5, 28, 39))  # type and class as one number
 _SIZES = {_A: 4, _AAAA: 16}
 _LINKS = (_CNAME, _DNAME)
+_MAX_DNAMES = 8  # of one answer that `dnames` looks at
 _SERVICES = (64 << 16 | _IN, 65 << 16 | _IN)  # SVCB and HTTPS
 WITH_TARGETS: Final = {15: 2, 33: 6, 64: 2, 65: 2}  # MX, SRV, SVCB, HTTPS: octets before the target
 _SERVICE_TYPES: Final = (33, 64, 65)  # A mail server is addressed by its own name, so MX is not among them.
@@ -432,6 +433,24 @@ def _read_chain(
         return (), None, (), 0
     ttl = max(min(ttls), 0) if (longest := max(ttls)) <= most else longest
     return tuple(addresses), ttl, tuple(chain)[1:], longest if links else 0
+
+
+def dnames(wire: bytes, end: int, name: bytes) -> list[tuple[bytes, bytes, int]]:
+    """Return owner, target and TTL of each DNAME that has made a name on the chain of the question."""
+    if _DNAME.to_bytes(4) not in wire:  # nearly always
+        return []
+    try:
+        _, links = _read_records(wire, end, {_HEADER: name})
+    except FormError:
+        return []
+    chain, _ = _follow(name, links)
+    records = [link[1:] for link in links if link[0] == _DNAME]
+    used = []
+    for owner, target, ttl in records[:_MAX_DNAMES]:
+        results = (_substitute(old_name, {owner: (target, ttl)}) for old_name in chain)
+        if any(result is not None and result[0] in chain for result in results):
+            used.append((owner, target, ttl))
+    return used
 
 
 def _read_records(wire: bytes, at: int, names: _Names) -> tuple[list[_Leaf], list[_Link]]:

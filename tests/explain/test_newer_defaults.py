@@ -34,7 +34,17 @@ def doctor(text):
         ),
         (
             "kubernetes: {}",
-            ["NetworkPolicy", "backend", "port 53", "serverNames", "CNAME", "has it", "use", "audit"],
+            [
+                "NetworkPolicy",
+                "backend",
+                "port 53",
+                "serverNames",
+                "CNAME",
+                "has it",
+                "use",
+                "audit",
+                "Cilium",
+            ],
         ),
     ],
 )

@@ -3,21 +3,14 @@
 import asyncio
 import json
 import socket
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 
 import pytest
+from embedded_cluster import Cluster, settings_of
 from embedded_router import API, TENANT, WWW, policy_text
-from fake_cluster import FakeClient
 from firewall_world import again, connected
-from patience import PATIENCE, until
 
-from dnsproxy import config
 from dnsproxy.daemon import app
-from dnsproxy.kube.client import Resource
-from dnsproxy.linux.veths import Veth
-from dnsproxy.sources.kubernetes import agent, node
-from dnsproxy.sources.kubernetes.cluster import PODS, POLICIES
-from dnsproxy.wire.addresses import from_text
 
 pytestmark = pytest.mark.kernel
 
@@ -36,10 +29,6 @@ def router(router):
     with (router.directory / "zone").open("a") as zone:
         zone.write(RECORDS)
     return router
-
-
-def settings_of(router, **more):
-    return config.read(json.dumps(router.settings | more), str(router.directory / "dnsproxy.yaml"))
 
 
 @asynccontextmanager
@@ -65,53 +54,6 @@ def opened(proxy):
     """Return the addresses in the tenant's sets."""
     sets = proxy.plan.places["default/tenant"].sets.values()
     return {socket.inet_ntoa(key[:4]) for spec in sets for key in proxy.plan.kernel.applied.get(spec, ())}
-
-
-class Cluster:
-    """The real agent and daemon, with an API server in memory. The client is the only pod."""
-
-    def __init__(self, router, monkeypatch):
-        self.router, self.api, self.proxy = router, FakeClient(), None
-        self.api.put(Resource("v1", "nodes"), "n1", spec={"podCIDRs": ["10.0.0.0/24"]})
-        self.api.put(Resource("v1", "namespaces"), "default")
-        self.label("tenant")
-        number = router.namespace.call(lambda: socket.if_nametoindex("client"))
-        link = Veth(number, "client", frozenset([from_text(TENANT)]))
-        monkeypatch.setattr(agent, "Client", lambda _: nullcontext(self.api))
-        monkeypatch.setattr(node, "survey", lambda _: node.Survey([link]))
-
-    def label(self, value):
-        status = {"podIPs": [{"ip": TENANT}]}
-        self.api.put(PODS, "default/tenant", {"app": value}, spec={"containers": []}, status=status)
-
-    def policy(self, who="tenant", **rules):
-        spec = {"endpointSelector": {"matchLabels": {"app": who}}, **rules}
-        self.api.put(
-            POLICIES[2], "default/p", apiVersion="policy.dnsproxy/v1", kind="EgressPolicy", spec=spec
-        )
-
-    async def selected(self, *, audited=False):
-        """Wait until the kernel has a policy for the pod."""
-
-        def is_selected():
-            endpoint = self.proxy.rules.force.endpoints.named("default/tenant")
-            connections = self.proxy.rules.force.policy.connections(endpoint)
-            return connections.restricted and connections.audited == audited
-
-        await until(is_selected)
-        await self.proxy.manager.in_force()
-
-    def run(self, scenario, **settings):
-        async def with_agent():
-            section = config.KubernetesSection(node="n1", cni_cache=None, interfaces=["client"])
-            async with app.running(
-                settings_of(self.router, **settings), [agent.NodeAgent(section, None)]
-            ) as self.proxy:
-                await until(lambda: "default/tenant" in self.proxy.plan.places)
-                await self.proxy.manager.in_force()
-                await scenario()
-
-        self.router.namespace.call(lambda: asyncio.run(asyncio.wait_for(with_agent(), PATIENCE)))
 
 
 @pytest.fixture

@@ -169,7 +169,8 @@ class Cluster:
         addresses = [INTERNET_DNS, *(address for site in SITES.values() for address in site)]
         self.box.sh("\n".join(f"ip address add {address} dev lo" for address in addresses))
         records = (f"--host-record={name},{','.join(site)},30" for name, site in SITES.items())
-        records = (*records, "--host-record=n1.example,192.168.50.11,30")  # as for a LoadBalancer on a node
+        # The last record is like that of a LoadBalancer on a node.
+        records = (*records, "--host-record=n1.example,n1.example.com,192.168.50.11,30")
         server = "dnsmasq", "-dqRhz", "--conf-file=/dev/null", "--local=/#/", "-a", INTERNET_DNS
         self.box.start("internet-dns", *server, *records)
         self.box.write("/run/www/index.html", "ok\n")

@@ -37,6 +37,28 @@ spec:
 ---
 {apiVersion: v1, kind: Secret, metadata: {name: home}, stringData: {password: secret}}
 """
+RENAMED_ZONE = """$ORIGIN example.
+$TTL 300
+@ SOA ns me 1 60 60 60 60
+good DNAME new
+first.new A 203.0.113.11
+second.new A 203.0.113.12
+two.labels.new A 203.0.113.13
+"""
+NSD = f"""server:
+  ip-address: {FIRST}@5300
+  username: ""
+  database: ""
+  pidfile: ""
+  zonelistfile: /run/nsd.zones
+  xfrdfile: ""
+  xfrdir: /run
+remote-control:
+  control-enable: no
+zone:
+  name: example
+  zonefile: /run/renamed.zone
+"""
 # A provider, an echo service and the targets of both hooks. It logs each request.
 SERVICES = """
 import http.server, ssl, threading
@@ -211,6 +233,19 @@ def test_the_daemon_finds_the_names_of_a_vpn_that_the_host_may_look_up(machine, 
         machine.write("/etc/dnsproxy/policies.d/host.yaml", POLICY)
         machine.run("systemctl", "reload", "dnsproxy")
         machine.run("resolvectl", "revert", "vpn")
+
+
+def test_the_second_name_below_a_dname_works_too(machine, internet):
+    internet.write("/run/renamed.zone", RENAMED_ZONE)
+    internet.write("/run/nsd.conf", NSD)
+    internet.start("nsd", "nsd", "-d", "-c", "/run/nsd.conf")
+    wait_for(lambda: "nsd started" in internet.log("nsd"), "the server")
+    with settings(machine, f'defaults: "0.5.0"\nupstream: {{servers: ["{FIRST}:5300"]}}'):
+        assert connects(machine, "first.good.example")
+        assert connects(machine, "second.good.example")
+        assert not resolve(machine, "two.labels.new.example")
+        assert not connects(machine, "203.0.113.13")
+    internet.stop("nsd")
 
 
 def test_the_daemons_own_lookups_work_if_resolv_conf_names_a_listener_in_the_lan(machine):

@@ -32,6 +32,7 @@ from dnsproxy.sources.kubernetes import assumed_defaults, node, snapshot
 from dnsproxy.sources.kubernetes.cluster import Cluster
 from dnsproxy.sources.kubernetes.conditions import Conditions
 from dnsproxy.sources.kubernetes.first_lookups import FirstLookups
+from dnsproxy.sources.kubernetes.guard_events import GuardEvents
 from dnsproxy.sources.kubernetes.interim import Assignment, while_waiting
 from dnsproxy.sources.kubernetes.network_policies import NetworkPolicies
 from dnsproxy.sources.kubernetes.node import LocalPods, Placed, Survey
@@ -73,10 +74,15 @@ class NodeAgent:
     name = SOURCE
 
     def __init__(
-        self, settings: KubernetesSection, credentials: Credentials, *, server_names: bool = False
+        self,
+        settings: KubernetesSection,
+        credentials: Credentials,
+        *,
+        server_names: bool = False,
+        defaults: str | None = None,
     ) -> None:
         name = settings.node or os.environ.get("NODE_NAME") or socket.gethostname().lower()
-        groups = Groups(opens_node_backends=settings.node_backends == "allow")
+        groups = Groups.configured(settings, defaults)
         self.cluster = Cluster(settings, name, self._changed)
         self._settings = settings
         self._credentials = credentials
@@ -87,6 +93,7 @@ class NodeAgent:
         self._pods: dict[str, Pod] = {}  # by the keys of their endpoints
         self._recorder = Recorder("dnsproxy", name)
         self._reporter = Reporter(self.cluster, self._policies, lambda: self._pods, self._recorder)
+        self._guard_events = GuardEvents(lambda: self._pods, self._recorder)
         self._outages = DnsOutages(self.cluster, self._recorder, self._mark)
         self._first_lookups = FirstLookups(self._mark)
         self._host_network = HostNetworkReporter(self.cluster, self._policies, self._recorder)
@@ -124,6 +131,7 @@ class NodeAgent:
         """Take what the reports about pods need, and the lookups that keep their connections."""
         self.observe(services.seen)
         self._reporter.closed = services.closed_endpoints
+        self._guard_events.take = services.narrowings
         self._outages.lost = services.lost_queries
         self._first_lookups.look_up = services.look_up
 
@@ -182,6 +190,7 @@ class NodeAgent:
             tasks.create_task(self._recorder.run(client))
             tasks.create_task(assumed_defaults.report(client, self._recorder))
             tasks.create_task(self._reporter.run())
+            tasks.create_task(self._guard_events.run())
             tasks.create_task(self._outages.run())
             tasks.create_task(self._host_network.run())
             tasks.create_task(self._conditions.run(client))

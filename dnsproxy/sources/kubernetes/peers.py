@@ -12,6 +12,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+from dnsproxy.defaults import includes
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.rules.groups import Group, Kind, Members
 from dnsproxy.rules.peers import address_spans
@@ -42,6 +43,7 @@ from dnsproxy.wire.addresses import Network, inside
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
 
+    from dnsproxy.config import KubernetesSection
     from dnsproxy.kube.watch import Watch
     from dnsproxy.sources.kubernetes.cluster import Cluster
 
@@ -68,13 +70,22 @@ class Groups:
     """One group for each selection, for as long as a policy names it.
 
     With `opens_node_backends`, an allowed Service may lead to a node, as it does for `hostNetwork` pods.
+    With `as_in_cilium`, policies also get the rules that port53.py and translated.py add since 0.5.0.
     """
 
-    def __init__(self, *, opens_node_backends: bool = True) -> None:
+    def __init__(self, *, opens_node_backends: bool = True, as_in_cilium: bool = False) -> None:
+        self.as_in_cilium = as_in_cilium
         self.opens_node_backends = opens_node_backends
         self._groups: WeakValueDictionary[Selection, Group] = WeakValueDictionary()
         self.selections: WeakKeyDictionary[Group, Selection] = WeakKeyDictionary()
         self._lock = Lock()  # large policies are read in a thread
+
+    @classmethod
+    def configured(cls, settings: KubernetesSection, defaults: str | None) -> Groups:
+        """Return the groups of an agent with these settings, and this value of `defaults`."""
+        return cls(
+            opens_node_backends=settings.node_backends == "allow", as_in_cilium=includes(defaults, "0.5.0")
+        )
 
     def of(self, selection: Selection) -> Group:
         """Return the group of a selection."""

@@ -1,8 +1,9 @@
-"""Port 53 as an ordinary port, for policies that have no names.
+"""Port 53 as an ordinary port, for policies that do not limit the names of queries.
 
 Outside a cluster, every query comes to the proxy, so a rule for port 53 opens no connection. The queries of a
 pod whose policies have no names can go straight to their server (rules/destinations.py). The pod's chain then
-judges them like any other packet, and needs the rules that this module adds.
+judges them like any other packet, and needs the rules that this module adds. For a pod that has names
+and may ask for all others too, the proxy reads the same rules.
 """
 
 from __future__ import annotations
@@ -24,14 +25,20 @@ _DNS_APPS: Final = frozenset({"kube-dns", "node-local-dns"})  # values of the la
 
 
 def open_port_53(statement: Statement, groups: Groups) -> None:
-    """Add a connection rule for each DNS rule of a statement that has no names."""
-    if statement.has_names:
+    """Add a connection rule for each DNS rule of a statement that does not limit the names of queries."""
+    if statement.has_names and (not groups.as_in_cilium or _limits_queries(statement)):
         return
     for dns in statement.dns_rules:
         ports = tuple(ports for ports in dns.ports or () if ports.first == ports.last == DNS_PORT)
         peers = _without_usual_dns(dns.peers, groups)
         if ports and dns.everything is not None and peers != NOBODY:
             statement.opened.append(Access(replace(dns.everything, text=str(peers)), ports, peers))
+
+
+def _limits_queries(statement: Statement) -> bool:
+    """Tell whether a statement has lists of names for queries, and `*` is in none of them."""
+    lists = [dns for dns in statement.dns_rules if dns.names]
+    return bool(lists) and all(dns.everything is None for dns in lists)
 
 
 def _without_usual_dns(peers: Peers, groups: Groups) -> Peers:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from pydantic import Field
 
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.rules.cilium import CiliumNetworkPolicy, EgressPeers, EgressRule, PortProtocol
+from dnsproxy.rules.cilium import CiliumNetworkPolicy, CiliumRule, EgressPeers, EgressRule, PortProtocol
 from dnsproxy.rules.documents import EgressPolicy
 from dnsproxy.rules.fields import EVERY_PORT, PortRange, Selector
 from dnsproxy.rules.grants import only_tcp, with_web_checks
@@ -39,6 +39,7 @@ from dnsproxy.sources.kubernetes.selectors import (
     matches,
     terms_of,
 )
+from dnsproxy.sources.kubernetes.translated import follow_to_node
 from dnsproxy.util import spans
 from dnsproxy.util.yamldoc import CamelModel, Path, check
 from dnsproxy.wire import names
@@ -106,6 +107,8 @@ def read(
                     statement.place, message="not enforced here: policies can select only pods, not nodes"
                 )
             )
+        if groups.as_in_cilium and isinstance(source.model, CiliumNetworkPolicy):
+            follow_to_node(statement)
         open_port_53(statement, groups)
         for place, (pattern, grant) in enumerate(statement.grants):
             if grant.sets:
@@ -282,6 +285,28 @@ class _ClusterReader(CiliumReader):
     """Reads a Cilium policy whose peers have groups."""
 
     groups: Groups
+
+    def statements(self, policy: CiliumNetworkPolicy) -> list[Statement]:
+        for path, rule in policy.rules():
+            self._note_empty_lists(path, rule)
+        return super().statements(policy)
+
+    def _note_empty_lists(self, path: Path, rule: CiliumRule) -> None:
+        """Note the lists that Cilium ignores if they are empty. The base class notes peers and ports."""
+        has_switch = rule.enable_default_deny is not None and rule.enable_default_deny.egress is not None
+        if rule.egress == [] and not (rule.egress_deny or has_switch):
+            message = "the list is empty, so it allows nothing, while Cilium ignores it"
+            self.note((*path, "egress"), f"{message}: remove it, or write [{{}}] to deny everything")
+        for place, egress in enumerate(rule.egress or ()):
+            for number, entry in enumerate(egress.to_ports or ()):
+                if entry.rules is not None and entry.rules.dns == []:
+                    where = *path, "egress", place, "toPorts", number, "rules", "dns"
+                    self.note(where, "the list is empty, so it allows no name, while Cilium allows all")
+
+    def _note_opaque(self, path: Path, rule: EgressPeers, peers: Peers) -> None:
+        if peers.opaque and rule.to_groups:
+            message = "the agent does not know a cloud's groups, so this rule selects nothing: use toCIDRSet"
+            self.unenforced((*path, "toGroups"), message)
 
     def peers(self, path: Path, rule: EgressPeers) -> Peers:
         peers = super().peers(path, rule)

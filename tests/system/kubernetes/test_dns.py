@@ -8,7 +8,7 @@ import pytest
 import yaml
 from system.box import wait_for
 from system.cluster import CLUSTER_DNS, INTERNET_DNS
-from system.pods import BAD, DB, NODES, ask_agent, expect, install, policy, to, wrong
+from system.pods import BAD, DB, GOOD, NODES, ask_agent, expect, install, policy, to, wrong
 
 COMPANY_DNS, WIKI = "198.51.100.54", "wiki.corp.example"
 ASKS_COMPANY = f"dns:{WIKI}@{COMPANY_DNS}"
@@ -99,16 +99,26 @@ def test_a_pod_without_names_gets_the_answer_of_its_server(cluster, kind, rules)
     assert [ask_agent(cluster, "client-n1", "why", f"{ip}:53/UDP").returncode for ip in servers] == [0, 1]
 
 
-def test_a_pod_with_names_cannot_choose_its_server(cluster):
+def test_a_pod_with_names_reaches_its_server_whose_answers_open_nothing(cluster):
     world = '{toEntities: [world], toPorts: [{ports: [{port: "53"}]}]}'
     rules = to("toFQDNs: [{matchName: good.example}]", 80).replace("egress: [", f"egress: [{world}, ")
     cluster.apply(policy("client", rules))
-    expect(cluster, f"dns:good.example@{COMPANY_DNS} good:80", f"{ASKS_COMPANY} bad:80")
+    expect(cluster, f"{ASKS_COMPANY} dns:good.example@{COMPANY_DNS} {GOOD}:80", "bad:80")
+    advice = f'toCIDR: ["{COMPANY_DNS}/32"]'
+    wait_for(lambda: advice in cluster.kubectl("describe", "pod", "client-n1"), "the Event")
+    assert "open no address" in ask_agent(cluster, "client-n1", "why", f"{COMPANY_DNS}:53/UDP").stdout
+
+
+def test_a_name_keeps_the_address_of_a_node_that_the_policy_opens(cluster):
+    cluster.apply(policy("client", to("toEntities: [cluster]")))
+    expect(cluster, "n1.example.com:80", "bad:80")
+    assert ask_agent(cluster, "client-n1", "why", "n1.example.com:80").returncode == 0
 
 
 def test_the_dns_pods_with_a_policy_still_resolve_for_the_cluster(cluster):
     rules = (
-        'egress: [{toEntities: [world], toPorts: [{ports: [{port: "53"}]}]}, {toEntities: [kube-apiserver]}]'
+        'egress: [{toEntities: [world], toPorts: [{ports: [{port: "53"}]}]}, {toEntities: [kube-apiserver]}, '
+        "{toFQDNs: [{matchName: good.example}]}]"
     )
     restriction = policy("coredns", rules, "CiliumClusterwideNetworkPolicy")
     restriction["spec"]["endpointSelector"] = {"matchLabels": {"k8s-app": "kube-dns"}}
