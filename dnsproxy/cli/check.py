@@ -29,7 +29,12 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("paths", metavar="[PATH]...", nargs=-1, type=click.Path(path_type=Path))
 @options.config
-def check(paths: tuple[Path, ...], config: Path) -> None:
+@click.option(
+    "--kubernetes",
+    is_flag=True,
+    help="Judge the PATHs as the node agent does, with the latest defaults or with the settings of --config.",
+)
+def check(paths: tuple[Path, ...], config: Path, *, kubernetes: bool = False) -> None:
     """Check the settings and all policies.
 
     PATHs are policy files or whole trees to check instead of the configured ones; - is standard input.
@@ -39,6 +44,7 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
       dnsproxy check --config new.yaml      other settings
       dnsproxy check policies.d new.yaml    these policy documents only
       helm template . | dnsproxy check -    rendered manifests
+      dnsproxy check --kubernetes deploy    policies for a cluster
 
     Exits with 3 if there are errors, which are printed on standard error as FILE:LINE:COLUMN: PATH: MESSAGE.
     A note points to an entry that is not enforced here, or that may not do what you expect.
@@ -53,6 +59,9 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     # The collector would find nothing, in a third of the time that a large policy takes.
     gc.disable()
     click.get_current_context().call_on_close(gc.enable)
+    if kubernetes:
+        _check_for_cluster(paths, config)
+        return
     settings = None if paths else inputs.settings(config)
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
@@ -90,6 +99,48 @@ def check(paths: tuple[Path, ...], config: Path) -> None:
     if settings and settings.firewall.governs:
         notes += _detours(settings, table, policy)
     _report(len(documents), objects, table, [*notes, *policy.notes])
+
+
+def _check_for_cluster(paths: Sequence[Path], config: Path) -> None:
+    """Print the notes of each policy, and the reason that its condition would have."""
+    from dnsproxy.config import KubernetesSection
+    from dnsproxy.sources import folder
+    from dnsproxy.sources.kubernetes import files
+    from dnsproxy.sources.kubernetes.conditions import outcome_of
+    from dnsproxy.sources.kubernetes.peers import Groups
+    from dnsproxy.sources.kubernetes.policies import Policies, is_about_ingress, title_of
+
+    if not paths:
+        raise click.UsageError("--kubernetes needs a file or a directory to check, or - for standard input")
+    settings = _agent_settings(config)
+    section = settings.kubernetes or KubernetesSection()
+    groups = Groups.configured(section, settings.defaults)
+    reader = Policies(groups, section.domain, server_names=settings.policy.server_names == "check")
+    selection = folder.named(paths, "check")
+    policies, errors = files.read(selection.texts, reader)
+    if errors or selection.missing:
+        raise DocumentError(distinct([*selection.missing, *errors]))
+    if not policies:
+        raise DocumentError.of(", ".join(map(str, paths)), "contains no policy")
+    notes = [*selection.unread, *selection.notes]
+    for policy in policies:
+        notes += [note for note in policy.notes if not is_about_ingress(note)]
+    _print_notes(notes)
+    for policy in policies:
+        line = f"{title_of(policy.latest)}: {outcome_of(policy).condition_reason}"
+        if any(map(is_about_ingress, policy.notes)):
+            line += " (the agent ignores its ingress rules)"
+        print(line)
+    print(f"{output.counted(len(policies), 'policy', 'policies')}: ok")
+
+
+def _agent_settings(path: Path) -> Config:
+    """Return the settings that the user has named, or else those of a new installation of the chart."""
+    from dnsproxy import config, defaults
+
+    if click.get_current_context().get_parameter_source("config") is not click.core.ParameterSource.DEFAULT:
+        return inputs.settings(path)
+    return config.read(f'defaults: "{defaults.LATEST}"\nkubernetes: {{}}', "the default settings")
 
 
 def _checked_domains(texts: Texts, faults: list[Problem]) -> list[Problem]:
@@ -139,12 +190,16 @@ def _forgotten(
             yield document.problem(("spec", "addresses"), message)
 
 
-def _report(
-    documents: int, objects: Sequence[Document], table: EndpointTable, notes: Iterable[Problem]
-) -> None:
+def _print_notes(notes: Iterable[Problem]) -> None:
     for note in output.in_order(distinct(notes)):
         message = f"{note.path}: {note.message}" if note.path else note.message
         print(output.wrapped(str(replace(note, path="note", message=message)), indent=2))
+
+
+def _report(
+    documents: int, objects: Sequence[Document], table: EndpointTable, notes: Iterable[Problem]
+) -> None:
+    _print_notes(notes)
     policies = sum(str(each.value["kind"]).endswith("Policy") for each in objects)
     counted = (
         output.counted(documents, "document", "documents"),

@@ -46,6 +46,11 @@ class Outcome(NamedTuple):
     message: str
     warning: bool
 
+    @property
+    def condition_reason(self) -> str:
+        """The reason in the condition, which tells apart a policy whose egress is enforced whole."""
+        return "EgressOnly" if self.reason == "PartlyEnforced" and not self.warning else self.reason
+
 
 class _Status(NamedTuple):
     """What the API server has of a policy."""
@@ -180,11 +185,10 @@ def _status(item: Json) -> _Status:
 def _condition(policy: Policy, outcome: Outcome, former: Json) -> Json:
     status = "False" if policy.errors else "True"
     unchanged_since = former.get("lastTransitionTime") if former.get("status") == status else None
-    is_egress_whole = outcome.reason == "PartlyEnforced" and not outcome.warning
     return {
         "type": TYPE,
         "status": status,
-        "reason": "EgressOnly" if is_egress_whole else outcome.reason,
+        "reason": outcome.condition_reason,
         "message": outcome.message,
         "observedGeneration": policy.latest.generation,
         "lastTransitionTime": unchanged_since or datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),

@@ -38,6 +38,7 @@ SOURCE: Final = "kubernetes"
 MAX_SIZE: Final = 4 << 10  # bytes of JSON that are read on the event loop; larger policies get a thread
 MAX_PAIRS: Final = 1_000  # of a selector and a port; each takes rules in the chain of every selected pod
 MAX_PORTS: Final = 2_048  # that the rules of a policy open for names; each takes an element for each address
+MAX_PROBLEMS: Final = 10  # errors or notes that are kept of one policy
 
 _HOST: Final = built_in_host()
 
@@ -92,12 +93,12 @@ class Policies:
         known = self._policies.get(text.reference.namespace, {}).get(text.reference.uid)
         if known is not None and known.latest == text:
             return known
-        return self._enter(self._read(text))
+        return self._enter(self.read(text))
 
     async def put_aside(self, text: PolicyText) -> None:
         """Do what `put` does, and let the event loop go on."""
         if len(text.text) > MAX_SIZE:
-            self._enter(await asyncio.to_thread(self._read, text))
+            self._enter(await asyncio.to_thread(self.read, text))
         else:
             self.put(text)
             await asyncio.sleep(0)
@@ -139,14 +140,15 @@ class Policies:
         """Tell whether a group only closes further ways to a denied Service, which no author has written."""
         return isinstance(self._groups.selections.get(group), ExposedPorts)
 
-    def _read(self, text: PolicyText) -> Policy:
-        reference = text.reference
-        title = f"{reference.kind} {'/'.join(filter(None, (reference.namespace, reference.name)))}"
-        document = Document(title, json.loads(text.text))
+    def read(self, text: PolicyText, manifest: Document | None = None) -> Policy:
+        """Return a policy without keeping it. With its `manifest`, it has all problems and their lines."""
+        title, value = title_of(text), json.loads(text.text)
+        document = Document(title, value) if manifest is None else replace(manifest, value=value)
+        most = MAX_PROBLEMS if manifest is None else None
         try:
             found, notes = self._statements(document)
         except DocumentError as error:
-            return Policy(text, text, tuple(_closing(document)), errors=tuple(error.problems[:10]))
+            return Policy(text, text, tuple(_closing(document)), errors=tuple(error.problems[:most]))
         except Exception as error:  # a fault of ours must not stop the policies of others either
             log.exception("cannot read a policy", policy=title)
             problem = document.problem((), f"cannot be read: {error!r}")
@@ -155,7 +157,7 @@ class Policies:
             text,
             text,
             tuple(replace(statement, source=SOURCE) for statement in found),
-            notes=tuple(sorted(notes, key=is_about_ingress)[:10]),
+            notes=tuple(sorted(notes, key=is_about_ingress)[:most]),
         )
 
     def _statements(self, document: Document) -> tuple[list[Statement], list[Problem]]:
@@ -177,6 +179,12 @@ class Policies:
         }
         _limit(document, len(accesses), MAX_PAIRS, "pairs of a selector and a port")
         return found, [*spelling.of_document(source), *notes]
+
+
+def title_of(text: PolicyText) -> str:
+    """Return the kind and the name of a policy, such as `EgressPolicy shop/web`."""
+    about = text.reference
+    return f"{about.kind} {about.namespace}/{about.name}" if about.namespace else f"{about.kind} {about.name}"
 
 
 def is_about_ingress(note: Problem) -> bool:
