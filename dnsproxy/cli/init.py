@@ -229,6 +229,11 @@ def _link_schemas(root: Path, notes: list[str]) -> None:
 
     try:
         schemas.link(root)
+    except FileExistsError:
+        notes.append(
+            f"editors may not find the schemas, because {root / schemas.LINK} exists and is not a link to "
+            "them: move it away, and run this command again"
+        )
     except OSError as error:
         notes.append(
             f"editors may not find the schemas, because {root / schemas.LINK} could not be made a link to "

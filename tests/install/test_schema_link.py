@@ -71,3 +71,14 @@ def test_an_example_record_without_the_comment_is_replaced(run, tmp_path):
     write(tmp_path, RELEASED["dyndns"] | {RECORD: example})
     run("dyndns --fqdn home.example.org")
     assert "home.example.org" in (tmp_path / RECORD).read_text()
+
+
+@pytest.mark.parametrize("make", [Path.touch, lambda path: path.symlink_to("missing")], ids=["file", "link"])
+def test_the_note_says_how_to_get_the_link_when_its_place_is_taken(run, tmp_path, make):
+    (tmp_path / POLICIES).mkdir(parents=True)
+    place = tmp_path / schemas.LINK
+    make(place)
+    assert "move it away, and run this command again" in run("router")
+    place.rename(tmp_path / "mine")
+    assert "editors may not find" not in run("router")
+    assert_all_pass(tmp_path)
