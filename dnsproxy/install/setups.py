@@ -244,12 +244,10 @@ def proxy(
     shared = fill(
         "proxy.yaml", defaults=LATEST, listen=json.dumps(listen), servers=json.dumps(list(upstream))
     )
-    files = {
-        SETTINGS: shared + fill(f"{use}.yaml", **values),
-        # The policy for units keeps its variables here: it is filled in once for each endpoint.
-        FIRST_POLICY: Template(_text(f"{use}-policy.yaml")).safe_substitute(),
-        **proxy_units(program),
-    }
+    files = {SETTINGS: shared + fill(f"{use}.yaml", **values)}
+    if use != "unit":  # Each service or user gets a policy of its own instead.
+        files[FIRST_POLICY] = fill(f"{use}-policy.yaml")
+    files |= proxy_units(program)
     return Setup(files, ["dnsproxy check", START_PROXY, "dnsproxy status"], use=use)
 
 

@@ -104,7 +104,6 @@ def _proxy(
     if obstacle and not is_preview:
         raise ChoiceError(f"nothing was written, because {obstacle}")
     setup = setups.proxy("unit", machine, program, [setups.ASIDE], upstream)
-    del setup.files[setups.FIRST_POLICY]  # Each endpoint gets a copy of its own.
     setup.required.append(("firewall", "units"))
     setup.client_interfaces = [HOST_INTERFACE]
     if obstacle:
