@@ -107,7 +107,7 @@ def _allow_in_sandbox(sandbox: Admin, entry: str, lasting: float, endpoint: str 
               help="How long to audit it, such as 90s, 10m or 8h. At most 24h.")  # fmt: skip
 @options.asks_daemon
 def audit(admin: Admin, endpoint: str, lasting: float) -> None:
-    """Record what an endpoint lacks, and let it pass for a time.
+    """Put an endpoint in audit mode for a time.
 
     \b
       dnsproxy audit tv --for 30m   then use the functions that failed

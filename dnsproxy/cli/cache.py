@@ -56,8 +56,8 @@ def list_(
 
     An address marked with * belongs to several of the listed names of its endpoint: a rule for one of them
     opens it for all. The source `connection` means that the lease has expired. The stage says why the address
-    is still open, and the expiry is the end of that stage. Where connections decide, it is the time of the
-    next scan of the connection table.
+    is still open, and the expiry is the end of that stage. If the stage depends on connections, the expiry
+    is the time of the next scan of the connection table.
 
     \b
       dnsproxy cache list

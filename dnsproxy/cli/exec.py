@@ -101,8 +101,8 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     "--deny",
     metavar="ENTRY",
     multiple=True,
-    help="Deny a name, pattern or network, even if it is allowed. This allows nothing else: for a block "
-    "list, add --allow '*'. With --learn, it passes but is not learned.",
+    help="Deny a name, pattern or network, even if it is allowed. To block only these, add --allow '*'. "
+    "With --learn, denied traffic passes, but is left out of the policy.",
 )
 @click.option(
     "--policy",
@@ -161,7 +161,10 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     help="Let the command change only these files and directories.",
 )
 @click.option(
-    "--strict-write", is_flag=True, help="With --write, let other changes in the home directory fail."
+    "--strict-write",
+    is_flag=True,
+    help="With --write, make the rest of the home directory read-only, apart from caches. "
+    "Otherwise changes there are thrown away at the end.",
 )
 @click.option("--hide", metavar="PATH", type=_PATH, multiple=True, help="Show a file or directory as empty.")
 @click.option(
@@ -173,7 +176,11 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
 )
 @click.option("--no-tls-check", is_flag=True, help="Do not check the TLS name on port 443.")
 @click.option("--server-names", is_flag=True, help="Open the ports that have serverNames in a Cilium policy.")
-@click.option("--dns-strict", is_flag=True, help="Let a DNS rule for * resolve only the needed names.")
+@click.option(
+    "--dns-strict",
+    is_flag=True,
+    help="If a policy lets every name resolve, resolve only those that the command needs to connect.",
+)
 @click.option("--dns-budget", metavar="BYTES", type=_budget, help="Limit the data in DNS queries, per hour.")
 @click.option(
     "--proxy-resolves",

@@ -111,9 +111,9 @@ def on(config: Path) -> None:
 def close(config: Path, state: Path) -> None:
     """Block all clients until the daemon starts.
 
-    This loads the rules of `firewall save` at once, for a boot without the unit dnsproxy-boot.service of this
-    release. If the settings have an error, it blocks the clients that the daemon restricted last, or else
-    all forwarding, and exits with 3.
+    This loads the rules of `firewall save` at once. Use it in a boot script if you do not have this
+    release's dnsproxy-boot.service. If the settings have an error, it blocks the clients that the daemon
+    restricted last, and exits with 3. If it does not know these clients, it blocks all forwarding.
     """
     from dnsproxy.config import Config
     from dnsproxy.daemon import boot

@@ -29,7 +29,8 @@ upstream.attempt: >-
 upstream.mark: >-
   The proxy's own queries carry this firewall mark, so that your own rules can let them pass. Other programs can set
   the mark too, so name the servers as well: `meta mark 53 ip daddr 9.9.9.9 accept`. The daemon's firewall trusts the
-  mark only on the daemon's own packets, where it tells its own lookups at systemd-resolved from forwarded queries.
+  mark only on the daemon's own packets. It uses the mark to tell the queries that the daemon forwards to
+  systemd-resolved from the lookups that the daemon makes for itself.
   `0` means no mark.
 upstream.random_case: >-
   Queries in random letter case make answers harder to forge. This setting turns that on or off for single servers,
@@ -44,8 +45,9 @@ dns.servers: >-
   If a client sends an allowed query to one of these addresses, the proxy forwards it there instead of to the upstream
   servers. You can list up to 64.
 dns.any_server: >-
-  If true, a DNS rule for all peers or for a network lets a client use any server there, as in Cilium. A client that
-  controls a DNS server can then have any public address opened.
+  If true, a Cilium DNS rule that allows port 53 of a whole network, or of every address, lets the client choose any DNS
+  server there, as Cilium does. A client that controls such a server can then reach any public address, by returning
+  it for an allowed name.
 dns.unfiltered: >-
   The proxy removes no address from answers in these zones. A mail server needs this for its block lists, which answer
   127.0.0.2. The setting allows no connection to these addresses.
@@ -153,8 +155,9 @@ firewall.transparent: >-
 
 limits: This section limits the queries and TCP connections that the proxy handles at the same time.
 limits.queries: >-
-  This many queries can be in flight, and further ones get SERVFAIL. One endpoint can take at most half of what the
-  others leave free. If an endpoint is a whole network, one of its addresses can take a third.
+  This many queries can be in flight, and further ones get SERVFAIL. So that one endpoint cannot use them all, it gets
+  at most half of the places that the other endpoints leave free. If an endpoint is a whole network, one of its
+  addresses gets at most a third.
 limits.tcp_connections: >-
   The proxy accepts this many TCP connections. At the limit, a new one replaces an idle one, beginning with those of
   unknown clients.
@@ -208,7 +211,7 @@ kubernetes.networks: >-
   Pods and Services use these networks, in addition to the nodes' `podCIDRs` and the ServiceCIDRs. If a local pod is
   outside all of them, the agent watches all pods of the cluster.
 kubernetes.interfaces: >-
-  The pods are behind these interfaces, such as `cali*`. If the list is empty, the agent finds them from the pods' links.
+  The pods are behind these interfaces, such as `cali*`. If the list is empty, the agent finds them from the pods' veth pairs.
 kubernetes.cni_cache: >-
   The agent identifies new pods by the network plugin's results in this directory. Without it, a new pod waits for the
   API server, and a `postStart` hook has no network.
