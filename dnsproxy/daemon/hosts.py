@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
@@ -27,7 +26,6 @@ if TYPE_CHECKING:
 
 LEASE: Final = 7_200  # seconds
 CHECK_PERIOD: Final = 60.0  # seconds between two looks for leases that are half over, or were evicted
-MOST_NAMES: Final = 5_000  # that are opened; each change of an endpoint's policy judges them all at once
 
 
 class HostsNames:
@@ -49,9 +47,10 @@ class HostsNames:
 
     def name_at(self, key: str, address: bytes, server_name: bytes | None) -> bytes | None:
         """Return the one name for which a connection is recorded. Any alias would open the address."""
-        if not self._opens or key not in self._places or address not in self._table.names:
+        aliases = self._table.opening_names(address, NAMES)
+        if not self._opens or key not in self._places or not aliases:
             return None
-        aliases, view = self._table.names[address][:NAMES], self._places[key].view
+        view = self._places[key].view
         if server_name and server_name.lower() in aliases:
             return server_name.lower()
         return next((name for name in aliases if view.verdict(name).grants.grants), aliases[0])
@@ -98,7 +97,7 @@ class HostsNames:
     def _lease_all(self, place: Place) -> None:
         self._leased[place.key] = set()
         if self._opens:
-            self._lease(place, islice(self._table.addresses, MOST_NAMES))
+            self._lease(place, self._table.within_limit)
 
     def _lease(self, place: Place, names: Iterable[bytes]) -> None:
         plan, now = self._plan, time.monotonic()

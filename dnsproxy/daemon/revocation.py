@@ -14,13 +14,14 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.daemon import flow_owners
 from dnsproxy.firewall.common import REVOKED
 from dnsproxy.linux import conntrack, flows, host, interfaces, sockets
 from dnsproxy.namemanager.rejudge import Rejudge
 from dnsproxy.rules.compiled import Destination, Flow, decide, passes_in_timed_audit
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.namemanager.plan import Plan
@@ -54,20 +55,39 @@ async def follow(plan: Plan, settings: Settings, changed: asyncio.Event) -> None
         began = time.monotonic()
         clients = None if keys is None or judged is None else _touched_clients(judged, plan.force, keys)
         judged = plan.force
-        wrong = []
-        for number, flow in enumerate(
-            await asyncio.to_thread(_governed, judged.endpoints, settings, clients)
-        ):
-            if _allowed(plan, flow) == bool(flow.mark & REVOKED):
-                wrong.append(flow)
-            if number % STEP == 0:
-                await asyncio.sleep(PAUSE)
-        if wrong:
+        governed = await asyncio.to_thread(_governed, judged.endpoints, settings, clients)
+        refused = await _refused(plan, governed)
+        refused -= await _allowed_to_owners(plan, refused)
+        if wrong := [flow for flow in governed if (flow in refused) != bool(flow.mark & REVOKED)]:
             await asyncio.to_thread(_toggle, wrong)
         took = time.monotonic() - began
         if clients is None:
             sweep_at = began + min(max(SWEEP_SOONEST, SWEEP_REST * took), SWEEP_LATEST)
         await asyncio.sleep(REST * took)
+
+
+async def _refused(plan: Plan, tracked: Iterable[flows.Tracked]) -> set[flows.Tracked]:
+    refused = set()
+    for number, flow in enumerate(tracked):
+        if not _allowed(plan, flow):
+            refused.add(flow)
+        if number % STEP == 0:
+            await asyncio.sleep(PAUSE)
+    return refused
+
+
+async def _allowed_to_owners(plan: Plan, refused: set[flows.Tracked]) -> set[flows.Tracked]:
+    """Return the flows that only seem to be the host's, and that the policy of their unit or user allows."""
+    endpoints = plan.force.endpoints
+    if not endpoints.local:
+        return set()
+    of_host = [flow for flow in refused if endpoints.find(flow.client) is endpoints.host]
+    if not of_host:
+        return set()
+    owners = await asyncio.to_thread(flow_owners.find, of_host, endpoints.local)
+    labelled = {flow: flow._replace(labelled=owner.single_addresses[0]) for flow, owner in owners.items()}
+    still_refused = await _refused(plan, labelled.values())
+    return {flow for flow in owners if labelled[flow] not in still_refused}
 
 
 def _touched_clients(before: InForce, after: InForce, keys: frozenset[str]) -> set[bytes] | None:

@@ -62,6 +62,7 @@ from dnsproxy.explain.refusals import (
 from dnsproxy.explain.user_sets import leftovers
 from dnsproxy.explain.variants import variant_lines, wanted_refusals
 from dnsproxy.firewall.elements import VERSIONS, Element, key_text, name_in
+from dnsproxy.linux.hosts_file import MOST_NAMES
 from dnsproxy.observe.checks import CHECKS
 from dnsproxy.proxy.exchange import NO_TRANSFER
 from dnsproxy.proxy.renewer import is_renewed
@@ -157,7 +158,8 @@ class Case:
             target = target._replace(name=b"", address=address)
         self._hosts = state.hosts_of(place.key)
         self._opens_hosts = state.settings.has_defaults("0.5.0")
-        needs_address_rule = target.name in self._hosts.addresses and not self._opens_hosts
+        opens_by_name = self._opens_hosts and target.name in self._hosts.within_limit
+        needs_address_rule = target.name in self._hosts.addresses and not opens_by_name
         if needs_address_rule:
             target = target._replace(name=b"", address=self._hosts.addresses[target.name][0])
         self._from_hosts = self._hosts.addresses.get(target.name, ())
@@ -621,7 +623,7 @@ class Case:
             *(unlearned[1:] if unlearned else ()),
         ]
         if self._opens_hosts:
-            known += self._hosts.names.get(address, [])[:NAMES]
+            known += self._hosts.opening_names(address, NAMES)
         grants = place.view.grants
         opening = [name for name in known if grants(name).grants and plan.permits(grants(name), address)]
         tried = self._last_attempt(())
@@ -748,6 +750,8 @@ class Case:
             yield f"hosts    /etc/hosts has {address} for {listed}, so programs send no query"
             if not self._opens_hosts:
                 yield f"setting  {newer_defaults.LINE}   # in the settings; then {newer_defaults.HOSTS_GAIN}"
+            elif not self._hosts.within_limit.issuperset(aliases):
+                yield f"limit    only {MOST_NAMES:,} names of that file count; allow others by address"
 
     def _server_lines(self) -> Iterator[str]:
         for server in self._state.servers():

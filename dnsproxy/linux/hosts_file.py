@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import cache
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 HOSTS: Final = Path("/etc/hosts")
+MOST_NAMES: Final = 5_000  # that count as answers; each change of a policy judges them all at once
 _BLOCKED: Final = ("0.0.0.0", "::")  # lists of advertisers give these to 100,000 names
 
 
@@ -50,6 +52,13 @@ class HostsTable:
             for text in texts:
                 with suppress(ValueError):
                     self._add(names.from_text(text), address)
+        # A blocklist gives one address to thousands of names, and must not crowd out the other lines.
+        blocklists_last = sorted(self.names.values(), key=len)
+        self.within_limit = frozenset(islice(dict.fromkeys(chain(*blocklists_last)), MOST_NAMES))
+
+    def opening_names(self, address: bytes, most: int) -> list[bytes]:
+        """Return those of the first names of an address that are within the limit."""
+        return [name for name in self.names.get(address, [])[:most] if name in self.within_limit]
 
     def _add(self, name: bytes, address: bytes) -> None:
         known = self.addresses.get(name, ())

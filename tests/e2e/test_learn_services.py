@@ -89,6 +89,30 @@ def test_a_connection_from_before_the_audit_is_learned_and_goes_on(place, endpoi
         assert (again(connection), ask(program, "198.51.100.78", port=443)) == ("world", "refused")
 
 
+@pytest.mark.parametrize("owner", ["web", "job", "alice"])
+def test_the_hosts_policy_does_not_revoke_a_flow_that_a_unit_or_user_has_taken_over(place, owner):
+    def is_revoked(port):
+        marked = place.router.run("conntrack", "-L", "--mark", "0x20000000/0x20000000").stdout
+        return f"sport={port} " in marked
+
+    address = "198.51.100.79"
+    allowed = {owner: {"allow": [f"{address}:443"]}}
+    change(place, host=FREE, **allowed)
+    with connected(place.router, address, "udp", 443) as former:
+        assert again(former) == "world"
+        source = former.getsockname()
+    with udp_socket(getattr(place, owner)) as flow, connected(place.router, address, "udp", 443) as of_host:
+        flow.settimeout(5)
+        flow.bind(source)
+        flow.sendto(b"hello", (address, 443))
+        assert flow.recv(100).decode() == again(of_host) == "world"
+        change(place, **allowed)
+        wait_for(lambda: is_revoked(of_host.getsockname()[1]), "the end of the host's flow")
+        assert not is_revoked(source[1])
+        change(place)
+        wait_for(lambda: is_revoked(source[1]), "the end of the flow with its rule")
+
+
 def reaches(program, name):
     """Connect as a real program does, which reads /etc/hosts."""
     return program.run("bash", "-c", f"exec 3<>/dev/tcp/{name}/443", check=False).returncode == 0
@@ -179,6 +203,22 @@ def test_a_name_from_the_hosts_file_is_learned_and_followed(place):
     finally:
         place.hosts.write_text(HOSTS)
     wait_for(lambda: reaches(place.alice, "listed.test"), "the first address")
+
+
+def test_a_blocklist_in_the_hosts_file_does_not_crowd_out_other_lines(place):
+    sink, last = "198.51.100.90", "198.51.100.91"
+    blocklist = "".join(f"{sink} ad{number}.test\r\n" for number in range(6000))
+    change(place, alice={"allow": ["last.test:443", "ad5999.test:443"]})
+    try:
+        place.hosts.write_text(f"{blocklist}{last} last.test\r\n")
+        wait_for(lambda: reaches(place.alice, "last.test"), "the address of the last line")
+        assert not reaches(place.alice, "ad5999.test")
+        said = why(place, "ad5999.test:443", "-e", ALICE)
+        assert f'- "{sink}:443/TCP"' in said
+        assert "only 5,000 names" in said
+    finally:
+        place.hosts.write_text(HOSTS)
+    wait_for(lambda: "/etc/hosts" in why(place, "listed.test", "-e", ALICE), "the former file")
 
 
 def test_older_defaults_keep_such_a_name_closed_and_why_says_so(place):

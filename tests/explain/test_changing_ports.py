@@ -15,6 +15,8 @@ from dnsproxy.rules.loading import load
         ([21, *range(40000, 40100)], [], [], "passive FTP"),
         ([2121, 40000], [], [], "passive FTP or a call"),
         ([], [5060, 10000], [], "SIP"),
+        ([554], [6970, 6971], [], "RTSP"),
+        ([554], [], [], None),
         ([111, 2049, 20048], [], [], "RPC"),
         ([21, 10090], [], ["a.test"], None),
         ([21, 443, 8080], [], [], None),

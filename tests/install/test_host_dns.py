@@ -93,3 +93,10 @@ def test_the_dns_server_of_guests_is_named_but_not_exempted(run, tmp_path, owner
     assert "answers on virbr0" in said
     assert "set firewall.resolver_users to [4711]" in said
     assert inputs.settings(tmp_path / SETTINGS).firewall.resolver_users == []
+
+
+def test_a_dnsmasq_for_guests_is_told_not_to_ask_resolved(run, owners, monkeypatch):
+    monkeypatch.setattr(init, "_other_dns_servers", lambda: {4711: "dnsmasq"})
+    monkeypatch.setattr("dnsproxy.install.dnsmasq.asks_resolved", lambda _pid: True)
+    guests = {"addresses": {"virbr0": ["192.168.122.1"]}, "dns_listeners": frozenset(["192.168.122.1"])}
+    assert "another server than systemd-resolved" in run("host", **guests)

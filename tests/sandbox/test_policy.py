@@ -161,6 +161,17 @@ def test_what_was_learned_passes_the_tls_check(tmp_path, name):
     assert (replay.ask("a.test"), replay.tls(name), replay.tls("b.test")) == (True, True, name is None)
 
 
+def test_passive_ftp_gets_a_note_and_only_its_recorded_ports(tmp_path):
+    path, run = tmp_path / "learned.yaml", Run("audit")
+    run.ask("a.test")
+    for port in 21, 40123:
+        run.inspector.connected((ADDRESS, port))
+    notes = "\n".join(LearnedPolicy(path).write(run.record))
+    assert "as in passive FTP (40123/TCP)" in notes
+    assert f'add this entry: {{name: "a.test", cidrs: ["{ADDRESS}"]}}' in notes
+    assert "ports: [21/TCP, 40123/TCP]" in path.read_text()
+
+
 def test_no_wildcard_is_learned(tmp_path):
     path, run = tmp_path / "learned.yaml", Run("audit")
     assert all(run.ask(f"{host}.example.com") and run.tls(f"{host}.example.com") for host in "abc")

@@ -1,0 +1,36 @@
+"""Leases from /etc/hosts, on virtual time. tests/e2e/test_learn_services.py has the packets."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from fake_cluster import background
+from fakes import Writer
+from local_programs import documents
+
+from dnsproxy.daemon import hosts
+from dnsproxy.firewall.elements import address_of
+from dnsproxy.linux import hosts_file
+
+pytestmark = pytest.mark.virtual
+
+
+async def test_a_line_stays_open_for_a_week_and_only_for_this_host(tmp_path, monkeypatch):
+    async def no_changes(_since):
+        yield await asyncio.Future()
+
+    (tmp_path / "hosts").write_text("21.0.0.1 db.test\n21.0.0.2 other.test\n")
+    policies = documents("host", ["db.test:443"]) + documents("ci", ["*.test:443"], addresses=["10.0.0.1"])
+    monkeypatch.setattr("dnsproxy.namemanager.agenda.LOOK", 3600)
+    writer = Writer(policies, repair_interval=3600, collect_interval=600)
+    writer.plan.governs = lambda _: True
+    monkeypatch.setattr(hosts_file, "HOSTS", tmp_path / "hosts")
+    monkeypatch.setattr(hosts, "time", SimpleNamespace(monotonic=writer.clock))
+    monkeypatch.setattr(hosts, "FileWatcher", lambda _: SimpleNamespace(changes=no_changes))
+    names = hosts.HostsNames(writer.plan, writer.manager, opens=True)
+    names.follow_rules()
+    async with writer.running(), background(names.run()):
+        for _ in range(7 * 24):
+            await asyncio.sleep(3601)
+            opened = {address_of(key) for content in writer.in_kernel().values() for key in content}
+            assert opened == {bytes([21, 0, 0, 1])}
