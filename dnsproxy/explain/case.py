@@ -71,6 +71,7 @@ from dnsproxy.proxy.warmup import address_of
 from dnsproxy.rules.checks import admits
 from dnsproxy.rules.compiled import HOST_SERVICES, Destination, Flow, passes_in_timed_audit, version_of
 from dnsproxy.rules.destinations import is_selected
+from dnsproxy.rules.groups import PRIVATE
 from dnsproxy.rules.host_names import NAMES_OF_HOST, has_names_of_host
 from dnsproxy.rules.policy import Grants
 from dnsproxy.util.times import relative
@@ -653,6 +654,11 @@ class Case:
         plan, key, found = self._state.plan, self._endpoint.key, self._found
         if not self._name or any(plan.permits(self._grants, each) for each in found):
             return []
+        if self._endpoint.source == "kubernetes" and not self._grants.grants:
+            # Only the entry is missing: in a cluster, it opens a Service or a private address by itself.
+            is_private = any(addresses.inside(address, PRIVATE) for address in found)
+            if is_private or self._is_service(plain(self._name)):
+                return []
         removed = (
             each for (who, each), (_, name) in plan.unlearned.items() if (who, name) == (key, self._name)
         )

@@ -46,10 +46,12 @@ def learn(aliases: Aliases, query: Query, answer: Answer, start: float, earliest
 
 
 def link_old_names(aliases: Aliases, view: View, name: bytes, now: float) -> None:
-    """Link a wire name to the allowed names that the endpoint's DNAMEs turn into it."""
+    """Link a wire name to the allowed or audited names that the endpoint's DNAMEs turn into it."""
     key = view.endpoint.key
     if not has_dnames(aliases, key, now):  # nearly always
         return
+    # The programs of pods, containers and units ask for themselves, so `learn` needs just their own names.
+    may_be_resolver = not (view.endpoint.managed or view.endpoint.is_local)
     found = [(name, float("inf"))]
     for new_name, new_expiry in found:  # The list grows, since one DNAME can lead to another.
         for old_name, dname_expiry in _old_names(aliases, key, new_name, now):
@@ -60,6 +62,9 @@ def link_old_names(aliases: Aliases, view: View, name: bytes, now: float) -> Non
                 continue
             if verdict.allowed or verdict.grants.grants:
                 aliases.extend(key, name, old_name, expiry)
+            elif verdict.audited and may_be_resolver:
+                # One link for each step, so that the audit records the name at the start of the chain.
+                aliases.extend(key, new_name, old_name, dname_expiry)
             found.append((old_name, expiry))
 
 

@@ -40,10 +40,8 @@ def is_open_anyway(client: Client, address: bytes) -> bool:
     if view is None or not (view.endpoint.is_pod and force.dns.pods_as_in_cilium):
         return False
     parsed = ip_address(judged(address))
-    if (
-        parsed.is_loopback or parsed.is_unspecified
-    ):  # These lead to the pod itself, and no rule is about them.
-        return False
+    if parsed.is_loopback or parsed.is_unspecified:
+        return False  # These lead to the pod itself, and no rule is about them.
     return opens_some_port(force.policy.connections(view.endpoint), address, local=force.is_local(address))
 
 

@@ -89,6 +89,8 @@ class Peers:
 
     def has(self, address: bytes, *, local: bool) -> bool:
         """Tell whether an address is among the peers; `local`: it is one of this host."""
+        if self.to_host:  # An address alone does not tell whether a connection is translated.
+            return False
         known = ("host",) if local else ("world", f"world-ipv{4 if len(address) == 4 else 6}")
         groups = [group for group in self.groups if group.has(address)]
         if any(group.has(address) for group in self.cluster):

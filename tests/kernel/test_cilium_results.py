@@ -14,6 +14,7 @@ from firewall_world import Server
 from home import outcome
 from patience import PATIENCE
 
+from dnsproxy.admin.why import why
 from dnsproxy.demo.lab import wait_for
 from dnsproxy.kube.client import Resource
 from dnsproxy.proxy import named
@@ -25,6 +26,7 @@ pytestmark = pytest.mark.kernel
 NODE, CLUSTER_DNS, OWN_DNS = "10.0.0.1", "10.96.0.10", "192.0.2.2"
 WIKI, OTHER_API, SHARED = "20.200.0.8", "20.200.0.9", "100.64.0.9"
 HELPER, HELPER6, NEIGHBOUR, SERVICE = "203.0.113.77", "2001:db8::77", "203.0.113.78", "10.96.0.7"
+INTRANET = "172.20.0.1"
 POOL = [f"20.200.1.{number}" for number in range(1, 21)]
 TO_NODE = f"""table inet helper {{ chain prerouting {{
     type nat hook prerouting priority dstnat
@@ -55,6 +57,7 @@ def cluster(router, monkeypatch):
     router.server.address("lo", f"{CLUSTER_DNS}/32")
     zone = {"www.test": WWW, "api.test": OTHER_API, "wiki.test": WIKI, "shared.test": SHARED}
     zone |= {"node.example.com": NODE, "loop.example.com": "127.0.0.1"}
+    zone |= {"exporter.default.svc.cluster.local": SERVICE, "intranet.test": INTRANET}
     records = [f"--host-record={name},{address}" for name, address in zone.items()]
     records += [f"--host-record=pool.test,{address}" for address in POOL]
     log = router.directory / "dnsmasq.log"
@@ -259,4 +262,52 @@ def test_a_service_is_a_server_only_if_it_cannot_lead_to_denied_pods(cluster, ro
 
     router.server.address("lo", f"{SERVICE}/32")
     cluster.cilium_policy(ALL_NAMES, FQDNS, rule(53, toEntities=["all"]), egressDeny=denials)
+    run(cluster, scenario)
+
+
+@pytest.mark.parametrize(
+    ("allowed", "denials", "reached"),
+    [
+        (rule(toEntities=["cluster"]), [rule(toEntities=["world"])], NEIGHBOUR),
+        (rule(toCIDR=[f"{HELPER}/32", f"{NEIGHBOUR}/32"]), [], HELPER),
+    ],
+)
+def test_a_load_balancer_with_a_backend_on_the_node_counts_as_the_node(
+    cluster, router, allowed, denials, reached
+):
+    async def scenario():
+        for address in HELPER, NEIGHBOUR:
+            assert router.reaches(address, 80) == (address == reached), address
+
+    status = {"loadBalancer": {"ingress": [{"ip": NEIGHBOUR}]}}
+    cluster.api.put(Resource("v1", "services"), "default/ingress", spec={}, status=status)
+    cluster.cilium_policy(allowed, egressDeny=denials)
+    run(cluster, scenario)
+
+
+def test_a_denial_of_world_leaves_a_cache_on_the_node_alone(cluster, router):
+    async def scenario():
+        assert await ask(router, "wiki.test", cache) == WIKI
+        assert not router.reaches(WIKI)
+
+    cache, log = "169.254.20.10", router.directory / "cache.log"  # as for NodeLocal DNSCache
+    router.namespace.address("lo", f"{cache}/32")
+    options = "-dRhz", "--conf-file=/dev/null", "-a", cache, f"--host-record=wiki.test,{WIKI}"
+    router.namespace.popen("dnsmasq", *options, log=log)
+    wait_for(lambda: "started" in log.read_text(), PATIENCE)
+    cluster.cilium_policy(ALL_NAMES, FQDNS, egressDeny=[rule(toEntities=["world"])])
+    run(cluster, scenario, dns={"servers": [cache]})
+
+
+@pytest.mark.parametrize("name", ["exporter.default.svc.cluster.local", "intranet.test"])
+def test_why_proposes_no_cidrs_that_a_pod_does_not_need(cluster, router, name):
+    async def scenario():
+        address = await ask(router, name, CLUSTER_DNS)
+        assert not router.reaches(address)
+        for target in name, address:
+            row = await why(cluster.proxy.shown, f"{target}:443", "default/tenant")
+            assert row.entry == f'"{name}:443/TCP"'
+            assert "private" not in row.answer
+
+    cluster.cilium_policy(ALL_NAMES, FQDNS)
     run(cluster, scenario)

@@ -67,3 +67,11 @@ def test_a_loop_of_dnames_ends():
     resolver.dnames = {"old.example.com": "mid.test", "mid.test": "new.test", "new.test": "mid.test"}
     resolver.look_up("a.old.example.com")
     assert resolver.look_up("deep.b.new.test") == DENIED
+
+
+@pytest.mark.parametrize("target", ["b.mid.test", "b.new.test"])
+def test_audit_mode_records_the_name_that_the_program_wanted(target):
+    resolver = renamed("  mode: audit\n  allow: []")
+    resolver.look_up("a.old.example.com")
+    assert resolver.look_up(target) == ("NOERROR", [SECOND])
+    assert sorted(resolver.refused()) == ["a.old.example.com.", "b.old.example.com."]

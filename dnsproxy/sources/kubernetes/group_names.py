@@ -31,6 +31,7 @@ _PARTS: Final = {
     Part.NETWORKS: "<Part.NETWORKS: 'the networks of pods and Services'>",
     Part.STRAYS: "<Part.STRAYS: 'pods and Services outside those networks'>",
     Part.STRAY_PODS: "<Part.STRAY_PODS>",
+    Part.LOAD_BALANCERS: "<Part.LOAD_BALANCERS>",
 }
 
 

@@ -96,9 +96,9 @@ class Groups:
         if (group := self._groups.get(selection)) is None:
             group = self._groups[selection] = Group(group_name(selection), str(selection))
             self.selections[group] = selection
-            group.external = isinstance(selection, CidrGroups)
+            group.external = isinstance(selection, CidrGroups) or selection is Part.LOAD_BALANCERS
             group.guarded = isinstance(selection, Services | NamedServices) and not _is_api_server(selection)
-            if group.external or selection is Part.NETWORKS:
+            if isinstance(selection, CidrGroups) or selection is Part.NETWORKS:
                 group.kind = Kind.NETWORKS
             elif isinstance(selection, NamedServices):
                 group.kind = Kind.SOCKETS if selection.backends else Kind.ADDRESSES
@@ -186,6 +186,8 @@ class Resolver:
                 return () if cluster.settings.networks else (cluster.pods,)
             case CidrGroups():
                 return (cluster.cidr_groups,)
+            case Part.LOAD_BALANCERS:
+                return (cluster.services,)
             case Part.API_SERVER:
                 return cluster.api_servers, cluster.services
             case Part.STRAYS:
@@ -327,6 +329,9 @@ class Resolver:
                     for address in servers.addresses
                 )
                 return [*behind, *(front.addresses if front else ())]
+            case Part.LOAD_BALANCERS:
+                exposed = cluster.services.objects.values()
+                return [address for service in exposed for address in service.external_addresses]
             case Part.REMOTE_NODES:
                 others = (node for node in cluster.nodes.objects.values() if node.name != cluster.node)
                 return [address for node in others for address in node.addresses]

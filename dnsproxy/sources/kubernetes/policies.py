@@ -23,7 +23,7 @@ from dnsproxy.rules.peers import ANYONE, Access, Rule
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.statements import NAMESPACE_LABEL, Statement, labels_of
 from dnsproxy.sources.kubernetes import reader
-from dnsproxy.sources.kubernetes.selectors import ExposedPorts
+from dnsproxy.sources.kubernetes.selectors import ExposedPorts, Part
 from dnsproxy.util.yamldoc import Document, check
 
 if TYPE_CHECKING:
@@ -137,8 +137,9 @@ class Policies:
         return any(statement.refuses for policy in self for statement in policy.statements)
 
     def is_implied(self, group: Group) -> bool:
-        """Tell whether a group only closes further ways to a denied Service, which no author has written."""
-        return isinstance(self._groups.selections.get(group), ExposedPorts)
+        """Tell whether a group only covers further ways to a Service, which no author has written."""
+        selection = self._groups.selections.get(group)
+        return isinstance(selection, ExposedPorts) or selection is Part.LOAD_BALANCERS
 
     def read(self, text: PolicyText, manifest: Document | None = None) -> Policy:
         """Return a policy without keeping it. With its `manifest`, it has all problems and their lines."""

@@ -108,7 +108,7 @@ def read(
                 )
             )
         if groups.as_in_cilium and isinstance(source.model, CiliumNetworkPolicy):
-            follow_to_node(statement)
+            follow_to_node(statement, groups.of(Part.LOAD_BALANCERS))
         open_port_53(statement, groups)
         for place, (pattern, grant) in enumerate(statement.grants):
             if grant.sets:

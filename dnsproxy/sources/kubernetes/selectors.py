@@ -148,6 +148,7 @@ class Part(Enum):
     NETWORKS = "the networks of pods and Services"
     STRAYS = "pods and Services outside those networks"
     STRAY_PODS = "other pods outside those networks"  # those that only a watch of all pods can show
+    LOAD_BALANCERS = "the load balancers and external IPs of Services"
 
     def __str__(self) -> str:
         return self.value
