@@ -153,6 +153,7 @@ class Access:
     name: bytes = field(default=b"", compare=False)
     check: Check | None = None
     server_names: tuple[Pattern, ...] = ()
+    repeats_dns_rule: bool = False  # That rule alone says which messages its server may get.
 
     @property
     def every_port(self) -> bool:

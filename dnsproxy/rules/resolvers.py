@@ -100,7 +100,7 @@ def _dns_rules(statements: Iterable[Statement], *, by_address: bool) -> Iterator
         yield from statement.dns_rules
         for access in statement.opened if by_address else ():
             ports = tuple(ports for ports in access.ports if ports.first == ports.last == DNS_PORT)
-            if ports and _single_addresses(access.peers):
+            if ports and not access.repeats_dns_rule and _single_addresses(access.peers):
                 yield DnsRules(access.peers, ports, None, access.rule, "a rule opens port 53 of this server")
 
 

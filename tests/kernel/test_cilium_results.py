@@ -311,3 +311,18 @@ def test_why_proposes_no_cidrs_that_a_pod_does_not_need(cluster, router, name):
 
     cluster.cilium_policy(ALL_NAMES, FQDNS)
     run(cluster, scenario)
+
+
+@pytest.mark.parametrize("is_one_policy", [True, False])
+def test_the_rule_from_the_event_does_not_lift_strict(cluster, router, is_one_policy):
+    async def scenario():
+        assert await ask(router, "api.test") == OTHER_API
+        assert await ask(router, "wiki.test") == "NXDOMAIN"
+
+    rules = [ALL_NAMES, WORLD_53, rule(53, ["*"], toCIDR=[f"{OWN_DNS}/32"])]
+    if is_one_policy:
+        rules.append(FQDNS)
+    else:
+        cluster.policy(allow=["api.test:443"])
+    cluster.cilium_policy(*rules)
+    run(cluster, scenario, dns={"strict": True})

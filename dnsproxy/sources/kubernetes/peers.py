@@ -302,8 +302,6 @@ class Resolver:
                 return members
             case ExposedPorts():
                 return self._exposed_members(selection)
-            case Part.STRAY_PODS:
-                return () if self._stray_pods else self._pods_outside()  # else STRAYS has them
             case Nodes(terms):
                 nodes = [
                     node for node in cluster.nodes.objects.values() if matches(terms, _plain(node.labels))
@@ -321,6 +319,14 @@ class Resolver:
                     group for name, group in groups if matches(terms, _plain({**group.labels, NAME: name}))
                 )
                 return [(network, without) for group in chosen for network in group.networks]
+            case Part():
+                return self._part_members(selection)
+
+    def _part_members(self, part: Part) -> Iterable[object]:
+        cluster = self._cluster
+        match part:
+            case Part.STRAY_PODS:
+                return () if self._stray_pods else self._pods_outside()  # else STRAYS has them
             case Part.API_SERVER:
                 front = cluster.services.objects.get("default/kubernetes")
                 behind = (

@@ -32,7 +32,8 @@ def open_port_53(statement: Statement, groups: Groups) -> None:
         ports = tuple(ports for ports in dns.ports or () if ports.first == ports.last == DNS_PORT)
         peers = _without_usual_dns(dns.peers, groups)
         if ports and dns.everything is not None and peers != NOBODY:
-            statement.opened.append(Access(replace(dns.everything, text=str(peers)), ports, peers))
+            rule = replace(dns.everything, text=str(peers))
+            statement.opened.append(Access(rule, ports, peers, repeats_dns_rule=groups.as_in_cilium))
 
 
 def _limits_queries(statement: Statement) -> bool:
