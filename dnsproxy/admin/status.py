@@ -277,11 +277,15 @@ def _unit_remarks(state: State, *, warnings: bool) -> Iterator[str]:
     if state.rulebook is None:
         return
     policy = state.plan.policy
+    keys_by_text: dict[str, list[str]] = {}
     for endpoint in state.endpoints().local:
         if policy.selecting(endpoint) or policy.restricts(endpoint):
             for remark in state.rulebook.units.remarks(endpoint.key):
                 if remark.is_warning == warnings:
-                    yield f"{endpoint.key} {remark.problem}; {remark.fix}"
+                    keys_by_text.setdefault(f"{remark.problem}; {remark.fix}", []).append(endpoint.key)
+    for text, keys in keys_by_text.items():
+        subject = keys[0] if len(keys) == 1 else f"each of {', '.join(keys)}"
+        yield f"{subject} {text}"
 
 
 def _modes(state: State) -> ModesRow:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.install import service
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.resolvers import TAILSCALE
-from dnsproxy.linux import ip_filter, nss, systemd
+from dnsproxy.linux import ip_filter, nss, systemd, unit_commands
 from dnsproxy.rules import units
 from dnsproxy.sources import unit_work
 
@@ -169,7 +169,8 @@ def _filters_its_queries(unit: Service, key: str, machine: Machine) -> str:
     """Name a service that can look names up today, and whose own filter would keep it from the proxy."""
     own_filter = ip_filter.of_service(unit.details, units.slice_path(key))
     missing = own_filter.missing_for_dns(machine.resolvers)
-    has_dns = machine.lookup_helpers.names or any(map(own_filter.passes, machine.resolvers))
+    # If the filter lets no DNS server pass, the service may well need no names. Then it only gets a note.
+    has_dns = any(map(own_filter.passes, machine.resolvers))
     if not (missing and has_dns):
         return ""
     return (
@@ -242,13 +243,9 @@ def _needs_the_hosts_mounts(unit: Service, helpers: nss.Helpers) -> str:
     """Name a service from which the `helpers` cannot be hidden. That takes a mount namespace."""
     if not helpers.names:
         return ""
-    properties = unit.properties
-    commands = " ".join(value for key, value in properties.items() if key.startswith("ExecSt"))
-    # Container engines, sshd and cron have one of these two settings.
-    starts_other_programs = properties.get("Delegate") == "yes" or properties.get("KillMode") == "process"
     if helpers.resolve and not helpers.has_dns:
         reason = f"has to send its own queries, and `hosts` in {nss.NSSWITCH} lacks `dns`"
-    elif not unit.has_mount_namespace and (starts_other_programs or _MOUNTS.search(commands)):
+    elif not unit.has_mount_namespace and _may_mount(unit):
         reason = (
             f"may mount file systems for other programs, so {helpers.names} cannot be hidden from it in a "
             "mount namespace"
@@ -257,3 +254,15 @@ def _needs_the_hosts_mounts(unit: Service, helpers: nss.Helpers) -> str:
         return ""
     steps = "\n  ".join(nss.commands_to_stop_using(helpers))
     return f"{reason}. Let all programs send their own queries, as below, and run this again.\n  {steps}"
+
+
+def _may_mount(unit: Service) -> bool:
+    properties = unit.properties
+    commands = [value for key, value in properties.items() if key.startswith("ExecSt")]
+    if Path(properties.get("SourcePath", "")).parent.name == "init.d":
+        # systemd gives every init script KillMode=process, so only its commands tell what it does.
+        for command in unit_commands.of_service(unit.details):
+            commands += [command.program, *(word for word in command.arguments if word.startswith("/"))]
+    elif properties.get("KillMode") == "process":  # as for sshd and cron, which start other programs
+        return True
+    return properties.get("Delegate") == "yes" or any(map(_MOUNTS.search, commands))

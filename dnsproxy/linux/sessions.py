@@ -26,14 +26,16 @@ class Session(NamedTuple):
 
     program: str
     user: str
+    is_certain: bool = True
 
 
 def opened_by(command: Command) -> Session | None:
     """Return the session that a command opens on this machine, if root runs it."""
-    program, arguments, _ = command
+    program, arguments, _, is_certain = command
     user = _user_option(arguments)
     if program == "gitlab-runner" and user:  # Its shell executor starts each job with su.
         program = pam_service = "su"
+        is_certain = False  # The runner may have only other executors.
     elif program not in _PROGRAMS or not arguments:
         return None
     elif program == "sudo":
@@ -45,7 +47,7 @@ def opened_by(command: Command) -> Session | None:
         pam_service = f"{program}-l" if {"-", "-l", "-lc", "--login"}.intersection(arguments) else program
     if not _registers_session(pam_service, set()):
         return None
-    return Session(program, user)
+    return Session(program, user, is_certain)
 
 
 def _user_option(arguments: Sequence[str]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -23,23 +24,33 @@ _PREFIXES: Final = _SHELLS | {
     "ionice", "nohup", "setsid", "timeout", "flock",
 }  # fmt: skip
 _PREPARATIONS: Final = frozenset(("set", "cd", ".", "source", "echo", "mkdir", "rm", "sleep", "exit"))
+_BRANCHES: Final = frozenset(("if", "case", "while", "until", "for", "function", "exit"))
 _OPTION_OR_NUMBER: Final = re.compile(r"-.*|[0-9.]+[smhd]?")
 _HERE_DOCUMENT: Final = re.compile(
     r"(?<!<)<<-?\s*['\"]?([A-Za-z_]\w*)['\"]?.*\n(?:.*\n)*?\t*\1$", re.MULTILINE
 )
 _TOKEN: Final = re.compile(
-    r"""(?P<comment>\#.*) | (?P<redirection>\d*[<>]+&?[ ]*[^\s;&|()`]*) | (?P<end>[;&|()`\n])
+    r"""(?P<comment>\#.*) | (?P<redirection>\d*[<>]+&?[ ]*[^\s;&|()`]*)
+    | (?P<end>;; | && | \|\| | \(\) | [;&|()`\n])
     | (?:"(?:\\.|[^"\\])*" | '[^']*' | \\. | [^\s;&|()`])+""",
     re.VERBOSE,
 )
 
 
 class Command(NamedTuple):
-    """A program without its folder. It `is_main` if it is the service, and not one of several steps."""
+    """A program without its folder, and its arguments."""
 
     program: str
     arguments: list[str]
-    is_main: bool = False
+    is_main: bool  # It is the service, and not one of several steps.
+    is_certain: bool  # No condition comes before it.
+
+
+class _Statement(NamedTuple):
+    """A simple command, whose words still have their quotes, and the operator behind it."""
+
+    words: list[str]
+    end: str
 
 
 def of_service(shown: Properties) -> list[Command]:
@@ -48,7 +59,8 @@ def of_service(shown: Properties) -> list[Command]:
     found: list[Command] = []
     for name in PROPERTIES:
         lines = re.findall(r"argv\[\]=(.*?) ; ignore_errors=", "\n".join(shown.get(name, ())))
-        found += reader.commands("\n".join(map(reader.as_code, lines)), is_main=name == "ExecStart")
+        statements = _statements("\n".join(map(reader.as_code, lines)))
+        found += reader.commands(statements, is_main=name == "ExecStart", is_certain=True)
     return found
 
 
@@ -65,18 +77,21 @@ class _Reader:
         prefixes, _ = self._without_prefixes(quoted)
         return " ".join(quoted) if _SHELLS.isdisjoint(prefixes) else line
 
-    def commands(self, code: str, *, is_main: bool) -> Iterator[Command]:
+    def commands(self, code: list[_Statement], *, is_main: bool, is_certain: bool) -> Iterator[Command]:
         """Yield the commands in some code. In the main code, the only program or an `exec` is the service."""
-        statements = list(map(self._without_prefixes, _statements(code)))
-        programs = {Path(words[0]).name for _, words in statements if words} - _PREPARATIONS
-        for prefixes, words in statements:
-            if not words:
-                continue
-            is_service = is_main and (len(programs) == 1 or "exec" in prefixes)
-            path = Path(words[0])
-            yield Command(path.name, words[1:], is_service)
-            if script := self._script(path, has_shell=not _SHELLS.isdisjoint(prefixes)):
-                yield from self.commands(script, is_main=is_service)
+        parts = [self._without_prefixes(statement.words) for statement in code]
+        programs = {Path(words[0]).name for _, words in parts if words} - _PREPARATIONS
+        for statement, (prefixes, words) in zip(code, parts, strict=True):
+            if words:
+                is_service = is_main and (len(programs) == 1 or "exec" in prefixes)
+                path, arguments = Path(words[0]), words[1:]
+                yield Command(path.name, arguments, is_service, is_certain)
+                script = _statements(self._script(path, has_shell=not _SHELLS.isdisjoint(prefixes)))
+                if arguments == ["start"]:
+                    script = list(_without_other_actions(script))
+                yield from self.commands(script, is_main=is_service, is_certain=is_certain)
+            if _may_branch(prefixes + words[:1], statement.end):
+                is_certain = False
 
     def _without_prefixes(self, statement: list[str]) -> tuple[list[str], list[str]]:
         """Return the prefixes of a statement, and the command behind them. Remember its assignments."""
@@ -117,12 +132,45 @@ class _Reader:
         return ""
 
 
-def _statements(code: str) -> list[list[str]]:
-    """Split shell code into simple commands, whose words still have their quotes."""
-    statements: list[list[str]] = [[]]
-    for token in _TOKEN.finditer(_HERE_DOCUMENT.sub("", code.replace("\\\n", ""))):
+def _may_branch(first_words: list[str], end: str) -> bool:
+    """Tell whether the code behind a statement might never run, although nothing has failed."""
+    is_test = end == "||" or (end == "&&" and _PREPARATIONS.isdisjoint(first_words))
+    defines_function = end == "()"
+    return is_test or defines_function or not _BRANCHES.isdisjoint(first_words)
+
+
+def _statements(code: str) -> list[_Statement]:
+    """Split shell code into simple commands. Between two operators, there is one without words."""
+    statements = []
+    words: list[str] = []
+    for token in _TOKEN.finditer(_HERE_DOCUMENT.sub("", code.replace("\\\n", "")) + "\n"):
         if token["end"]:
-            statements.append([])
+            statements.append(_Statement(words, token["end"]))
+            words = []
         elif not (token["comment"] or token["redirection"]):
-            statements[-1].append(token[0])
-    return [words for words in statements if words]
+            words.append(token[0])
+    return statements
+
+
+def _without_other_actions(script: list[_Statement]) -> Iterator[_Statement]:
+    """Leave out the branches of an init script's `case "$1"` that are not for `start`."""
+    depth = 0  # counts that `case`, and those inside it
+    awaits_pattern = is_for_start = False
+    for statement in script:
+        words = [word.strip("\"'") for word in statement.words]
+        if depth == 0:
+            if words in (["case", "$1", "in"], ["case", "${1}", "in"]):
+                depth, awaits_pattern, is_for_start = 1, True, False
+            yield statement
+            continue
+        if words[:1] == ["case"]:
+            depth += 1
+        elif words[:1] == ["esac"]:
+            depth -= 1
+        elif awaits_pattern:
+            is_for_start |= any(fnmatchcase("start", pattern) for pattern in words)
+            awaits_pattern = statement.end != ")"
+        elif is_for_start:
+            yield statement
+        if depth == 1 and statement.end == ";;":
+            awaits_pattern, is_for_start = True, False

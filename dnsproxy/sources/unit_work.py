@@ -35,6 +35,13 @@ class Remark(NamedTuple):
 
 Finding: TypeAlias = Caveat | Remark
 
+# Most services get this note. It names no unit, so that `status` can say it once for all of them.
+STARTS_AS_ROOT: Final = Remark(
+    "can use root's rights, so anything started with `su` or in a container would leave the policy",
+    "`dnsproxy init user` and `dnsproxy init docker` restrict such work",
+    is_warning=False,
+)
+
 
 class Coverage(NamedTuple):
     """What else has policies on this machine. `users` has the key of an endpoint for each user ID."""
@@ -56,7 +63,8 @@ def users_with_policy(endpoints: EndpointTable, policy: Policy) -> dict[int, str
 def is_container(shown: Properties) -> bool:
     """Tell whether the service itself is a container whose packets do not come from the service's slice."""
     for command in unit_commands.of_service(shown):
-        if command.is_main and _engine_verb(command) in _STARTING_VERBS and not _is_rootless(command, shown):
+        starts_container = _engine_verb(command) in _STARTING_VERBS and not _is_rootless(command, shown)
+        if starts_container and command.is_main and command.is_certain:
             return True
     return False
 
@@ -82,12 +90,7 @@ def findings(unit: str, shown: Properties, coverage: Coverage) -> Iterator[Findi
             found.append(_of_session(unit, session, coverage))
     yield from dict.fromkeys(found)
     if is_root and not found:
-        yield Remark(
-            f"has {unit}, which runs as root, so what it starts with `su` or in a container leaves its "
-            "policy",
-            "`dnsproxy init user` and `dnsproxy init docker` restrict such work",
-            is_warning=False,
-        )
+        yield STARTS_AS_ROOT
 
 
 def _user(shown: Properties) -> str:
@@ -135,22 +138,23 @@ def _of_container(unit: str, command: Command, shown: Properties, coverage: Cove
         return Remark(problem, "make sure that they have policies of their own")
     fix = "restrict them with `dnsproxy init docker`"
     # A backup may well stop, start or enter a container that is not its own work.
-    if verb in ("start", "exec"):
+    if verb in ("start", "exec") or not command.is_certain:
         return Remark(problem, fix)
     return Caveat(problem, fix, gap=True)
 
 
 def _of_session(unit: str, session: sessions.Session, coverage: Coverage) -> Finding:
-    program, user = session
+    program, user, is_certain = session
     account = _account(user)
     if account is None:  # It may be a variable, so nobody can tell whether it has a policy.
         problem = f"has {unit}, which uses `{program}`, and what that starts leaves its policy"
         return Remark(problem, "restrict that user too, with `dnsproxy init user NAME`")
     name = shlex.quote(account.pw_name)
-    problem = f"has {unit}, which runs programs as {name} with `{program}`, outside its policy"
+    runs = "runs" if is_certain else "may run"
+    problem = f"has {unit}, which {runs} programs as {name} with `{program}`, outside its policy"
     if key := coverage.users.get(account.pw_uid):
         return Remark(problem, f"they follow the policy of {key}", is_warning=False)
     fix = f"start them with `runuser -u {name} --`, which opens no session"
     if account.pw_uid != 0:
         fix = f"run `dnsproxy init user {name}`, or {fix}"
-    return Caveat(problem, fix, gap=True)
+    return Caveat(problem, fix, gap=True) if is_certain else Remark(problem, fix)

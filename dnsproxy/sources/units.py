@@ -242,7 +242,7 @@ def findings(endpoint: Endpoint, coverage: Coverage) -> list[Finding]:
     if endpoint.users:
         found += _of_users(endpoint.users[0].name, resolvers)
         found += subordinate_remarks(endpoint.uids, coverage)
-    return found
+    return list(dict.fromkeys(found))
 
 
 def filter_remarks(key: str, unit: str, shown: Properties, servers: Sequence[str]) -> Iterator[Remark]:

@@ -73,7 +73,7 @@ def test_doctor_names_each_way_around_without_a_daemon(dnsproxy, config, folder,
     monkeypatch.setattr(systemd, "show", lambda *_: shown)
     ((result, message, _),) = findings()
     assert result == "ok"
-    assert "runs as root, so what it starts with `su`" in message
+    assert "root's rights, so anything started with `su`" in message
     shown["User"] = ["www-data"]
     assert findings() == [("ok", "default/web has no known way around its policy", "")]
 

@@ -149,6 +149,33 @@ def test_a_drop_in_of_the_user_with_our_name_stops_it(run, tmp_path):
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize(
+    ("code", "is_accepted"),
+    [
+        ("# needs no mount\nstart-stop-daemon --exec /usr/bin/fetchmail || echo refused", True),
+        ("mount /srv", False),
+        ("DAEMON=/usr/sbin/automount\nstart-stop-daemon --exec $DAEMON", False),
+    ],
+)
+def test_an_init_script_is_refused_only_if_it_mounts(
+    run, systemd, tmp_path_factory, monkeypatch, code, is_accepted
+):
+    script = tmp_path_factory.mktemp("scripts") / "app"
+    script.write_text(f"#!/bin/sh\n{code}\n")
+    systemd.add("app.service", KillMode="process", SourcePath="/etc/init.d/app")
+    shown = {"ExecStart": [f"{{ path=x ; argv[]={script} start ; ignore_errors=no }}"]}
+    monkeypatch.setattr("dnsproxy.linux.systemd.show", lambda *_: shown)
+    expected = "gets a mount namespace" if is_accepted else "may mount file systems"
+    assert expected in run("unit app", lookup_helpers=RESOLVE)
+
+
+def test_a_filter_that_allows_no_dns_server_is_named_and_accepted(run, tmp_path, monkeypatch):
+    shown = {"IPAddressDeny": ["0.0.0.0/0 ::/0"], "IPAddressAllow": ["203.0.113.5/32"]}
+    monkeypatch.setattr("dnsproxy.linux.systemd.show", lambda *_: shown)
+    assert "IPAddressAllow=127.0.0.1" in run("unit nginx", lookup_helpers=RESOLVE)
+    assert (tmp_path / drop_ins.path_of("nginx.service")).exists()
+
+
 def test_a_mount_namespace_comes_only_with_a_helper_to_hide(run, tmp_path):
     drop_in = tmp_path / drop_ins.path_of("nginx.service")
     run("unit nginx")

@@ -54,7 +54,7 @@ def verdict(command, user="", coverage=NOTHING):
         ("/usr/bin/docker system prune -f", "note"),
         ("/usr/bin/dockerd -H fd://", "note"),
         ("/bin/su -s /bin/sh -c curl -u me example.com nobody", "gap"),
-        ("/usr/bin/gitlab-runner run --user nobody", "gap"),
+        ("/usr/bin/gitlab-runner run --user nobody", "warning"),
         ("/bin/echo it's su nobody", "note"),
     ],
 )
@@ -69,7 +69,12 @@ def test_the_command_of_a_unit(command, expected):
         ("set -e; cd /srv; docker pull app; docker run app", "container"),
         ("curl example.com; docker run app", "gap"),
         ("docker exec db dump | upload", "warning"),
-        ("if true; then su - nobody -c job; fi", "gap"),
+        ("cd /srv && su - nobody -c job || exit 1", "gap"),
+        ('if [ "$DEBUG" ]; then su - nobody -c job; fi', "warning"),
+        ("[ -e /etc/job ] &&\n su nobody -c job", "warning"),
+        ("runuser -u nobody job || su nobody -c job", "warning"),
+        ("unused() {\n su nobody -c job\n}", "warning"),
+        ("if [ -x /bin/app ]; then exec app; fi; exec docker run app", "warning"),
         ('WHO="nobody"\nflock -n /run/lock su "${WHO}" -c job', "gap"),
         ("su -c 'job --now' nobody >/dev/null 2>&1", "gap"),
         ("su $1 -c job", "warning"),
@@ -85,6 +90,20 @@ def test_the_commands_of_a_script(tmp_path, code, expected):
     script = tmp_path / "job"
     script.write_text(f"#!/usr/bin/env bash\n{code.replace('SELF', str(script))}")
     assert verdict(script) == expected
+
+
+@pytest.mark.parametrize(
+    ("actions", "expected"),
+    [
+        ("start) app;;\n debug-run) su nobody -c app;;", "note"),
+        ("debug)\n case $2 in\n a) ;;\n *) su nobody -c app;;\n esac;;\n start) app", "note"),
+        ("stop)\n case $2 in\n a) ;;\n esac;;\n 'start'|restart) su nobody -c app;;", "warning"),
+    ],
+)
+def test_only_the_start_of_an_init_script_counts(tmp_path, actions, expected):
+    script = tmp_path / "app"
+    script.write_text(f'#!/bin/sh\ncase "$1" in\n{actions}\nesac\n')
+    assert verdict(f"{script} start") == expected
 
 
 def test_su_stays_in_the_service_without_pam_systemd(tmp_path):
