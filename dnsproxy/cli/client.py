@@ -137,6 +137,9 @@ def _refusal(response: HTTPResponse) -> DnsproxyError:
     """Return the error that an answer other than success stands for."""
     try:
         said = json.loads(response.read())
+        if "failing" in said:  # /readyz lists the parts that fail, instead of one error.
+            reasons = "; ".join(part["reason"] for part in said["failing"])
+            return DnsproxyError(f"the daemon is not ready: {reasons}")
         message, faults = str(said["error"]), said.get("faults") or []
     except (HTTPException, OSError, ValueError, KeyError, TypeError):
         message, faults = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -10,6 +11,7 @@ from dnsproxy.daemon import boot, firewall, switch
 from dnsproxy.errors import DnsproxyError, KernelError, RightsError
 from dnsproxy.install import drop_ins, service, setups, switching
 from dnsproxy.install.switching import systemctl
+from dnsproxy.linux import cgroups
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -91,8 +93,16 @@ def _retire_units() -> Iterator[str]:
     # The pattern spares the slices, in which the restricted services still run.
     systemctl("stop", "dnsproxy*.socket", "dnsproxy*.service")
     systemctl("reset-failed", "dnsproxy*")
-    (ROOT / setups.RESOLV_UNIT).unlink(missing_ok=True)  # Only the drop-ins have used it.
     yield "the service is stopped and disabled"
+    if (ROOT / setups.RESOLV_UNIT).exists():
+        (ROOT / setups.RESOLV_UNIT).unlink()  # Only the drop-ins have used it.
+        # Services that `init unit --undo` has freed earlier are in our slices too, until they restart.
+        in_our_slices = [name for name, group in cgroups.running_services() if "/system-dnsproxy-" in group]
+        if in_our_slices:
+            yield (
+                "the freed services do not see changes of /etc/resolv.conf until you run "
+                f"`systemctl restart {shlex.join(sorted(in_our_slices))}`"
+            )
 
 
 def _lift_firewall(file: Path) -> bool:

@@ -282,7 +282,7 @@ def _resolv_conf_remarks(unit: str, shown: Properties, running: Mapping[str, str
         yield Remark(problem, f"run `dnsproxy init unit {unit}`, and the steps that it prints")
     elif mounts.get(RESOLVED_FOLDER) == resolved_copy.COPY:
         is_running = any(unit in (name, template_of(name)) for name in running)
-        if is_running and resolved_copy.UNIT not in dict(cgroups.running_services()):
+        if is_running and resolved_copy.UNIT not in running:
             yield Remark(problem, f"run `systemctl start {resolved_copy.UNIT}`")
 
 
@@ -306,9 +306,10 @@ def _of_users(name: str, resolvers: Sequence[Path]) -> Iterator[Caveat]:
 
 
 def _running(endpoints: Sequence[Endpoint]) -> dict[str, str]:
-    """Return the control group of each running service that is among the units of these endpoints."""
+    """Return the control group of each running service of these endpoints, and that of their helper."""
     listed = {unit for endpoint in endpoints for unit in endpoint.units}
     services = cgroups.running_services() if listed else ()
+    listed.add(resolved_copy.UNIT)
     return {name: group for name, group in services if name in listed or template_of(name) in listed}
 
 
@@ -337,9 +338,8 @@ def _of_unit(
         problem = f"lists {unit}, which runs no program and only stands for {parts}"
         yield Caveat(problem, f"replace it in `units`, and run `dnsproxy init unit {parts}`", gap=True)
         return
-    is_gated = slice_name(key) in shown.get("Slice", ()) and gate_name(key) in systemd.words(
-        shown, "Requires"
-    )
+    required = systemd.words(shown, "Requires")
+    is_gated = slice_name(key) in shown.get("Slice", ()) and gate_name(key) in required
     outside = [
         name
         for name, group in running.items()
@@ -380,8 +380,8 @@ def _hides(shown: Properties, folder: Path) -> bool:
     """Tell whether a service cannot see the content of a folder."""
     if _mounts(shown).get(folder) == resolved_copy.COPY:
         # Without the copy, systemd skips the mount. Its unit makes it before the service starts.
-        return resolved_copy.COPY.exists() or systemd.show(resolved_copy.UNIT, ["LoadState"]) == {
-            "LoadState": ["loaded"]
-        }
+        if resolved_copy.COPY.exists():
+            return True
+        return systemd.show(resolved_copy.UNIT, ["LoadState"]).get("LoadState") == ["loaded"]
     entries = *systemd.words(shown, "TemporaryFileSystem"), *systemd.words(shown, "InaccessiblePaths")
     return any(folder.is_relative_to(entry.lstrip("-+").partition(":")[0]) for entry in entries)

@@ -61,6 +61,7 @@ def test_a_line_is_there_before_the_stream_ends(tmp_path):
             3,
             "faults:\na:1:2: x\nb:1:1: y",
         ),
+        (503, {"failing": [{"reason": "no rules"}]}, DnsproxyError, 1, "the daemon is not ready: no rules"),
         (500, "oh", DnsproxyError, 1, "the daemon responded with 500 Internal Server Error without a reason"),
     ],
 )

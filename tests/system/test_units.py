@@ -255,7 +255,9 @@ def test_a_service_that_is_a_container_is_not_called_restricted(server):
 
 @on_debian13_only
 def test_su_is_named_as_a_way_around(server):
-    assert "each of default/backup, default/nginx can use root's rights" in unwrapped(server.sh("dnsproxy status"))
+    assert "each of default/backup, default/nginx can use root's rights" in unwrapped(
+        server.sh("dnsproxy status")
+    )
     visit = f"visit {ADDRESSES['host']}"
     assert server.run_as("backup", f"su alice -c '{visit}'; runuser -u alice -- {visit}") == "ok\nrefused\n"
     server.sh("dnsproxy reload")
@@ -475,7 +477,7 @@ def test_one_step_frees_a_service(server):
 def test_removal_leaves_the_services_running_and_free(server):
     server.init("unit nginx")
     master = server.show("MainPID", "nginx")
-    server.follow("install.md", "Remove the service")
+    assert "`systemctl restart nginx.service`" in unwrapped(server.follow("install.md", "Remove the service"))
     server.follow("install.md", "Remove the program")
     assert server.show("MainPID", "nginx") == master
     server.assert_free(*SERVICES, "alice", "host")
