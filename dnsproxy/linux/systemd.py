@@ -109,6 +109,15 @@ def is_running() -> bool:
     return os.path.isdir("/run/systemd/system")  # noqa: PTH112 - raises nothing
 
 
+def reload_stamp() -> int:
+    """Return a number that changes with each `systemctl daemon-reload`, and sometimes without one."""
+    try:
+        # Each reload deletes and creates the generators' directories in this one.
+        return os.stat("/run/systemd").st_mtime_ns  # noqa: PTH116
+    except OSError:
+        return 0
+
+
 def words(shown: Properties, name: str) -> list[str]:
     """Return the entries of a property that is a list."""
     return " ".join(shown.get(name, ())).split()

@@ -40,7 +40,10 @@ if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint
 
 POLL: Final = 2.0  # seconds between two looks at the control groups
-RECHECK: Final = 30.0  # seconds after which systemd is asked again although no unit has started or stopped
+# Seconds after which systemd is asked again, although it has not reloaded and no unit has started or stopped.
+# That takes two processes for each service.
+RECHECK: Final = 600.0
+RECHECK_CAVEATS: Final = 30.0  # the same, while something is wrong
 
 RESOLVED_FOLDER: Final = resolved_copy.ORIGINAL
 NSCD_FOLDER: Final = Path("/run/nscd")
@@ -162,7 +165,9 @@ class LocalEndpoints:
                 self._subordinates = subordinates
             coverage = Coverage(users_with_policy, self._has_containers, self._counts_subordinates)
             helpers = _shared_resolvers(), os.access(_SYSTEM_BUS, os.F_OK)
-            state = endpoints, running, self._uids, helpers, coverage, time.monotonic() // RECHECK
+            has_caveats = any(map(_joined_caveat, self._findings.values()))
+            period = time.monotonic() // (RECHECK_CAVEATS if has_caveats else RECHECK)
+            state = endpoints, running, self._uids, helpers, coverage, systemd.reload_stamp(), period
             if anew or state != self._examined:
                 present = [self._present(endpoint) for endpoint in endpoints]
                 self._findings = await asyncio.to_thread(_findings_by_key, present, coverage)

@@ -230,6 +230,19 @@ def test_status_and_doctor_name_the_ways_around(server):
     server.init("unit nginx worker@")
 
 
+def test_a_reload_of_systemd_alone_updates_the_status(server):
+    def is_named():
+        return "PAMName=" in server.sh("dnsproxy status || true")
+
+    drop_in = f"{UNITS}/nginx.service.d/login.conf"
+    server.sh("dnsproxy reload")
+    server.write(drop_in, "[Service]\nPAMName=runuser-l\n")
+    server.sh("systemctl daemon-reload")
+    wait_for(is_named, "the way around the policy")
+    server.sh(f"rm {drop_in}; systemctl daemon-reload")
+    wait_for(lambda: not is_named(), "its end")
+
+
 @contextmanager
 def backup_with(server, settings):
     """Give the restricted job further settings, as one may have had when an earlier release set it up."""
