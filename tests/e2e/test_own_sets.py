@@ -410,7 +410,7 @@ def test_the_house_stays_out_of_the_users_sets_beside_our_firewall_for_the_host(
 
 def test_a_timed_audit_keeps_the_house_closed_and_learn_outlasts_the_prefix(site):
     site.nsd({"example.com": ZONE})
-    site.write(HOUSE.replace("*.house", "video"), firewall={"inside": ["client", "other"]})
+    site.write(HOUSE.replace("*.house", "video"), defaults="0.5.0", firewall={"inside": ["client", "other"]})
     renumber(site, site.other, TODAY)
     site.start()
     assert command(site, "audit", "client", "--for", "10m").returncode == 0

@@ -121,9 +121,9 @@ def test_an_endpoint_shows_why_an_address_is_still_open(gateway):
         page = log_in(gateway, browser)
         page.evaluate("showEndpoint('default/client')")
         page.get_by_text(f"keeps www.open.test: {WWW} (in use)").wait_for()
-        page.get_by_text(
-            re.compile(r"may reach .*open.test.* last used .*, watched since 20")
-        ).first.wait_for()
+        # Without `defaults`, the kernel notes no connections, so no time counts as watched.
+        watched = ".*, watched since 20" if gateway.defaults else ""
+        page.get_by_text(re.compile(f"may reach .*open.test.* last used {watched}")).first.wait_for()
 
 
 def test_a_refused_server_name_has_its_own_line_and_is_allowed_with_the_check(gateway):
