@@ -8,6 +8,7 @@ namespace `far` has the addresses of everything else: the node n2, its pods, and
 import json
 import socket
 import ssl
+import struct
 import sys
 from contextlib import closing
 from http.client import HTTPSConnection
@@ -305,6 +306,8 @@ def test_an_open_connection_through_a_service_ends_with_its_permission(cluster, 
         assert allowed.recv(100).startswith(b"HTTP")
         with pytest.raises((ConnectionResetError, TimeoutError)):
             revoked.recv(100)
+        # After an ordinary close, the kernel would keep sending the request, into the audit of a later test.
+        revoked.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def ask(cluster, *arguments):
