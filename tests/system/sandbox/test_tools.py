@@ -108,7 +108,7 @@ def test_maintenance_in_the_background_leaves_no_lock(developer):
     for seed in range(40):
         (developer.home / f"many/{seed}").write_bytes(counted_blob(seed))
     developer.outside("""cd ~/many
-        export GIT_DIR=~/work/app/.git GIT_INDEX_FILE=~/index; git add .; git tag many $(git write-tree)""")
+        export GIT_DIR=$OLDPWD/.git GIT_INDEX_FILE=~/index; git add .; git tag many $(git write-tree)""")
     developer.outside("dnsproxy exec -- sh -ec 'git fetch; test -e .git/objects/maintenance.lock'")
     assert developer.outside(IS_WHOLE) == ""
 
