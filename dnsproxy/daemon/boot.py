@@ -12,7 +12,6 @@ import json
 import os
 import re
 from contextlib import suppress
-from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -164,10 +163,12 @@ def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
     has_early_lookups = bool(config.firewall.inside or config.firewall.host) and not switch.is_off()
     if not (has_early_lookups and config.firewall.hold_dns_at_boot):
         texts[RULES / _HOLDS_NOTHING] = ""
-    if has_early_lookups and config.has_defaults("0.5.0"):
-        texts[RULES / _NETWORK_WAITS] = ""
-    if _fails_without_network(config):
+    if not config.has_defaults("0.5.0"):
+        # An early start would fail on a missing address, and would restrict programs such as cloud-init,
+        # which no audit of this installation has seen.
         texts[RULES / _DAEMON_WAITS] = ""
+    elif has_early_lookups:
+        texts[RULES / _NETWORK_WAITS] = ""
     # The unit looks for changes in the usual places only.
     if not (closes or switch.is_off()) and config.policy.directory == DEFAULT_CONFIG.with_name("policies.d"):
         with suppress(OSError, ValueError, DocumentError):
@@ -175,18 +176,6 @@ def _conditions(config: Config, *, closes: bool) -> dict[Path, str]:
             if dict(read(content.decode(), str(DEFAULT_CONFIG))) == dict(config):
                 texts[RULES / _CLOSES_NOTHING] = f"{hashlib.sha256(content).hexdigest()}  {DEFAULT_CONFIG}\n"
     return texts
-
-
-def _fails_without_network(config: Config) -> bool:
-    """Tell whether a start before the network would end because one of its addresses is still missing."""
-    if config.has_defaults("0.5.0"):
-        return False
-    # With any defaults, a router waits for the addresses of its inside interfaces.
-    listeners = [] if config.firewall.inside else list(config.listen)
-    if config.metrics.listen is not None:
-        listeners.append(config.metrics.listen)
-    addresses = (ip_address(listener.address) for listener in listeners)
-    return not all(address.is_loopback or address.is_unspecified for address in addresses)
 
 
 def save(config: Config) -> None:

@@ -12,9 +12,8 @@ LATE = "listen: ['192.0.2.1:53']"
     ("defaults", "settings", "expected"),
     [
         ("0.4.0", LATE, ["daemon-waits"]),
-        ("0.4.0", "metrics: {listen: '192.0.2.1:9353', public: true}", ["daemon-waits"]),
-        ("0.4.0", "listen: ['127.0.0.1:337', '[::]:53']", []),
-        ("0.4.0", f"{LATE}\nfirewall: {{inside: [lan]}}", []),
+        ("0.4.0", "firewall: {host: true}", ["daemon-waits"]),
+        ("0.3.0", "firewall: {inside: [lan]}", ["daemon-waits"]),
         ("0.5.0", LATE, []),
         ("0.5.0", f"{LATE}\nfirewall: {{host: true}}", ["network-waits"]),
     ],

@@ -56,6 +56,11 @@ ExecStart=sh -c 'getent ahostsv4 good.example >/run/cloud'
 [Install]
 WantedBy=multi-user.target
 """
+# No policy allows this address. The pause lets a daemon that starts early win the race.
+FETCH_METADATA = f"""
+[Service]
+ExecStart=-bash -c 'sleep 5; (: </dev/tcp/{DNS}/80 && echo reached) >/run/metadata'
+"""
 UNTIL_TOLD = "until [ -e /run/proceed ]; do sleep 0.1; done"
 SLOW_START = "/etc/systemd/system/dnsproxy.service.d/slow.conf"
 
@@ -237,6 +242,17 @@ def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
     assert (router.show("ActiveState"), router.show("NRestarts")) == ("active", "0")
     router.await_lookups("early")
     assert router.reach_the_address()[0]
+
+
+def test_with_older_defaults_the_programs_that_bring_up_the_network_are_not_restricted(router):
+    fetch = "/etc/systemd/system/cloud.service.d/fetch.conf"
+    router.write(fetch, FETCH_METADATA)
+    router.offline("systemctl", "enable", "cloud")
+    router.power_on(hold_dns_at_boot=0, delay="true")
+    router.offline("rm", fetch, "/etc/systemd/system/multi-user.target.wants/cloud.service")
+    router.start_daemon()
+    assert router.run("cat", "/run/metadata").stdout == "reached\n"
+    assert router.program("timeout", "20", "bash", "-c", f": </dev/tcp/{DNS}/80").returncode != 0
 
 
 def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
