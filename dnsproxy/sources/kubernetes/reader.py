@@ -287,8 +287,10 @@ class _ClusterReader(CiliumReader):
     groups: Groups
 
     def statements(self, policy: CiliumNetworkPolicy) -> list[Statement]:
-        for path, rule in policy.rules():
-            self._note_empty_lists(path, rule)
+        # A note changes the reason of the policy's condition, which scripts read.
+        if self.groups.as_in_cilium:
+            for path, rule in policy.rules():
+                self._note_empty_lists(path, rule)
         return super().statements(policy)
 
     def _note_empty_lists(self, path: Path, rule: CiliumRule) -> None:
