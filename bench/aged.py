@@ -40,6 +40,7 @@ SITES = {
 ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
 SECONDS = 300  # that are measured; each timer of minutes fires at least once
 FLOWS = 100_000
+SERVFAIL = 2
 PATIENCE = 300  # real seconds
 COLUMNS = CORE, WRITTEN, ASKED, MEMORY, RESTART, SCRAPE, WAIT = (
     "% of a core",
@@ -143,9 +144,13 @@ class Site:
         if sock is self._upstream:
             self.forwarded += 1
             sock.sendto(answer(wire), peer)
-        elif wire[3] & 15:  # As a resolver does, the client asks again after SERVFAIL.
+            return
+        code = wire[3] & 15
+        if code == SERVFAIL:  # The client asks again, as a resolver does.
             end = wire.index(0, 12) + 1
             sock.sendto(query(wire[12:end], wire[end + 1]), ROUTER)
+        elif code:
+            raise DnsproxyError(f"an allowed name got the response code {code}")
         else:
             self.answered += 1
 

@@ -176,12 +176,16 @@ def _sizes(results: Results, ours: str) -> Iterable[Check]:
         yield Check("seconds without answers at a restart", gap, 0.5, _on_this_machine(results, 0.49))
 
 
+def _expected_codes(scenario: str) -> str:
+    if scenario in TRAFFIC:
+        return TRAFFIC[scenario].expected
+    return "NXDOMAIN" if scenario == "d" else "NOERROR"
+
+
 def _losses(results: Results) -> Iterable[Check]:
     """Every query of ours is answered, and as expected."""
     for scenario, by_label in results.loads.items():
-        expected = "NXDOMAIN" if scenario == "d" else "NOERROR"
-        if scenario in TRAFFIC:
-            expected = TRAFFIC[scenario].expected
+        expected = _expected_codes(scenario)
         ours = [
             loads for label, loads in by_label.items() if label.startswith("dnsproxy") or scenario[0] in "dg"
         ]
@@ -231,14 +235,20 @@ def tables(results: Results) -> list[str]:
 def _real_traffic(results: Results) -> list[str]:
     cases = [(name, traffic.title, "dnsdist") for name, traffic in TRAFFIC.items()]
     ours = "dnsproxy, cached"
-    usual = _middle(results, FEW, ours)
+    plain = _middle(results, "t plain", ours)
     rows = []
     for scenario, title, peer in (*cases, ("n", "a node with 110 clients", "CoreDNS")):
-        if cost := _middle(results, scenario, ours):
-            ratio = _ratio(results, scenario, ours, f"{peer.lower()}, cached")
-            beside_usual = f"{cost / usual:.2f}" if usual else f"({cost:.1f} µs)"
-            rows.append([title, beside_usual, f"{ratio:.2f} of {peer}" if ratio else ""])
-    head = ["CPU for a cached query", "as a multiple of the first figure above", "beside another program"]
+        cost = _middle(results, scenario, ours)
+        if not cost:
+            continue
+        beside_plain = f"{cost / plain:.2f}" if plain else f"({cost:.1f} µs)"
+        theirs = f"{peer.lower()}, cached"
+        beside_peer = ""
+        if ratio := _ratio(results, scenario, ours, theirs):
+            failures = _failures(results.loads[scenario][theirs], _expected_codes(scenario))
+            beside_peer = f"{ratio:.2f} of {peer}{failures}"
+        rows.append([title, beside_plain, beside_peer])
+    head = ["CPU for a cached query", "as a multiple of the first row", "beside another program"]
     return page.table(head, rows)
 
 
@@ -275,7 +285,8 @@ def _beside_smartdns(results: Results) -> list[str]:
 
 
 def _ours(results: Results) -> list[str]:
-    lines = [f"- A denied name takes {_spread(loads)} µs." for loads in results.loads.get("d", {}).values()]
+    denied = results.loads.get("d", {}).values()
+    lines = [f"- A denied name takes {_spread(loads, 'NXDOMAIN')} µs." for loads in denied]
     for kind in ("names", "patterns"):
         if sizes := results.loads.get(f"g {kind}"):
             few, many = sizes
@@ -302,14 +313,17 @@ def _in_flight(results: Results) -> list[str]:
     )
 
 
-def _spread(loads: Sequence[Load] | None) -> str:
+def _spread(loads: Sequence[Load] | None, expected: str = "NOERROR") -> str:
     """Return the median cost, the lowest and the highest one, and the number of queries that failed."""
     if not loads:
         return ""
     costs = [load.cost for load in loads]
-    failed = sum(min(load.failed(), load.failed("NXDOMAIN")) for load in loads)
-    mark = f", {failed:,} of {sum(load.sent for load in loads):,} failed" if failed else ""
-    return f"{median(costs):.1f} ({min(costs):.1f}-{max(costs):.1f}{mark})"
+    return f"{median(costs):.1f} ({min(costs):.1f}-{max(costs):.1f}{_failures(loads, expected)})"
+
+
+def _failures(loads: Sequence[Load], expected: str) -> str:
+    failed = sum(load.failed(expected) for load in loads)
+    return f", {failed:,} of {sum(load.sent for load in loads):,} failed" if failed else ""
 
 
 def _lost(loads: Sequence[Load]) -> str:
