@@ -35,7 +35,7 @@ def test_a_sample_passes_the_schema_that_it_names(sample):
     assert errors_in_file(sample) == []
 
 
-def test_every_misspelt_setting_is_rejected():
+def test_an_unknown_key_is_rejected_in_every_section():
     settings = yaml.safe_load((CONFIG / "dnsproxy.yaml").read_text()) | {"docker": {}, "kubernetes": {}}
     for section, keys in settings.items():
         changed = copy.deepcopy(settings)

@@ -18,6 +18,7 @@ import dns.message
 import dns.query
 import pytest
 import yaml
+from editor import errors_in
 from firewall_world import control_group
 from patience import PATIENCE, wait_for
 from sites import ask_admin, open_connection, site
@@ -291,6 +292,7 @@ class Pod(Device):
     def apply(self, text):
         document = yaml.safe_load(text)
         assert document["apiVersion"] == documents.CLUSTER_VERSION
+        assert errors_in(text, "documents.json") == []
         assert document["spec"]["endpointSelector"] == {"matchLabels": {"app": "test"}}
         self.applied[document["metadata"]["name"]] = text
         self.save()

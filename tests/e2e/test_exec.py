@@ -6,6 +6,7 @@ from pathlib import Path
 
 import needs
 import pytest
+from editor import errors_in
 from exec_host import Host
 from exec_peers import OTHER, SIX, WWW
 
@@ -99,6 +100,7 @@ def test_a_learned_policy_grows_with_each_run_and_replays_no_more_than_was_used(
     second = {"udp six.example.test 7000": "hello", f"tcp {OTHER} 7999": REFUSED}
     assert host.probe("--learn learned.yaml", first) == ["dnsproxy: learned.yaml: 1 new entry"]
     assert host.probe("--learn learned.yaml", first | second) == ["dnsproxy: learned.yaml: 2 new entries"]
+    assert errors_in((host.home / "learned.yaml").read_text(), "documents.json") == []
     others = {"tcp six.example.test 7000": REFUSED, "tcp other.test 7000": "gaierror"}
     lines = host.probe("--policy learned.yaml", first | second | others)
     assert [line.split()[1] for line in lines[1:]] == ["none.test", "other.test", "six.example.test:7000/tcp"]
