@@ -158,7 +158,11 @@ def _caches(state: State) -> Iterator[Metric]:
     yield _gauge(
         "endpoints_closed", "endpoints whose rules cannot be loaded", len(state.manager.governor.closed)
     )
-    yield _gauge("fqdn_selectors", "active selectors", len(state.plan.policy.selectors))
+    yield _gauge(
+        "fqdn_selectors",
+        "names and patterns in the policies that are in effect",
+        len(state.plan.policy.selectors),
+    )
     names, pairs = sum(map(len, endpoints)), sum(each.pairs for each in endpoints)
     yield _cache_size("cache_names", "names in the caches", names, caches.global_names)
     yield _cache_size("cache_ips", "pairs of name and address in the caches", pairs, caches.global_pairs)
@@ -181,9 +185,9 @@ def _sets(state: State, manager: Mapping[str, Any]) -> Iterator[Metric]:
     yield _gauge("sets_elements", "elements that the kernel has acknowledged", manager["applied"])
     yield _gauge("sets_doubted", "elements whose presence in the kernel is uncertain", manager["doubted"])
     for key, help_ in {
-        "batches": "transactions",
+        "batches": "nftables transactions that the daemon has sent",
         "elements": "elements written or deleted",
-        "repairs": "repairs",
+        "repairs": "times that the daemon has compared its sets with the kernel's, to repair differences",
         "drift": "elements that other programs had deleted or added",
         "failures": "calls to the kernel that failed",
     }.items():

@@ -2,7 +2,7 @@
 # docs/configuration.md, in this order. Types, limits and defaults come from dnsproxy/config.py and defaults.py.
 
 defaults: >-
-  The recommended values of this release apply, including those of earlier releases. Write the version in quotes.
+  The recommended values of the release that you name apply, including those of earlier releases. Write the version in quotes.
   A setting that you write yourself wins.
 listen: >-
   The proxy listens on these addresses and ports, each for UDP and TCP. `0.0.0.0:53` and `[::]:53` mean all addresses
