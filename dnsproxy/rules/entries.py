@@ -19,6 +19,7 @@ _BRACKETED = re.compile(r"\[([^]]*)\](:?)(.*)").fullmatch
 _WITH_PORT = re.compile(r"([^:]+):([-\w/]*)").fullmatch
 _LIKE_IPV4 = re.compile(r"(?:\*\.){0,3}\d+(?:\.(?:[\d*][-\d* ]*|[xX]+))+\.?(?:/[\d.]*)?").fullmatch
 _STARRED_IPV4 = re.compile(r"((?:\d+\.){1,3})[*xX](?:\.[*xX]){0,2}").fullmatch
+_HAS_SECOND_ENTRY = re.compile(r""" - +["'*A-Za-z]""").search
 _PATH = "has a path, but only hosts and ports can be enforced: remove the path to allow the whole host"
 
 
@@ -35,6 +36,8 @@ def split_entry(text: str) -> Entry:
     text = text.strip()
     if message := placeholder(text):
         raise ValueError(message)
+    if _HAS_SECOND_ENTRY(text):  # YAML joins a line that is indented too far to the one before it.
+        raise ValueError("two entries are read as one: indent the next entry like this one")
     text = _without_scheme(text)
     address = split_address(text)
     subject, colon, ports = address or text.partition(":")

@@ -44,6 +44,7 @@ _WORDS = {
 }
 _TAGS = (None, "!", "tag:yaml.org,2002:str")
 _TAGGED = "YAML tags (!...) are not supported: remove the tag, or quote a value that starts with !"
+_NO_COLON = "could not find expected ':'"
 _LINE_OF_NAMES = re.compile(r"^- +\*|(?:[pP]attern|matchName|allow|resolve):").search
 _UNQUOTED_PATTERN = re.compile(r"(?<=[\s\[,])\*(?![-\w]+(?:[\s,\]}]|$))[^\s,\]}]*")  # but no alias
 
@@ -285,6 +286,8 @@ def _plain(text: str) -> Any:  # noqa: ANN401 - any plain value
 
 def _syntax_error(file: str, text: str, error: yaml.MarkedYAMLError) -> Problem:
     mark = error.problem_mark or error.context_mark
+    if error.problem == _NO_COLON:  # The parser notices this only when it has reached a later line.
+        mark = error.context_mark
     line, column = (mark.line + 1, mark.column + 1) if mark else (0, 0)
     written = _line_at(text, mark.index) if mark else ""
     begun = _line_at(text, error.context_mark.index) if error.context_mark else ""
@@ -310,6 +313,10 @@ def _hint(error: yaml.MarkedYAMLError, line: str) -> str:
         return ": indent with spaces, not tabs"
     if line.startswith("- ") and (error.context or "").startswith("while parsing a block"):
         return ": indent this entry like the others in its list"
+    if error.problem == _NO_COLON:
+        if line.startswith("-"):
+            return ": put a space after the dash"
+        return ": write `key: value` or `- entry`, each with the space"
     if "alias" not in (error.context or ""):
         return ""
     hint = ": YAML reads a leading * as an alias; write the value in quotes"

@@ -166,6 +166,8 @@ def test_an_address_stands_where_a_name_can(text, address, ports):
         ("allow: ['x.test:']", "'x.test:' has no port after the colon: add one, such as x.test:443"),
         ("allow: [{name: 'x.test:443'}]", "[0].name: 'x.test:443' is a name and a port: write x.test"),
         ("allow: [{name: '*.x'}]", "spec.allow[0].name: '*.x' contains '*', but a plain name is expected"),
+        ("allow: [a.test:443 - b.test:443]", "indent the next entry like this one"),
+        ("allow: [a.test - '*.b.test']", "indent the next entry like this one"),
         ("allow: ['a.*.x:443:1']", "spec.allow[0]: invalid entry 'a.*.x:443:1'"),
         ("allow: [x.test, '[ab].x']", "f:4:46: spec.allow[1]: invalid character '[' in '[ab].x'"),
         (

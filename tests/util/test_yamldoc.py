@@ -96,6 +96,16 @@ def test_an_entry_that_was_pasted_without_its_indentation_is_explained():
     assert found.endswith("indent this entry like the others in its list")
 
 
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [("-b.test:443", "put a space after the dash"), ("mode:audit", "`key: value`"), ("b.test", "`- entry`")],
+)
+def test_a_line_that_is_no_key_and_no_entry_is_named_itself(line, hint):
+    (found,) = problems(parse, f"spec:\n  allow:\n  - a\n  {line}\n\n  deny: []\n", "f")
+    assert found.startswith("f:4:3:")
+    assert hint in found
+
+
 def test_the_deepest_nesting_is_accepted():
     assert parse("[" * MAX_DEPTH + "]" * MAX_DEPTH, "f")
 
