@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from forwarders import Run
 
 SOCKETS = 8  # that ask; with SO_REUSEPORT the kernel spreads them over several listeners
+REPEATS = 3
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,19 @@ class Demand:
 
 def ask(run: Run, demand: Demand, seconds: float) -> Load:
     """Ask for at most `seconds`."""
+    for _ in range(REPEATS):
+        try:
+            return _ask_once(run, demand, seconds)
+        except DnsproxyError as error:
+            # dnsmasq closes each TCP connection after 100 queries. Now and then, dnsperf then reads from a
+            # socket that it has just closed, and exits.
+            if not (demand.tcp and "Bad file descriptor" in str(error)):
+                raise
+            print(f"dnsperf has failed with {run.label}, so the measurement is repeated", file=sys.stderr)
+    return _ask_once(run, demand, seconds)
+
+
+def _ask_once(run: Run, demand: Demand, seconds: float) -> Load:
     transport = ["-m", "tcp"] if demand.tcp else ["-b", "2048"]  # kilobytes of socket buffers
     clients = len(demand.queries)
     common = [
