@@ -35,14 +35,18 @@ class Tree:
         pids = self.pids()
         if len(pids) == 1:
             return _field(Path(f"/proc/{pids[0]}/status"), "VmRSS:")
-        return sum(_field(Path(f"/proc/{pid}/smaps_rollup"), "Pss:") for pid in pids)
+        return sum(map(_proportional_share, pids))
 
 
 def _children(pid: int) -> list[int]:
+    try:
+        tasks = list(Path(f"/proc/{pid}/task").iterdir())
+    except OSError:
+        return []  # The process has just ended, as those of dnsmasq do with their TCP connections.
     found: list[int] = []
-    for task in Path(f"/proc/{pid}/task").glob("*/children"):
+    for task in tasks:
         try:
-            found += map(int, task.read_text().split())
+            found += map(int, (task / "children").read_text().split())
         except OSError:
             continue  # a thread that has just ended
     return found
@@ -61,6 +65,13 @@ def _cpu(pid: int) -> float:
     except OSError:
         return 0.0  # ended meanwhile; its parent counts it from now on
     return own + sum(map(int, fields[13:15])) * _TICK
+
+
+def _proportional_share(pid: int) -> float:
+    try:
+        return _field(Path(f"/proc/{pid}/smaps_rollup"), "Pss:")
+    except (FileNotFoundError, ProcessLookupError):
+        return 0.0  # The process has just ended.
 
 
 def _field(path: Path, key: str) -> float:
