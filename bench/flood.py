@@ -33,7 +33,7 @@ def measure(kind: str, rate: int) -> list[str]:
     """Return the row for one flood. Without a `kind`, there is none."""
     seconds, failed = [], 0
     with flooded_home.flooded_home() as home, flooded_home.client_socket(home.app) as sock:
-        used_before = cpu_seconds(home.proxy.pid)
+        used_before, began = cpu_seconds(home.proxy.pid), time.monotonic()
         with flooded_home.flood(home, home.pihole, kind, rate) if kind else nullcontext():
             end = time.monotonic() + SECONDS
             while time.monotonic() < end:
@@ -45,7 +45,7 @@ def measure(kind: str, rate: int) -> list[str]:
                     continue
                 failed += outcome != BY_UPSTREAM
                 seconds.append(waited)
-        load = (cpu_seconds(home.proxy.pid) - used_before) / SECONDS
+        load = (cpu_seconds(home.proxy.pid) - used_before) / (time.monotonic() - began)
     times = median(seconds), quantiles(seconds, n=100)[98], max(seconds)
     label = f"up to {rate:,} a second for {kind}" if kind else "none"
     return [label, f"{failed} of {len(seconds):,}", *(f"{each * 1000:.1f}" for each in times), f"{load:.0%}"]
