@@ -53,7 +53,8 @@ agent:
   # If SELinux is enforcing, the agent needs {type: spc_t} to access the node's directories.
   seLinuxOptions: {}
   priorityClassName: system-node-critical
-  # On a full node, the request is all that the agent gets. It covers a busy cluster (docs/performance.md).
+  # On a full node, the request is all that the agent gets. The CPU covers a busy cluster.
+  # Request 256Mi for nodes with many pods whose names change their addresses often (docs/performance.md).
   # A CPU limit below 100m lowers the request to that limit.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
