@@ -255,6 +255,17 @@ def test_with_older_defaults_the_programs_that_bring_up_the_network_are_not_rest
     assert router.program("timeout", "20", "bash", "-c", f": </dev/tcp/{DNS}/80").returncode != 0
 
 
+def test_with_older_defaults_a_restart_does_not_wait_for_the_network_again(router):
+    unplugged = "/etc/systemd/system/systemd-networkd-wait-online.service.d/unplugged.conf"
+    router.write(unplugged, "[Service]\nExecStartPost=sh -c 'echo waited >>/run/waits; false'\n")
+    router.power_on(delay="true")
+    router.offline("rm", unplugged)
+    router.start_daemon()
+    waits_of_the_boot = router.run("cat", "/run/waits").stdout
+    router.run("systemctl", "restart", "dnsproxy")
+    assert router.run("cat", "/run/waits").stdout == waits_of_the_boot
+
+
 def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
     written = json.loads((TREE / "tests/releases/59c5214/init.json").read_text())
     router.offline("rm", "/etc/systemd/system/dnsproxy-wait.service")
