@@ -31,13 +31,14 @@ def cpu_seconds(pid: int) -> float:
 
 def measure(kind: str, rate: int) -> list[str]:
     """Return the row for one flood. Without a `kind`, there is none."""
-    seconds, failed = [], 0
+    seconds, asked, failed = [], 0, 0
     with flooded_home.flooded_home() as home, flooded_home.client_socket(home.app) as sock:
         used_before, began = cpu_seconds(home.proxy.pid), time.monotonic()
         with flooded_home.flood(home, home.pihole, kind, rate) if kind else nullcontext():
             end = time.monotonic() + SECONDS
             while time.monotonic() < end:
                 time.sleep(PAUSE)
+                asked += 1
                 try:
                     outcome, waited = flooded_home.ask_once(sock)
                 except dns.exception.Timeout:
@@ -48,7 +49,7 @@ def measure(kind: str, rate: int) -> list[str]:
         load = (cpu_seconds(home.proxy.pid) - used_before) / (time.monotonic() - began)
     times = median(seconds), quantiles(seconds, n=100)[98], max(seconds)
     label = f"up to {rate:,} a second for {kind}" if kind else "none"
-    return [label, f"{failed} of {len(seconds):,}", *(f"{each * 1000:.1f}" for each in times), f"{load:.0%}"]
+    return [label, f"{failed} of {asked:,}", *(f"{each * 1000:.1f}" for each in times), f"{load:.0%}"]
 
 
 def main() -> None:
