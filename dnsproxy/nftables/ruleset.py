@@ -383,9 +383,11 @@ class _Table:
         ours = found is not None and (found.persists or any("/" in name for name in chains))
         if ours:
             self._refuse_foreign_chains()
-            # The kernel empties the maps of a table before its rules end, which would reset connections.
-            if unhooking := [packing.delete_chain(self.id, name) for name, hook in chains.items() if hook]:
-                self._connection.transact(unhooking)
+            # A deleted chain keeps its rules until the kernel has unhooked it, one chain after the other. A
+            # filter would refuse packets meanwhile, for lack of its maps or of the redirection of queries.
+            # Emptying the chains takes effect for all of them at once.
+            if emptying := [packing.delete_rules(self.id, name) for name, hook in chains.items() if hook]:
+                self._connection.transact(emptying)
             self._connection.transact([packing.delete_table(self.id)])
         return ours
 

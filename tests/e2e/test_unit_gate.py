@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 from firewall_world import Server, ask
@@ -27,6 +29,16 @@ from dnsproxy.daemon import boot
 from dnsproxy.sources import inputs
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
+
+# It ends when its input is closed, and fails if the firewall refuses a query.
+SEND_UNTIL_TOLD = """
+import os, select, socket, sys
+os.setuid(int(sys.argv[2]))
+print("sending", flush=True)
+while not select.select([sys.stdin], [], [], 0)[0]:
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.sendto(b"query", (sys.argv[1], 53))
+"""
 
 
 @pytest.fixture
@@ -199,6 +211,20 @@ def test_units_and_users_that_the_last_rules_lack_stay_closed(place, monkeypatch
         wait_for(lambda: tables(place) == ["dnsproxy"], "the gates to open")
         assert_is_restricted(place.job, "job")
         assert_is_free(bob)
+
+
+def test_firewall_off_refuses_no_query_while_it_removes_the_rules(place):
+    for _ in range(5):  # The removal is so short that a sender can miss it.
+        start(place)
+        # After this change, the kernel has the chains in another order.
+        make_slice_anew(place.web)
+        gate(place, WEB)
+        assert place.stop() == 0
+        sending = sys.executable, "-c", SEND_UNTIL_TOLD, SERVER, str(ALICE_ID)
+        with Popen(place.router.enter(*sending), stdin=PIPE, stdout=PIPE, text=True) as sender:
+            assert sender.stdout.readline() == "sending\n"
+            command(place, "firewall", "off")
+        assert sender.returncode == 0
 
 
 def test_firewall_off_frees_everybody_and_leaves_nothing_behind(place):
