@@ -25,6 +25,7 @@ from page import print_table
 
 from dnsproxy.demo.lab import Lab
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.wire.message import SERVFAIL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -40,7 +41,6 @@ SITES = {
 ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
 SECONDS = 300  # that are measured; each timer of minutes fires at least once
 FLOWS = 100_000
-SERVFAIL = 2
 PATIENCE = 300  # real seconds
 COLUMNS = CORE, WRITTEN, ASKED, MEMORY, RESTART, SCRAPE, WAIT = (
     "% of a core",
