@@ -386,7 +386,8 @@ class _Table:
             # A deleted chain keeps its rules until the kernel has unhooked it, one chain after the other. A
             # filter would refuse packets meanwhile, for lack of its maps or of the redirection of queries.
             # Emptying the chains takes effect for all of them at once.
-            if emptying := [packing.delete_rules(self.id, name) for name, hook in chains.items() if hook]:
+            emptying = [packing.delete_rules(self.id, name) for name, hook in chains.items() if hook]
+            if emptying:
                 self._connection.transact(emptying)
             self._connection.transact([packing.delete_table(self.id)])
         return ours
