@@ -144,10 +144,27 @@ class BoundedMemo:
         self._empty()
 
     def _empty(self) -> None:
-        for filled in self._filled.values():
+        while self._filled:  # Clearing a dict can free the owners of others, which then drop theirs.
+            _, filled = self._filled.popitem()
             filled.clear()
-        self._filled.clear()
         self.count = 0
+
+
+class _Finalizer:
+    """Drops a dict from a `BoundedMemo` when the owner of both the dict and this object is freed.
+
+    The policy cannot do that when it discards a view, because queries and events that are under way
+    still fill it. `weakref.finalize` would keep the memo alive, and through it the owner.
+    """
+
+    __slots__ = ("_entries", "_memo")
+
+    def __init__(self, memo: BoundedMemo, entries: dict[Any, Any]) -> None:
+        self._memo = memo
+        self._entries = entries
+
+    def __del__(self) -> None:
+        self._memo.drop(self._entries)
 
 
 def _common(owners: Mapping[Any, T], chosen: Mapping[Any, Any]) -> list[T]:
@@ -165,6 +182,7 @@ class _Group:
         # `serverNames` need no lookup, so any name can be meant.
         self.empty = Grants(checks_tls=selection.has_server_names)
         self.made: dict[Ids, Grants] = {}
+        self._finalizer = _Finalizer(memo, self.made)
         self._memo = memo
 
     def grants(self, matches: _Matches) -> Grants:
@@ -205,6 +223,7 @@ class _Scope:
         self._memo = policy.memo
         self._group = group
         self.made: dict[_Matches, Verdict] = {}
+        self._finalizer = _Finalizer(policy.memo, self.made)
         number = PROTOCOLS[protocol]
         enforced = denial_at(selection.connections.despite_audit, number, port, server, local=local)
         self._denial = enforced or denial_at(selection.connections.denied, number, port, server, local=local)
@@ -331,6 +350,7 @@ class _TimedScope:
         self._match = Matcher(pattern for pattern, _ in timed).match
         self._zones = Matcher(Pattern(text, text) for pattern, _ in timed for text in pattern.zones())
         self.made: dict[tuple[Verdict, Ids], Verdict] = {}
+        self._finalizer = _Finalizer(memo, self.made)
 
     def decide(self, name: bytes) -> Verdict:
         """Return the verdict for a name, with the grants that match it."""
@@ -360,7 +380,16 @@ class _TimedScope:
 class View:
     """The policy for one endpoint at one port of one DNS server. `audit`: no policy is enforced."""
 
-    __slots__ = ("_audit", "_memo", "_own_names", "_scope", "denied_names", "endpoint", "verdicts")
+    __slots__ = (
+        "_audit",
+        "_finalizer",
+        "_memo",
+        "_own_names",
+        "_scope",
+        "denied_names",
+        "endpoint",
+        "verdicts",
+    )
 
     def __init__(
         self,
@@ -381,6 +410,7 @@ class View:
         self._audit = audit
         self.endpoint = endpoint
         self.verdicts: dict[bytes, Verdict] = {}  # a memo, which may be emptied at any time
+        self._finalizer = _Finalizer(memo, self.verdicts)
         self._scope = scope
         self._memo = memo
 
@@ -425,12 +455,6 @@ class View:
         """Return the grants for a wire name, also if queries for it are denied."""
         found = self.verdicts.get(name)  # not memorised: a walk over all names would drive out those in use
         return (found or self._decide(name)).grants
-
-    def release(self) -> None:
-        """Give up the memos that no other view shares."""
-        self._memo.drop(self.verdicts)
-        if isinstance(self._scope, _TimedScope):
-            self._memo.drop(self._scope.made)
 
 
 class Policy:
@@ -555,14 +579,14 @@ class Policy:
 
     def _drop_views(self, endpoints: Container[Endpoint]) -> None:
         for key in [key for key in self._views if key[0] in endpoints]:
-            self.memo.pop(self._views, key).release()
+            self.memo.pop(self._views, key)
 
     def _drop_unused_groups(self) -> None:
         unused = self._groups.keys() - self._selections.values()
         for selection in unused:
-            self.memo.drop(self._groups.pop(selection).made)
+            del self._groups[selection]
         for key in [key for key in self._scopes if key[0] in unused]:
-            self.memo.drop(self.memo.pop(self._scopes, key).made)
+            self.memo.pop(self._scopes, key)
 
     def view(
         self,

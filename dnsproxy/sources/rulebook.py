@@ -375,13 +375,14 @@ class Rulebook:
         endpoints = self.units.complete(endpoints)
         if self._neighbours is None and any(endpoint.macs for endpoint in endpoints.endpoints):
             self._follow_neighbours()
+        self.grants.end_inherited(endpoints)
+        # This gives every endpoint its final selection. Without it, `inherit` would take one for changed.
+        policy.audit(endpoints.endpoints, self.grants.audits(section.private, self._inside))
         if former is not None and former is not policy:
             policy.inherit(former)
         policy.keep_only(endpoints.endpoints)
         policy.limit_queries(QueryLimits() if is_off else self._dns.limits)
-        self.grants.end_inherited(endpoints)
         policy.grant(self.grants.for_policy())
-        policy.audit(endpoints.endpoints, self.grants.audits(section.private, self._inside))
         own_names = self._own_names()
         policy.set_own_names(own_names)
         return InForce(
