@@ -471,8 +471,10 @@ class Policy:
         enforcement: Enforcement,
         former: Policy | None = None,
     ) -> None:
-        self.statements = tuple(stated)
         self.memo = BoundedMemo()
+        self._views: dict[tuple[Any, ...], View] = {}
+        self._scopes: dict[tuple[Any, ...], _Scope] = {}
+        self.statements = tuple(stated)
         self.enforcement = enforcement
         self.notes: list[Problem] = []
         outlines = former._outlines if former else {}  # noqa: SLF001
@@ -484,8 +486,6 @@ class Policy:
         self.timed: Mapping[str | None, tuple[Timed, ...]] = {}
         self._limits = QueryLimits()  # of the settings
         self._own_names: frozenset[bytes] = frozenset()
-        self._views: dict[tuple[Any, ...], View] = {}
-        self._scopes: dict[tuple[Any, ...], _Scope] = {}
         self._host = endpoints.host
         self._finder = StatementFinder(self._outlines, endpoints.host)
         self._groups: dict[Selection, _Group] = {}
@@ -493,6 +493,11 @@ class Policy:
         known = former._untouched_by(self) if former else {}  # noqa: SLF001
         for endpoint in endpoints.endpoints:
             self._selections[endpoint] = known.get(endpoint) or self.selection(endpoint)
+
+    def __del__(self) -> None:
+        # Views and scopes form cycles with the memo, and the daemon does not collect old cycles (app.py).
+        self.memo.drop(self._views)
+        self.memo.drop(self._scopes)
 
     def _untouched_by(self, successor: Policy) -> dict[Endpoint, Selection]:
         if successor.enforcement != self.enforcement:
@@ -645,7 +650,9 @@ class Policy:
     ) -> _Scope:
         key = (selection, protocol, port, server, local, self.limits_of(selection))
         if (scope := self._scopes.get(key)) is None:
-            group = self._groups.setdefault(selection, _Group(selection, self.memo))
+            if selection not in self._groups:
+                self._groups[selection] = _Group(selection, self.memo)
+            group = self._groups[selection]
             scope = self.memo.put(self._scopes, key, _Scope(self, group, protocol, port, server, local))
         return scope
 
@@ -657,11 +664,7 @@ class Policy:
         return sorted(name for name in found if view.verdict(name).allowed)
 
     def retire(self) -> None:
-        """Empty all memos, after another policy has replaced this one.
-
-        Views and memos refer to each other. Without these cycles, Python frees the policy with its last user;
-        app.py keeps the garbage collector away from old objects.
-        """
+        """Empty all memos, and keep them empty."""
         self.memo.close()
 
     def selecting(self, endpoint: Endpoint) -> Iterable[Statement]:

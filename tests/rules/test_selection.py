@@ -1,6 +1,8 @@
 """A policy that succeeds another one."""
 
+import gc
 import tracemalloc
+import weakref
 
 from embedded_router import allowing, endpoint, policy_text, statements
 from home import document
@@ -49,6 +51,18 @@ def test_an_unchanged_endpoint_keeps_its_verdicts():
     former = Policy(STATEMENTS, TABLE, "default")
     verdict = former.view(BLUE).verdict(NAMES[0])
     assert successor(former, STATEMENTS[1:]).view(BLUE).verdict(NAMES[0]) is verdict
+
+
+def test_a_policy_that_is_never_replaced_is_freed_without_the_garbage_collector():
+    gc.disable()
+    try:
+        policy = Policy(allowing("a.test", who="red"), TABLE, "default")
+        assert policy.view(RED).verdict(NAMES[0]).allowed
+        selection = weakref.ref(policy.selection(RED))
+        del policy
+        assert selection() is None
+    finally:
+        gc.enable()
 
 
 def test_port_ranges_are_not_expanded():

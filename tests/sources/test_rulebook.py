@@ -21,7 +21,7 @@ def endpoint(name, **spec):
 
 
 class Site:
-    """One endpoint of each kind, each with a policy of its own."""
+    """Endpoints of several kinds, each with a policy of its own."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -39,8 +39,8 @@ class Site:
         text = document("EgressPolicy", name, endpointSelector=selector, allow=[f"a.test:{port}"])
         (self.folder / f"{name}.yaml").write_text(text)
 
-    def change_laptop(self, port):
-        self.write_policy("laptop", port)
+    def change_policy(self, name, port):
+        self.write_policy(name, port)
         self.loaded = load_documents(self.settings, self.loaded)
         self.rules.change(self.settings.policy, self.loaded)
 
@@ -58,18 +58,20 @@ async def site(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["added", "audited", "user"])
-async def test_an_endpoint_keeps_its_verdicts_when_the_policy_of_another_changes(site, name):
+async def test_an_endpoint_keeps_its_verdicts_until_its_own_policy_changes(site, name):
     verdict = site.view(name).verdict(NAME)
-    site.change_laptop(80)
-    assert verdict.grants.grants
+    site.change_policy("laptop", 80)
     assert site.view(name).verdict(NAME) is verdict
+    site.change_policy(name, 80)
+    (grant,) = site.view(name).grants(NAME).grants
+    assert grant.ports == {(6, 80), (17, 80)}
 
 
 async def test_a_query_that_is_judged_by_the_former_rules_leaves_nothing_behind(site):
     await site.rules.grants.add("default/laptop", "a.test", 22, 600, "root")
     for port in range(1000, 1005):
         former = site.view("laptop")
-        site.change_laptop(port)
+        site.change_policy("laptop", port)
         assert former.verdict(NAME).allowed
     del former
     assert site.rules.force.policy.memo.count == 0
