@@ -199,7 +199,7 @@ class Trial:
         for line, packet in proposals[:1]:
             self.texts.append(PROPOSED + line)
             await self.enforce()
-            assert await self.on_client(arrives, packet), f"the proposal does not help {packet}"
+            assert await self.on_client(arrives, packet), f"the packet differs after the proposal: {packet}"
             tally["proposals"] += 1
 
     def is_reported(self, packet):
@@ -299,7 +299,7 @@ class CheckedTrial(Trial):
             self.texts.append(PROPOSED + line)
             await self.enforce()
             arrived = await self.on_client(arrives, packet, first_data(packet, shown))
-            assert arrived, f"the proposal does not help {packet} as {shown}"
+            assert arrived, f"the packet differs after the proposal: {packet} as {shown}"
             tally["proposals"] += 1
 
 
