@@ -2,8 +2,8 @@
 
 Some programs resolve a name once, and connect days later. A lookup would open the address for them, so it is
 no privilege to keep it. When a pair of name and address is about to be given up, its name becomes *due*, and
-proxy/renewer.py asks for it again. The pair stays until the answer is there, and then for as long as the
-answers have the address, but at most LIFE seconds after its last lookup or use.
+proxy/own_lookups/renewer.py asks for it again. The pair stays until the answer is there, and then for as long
+as the answers have the address, but at most LIFE seconds after its last lookup or use.
 
 Only forced ends are stored. After a restart, each idle zombie is asked for anew.
 """

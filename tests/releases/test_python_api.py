@@ -1,5 +1,8 @@
 """Python code that was written against a release still finds its names, and its calls still fit."""
 
+import tarfile
+from importlib import import_module
+
 import pytest
 from releases.python_api import accepts_calls_of, breaks, describe_package
 from releases.scenario import HERE
@@ -8,6 +11,14 @@ from releases.scenario import HERE
 @pytest.mark.parametrize("recording", sorted(HERE.glob("*/python.txt")), ids=lambda path: path.parent.name)
 def test_released_names_take_the_released_arguments(recording):
     assert list(breaks(recording.read_text())) == []
+
+
+def test_every_module_path_of_0_5_0_imports():
+    with tarfile.open(HERE / "6fbe045a/source.tar.xz") as archive:
+        files = [name for name in archive.getnames() if name.endswith(".py") and "/__" not in name]
+    assert "dnsproxy/explain/case.py" in files
+    for file in files:
+        import_module(file.removesuffix(".py").replace("/", "."))
 
 
 def test_a_new_recording_has_the_api_and_no_internal_module():
