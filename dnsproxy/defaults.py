@@ -45,6 +45,7 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
     "0.5.0": (
         Recommendation("firewall", "hold_dns_at_boot", 0.0),  # The daemon is ready before the network.
     ),
+    "0.6.0": (),
 }
 LATEST: Final = list(BY_VERSION)[-1]
 

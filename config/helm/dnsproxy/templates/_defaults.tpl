@@ -14,6 +14,8 @@
 {{- else if regexMatch "^v?0\\.4\\." (toString .Values.image.tag) }}
 {{- /* An image refuses the defaults of a later version. */ -}}
 0.4.0
+{{- else if regexMatch "^v?0\\.5\\." (toString .Values.image.tag) -}}
+0.5.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
