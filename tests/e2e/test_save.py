@@ -2,9 +2,11 @@
 
 import os
 import shlex
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from releases.scenario import HERE
 from sites import ENDPOINTS, POLICY, open_connection, site
 from unit_site import ALICE, WEB, command, look_up, unit_site
 
@@ -81,7 +83,7 @@ def test_the_command_of_why_edits_the_policy_that_why_names(gateway):
     path, before = gateway.policies / "own.yaml", files(gateway)
     assert not reaches(gateway.client, "new.test")
     assert f"{path}:7" in command(gateway, "why", "client", check=False).stdout
-    shown = follow_why(gateway, "for good", "client")
+    shown = follow_why(gateway, "for good:", "client")
     line = '        - "new.test:443"  # added with `dnsproxy allow`\n'
     assert f"+{line}" in shown
     assert reaches(gateway.client, "new.test")
@@ -91,7 +93,7 @@ def test_the_command_of_why_edits_the_policy_that_why_names(gateway):
 
 
 def test_a_grant_for_a_guessed_port_opens_no_other(gateway):
-    follow_why(gateway, "for now", "guess.test", "-e", "client")
+    follow_why(gateway, "for now:", "guess.test", "-e", "client")
     reached = [reaches(gateway.client, "guess.test", port) for port in (443, 80)]
     command(gateway, "grants", "revoke", "1")
     assert reached == [True, False]
@@ -124,6 +126,24 @@ def test_a_private_address_needs_a_second_command(gateway):
     assert not reaches(gateway.client, "nas.test")
     command(gateway, *shlex.split(done.stderr.splitlines()[-1])[1:])
     assert reaches(gateway.client, "nas.test")
+
+
+@pytest.mark.parametrize("daemon", ["reworded", "0.5.0"])
+def test_the_commands_do_not_depend_on_the_wording_or_the_age_of_the_daemon(tmp_path, daemon):
+    patch = "from dnsproxy.explain.diagnosis.evidence import Evidence; Evidence.line = lambda _: 'for good x'"
+    if daemon == "0.5.0":
+        subprocess.run(["tar", "-xf", HERE / "6fbe045a/source.tar.xz", "-C", tmp_path], check=True)
+        patch = f"import sys; sys.path.insert(0, {str(tmp_path)!r})"
+    with site() as made:
+        made.write(firewall={"inside": ["client", "other"]})
+        made.amend(defaults="0.5.0")
+        made.nsd({"test": f"nas A {PRIVATE}\n* A 198.51.100.2"})
+        made.start(patch=patch)
+        assert ("details" in made.admin("GET", "/v1/why")) == (daemon != "0.5.0")
+        assert "saved: new.test:443" in follow_why(made, "for good:", "new.test", "-e", "client")
+        done = save(made, "nas.test:443")
+        assert done.returncode == 1
+        assert PRIVATE in done.stderr.splitlines()[-1]
 
 
 def test_a_file_keeps_its_link_owner_mode_and_line_ends(gateway):
@@ -161,7 +181,7 @@ def test_a_unit_a_user_and_the_host(tmp_path):
         before = files(place).keys()
         for name, program in (("host", place.router), (WEB, place.web), (ALICE, place.alice)):
             assert not reaches(program, "nobody.test")
-            follow_why(place, "for good", name)
+            follow_why(place, "for good:", name)
             assert reaches(program, "nobody.test")
         assert not reaches(place.job, "nobody.test")
         assert files(place).keys() == before

@@ -23,4 +23,4 @@ def test_a_query_of_resolved_gets_a_hint_only_beside_guests(monkeypatch, link, s
     denied = Finding("denied to the host", "an entry")
     finding, evidence = guest_dns.explain(state, b"name", denied, [])
     assert finding == denied
-    assert any("192.168.122.1" in line and "resolver_users" in line for line in evidence) == has_hint
+    assert any("192.168.122.1" in line and "resolver_users" in line for _, line in evidence) == has_hint

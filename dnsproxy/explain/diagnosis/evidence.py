@@ -1,0 +1,35 @@
+"""The lines that follow the answer and the advice of `why`."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+# Code acts on these kinds. Every other kind is also the label of its line, such as `rule` or `lease`.
+GRANT: Final = "grant"  # the command that allows the target for a while
+SAVE: Final = "save"  # the command that adds the missing entry to a policy file
+POLICY: Final = "policy"  # a whole document with the missing entry
+ADVICE: Final = "advice"  # the fix for the line above
+
+INDENT: Final = 9
+# `allow --save` of 0.5.0 looks for "for good " in the daemon's JSON, so only the terminal gets the colons.
+_LABELS: Final = {GRANT: "for now", SAVE: "for good", ADVICE: ""}
+_TERMINAL_LABELS: Final = _LABELS | {GRANT: "for now: ", SAVE: "for good:"}
+
+
+class Evidence(NamedTuple):
+    """One fact or one command."""
+
+    kind: str
+    text: str
+
+    def line(self, *, for_terminal: bool = False) -> str:
+        """Return the text with its label in front."""
+        labels = _TERMINAL_LABELS if for_terminal else _LABELS
+        return f"{labels.get(self.kind, self.kind):{INDENT - 1}} {self.text}"
+
+    @classmethod
+    def from_line(cls, line: str) -> Evidence:
+        """Read a line from a daemon before 0.6.0, which sends no kinds."""
+        label = line[:INDENT].strip()
+        kinds = {known: kind for kind, known in _LABELS.items()}
+        return cls(kinds.get(label, label), line[INDENT:])
