@@ -3,21 +3,33 @@
 import gzip
 import json
 import lzma
+import os
 import subprocess
 import sys
 import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from patience import PATIENCE
 from releases.scenario import HERE, Daemon, with_preload
 from releases.surface import NO_CONNECTIONS, surface
 
+# These scripts also run with the code of a release, so they import modules by their released paths.
 RECORDINGS = {
     "python_api.py": "python.txt",
     "formats.py": "formats.json",
     "init_files.py": "init.json",
     "records.py": "records.json",
+    "later_state.py": "state-formats.json",
+    "later_files.py": "file-formats.json",
 }
+
+
+def run_script(script, checkout):
+    """Return what a script prints with the package in `checkout`."""
+    command = [sys.executable, "-m", f"releases.{Path(script).stem}"]
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, (checkout, HERE.parent)))}
+    return subprocess.check_output(command, cwd=checkout, env=environment, text=True, timeout=PATIENCE)
 
 
 def record(commit, checkout, folder):
@@ -31,9 +43,7 @@ def record(commit, checkout, folder):
         kept = subprocess.check_output(["git", "archive", commit, folder_in_git], cwd=HERE.parents[1])
         (release / f"{name}.tar.xz").write_bytes(lzma.compress(kept, preset=9))
     for script, recording in RECORDINGS.items():
-        done = daemon.python("-c", (HERE / script).read_text())
-        assert done.returncode == 0, done.stderr
-        (release / recording).write_text(done.stdout)
+        (release / recording).write_text(run_script(script, checkout))
     with daemon.running(prelude=NO_CONNECTIONS):
         daemon.live()
         (release / "surface.txt").write_text("\n".join(sorted(surface(daemon))) + "\n")

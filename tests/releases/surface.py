@@ -73,7 +73,7 @@ COMMANDS = (
 def surface(daemon):
     wait_for(lambda: daemon.get("/v1/status")["conntrack"]["completed"], "a pass over the connections")
     wait_for(lambda: daemon.get("/v1/status")["store"]["age"] is not None, "the first write of the state")
-    chart = (daemon.checkout or HERE.parents[1]) / "config/helm/dnsproxy"
+    tree = daemon.checkout or HERE.parents[1]
     declared = daemon.python("-c", DECLARED + LABELS_AND_REPORT)
     assert declared.returncode == 0, declared.stderr
     return {
@@ -81,8 +81,18 @@ def surface(daemon):
         *_routes(daemon),
         *_outputs(daemon),
         *_metrics(daemon),
-        *_chart(chart),
+        *_chart(tree / "config/helm/dnsproxy"),
+        *_shipped(tree),
     }
+
+
+def _shipped(tree):
+    for pattern in "config/kubernetes/*.yaml", "dnsproxy/schemas/*.json":
+        yield from (f"file {path.relative_to(tree)}" for path in tree.glob(pattern))
+    yield from (f"unit {path.name}" for path in tree.glob("dnsproxy/install/files/*.service"))
+    kinds = json.loads((tree / "dnsproxy/schemas/documents.json").read_text())["definitions"]
+    for kind, schema in kinds.items():
+        yield from (f"document {kind} {key}" for key in _described(schema, kinds))
 
 
 def _chart(folder):

@@ -1,0 +1,46 @@
+"""The files that a release's `init` has written are updated by today's, or still fit it."""
+
+import json
+import re
+from importlib import resources
+from pathlib import Path
+
+import pytest
+from releases import init_files
+from releases.scenario import HERE
+
+from dnsproxy.install import combining, setups
+from dnsproxy.linux import resolved_copy
+
+RECORDED = {path.parent.name: json.loads(path.read_text()) for path in sorted(HERE.glob("*/init.json"))}
+WITH_RESOLVED = [release for release, uses in RECORDED.items() if "resolved" in uses]
+
+
+@pytest.mark.parametrize("release", RECORDED)
+def test_each_unit_is_unchanged_or_known_as_released(release):
+    units = set()
+    for files in RECORDED[release].values():
+        units.update((path, text) for path, text in files.items() if Path(path).parent == Path(setups.UNITS))
+    assert units
+    for path, text in sorted(units):
+        if not combining.is_released(text, [setups.PROGRAM]):
+            today = resources.files("dnsproxy.install") / "files" / Path(path).name
+            assert today.read_text() == text, f"add the hash of the released {today.name} to RELEASED_UNITS"
+
+
+@pytest.mark.parametrize("release", WITH_RESOLVED)
+def test_a_drop_in_still_finds_the_copy_of_resolv_conf(release):
+    drop_in = RECORDED[release]["resolved"][f"{setups.UNITS}/nginx.service.d/dnsproxy.conf"]
+    assert f"Wants={Path(setups.RESOLV_UNIT).name}\n" in drop_in
+    assert f"BindReadOnlyPaths=-{resolved_copy.COPY}:" in drop_in
+
+
+def test_the_comments_for_editors_still_lead_to_schemas(tmp_path):
+    init_files.run("host", tmp_path)
+    locations = set()
+    for uses in RECORDED.values():
+        for path, text in uses["host"].items():
+            locations.update(Path("/", path).parent / each for each in re.findall(r"\$schema=(\S+)", text))
+    assert locations
+    for location in locations:
+        assert (tmp_path / location.relative_to("/")).is_file()
