@@ -2,6 +2,7 @@
 
 import json
 import os
+import stat
 from itertools import permutations
 from pathlib import Path
 
@@ -251,7 +252,9 @@ def test_a_full_disk_at_the_last_file_undoes_the_others(run, tmp_path, monkeypat
     before = contents(tmp_path)
     failures = iter([False, True])
 
-    def fsync(_):
+    def fsync(descriptor):
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            return
         if next(failures, False):
             raise OSError(28, "No space left on device")
 
