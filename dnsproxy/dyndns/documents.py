@@ -132,6 +132,11 @@ def may_have_records(text: str) -> bool:
     return any(word in text for word in (models.GROUP, *_kinds()))
 
 
+def may_have_policies(text: str) -> bool:
+    """Tell whether a syntax error in a text counts against the policies."""
+    return any(word in text for word in _POLICY_WORDS)
+
+
 def load(texts: Iterable[tuple[str, str]]) -> Documents:
     """Return the records in some (file, text). A document with a fault is left out, the others count."""
     faults: list[Problem] = []
@@ -146,7 +151,7 @@ def load(texts: Iterable[tuple[str, str]]) -> Documents:
             raise
         except DocumentError as error:
             faults += error.problems
-            if not any(word in text for word in _POLICY_WORDS):
+            if not may_have_policies(text):
                 broken.add(file)
             continue
         for document in documents:

@@ -102,6 +102,11 @@ class Endpoint:
         return tuple(user.uid for user in self.users if user.uid is not None)
 
     @property
+    def is_host(self) -> bool:
+        """Whether this endpoint is the host as a whole."""
+        return self.key == HOST_KEY
+
+    @property
     def is_local(self) -> bool:
         """Whether it consists of units or users of this host."""
         return bool(self.units or self.users)

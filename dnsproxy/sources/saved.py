@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 KINDS: Final = "Endpoint", "EgressPolicy"
+NO_LINKS: Final = "links are not allowed in policy.saved: move it to policy.directory"
 
 
 def read(folder: Path, texts: files.TextReader, known: Container[str]) -> list[tuple[str, str]]:
@@ -40,7 +41,7 @@ def read(folder: Path, texts: files.TextReader, known: Container[str]) -> list[t
     ]
     for path in paths:
         if path.is_symlink():
-            raise DocumentError.of(path, "links are not allowed in policy.saved: move it to policy.directory")
+            raise DocumentError.of(path, NO_LINKS)
     found = texts.read_all(map(str, paths))
     for file, text in found:
         _check_kinds(file, text)

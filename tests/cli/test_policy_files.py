@@ -1,0 +1,258 @@
+"""All commands and the dashboard read, check and write policy files in the same way."""
+
+import asyncio
+import fcntl
+import json
+import os
+
+import pytest
+import yaml
+from admin_world import CI, POLICY, World
+
+from dnsproxy.admin import drafts
+from dnsproxy.cli.client import Admin
+from dnsproxy.doctor import checks
+from dnsproxy.errors import DocumentError
+from dnsproxy.explain.diagnosis.causes import read_target
+from dnsproxy.explain.entries import saving
+from dnsproxy.rules import documents
+
+SETTINGS = """
+listen: ["10.1.0.1:53"]
+upstream: {servers: [192.0.2.53]}
+firewall: {inside: [br0]}
+policy: {saved: saved}
+"""
+ENDPOINT = POLICY.partition("---")[0]
+LEARNED = """apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: learned-ci}
+spec:
+  endpointSelector: {matchLabels: {app: ci}}
+  allow:
+  - old.example.net:443  # für updates
+"""
+NAME = "new.example.net"
+SEEN = {
+    "type": "name",
+    "name": f"{NAME}.",
+    "endpoint-id": CI,
+    "verdict": "audited",
+    "reason": "no rule allows this name",
+    "rule": None,
+    "count": 2,
+    "first-time": "2026-12-01T01:02:03.000004Z",
+    "last-time": "2026-12-01T01:02:03.000004Z",
+}
+WRITERS = {"learn": ("learn", "ci", "--apply"), "allow": ("allow", NAME, "-e", "ci", "--save")}
+BROKEN_RECORD = "kind: Domain\nspec: {fqdn: [\n"
+
+
+@pytest.fixture
+def policy(tmp_path):
+    """The file to which all three writers add their entry."""
+    (tmp_path / "dnsproxy.yaml").write_text(SETTINGS)
+    (tmp_path / "saved").mkdir()
+    (tmp_path / "policies.d").mkdir()
+    (tmp_path / "policies.d/ci.yaml").write_text(ENDPOINT)
+    path = tmp_path / "policies.d/learned_default_ci.yaml"
+    path.write_text(LEARNED)
+    return path
+
+
+@pytest.fixture
+def run(dnsproxy, daemon, policy, tmp_path):
+    daemon.says("GET /v1/seen", [SEEN])
+    daemon.says("GET /v1/endpoints", [])
+    daemon.says("GET /v1/why", {"evidence": []})
+    daemon.says("POST /v1/reload", {"reloaded": True, "faults": []})
+    return lambda *words: dnsproxy(*words, "--config", tmp_path / "dnsproxy.yaml")
+
+
+@pytest.fixture
+def world(policy):
+    world = World(f"{ENDPOINT}---\n{LEARNED}")
+    world.folder = policy.parent
+    return world
+
+
+@pytest.fixture(params=[*WRITERS, "dashboard"])
+def add_entry(request, run, world):
+    """Add an entry in one of the three ways, and return the errors."""
+
+    async def click():
+        try:
+            draft = await drafts.draft(world.state, world.endpoint(), read_target(NAME))
+            return "".join(await drafts.write(world.state, draft))
+        except DocumentError as error:
+            return str(error)
+
+    if request.param == "dashboard":
+        return lambda: asyncio.run(click())
+    return lambda: run(*WRITERS[request.param])[2]
+
+
+def contents(folder):
+    return {path: (path.is_symlink(), path.read_bytes()) for path in folder.rglob("*") if path.is_file()}
+
+
+def move_behind_link(path, target):
+    path.rename(target)
+    path.symlink_to(os.path.relpath(target, path.parent))
+
+
+@pytest.mark.parametrize("kind", ["plain", "link", "utf-16", "missing"])
+def test_a_failed_reload_leaves_all_files_as_they_were(add_entry, daemon, world, policy, tmp_path, kind):
+    if kind == "link":
+        move_behind_link(policy, tmp_path / "checkout.yaml")
+    elif kind == "utf-16":
+        policy.write_text(LEARNED, "utf-16", newline="\r\n")
+    elif kind == "missing":
+        policy.unlink()
+        shared = LEARNED.replace("{matchLabels: {app: ci}}", "{}").replace("learned-ci", "shared")
+        policy.with_name("shared.yaml").write_text(shared)
+    fault = world.faults["policies"] = "other.yaml:1: is wrong"
+    daemon.says("POST /v1/reload", {"error": "reload failed", "faults": [fault]}, status=422)
+    before = contents(tmp_path)
+    assert fault in add_entry()
+    assert contents(tmp_path) == before
+
+
+def test_a_link_stays_a_link(add_entry, policy, tmp_path):
+    move_behind_link(policy, tmp_path / "checkout.yaml")
+    assert add_entry() == ""
+    assert policy.is_symlink()
+    assert NAME in (tmp_path / "checkout.yaml").read_text()
+
+
+@pytest.mark.parametrize("mark", ["\ufeff", ""])
+def test_a_file_stays_in_utf_16(add_entry, policy, mark):
+    policy.write_text(mark + LEARNED, "utf-16-be", newline="\r\n")
+    before = policy.read_bytes()
+    assert add_entry() == ""
+    assert policy.read_bytes().startswith(before)
+    assert NAME in policy.read_text("utf-16-be")
+
+
+def test_a_link_in_the_saved_folder_is_refused(add_entry, world, policy, tmp_path):
+    world.state.saved_folder = lambda: tmp_path / "saved"
+    (tmp_path / "other.yaml").write_text(LEARNED.replace("learned-ci", "saved-ci"))
+    (tmp_path / "saved/saved_default_ci.yaml").symlink_to("../other.yaml")
+    before = contents(tmp_path)
+    assert "links are not allowed in policy.saved" in add_entry()
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+def test_a_chain_of_links_does_not_lead_out_of_the_saved_folder(run, policy, tmp_path, writer):
+    move_behind_link(policy, tmp_path / "saved/rules")
+    move_behind_link(tmp_path / "saved/rules", tmp_path / "other.yaml")
+    before = contents(tmp_path)
+    assert "links are not allowed in policy.saved" in run(*WRITERS[writer])[2]
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize("words", [*WRITERS.values(), ("learn", "host", "--unit", "job", "--apply")], ids=str)
+def test_the_folder_is_locked_until_the_reload(run, daemon, policy, monkeypatch, words):
+    refusals = []
+
+    def reload(*_):
+        descriptor = os.open(policy.parent, os.O_RDONLY)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            refusals.append(error)
+        os.close(descriptor)
+
+    daemon.says("GET /v1/seen", [SEEN | {"senders": [{"unit": "job.service", "user": "root"}]}])
+    monkeypatch.setattr(Admin, "post", reload)
+    assert run(*words)[0] == 0
+    assert len(refusals) == 1
+
+
+@pytest.mark.parametrize("words", [*WRITERS.values(), ("why", "old.example.net", "--files")], ids=str)
+@pytest.mark.parametrize(
+    ("text", "code"), [(BROKEN_RECORD, 0), (f"{LEARNED}---\n{BROKEN_RECORD}", 3)], ids=["alone", "mixed"]
+)
+def test_a_broken_dyndns_file_is_skipped_unless_it_has_policies(run, policy, words, text, code):
+    policy.with_name("record.yaml").write_text(text)
+    assert run(*words)[0] == code
+
+
+@pytest.mark.parametrize(
+    ("text", "word"),
+    [
+        ("apiVersion: v0\nkind: Domain\nmetadata: {name: home}\n", "for the kind Domain"),
+        (BROKEN_RECORD, "wrong.yaml"),
+        (
+            ENDPOINT.replace("name: ci", "name: me").partition("spec")[0] + "spec: {users: [no-one]}",
+            "unknown user",
+        ),
+    ],
+    ids=["record", "syntax", "user"],
+)
+def test_doctor_reports_each_error_of_check_once(run, policy, monkeypatch, text, word):
+    policy.with_name("wrong.yaml").write_text(text)
+    monkeypatch.setattr(checks, "CHECKS", {"settings": checks.settings, "services": checks.services})
+    rows = json.loads(run("doctor", "-o", "json")[1])
+    (row,) = (row for row in rows if word in row["message"])
+    assert row["result"] == "fail"
+    assert row["message"] in run("check")[2]
+
+
+def test_why_knows_that_docker_brings_the_firewall(run, policy, tmp_path):
+    policy.write_text(LEARNED.replace(":443", ":443/TLS"))
+    (tmp_path / "dnsproxy.yaml").write_text(SETTINGS.replace("firewall: {inside: [br0]}", "docker: {}"))
+    code, answer, _ = run("why", "old.example.net:443", "--files")
+    assert "under `allow`" not in answer
+    assert code == 0
+
+
+ENTRY_WITH = {
+    "name": {"name": NAME},
+    "pattern": {"pattern": "*.example.net"},
+    "address": {"address": "2001:db8::/32"},
+    "ports": {"name": NAME, "ports": [22, "80-82/tcp", "443/TLS", "ping"]},
+    "cidrs": {"name": NAME, "cidrs": ["10.0.0.0/8", "fd00::/8"]},
+    "cnames": {"name": NAME, "cnames": True},
+    "sets": {"name": NAME, "set": "mine"},
+    "follow": {"name": NAME, "set": "mine", "follow": True},
+}
+
+
+@pytest.mark.parametrize("field", documents.Allow.model_fields)
+def test_each_field_of_an_entry_is_saved_or_refused(run, policy, field):
+    entry = ENTRY_WITH[field]
+    code, _, errors = run("allow", json.dumps(entry), "-e", "ci", "--save")
+    if "set" in entry:
+        assert (code, policy.read_text()) == (2, LEARNED)
+        assert "`set`" in errors
+    else:
+        saved = yaml.safe_load(policy.read_text())["spec"]["allow"][-1]
+        assert documents.Allow.model_validate(saved) == documents.Allow.model_validate(entry)
+
+
+def test_a_future_field_is_not_dropped(monkeypatch):
+    class Extended(documents.Allow):
+        max_age: int | None = None
+
+    monkeypatch.setattr(documents, "Allow", Extended)
+    proposal, _ = saving.read_entry("{name: a.test, maxAge: 0}")
+    assert proposal.as_entry() == '{name: "a.test", maxAge: 0}'
+
+
+@pytest.mark.parametrize(
+    ("given", "written"),
+    [
+        ("{name: a.test, ports: [443], cidrs: [], set: [], follow: false}", '"a.test:443"'),
+        ("{name: a.test, pattern: null, ports: [], cidrs: null}", '{name: "a.test", ports: []}'),
+        (
+            "{cnames: true, cidrs: [10.0.0.1], ports: [22], name: a.test}",
+            '{name: "a.test", ports: [22], cidrs: ["10.0.0.1"], cnames: true}',
+        ),
+    ],
+)
+def test_an_entry_is_saved_in_its_usual_form(run, policy, given, written):
+    _, shown, _ = run("allow", given, "-e", "ci", "--save")
+    assert policy.read_text() == f"{LEARNED}  - {written}  # {saving.COMMENT}\n"
+    assert '"' not in shown.partition("saved: ")[2], "this is also the form for a label"
