@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple, Self, TypeVar
 
 from pydantic import Field, PlainValidator, PrivateAttr, field_validator, model_validator
 
-from dnsproxy.defaults import checked_version, filled_in, includes
+from dnsproxy.defaults import Behaviour, checked_version, filled_in, includes
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.util import lenient, resolver_file, yamldoc
 from dnsproxy.util.yamldoc import FaultError
@@ -560,8 +560,12 @@ class Config(yamldoc.Model):
         """Whether endpoints and policies come from a cluster or an engine, too."""
         return self.kubernetes is not None or self.docker is not None
 
+    def has(self, behaviour: Behaviour) -> bool:
+        """Tell whether `defaults` selects a behaviour that has no setting of its own."""
+        return behaviour.is_in(self.defaults)
+
     def has_defaults(self, version: str) -> bool:
-        """Tell whether `defaults` is `version` or a later one. This chooses behaviour that has no setting."""
+        """Tell whether `defaults` is `version` or a later one. This is the released form of `has`."""
         return includes(self.defaults, version)
 
     @property

@@ -1,4 +1,4 @@
-"""The setting `defaults`: the values that each release recommends.
+"""The setting `defaults`: the values that each release recommends, and the behaviour that it brings.
 
 The default of a released setting never changes, so that an upgrade opens and closes nothing. A release puts
 its better values here instead, and an installation chooses them with `defaults: "VERSION"`. A version
@@ -8,6 +8,7 @@ includes the values of all versions before it. The entry of a version must not c
 from __future__ import annotations
 
 import re
+from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pydantic import BaseModel
@@ -48,8 +49,51 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
     "0.6.0": (),
 }
 LATEST: Final = list(BY_VERSION)[-1]
+# What the latest recommended value of each setting brings.
+GAINS: Final = {
+    "firewall.transparent": "queries pass a NetworkPolicy that allows only the cluster's DNS",
+    "kubernetes.node_backends": "a Service's name opens no backend on a node",
+    "kubernetes.port_53": "a rule for port 53 without names lets a pod reach that server",
+    "policy.server_names": "ports with Cilium's serverNames are open for those names",
+    "policy.follow_cnames": "a client may look up the CNAME targets of an allowed name",
+    "cache.renew": "an address stays open while its name still has it",
+    "zombies.grace": "an address stays open for two hours after its last use",
+    "firewall.hold_dns_at_boot": "no lookup is discarded during a boot",
+}
 
 _VERSION = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}")
+
+
+class Behaviour(Enum):
+    """What `defaults` selects without a setting: the first version that has it, and what the user gains.
+
+    Code asks `Config.has`. `doctor` and the manual list these rows.
+    """
+
+    AUDIT_ONLY_OBSERVES = "0.4.0", "audit mode changes no answer"
+    SERVERS_BY_NAME = "0.4.0", "a policy can allow a DNS server by its name"
+    CONTAINERS_WAIT_AT_BOOT = "0.4.0", "containers wait for the daemon at boot"
+    FIRST_POLICY_LOOKUPS = "0.4.0", "an endpoint's first policy keeps its connections to allowed names"
+    LEARN_NETWORKS = "0.4.0", "a learned policy allows the network around a private address"
+    SHORT_CONNECTIONS = "0.4.0", "a short connection counts as a use of its address"
+
+    EARLY_START = "0.5.0", "the daemon is ready before the network comes up"
+    SET_MARKS = "0.5.0", "outdated addresses that your saved rules bring back leave your sets"
+    INSIDE_PREFIXES = "0.5.0", "foreign names cannot open the IPv6 addresses of your own network"
+    HOSTS_FILE = "0.5.0", "an allowed name opens its addresses from /etc/hosts"
+    SUBORDINATE_IDS = "0.5.0", "a user's IDs in /etc/subuid follow the user's policy"
+    FOLLOW_DNAMES = "0.5.0", "a DNAME counts as an alias"
+    PODS_AS_IN_CILIUM = "0.5.0", "pods reach the DNS servers and the node addresses that Cilium would allow"
+    RARER_RENEWALS = "0.5.0", "idle names are looked up less often"
+    WAITING_START = "0.5.0", "a missing address or an error in a policy does not stop a start"
+
+    def __init__(self, version: str, gain: str) -> None:
+        self.version = version
+        self.gain = gain
+
+    def is_in(self, chosen: str | None) -> bool:
+        """Tell whether the `chosen` value of `defaults` selects this behaviour."""
+        return includes(chosen, self.version)
 
 
 def checked_version(value: object) -> str:

@@ -99,7 +99,7 @@ def test_a_malformed_section_gets_the_same_error_with_defaults():
 
 def test_the_manual_lists_what_each_version_sets():
     manual = (Path(__file__).parent.parent / "docs" / "configuration.md").read_text()
-    documented = {"0.2.0": {}}
+    documented = {version: {} for version in BY_VERSION}
     for version, sets in re.findall(r'^\| `"([0-9.]+)"` \| (.*?) \|', manual, re.MULTILINE):
         values = yaml.safe_load("\n".join(re.findall(r"`([\w.]+: \w+)`", sets))) or {}
         documented.setdefault(version, {}).update(values)

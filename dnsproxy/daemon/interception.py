@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 
+from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.settings import SERVER_PORT, SPARE_PORT, TRANSPARENT_PORTS
 from dnsproxy.linux.host import LOOPBACK
@@ -114,10 +115,10 @@ def dns_settings(
         pods_follow_policy=config.kubernetes is not None and config.kubernetes.port_53 == "policy",
         own_resolvers=_own_resolvers(config, on_port_53) - servers,
         limits=query_limits(config),
-        audit_only_observes=config.has_defaults("0.4.0"),
-        servers_by_name=config.has_defaults("0.4.0"),
-        follows_dnames=config.has_defaults("0.5.0"),
-        pods_as_in_cilium=config.has_defaults("0.5.0"),
+        audit_only_observes=config.has(Behaviour.AUDIT_ONLY_OBSERVES),
+        servers_by_name=config.has(Behaviour.SERVERS_BY_NAME),
+        follows_dnames=config.has(Behaviour.FOLLOW_DNAMES),
+        pods_as_in_cilium=config.has(Behaviour.PODS_AS_IN_CILIUM),
     )
 
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from dnsproxy.daemon.build import addresses_of
+from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import host, interfaces, systemd
 from dnsproxy.transport.sockets import bound, is_missing, resolve
@@ -53,7 +54,7 @@ def awaited_addresses(config: Config, *, from_systemd: bool = True) -> list[Sock
 
 
 def _may_come(address: str, config: Config) -> bool:
-    if config.has_defaults("0.5.0"):
+    if config.has(Behaviour.WAITING_START):
         return True
     packed, zone = from_text(address), address.partition("%")[2]
     names = [*config.firewall.inside, *(config.docker.interfaces if config.docker else ())]

@@ -6,24 +6,13 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import defaults
+from dnsproxy.defaults import GAINS, Behaviour
 
 if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.defaults import Recommendation
 
 LINE: Final = f'defaults: "{defaults.LATEST}"'
-GAINS: Final = {
-    "firewall.transparent": "queries pass a NetworkPolicy that allows only the cluster's DNS",
-    "kubernetes.node_backends": "a Service's name opens no backend on a node",
-    "kubernetes.port_53": "a rule for port 53 without names lets a pod reach that server",
-    "policy.server_names": "ports with Cilium's serverNames are open for those names",
-    "policy.follow_cnames": "a client may look up the CNAME targets of an allowed name",
-    "cache.renew": "an address stays open while its name still has it",
-    "zombies.grace": "an address stays open for two hours after its last use",
-    "firewall.hold_dns_at_boot": "no lookup is discarded during a boot",
-}
-HOSTS_GAIN: Final = "an allowed name opens its addresses from /etc/hosts"
-AUDIT_GAIN: Final = "audit mode changes no answer"  # This has no setting of its own.
 
 
 def gains(settings: Config) -> list[str]:
@@ -32,26 +21,31 @@ def gains(settings: Config) -> list[str]:
     for setting, recommendation in _not_followed(settings).items():
         if not _is_written(settings, recommendation):
             found.append(GAINS[setting])
-    if settings.firewall.governs and not settings.has_defaults("0.4.0"):
-        found.append(AUDIT_GAIN)
+    matters = _relevance(settings)
+    missing = [behaviour for behaviour in Behaviour if not settings.has(behaviour)]
+    return found + [behaviour.gain for behaviour in missing if matters.get(behaviour, True)]
+
+
+def _relevance(settings: Config) -> dict[Behaviour, bool]:
+    """Return whether each behaviour would change this installation. Unlisted behaviours matter everywhere."""
+    firewall = settings.firewall
+    is_agent = settings.kubernetes is not None
     holds_containers = settings.docker is not None and settings.docker.unknown == "hold"
-    is_closed = settings.firewall.closed_at_boot or settings.has_defaults("0.4.0")
-    if holds_containers and not is_closed:
-        found.append("containers wait for the daemon at boot")
-    if not settings.has_defaults("0.5.0"):
-        if settings.firewall.inside or settings.firewall.host:
-            found.append("the daemon is ready before the network comes up")
-        if settings.firewall.inside:
-            found.append("foreign names cannot open the IPv6 addresses of your own network")
-        if settings.firewall.host or settings.firewall.units:
-            found.append(HOSTS_GAIN)
-        if settings.firewall.units:
-            found.append("a user's IDs in /etc/subuid follow the user's policy")
-        if settings.kubernetes is None:
-            found.append("a missing address or an error in a policy does not stop a start")
-        else:
-            found.append("pods reach the DNS servers and the node addresses that Cilium would allow")
-    return found
+    return {
+        Behaviour.AUDIT_ONLY_OBSERVES: firewall.governs,
+        Behaviour.SERVERS_BY_NAME: firewall.governs,
+        Behaviour.CONTAINERS_WAIT_AT_BOOT: holds_containers and not firewall.closed_at_boot,
+        Behaviour.FIRST_POLICY_LOOKUPS: firewall.governs,
+        Behaviour.SHORT_CONNECTIONS: firewall.governs and not settings.cache.renew,
+        Behaviour.EARLY_START: bool(firewall.inside) or firewall.host,
+        Behaviour.SET_MARKS: not is_agent,
+        Behaviour.INSIDE_PREFIXES: bool(firewall.inside),
+        Behaviour.HOSTS_FILE: firewall.host or firewall.units,
+        Behaviour.SUBORDINATE_IDS: firewall.units,
+        Behaviour.PODS_AS_IN_CILIUM: is_agent,
+        Behaviour.RARER_RENEWALS: settings.cache.renew,
+        Behaviour.WAITING_START: not is_agent,
+    }
 
 
 def place_of_line(settings: Config) -> str:

@@ -7,6 +7,7 @@ import shlex
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.defaults import Behaviour
 from dnsproxy.firewall.settings import HOST_INTERFACE
 from dnsproxy.install import drop_ins, installed, service, setups, unit_obstacles
 from dnsproxy.install.errors import ChoiceError
@@ -137,7 +138,7 @@ class _Endpoints:
         return unit_work.Coverage(
             unit_work.users_with_policy(self._table, self._policy),
             containers=settings.docker is not None,
-            subordinate_ids=settings.has_defaults("0.5.0") or not self._installation.has_proxy,
+            subordinate_ids=settings.has(Behaviour.SUBORDINATE_IDS) or not self._installation.has_proxy,
         )
 
     def of_unit(self, name: str) -> str:

@@ -6,6 +6,7 @@ import socket
 from ipaddress import IPv6Network
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.defaults import Behaviour
 from dnsproxy.linux import interfaces, rtnetlink
 from dnsproxy.wire.addresses import from_text, is_public
 
@@ -19,7 +20,9 @@ _ANY_PUBLIC: Final = from_text("2400::")  # to find the default route; nothing i
 
 def inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
     """Return the present prefixes of the inside interfaces, if the settings' `defaults` ask for that."""
-    if not config.has_defaults("0.5.0") or (config.firewall.has_clients and not config.firewall.inside):
+    if not config.has(Behaviour.INSIDE_PREFIXES):
+        return ()
+    if config.firewall.has_clients and not config.firewall.inside:
         return ()
     try:
         entries = list(rtnetlink.addresses())

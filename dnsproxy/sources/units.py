@@ -15,6 +15,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import Problem
 from dnsproxy.linux import cgroups, ip_filter, nss, resolved_copy, subuid, systemd
 from dnsproxy.rules.endpoints import Caveat, EndpointTable
@@ -99,7 +100,7 @@ class LocalEndpoints:
 
     def __init__(self, config: Config | None = None) -> None:
         self._has_containers = config is not None and config.docker is not None
-        self._counts_subordinates = config is not None and config.has_defaults("0.5.0")
+        self._counts_subordinates = config is not None and config.has(Behaviour.SUBORDINATE_IDS)
         self._subordinates: Mapping[str, tuple[range, ...]] = {}  # by the key of the endpoint
         self._uids: Mapping[str, int | None] = {}  # by the names in the documents
         self._findings: Mapping[str, Sequence[Finding]] = {}

@@ -8,6 +8,7 @@ from admin_world import CI, World
 from dnsproxy.admin.why import why
 from dnsproxy.cache.zombies import Departed
 from dnsproxy.config import read
+from dnsproxy.defaults import GAINS, Behaviour
 from dnsproxy.doctor import checks
 from dnsproxy.wire import addresses, names
 
@@ -22,37 +23,41 @@ def doctor(text):
 @pytest.mark.parametrize(
     ("text", "gains"),
     [
-        ("", ["serverNames", "CNAME", "still has it", "last use", "start"]),
-        ('defaults: "0.3.0"', ["CNAME", "still has it", "last use", "start"]),
+        ("", "serverNames, CNAME, still has it, last use, learned, your sets, DNAME, start"),
+        ('defaults: "0.3.0"', "CNAME, still has it, last use, learned, your sets, DNAME, start"),
         (
             "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
-            ["still has it", "start"],
+            "still has it, learned, your sets, DNAME, start",
         ),
         (
             'defaults: "0.4.0"\nfirewall: {host: true}',
-            ["discarded", "before the network", "/etc/hosts", "start"],
+            "discarded, before the network, your sets, /etc/hosts, DNAME, less often, start",
         ),
         (
             "kubernetes: {}",
-            [
-                "NetworkPolicy",
-                "backend",
-                "port 53",
-                "serverNames",
-                "CNAME",
-                "has it",
-                "use",
-                "audit",
-                "Cilium",
-            ],
+            (
+                "NetworkPolicy, backend, port 53, serverNames, CNAME, has it, use, audit, by its name, "
+                "first policy, learned, short, DNAME, Cilium"
+            ),
         ),
     ],
 )
 def test_doctor_lists_the_gains_without_a_warning(text, gains):
     (finding,) = doctor(text)
     assert (finding.result, finding.message.partition(",")[0]) == ("ok", 'with defaults: "0.6.0"')
-    for word, gain in zip(gains, finding.message.split("; "), strict=True):
+    for word, gain in zip(gains.split(", "), finding.message.split("; "), strict=True):
         assert word in gain
+
+
+def test_doctor_can_name_everything_that_newer_defaults_bring():
+    installations = (
+        "kubernetes: {}",
+        "docker: {}",
+        'defaults: "0.4.0"\nfirewall: {inside: [lan], host: true, units: true}',
+    )
+    told = " ".join(finding.message for text in installations for finding in doctor(text))
+    for gain in (*GAINS.values(), *(behaviour.gain for behaviour in Behaviour)):
+        assert gain in told
 
 
 @pytest.mark.parametrize("more", ["", "cache: {renew: false}", "kubernetes: {}", "firewall: {host: true}"])

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from dnsproxy.cli.root import cli
-from tools.reference import documents, options, settings
+from tools.reference import defaults, documents, options, settings
 
 TREE = Path(__file__).resolve().parents[2]
 
@@ -21,7 +21,7 @@ def main() -> None:
     files = {
         "dnsproxy/schemas/settings.json": json.dumps(settings.schema(), indent=2) + "\n",
         "dnsproxy/schemas/documents.json": json.dumps(documents.schema(), indent=2) + "\n",
-        "docs/configuration.md": settings.with_tables(_read("docs/configuration.md")),
+        "docs/configuration.md": defaults.with_table(settings.with_tables(_read("docs/configuration.md"))),
         "docs/options.md": options.page(cli),
     }
     stale = [name for name, text in files.items() if _read(name) != text]

@@ -7,6 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.cache.stages import stay_of
+from dnsproxy.defaults import Behaviour
 from dnsproxy.explain import judge, newer_defaults
 from dnsproxy.explain.diagnosis import network_policies
 from dnsproxy.explain.diagnosis.causes import explain, on_port
@@ -70,7 +71,7 @@ def hosts_entry(hosts: HostsTable, address: bytes, *, opens_hosts: bool) -> Iter
         yield Evidence("hosts", f"/etc/hosts has {shown} for {listed}, so programs send no query")
         if not opens_hosts:
             yield Evidence(
-                "setting", f"{newer_defaults.LINE}   # in the settings; then {newer_defaults.HOSTS_GAIN}"
+                "setting", f"{newer_defaults.LINE}   # in the settings; then {Behaviour.HOSTS_FILE.gain}"
             )
         elif not hosts.within_limit.issuperset(aliases):
             yield Evidence("limit", f"only {MOST_NAMES:,} names of that file count; allow others by address")

@@ -12,7 +12,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from dnsproxy.defaults import includes
+from dnsproxy.defaults import Behaviour
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.rules.groups import Group, Kind, Members
 from dnsproxy.rules.peers import address_spans
@@ -84,7 +84,8 @@ class Groups:
     def configured(cls, settings: KubernetesSection, defaults: str | None) -> Groups:
         """Return the groups of an agent with these settings, and this value of `defaults`."""
         return cls(
-            opens_node_backends=settings.node_backends == "allow", as_in_cilium=includes(defaults, "0.5.0")
+            opens_node_backends=settings.node_backends == "allow",
+            as_in_cilium=Behaviour.PODS_AS_IN_CILIUM.is_in(defaults),
         )
 
     def of(self, selection: Selection) -> Group:

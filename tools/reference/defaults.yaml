@@ -1,0 +1,67 @@
+# What happens without each row of dnsproxy/defaults.py. `make generate` puts these texts into the manual.
+# A key is the name of a behaviour, or a setting with the version that recommends a value for it.
+policy.server_names@0.3.0: >-
+  Ports with Cilium's `serverNames` stay closed.
+firewall.transparent@0.3.0: >-
+  A NetworkPolicy sees queries as packets for the node, and may drop them.
+kubernetes.port_53@0.3.0: >-
+  No restricted pod can choose its DNS server, even if its policies list only addresses. Any rule for port 53 also
+  allows queries to the cluster's DNS, whichever peer it names.
+kubernetes.node_backends@0.3.0: >-
+  Allowing a Service also allows those of its backends that have a node's address, such as `hostNetwork` pods.
+  Allowing a name never allows a node's address, even if a LoadBalancer uses that address.
+policy.follow_cnames@0.4.0: >-
+  A client may ask for the target of a CNAME only under `cnames: true`.
+cache.renew@0.4.0: >-
+  After its lease, an address stays open only while a scan sees a connection to it.
+zombies.grace@0.4.0: >-
+  An address closes soon after its last connection.
+firewall.hold_dns_at_boot@0.4.0: >-
+  Lookups during a boot miss the daemon, so their addresses are closed when it starts.
+AUDIT_ONLY_OBSERVES: >-
+  In audit mode, the proxy already chooses the DNS server and removes private addresses from answers, as it does when
+  it enforces. See [unchanged answers in audit mode](learn.md#what-enforcing-changes).
+SERVERS_BY_NAME: >-
+  A policy can allow a DNS server only by its address, not by its name. The proxy caches the answers of such a server.
+  See [DNS servers in policies](dns-servers.md).
+CONTAINERS_WAIT_AT_BOOT: >-
+  Containers are unrestricted until the daemon runs. See [blocked containers during a
+  boot](install.md#close-the-firewall-at-boot).
+FIRST_POLICY_LOOKUPS: >-
+  An endpoint's first policy cuts its existing connections, even those to allowed names. See [lookups before a first
+  policy](operations.md#reload).
+LEARN_NETWORKS: >-
+  `learn` allows only the private addresses that it saw, so a failover to another one is blocked.
+SHORT_CONNECTIONS: >-
+  Unless `cache.renew` is on, only a connection that a scan sees counts.
+firewall.hold_dns_at_boot@0.5.0: >-
+  Early lookups are discarded until the daemon runs.
+EARLY_START: >-
+  The daemon [starts after the network](install.md#lookups-during-a-boot). It does not see early lookups, and a host's
+  policy does not apply to programs such as cloud-init.
+SET_MARKS: >-
+  An address that your saved rules bring back stays for good. See [marks in your own
+  sets](sets.md#your-elements-and-ours).
+INSIDE_PREFIXES: >-
+  Any allowed name can open the public IPv6 address of a machine in your network. See [private IPv6
+  prefixes](sets.md#a-changing-ipv6-prefix).
+HOSTS_FILE: >-
+  The host, its services and its users reach such a name only if its address is allowed. See [names from
+  /etc/hosts](learn.md#names-from-etchosts).
+SUBORDINATE_IDS: >-
+  A restricted user's program is outside its policy with an ID from `/etc/subuid`, as in a rootless container. See
+  [subordinate user IDs](host.md#one-user).
+FOLLOW_DNAMES: >-
+  Behind systemd-resolved, only the first name below a DNAME resolves. See [DNAMEs as aliases](policy.md#aliases).
+PODS_AS_IN_CILIUM: >-
+  The node's resolver answers all outside queries of a pod with `toFQDNs`. A public name loses the node's own address.
+  `toCIDR` neither opens nor denies an address that the node translates to itself. A policy's condition does not warn
+  of `egress: []` or `dns: []`. `dns.strict` and `dns.budget` do not apply at a server that a DNS rule for `*` names
+  by its address. See [Cilium's results for pods](kubernetes.md#dns).
+RARER_RENEWALS: >-
+  An idle name is asked for every two hours, for a whole week. The end of an audit sends up to 4,000 queries at once.
+  See [rarer renewals](operations.md#how-long-an-address-stays).
+WAITING_START: >-
+  The daemon exits with code 3 if a policy has an error at its start. It exits with code 4 if an address of `listen`
+  or `metrics.listen` does not exist. It waits only while an interface with clients behind it has yet to get its
+  address. See [a start that waits](operations.md#what-a-start-waits-for).
