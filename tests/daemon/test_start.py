@@ -59,6 +59,31 @@ def test_it_waits_for_a_server_in_resolv_conf(tmp_path, text):
         assert "mistyped.conf" in run("reload", "-c", daemon.config).stderr
 
 
+@pytest.mark.parametrize("text", [None, "", "nameserver\n"])
+def test_a_successor_without_a_server_leaves_the_working_daemon_alone(daemon, text):
+    if text is not None:
+        (daemon.folder / "resolv.conf").write_text(text)
+    daemon.write(upstream={"resolv_conf": "resolv.conf"})
+    done = second_instance(daemon, "--take-over")
+    assert (done.returncode, "resolv.conf" in done.stderr) == (3, True)
+    assert allowed(daemon) == ["www"]
+
+
+def test_take_over_waits_without_a_predecessor_and_a_successor_survives_a_later_loss(daemon):
+    stop(daemon)
+    file = daemon.folder / "resolv.conf"
+    daemon.write(upstream={"resolv_conf": "resolv.conf"})
+    daemon.start("--take-over")
+    predecessor = daemon.process
+
+    file.write_text("nameserver 127.0.0.77\n")
+    daemon.log = daemon.folder / "successor.log"
+    daemon.start("--take-over")
+    assert predecessor.wait(PATIENCE) == 0
+    file.write_text("")
+    daemon.said("keeping the previous ones")
+
+
 def test_it_serves_the_other_addresses_only_with_the_new_defaults(daemon):
     stop(daemon)
     listen = ["192.0.2.77:5300", f"127.0.0.1:{daemon.port}"]
