@@ -14,7 +14,7 @@ A message is for a person: it names the fault, its place, the expected form, and
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING
 
@@ -45,6 +45,7 @@ class Problem:
     column: int
     path: str
     message: str
+    code: str = field(default="", repr=False, compare=False)  # for code that acts on this kind of problem
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}:{self.column}" if self.line else self.file
@@ -106,9 +107,9 @@ class Cause(Enum):
 class SetError(DnsproxyError):
     """The kernel refused a change to a set, and with it the whole transaction."""
 
-    def __init__(self, cause: Cause, message: str) -> None:
-        super().__init__(message)
-        self.cause = cause
+    def __init__(self, cause: Cause, message: str, advice: str = "") -> None:
+        super().__init__(f"{message}: {advice}" if advice else message)
+        self.cause, self.problem, self.advice = cause, message, advice
 
 
 class FirewallError(DnsproxyError):

@@ -13,6 +13,7 @@ from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
+from dnsproxy.util.tls import ClockReason
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -56,6 +57,7 @@ class UpstreamRow(Row):
     failures: int
     usable: bool
     problem: str
+    clock_suspected: bool = False
 
 
 @dataclass
@@ -250,7 +252,14 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         conntrack=conntrack(state),
         store=None if (store := state.store()) is None else dict(store),
         upstreams=[
-            UpstreamRow(str(each), each.failures, not each.is_down, each.problem) for each in state.servers()
+            UpstreamRow(
+                str(each),
+                each.failures,
+                not each.is_down,
+                each.problem,
+                isinstance(each.problem, ClockReason),
+            )
+            for each in state.servers()
         ],
         faults=dict(state.faults()),
         broken=dict(state.broken()),

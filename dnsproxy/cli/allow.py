@@ -11,7 +11,7 @@ from click.core import ParameterSource
 from dnsproxy.cli import options
 from dnsproxy.cli.output import moment, show
 from dnsproxy.cli.state import UNITS, Duration
-from dnsproxy.util.times import relative
+from dnsproxy.util.times import rounded
 
 if TYPE_CHECKING:
     from dnsproxy.cli.client import Admin
@@ -97,7 +97,7 @@ def _allow_in_sandbox(sandbox: Admin, entry: str, lasting: float, endpoint: str 
         raise click.UsageError("--endpoint cannot be used with --exec: a sandbox has only its command")
     is_default = click.get_current_context().get_parameter_source("lasting") is ParameterSource.DEFAULT
     row = sandbox.post("/v1/exec/allow", entry=entry, seconds=None if is_default else int(lasting))
-    end = f"for {relative(-lasting).removeprefix('in ')}" if row["until"] else "until the command ends"
+    end = f"for {rounded(lasting)}" if row["until"] else "until the command ends"
     print(f"allowed {row['entry']} in {sandbox.path} {end}")
 
 

@@ -45,7 +45,8 @@ def find(admin: Admin, text: str) -> Record:
     try:
         rows = admin.get("/v1/seen", endpoint=text)
     except WrongError as error:
-        if str(error).startswith("ambiguous"):
+        names = [row["endpoint-id"].partition("/")[2] for row in _optional(admin, "/v1/endpoints")]
+        if names.count(text) > 1:  # The error lists the endpoints to choose from.
             raise
         return _of_workload(admin, _named(_optional(admin, "/v1/workloads"), text, error))
     record = Record(rows[0]["endpoint-id"] if rows else text, rows)

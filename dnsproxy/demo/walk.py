@@ -6,6 +6,7 @@ checked; the first that is not true ends the demonstration with exit code 1.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -142,6 +143,11 @@ class Walk:
         _say(*(f"   {each}" for each in printed.splitlines() if each.strip()))
         return done
 
+    def field(self, line: str, key: str) -> object:
+        """Run a command of dnsproxy on the router without showing it, and return a field of its JSON."""
+        done = self.router.run(*self._shell(f"{line} -o json"), check=False)
+        return json.loads(done.stdout or "{}").get(key)
+
     def start(self, ns: Namespace, line: str, log: str) -> subprocess.Popen[str]:
         """Run a line of shell in the background, and show it."""
         _say(f"   {ns.name}$ {bold(line)} &")
@@ -207,8 +213,9 @@ def _start(walk: Walk) -> None:
     wait_for(lambda: re.search(r"\bready\b", log.read_text()) or proxy.poll() is not None, _WAIT, "the proxy")
     if proxy.poll() is not None:
         raise DnsproxyError(f"the proxy exited with code {proxy.returncode}:\n{log.read_text()}")
-    done = walk.run(walk.router, "dnsproxy status | head -1")
-    walk.expect("ENFORCING: " in done.stdout, "dnsproxy has created all firewall rules itself")
+    walk.run(walk.router, "dnsproxy status | head -1")
+    state = walk.field("dnsproxy status", "state")
+    walk.expect(state == "enforcing", "dnsproxy has created all firewall rules itself")
 
 
 def _phone(walk: Walk) -> None:
@@ -232,10 +239,9 @@ def _denied(walk: Walk) -> None:
         walk.expect("status: NXDOMAIN" in done.stdout, "denied")
     done = walk.run(walk.tv, f"curl -sS http://{ADS}/")
     walk.expect(done.returncode == CURL_REFUSED, "connecting directly to the address is blocked too")
-    done = walk.run(walk.router, "dnsproxy why ads.demo.test | head -2")
-    walk.expect(
-        "is denied to" in done.stdout, "one command shows the reason, and the line that would allow it"
-    )
+    walk.run(walk.router, "dnsproxy why ads.demo.test | head -2")
+    entry = walk.field("dnsproxy why ads.demo.test", "entry")
+    walk.expect(entry, "one command shows the reason, and the line that would allow it")
 
 
 def _another_address(walk: Walk) -> None:

@@ -44,6 +44,7 @@ class Share(NamedTuple):
     problem: str = ""
     has_grants: bool = False
     has_checks: bool = False
+    cause: str = ""  # `problem` without the remark on audit mode
 
     @property
     def groups(self) -> Iterable[str]:
@@ -70,9 +71,8 @@ class Share(NamedTuple):
         kinds = self.chain.kinds if audited and not self.problem else ()
         rules = Program(Connections(restricted=True, audited=audited)).rules(kinds)
         chain = Chain(rules, self.chain.endpoint, kinds=kinds)
-        if audited and not problem.endswith(_AUDITED):
-            problem += _AUDITED
-        return self._replace(chain=chain, opened={}, parts={}, problem=problem)
+        remark = _AUDITED if audited else ""
+        return self._replace(chain=chain, opened={}, parts={}, problem=problem + remark, cause=problem)
 
 
 def chain_name(endpoint: Endpoint) -> str:
@@ -147,7 +147,7 @@ class ShareMaker:
     def _compile(self, connections: Connections) -> tuple[Program | None, str]:
         example = self._examples.get(id(connections))
         if example and self._has_current_sets(example):
-            return example.program, example.problem
+            return example.program, example.cause
         try:
             program = Program(
                 connections,

@@ -87,6 +87,7 @@ class SetWriter:
     def __init__(self, sets: Sets, kernel: Kernel, largest: int = LARGEST) -> None:
         self.batches = self.elements = self.failures = 0
         self.failing: dict[SetSpec, str] = {}
+        self.last_errors: dict[SetSpec, SetError] = {}  # also of sets that have recovered
         self.crowded: set[SetSpec] = set()
         self.is_filling = False
         self.sets = sets
@@ -126,11 +127,11 @@ class SetWriter:
         if not new or kernel.size(spec) + len(new) <= self._largest:
             return adds
         self.crowded.add(spec)
-        message = (
-            f"set {spec} is full ({self._largest} elements): its client cannot resolve new names until idle "
-            "ones expire; check what it looks up, or allow fewer ports"
+        advice = (
+            "its client cannot resolve new names until idle ones expire; check what it looks up, or allow "
+            "fewer ports"
         )
-        self._fail(spec, SetError(Cause.FULL, message))
+        self._fail(spec, SetError(Cause.FULL, f"set {spec} is full ({self._largest} elements)", advice))
         return [each for each in adds if each.spec != spec or each.key not in new]
 
     async def _write(self, deletes: Sequence[Element], adds: Sequence[Element]) -> None:
@@ -186,6 +187,7 @@ class SetWriter:
     def _fail(self, spec: SetSpec, error: SetError) -> None:
         self.failures += 1
         self.failing[spec] = str(error)
+        self.last_errors[spec] = error
         if spec not in self._told:
             self._told.add(spec)
             log.error("a set is not enforced", set=str(spec), error=str(error))
@@ -195,7 +197,7 @@ class SetWriter:
     def forget(self, spec: SetSpec) -> None:
         """Forget a set on which no answer relies any more."""
         self._kernel.forget(spec, relied_on=False)
-        for notes in (self._empty, self._changed, self.failing):
+        for notes in (self._empty, self._changed, self.failing, self.last_errors):
             notes.pop(spec, None)
         self.crowded.discard(spec)
 

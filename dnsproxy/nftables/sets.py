@@ -482,10 +482,11 @@ def _problem(spec: SetSpec, sets: dict[str, Shape] | None) -> SetError | None:
         commands_needed = f"`{add_table(spec)}` and `{add_set(spec)}`"
         return SetError(
             Cause.TABLE_MISSING,
-            f"there is no table {spec.family} {spec.table}: create it with {commands_needed}",
+            f"there is no table {spec.family} {spec.table}",
+            f"create it with {commands_needed}",
         )
     if spec.name not in sets:
-        return SetError(Cause.SET_MISSING, f"there is no set {spec}: create it with `{add_set(spec)}`")
+        return SetError(Cause.SET_MISSING, f"there is no set {spec}", f"create it with `{add_set(spec)}`")
     shape = sets[spec.name]
     if shape.fits(spec):
         return None
@@ -493,7 +494,7 @@ def _problem(spec: SetSpec, sets: dict[str, Shape] | None) -> SetError | None:
     needed = f"type {' . '.join(key_types(spec))}, without the flags {flags}"
     mend = f"delete it and the rules that use it, then run `{add_set(spec)}`"
     return SetError(
-        Cause.MISMATCH, f"set {spec} has {shape}, but must have {needed}: {mend}, or use another set"
+        Cause.MISMATCH, f"set {spec} has {shape}, but must have {needed}", f"{mend}, or use another set"
     )
 
 
@@ -502,7 +503,9 @@ def _refused(number: int, spec: SetSpec, sets: dict[str, Shape]) -> SetError:
     if number == errno.ENFILE and spec.name in sets:
         size = sets[spec.name].size
         return SetError(
-            Cause.FULL, f"set {spec} is full (size {size}): declare it with a larger size, or without a size"
+            Cause.FULL,
+            f"set {spec} is full (size {size})",
+            "declare it with a larger size, or without a size",
         )
     if number == errno.EPERM:
         hint = (
@@ -513,7 +516,7 @@ def _refused(number: int, spec: SetSpec, sets: dict[str, Shape]) -> SetError:
         hint = "its name is longer than the nftables limit of 255 bytes: choose shorter names"
     else:
         hint = os.strerror(number)
-    return SetError(Cause.OTHER, f"the kernel refused a change to set {spec}, nothing was applied: {hint}")
+    return SetError(Cause.OTHER, f"the kernel refused a change to set {spec}, nothing was applied", hint)
 
 
 def _refused_whole(number: int) -> DnsproxyError:

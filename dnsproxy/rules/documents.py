@@ -6,6 +6,7 @@ endpoints may resolve and connect to. The models of Cilium's documents are in `c
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, Self
 
@@ -410,7 +411,7 @@ def _checked(document: Document, *, lenient: bool = False) -> PolicyObject:
     kind, version = _head(document)
     known = f"supported kinds: {', '.join(KINDS)}"
     if kind is None:
-        raise DocumentError([document.problem((), f"{NO_KIND}; {known}")])
+        raise DocumentError([replace(document.problem((), f"{NO_KIND}; {known}"), code="no-kind")])
     if not lenient and (unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS))):
         raise DocumentError([document.problem(path, message) for path, message in unreplaced])
     expected, model = KINDS[str(kind)]

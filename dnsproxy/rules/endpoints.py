@@ -193,6 +193,10 @@ class Conflict(NamedTuple):
     claim: Claim
 
     def __str__(self) -> str:
+        return self.describe(self.first.key)
+
+    def describe(self, first: str) -> str:
+        """Return the conflict as a sentence, with the given words for the first endpoint."""
         match self.claim:
             case str(unit) if unit.startswith(UNIT):
                 claim = unit
@@ -206,7 +210,7 @@ class Conflict(NamedTuple):
                 claim = f"internal address {prefix}, which is derived from their names: rename one of them"
             case prefix:
                 claim = f"prefix {prefix}"
-        return f"{self.first.key} and {self.second.key} both use the {claim}"
+        return f"{first} and {self.second.key} both use the {claim}"
 
 
 def conflicts(

@@ -116,7 +116,7 @@ def _claimed_twice(declared: Mapping[Endpoint, Object]) -> list[Problem]:
     return [
         declared[conflict.second].document.problem(
             _claimed_at(conflict),
-            str(conflict).replace(" and ", f" ({_place(declared[conflict.first])}) and ", 1),
+            conflict.describe(f"{conflict.first.key} ({_place(declared[conflict.first])})"),
         )
         for conflict in conflicts(declared)
     ]

@@ -130,7 +130,7 @@ def _read(
 
 def _with_hint(problem: Problem) -> Problem:
     """Point to --allow-file if a file of --policy is not a document at all."""
-    if not problem.message.startswith(documents.NO_KIND):
+    if problem.code != "no-kind":
         return problem
     return replace(problem, message=f"{documents.NO_KIND}; for a plain list of names, use --allow-file")
 

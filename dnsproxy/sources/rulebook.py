@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 
-from dnsproxy.errors import DnsproxyError
+from dnsproxy.errors import DnsproxyError, Problem
 from dnsproxy.linux import ipvs
 from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface, conflicts
 from dnsproxy.rules.host_names import judged_as_host
@@ -276,10 +276,14 @@ class Rulebook:
         """Return the name of the Service or the pod at a destination, if this host is in a cluster."""
         return self.pod_network.name_of(destination) if self.pod_network else None
 
+    def errors(self) -> list[Problem]:
+        """Return the errors of all sources."""
+        return [error for contribution in self._contributions.values() for error in contribution.errors]
+
     def problems(self) -> Iterator[str]:
         """Yield the errors of all sources, and the claims that have lost against an earlier source."""
         contributions = self._contributions.values()
-        yield from (str(error) for contribution in contributions for error in contribution.errors)
+        yield from map(str, self.errors())
         yield from self.force.policy.caveats(self.force.endpoints.endpoints, gaps=False)
         yield from judged_as_host(self.force)
         for conflict in conflicts(_endpoints(contributions)):

@@ -21,8 +21,13 @@ def boot() -> str:
         return ""
 
 
+def rounded(seconds: float) -> str:
+    """Return a length of time as `3 min` or `28 s`."""
+    size, unit = next((each for each in UNITS if seconds >= 2 * each[0]), (1, "s"))
+    return f"{seconds / size:.0f} {unit}"
+
+
 def relative(seconds: float) -> str:
     """Return a time that has passed, or a negative one that is to come, as `3 min ago` or `in 28 s`."""
-    size, unit = next((each for each in UNITS if abs(seconds) >= 2 * each[0]), (1, "s"))
-    text = f"{abs(seconds) / size:.0f} {unit}"
+    text = rounded(abs(seconds))
     return f"{text} ago" if seconds >= 0 else f"in {text}"

@@ -10,15 +10,22 @@ from typing import Final
 CLOCK: Final = "this host's clock"  # in each reason that a wrong time can cause
 NO_HTTP2: Final = "it does not offer HTTP/2"
 # Codes of OpenSSL, x509_vfy.h.
+_NOT_YET_VALID, _EXPIRED = 9, 10
 _REASONS: Final = {
-    9: f"its certificate is not valid yet, so {CLOCK} is probably behind (it shows {{today}})",
-    10: f"its certificate has expired, unless {CLOCK} is ahead (it shows {{today}})",
+    _NOT_YET_VALID: f"its certificate is not valid yet, so {CLOCK} is probably behind (it shows {{today}})",
+    _EXPIRED: f"its certificate has expired, unless {CLOCK} is ahead (it shows {{today}})",
     62: "its certificate is not valid for the name {name}",
     64: "its certificate is not valid for the address {name}",
 } | dict.fromkeys(
     (18, 19, 20, 21),
     "its certificate is not signed by an authority that this host trusts (see /etc/ssl/certs)",
 )
+
+
+class ClockReason(str):
+    """A result of `reason` that a wrong time on this host can cause."""
+
+    __slots__ = ()
 
 
 def new_context(cafile: str | None = None) -> ssl.SSLContext:
@@ -45,7 +52,8 @@ def reason(error: BaseException, name: str) -> str:
         return "it does not respond"
     if isinstance(error, ssl.SSLCertVerificationError):
         found = _REASONS.get(error.verify_code, f"its certificate is not accepted: {error.verify_message}")
-        return found.format(name=name, today=time.strftime("%Y-%m-%d"))
+        text = found.format(name=name, today=time.strftime("%Y-%m-%d"))
+        return ClockReason(text) if error.verify_code in (_NOT_YET_VALID, _EXPIRED) else text
     if isinstance(error, ssl.SSLError):
         if "no application protocol" in str(error):
             return NO_HTTP2

@@ -25,7 +25,9 @@ def test_the_status_says_it_all(world):
     assert (row["names"], row["ips"], row["zombies"], row["endpoints"]) == (1, 2, 0, 3)
     assert row["state"] == "starting"
     assert row["queries"]["queries"] == 1
-    assert row["upstreams"] == [{"server": "192.0.2.53:53", "failures": 0, "usable": True, "problem": ""}]
+    assert row["upstreams"] == [
+        {"server": "192.0.2.53:53", "failures": 0, "usable": True, "problem": "", "clock-suspected": False}
+    ]
     assert row["conntrack"]["started-at"] is None
     assert row["started-at"] == "2001-09-09T02:03:20.000000Z"
 

@@ -206,6 +206,16 @@ def test_upstreams_are_judged_by_the_daemon_where_the_firewall_takes_our_own_que
     assert results(checks.upstream(case)) == [OK, FAIL]
 
 
+@pytest.mark.parametrize(
+    "fields", [{"problem": "reworded", "clock-suspected": True}, {"problem": "this host's clock is ahead"}]
+)
+def test_the_hint_about_the_clock_comes_with_new_and_old_daemons(case, fields):
+    with_firewall(case, host=True)
+    case.status = STATUS | {"upstreams": [{"server": "one", "failures": 3, "usable": False, **fields}]}
+    (finding,) = checks.upstream(case)
+    assert checks._SET_CLOCK in finding
+
+
 def test_nobody_is_told_to_set_what_is_set(case, tmp_path):
     assert checks._advice(case) == "set `firewall.host: true`"
     with_firewall(case, host=True)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.sources.kubernetes.policies import Policy
 
-_MISSING: Final = "the CIDR group "  # begins each of these notes
+_MISSING: Final = "missing-cidr-group"
 
 
 class CheckedPolicies(Policies):
@@ -25,7 +25,7 @@ class CheckedPolicies(Policies):
         for policy in list(self):
             if policy.errors:
                 continue
-            others = (note for note in policy.notes if not note.message.startswith(_MISSING))
+            others = (note for note in policy.notes if note.code != _MISSING)
             notes = *dict.fromkeys(self._missing(policy, existing)), *others
             if notes != policy.notes:
                 self._enter(replace(policy, notes=notes))
@@ -42,5 +42,5 @@ class CheckedPolicies(Policies):
                 for access, group in external:
                     match self._groups.selections[group]:
                         case CidrGroups(((key, _, (name,)),)) if key == NAME and name not in existing:
-                            message = f"{_MISSING}{name} does not exist, so it {verb} nothing: create it"
-                            yield Problem(access.rule.file, 0, 0, access.rule.path, message)
+                            message = f"the CIDR group {name} does not exist, so it {verb} nothing: create it"
+                            yield Problem(access.rule.file, 0, 0, access.rule.path, message, _MISSING)

@@ -53,7 +53,7 @@ CASES = {
         "api.example.com is denied to default/ci: no rule allows this name",
     ),
     "_full_set": (
-        {**OPEN, "failing": "set inet x is full (size 1): declare it larger", "reply": Reply("SERVFAIL")},
+        {**OPEN, "failing": "set inet x is full (size 1)", "reply": Reply("SERVFAIL")},
         "api.example.com is closed to default/ci: set inet x is full (size 1)",
     ),
     "_name_of_docker_host": (
