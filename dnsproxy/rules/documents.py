@@ -10,7 +10,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, Self
 
-from pydantic import Field, PlainValidator, ValidationInfo, model_validator
+from pydantic import AliasChoices, Field, PlainValidator, ValidationInfo, model_validator
 
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
@@ -118,8 +118,16 @@ def _without_stray_space(entry: object) -> object:
 class _Entry(CamelModel):
     """What the entries of `resolve`, `allow` and `deny` have in common."""
 
-    name: Name | None = None
-    pattern: NamePattern | None = None
+    name: Name | None = Field(None, validation_alias=AliasChoices("name", "matchName"))
+    pattern: NamePattern | None = Field(None, validation_alias=AliasChoices("pattern", "matchPattern"))
+
+    @model_validator(mode="before")
+    @classmethod
+    def _one_spelling(cls, value: object) -> object:
+        for key, synonym in ("name", "matchName"), ("pattern", "matchPattern"):
+            if isinstance(value, dict) and key in value and synonym in value:
+                raise FaultError(f"means the same as `{key}`: write one entry for each {key}", synonym)
+        return value
 
     @property
     def names(self) -> Pattern | None:
@@ -194,8 +202,6 @@ class Allow(Resolve):
             return self
         if self.name is None:
             raise FaultError("only an exact name can be followed: use the key `name`", "follow")
-        if not self.sets:
-            raise FaultError("there is no set that could follow the name: add the key `set`", "follow")
         if self.ports == []:
             raise FaultError("an entry with an empty list of ports fills no set: remove this key", "ports")
         return self
@@ -290,6 +296,7 @@ class EgressPolicySpec(CamelModel):
     allow: list[Allow] | None = Field(None, examples=["[example.com:443]"])
     resolve: list[Resolve] | None = None
     deny: list[Deny] | None = None
+    sets: SetNames = Field((), alias="set")
     mode: Literal["audit", "enforce"] = "enforce"
 
     @model_validator(mode="after")
@@ -311,6 +318,21 @@ class EgressPolicy(PolicyObject):
     """A policy in short form: one line allows the query and the connection."""
 
     spec: EgressPolicySpec
+
+    @model_validator(mode="after")
+    def _entries_have_sets(self) -> Self:
+        if self.sets:
+            return self
+        for place, entry in enumerate(self.spec.allow or ()):
+            if entry.follow and not entry.sets:
+                message = "there is no set that could follow the name: add the key `set`"
+                raise FaultError(message, "spec", "allow", place, "follow")
+        return self
+
+    @property
+    def sets(self) -> tuple[str, ...]:
+        """The sets that all names under `allow` fill, from `spec.set` and from the annotation."""
+        return tuple(dict.fromkeys(self.spec.sets + self.metadata.sets))
 
 
 # --- texts to objects

@@ -21,6 +21,7 @@ from dnsproxy.wire.addresses import Network
 
 CNAME_ANNOTATION, MODE_ANNOTATION = "dnsproxy/cname-targets", "dnsproxy/mode"
 CHECK_ANNOTATION = "dnsproxy/check-names"
+SET_ANNOTATION = "dnsproxy/set"
 ANNOTATIONS = {
     CNAME_ANNOTATION: ("true", "false"),
     MODE_ANNOTATION: ("audit", "enforce"),
@@ -113,6 +114,7 @@ def _loose_prefix(value: object) -> Network:
 _MAC = re.compile(r"[0-9A-Fa-f]{2}([:-][0-9A-Fa-f]{2}){5}").fullmatch
 _SET_NAME = re.compile(r"[A-Za-z][-A-Za-z0-9_.]{0,99}").fullmatch
 _USER_SET = re.compile(r"([46])#(inet|ip|ip6)(?:#[A-Za-z_][-A-Za-z0-9_.]{0,199}){2}").fullmatch
+_VERSION_OF_FAMILY = {"ip": 4, "ip6": 6}
 
 
 def _set(text: str) -> str:
@@ -123,7 +125,9 @@ def _set(text: str) -> str:
                 "'_' and '.', and not start with the reserved prefix ep."
             )
         return text
-    found = _USER_SET(text)
+    version = _VERSION_OF_FAMILY.get(text.partition("#")[0])
+    complete = f"{version}#{text}" if version else text
+    found = _USER_SET(complete)
     if found and text.rpartition("#")[2].startswith("ep."):
         raise ValueError(
             f"invalid set {text!r}: names that start with ep. are reserved for dnsproxy; use one of your "
@@ -135,7 +139,7 @@ def _set(text: str) -> str:
         raise ValueError(
             f"invalid set {text!r}: a table of family {found[2]} cannot contain IPv{found[1]} addresses"
         )
-    return text
+    return complete
 
 
 def _sets(value: object) -> tuple[str, ...]:
@@ -144,6 +148,10 @@ def _sets(value: object) -> tuple[str, ...]:
     if isinstance(value, list):
         return tuple(_item(place, item) for place, item in enumerate(value))
     raise ValueError("expected the name of a set or a list of them")
+
+
+def _annotated_sets(text: str) -> tuple[str, ...]:
+    return tuple(_set(part.strip()) for part in text.split(","))
 
 
 def _item(place: int, item: object) -> str:
@@ -230,6 +238,8 @@ SetNames: TypeAlias = Annotated[tuple[str, ...], PlainValidator(_sets)]
 
 # --- shared by all documents
 
+ANNOTATION_READERS = {BUDGET_ANNOTATION: read_budget, SET_ANNOTATION: _annotated_sets}
+
 
 class PolicyMetadata(Metadata):
     """The identity of a policy or endpoint, with the annotations that are ours."""
@@ -240,13 +250,13 @@ class PolicyMetadata(Metadata):
             if key in ANNOTATIONS and value not in ANNOTATIONS[key]:
                 expected = " or ".join(f'"{each}"' for each in ANNOTATIONS[key])
                 raise FaultError(f"expected {expected}", "annotations", key)
-            if key == BUDGET_ANNOTATION:
+            if key in ANNOTATION_READERS:
                 try:
-                    read_budget(value)
+                    ANNOTATION_READERS[key](value)
                 except ValueError as error:
                     raise FaultError(str(error), "annotations", key) from None
             elif key.startswith("dnsproxy/") and key not in ANNOTATIONS:
-                known = ", ".join((*ANNOTATIONS, BUDGET_ANNOTATION))
+                known = ", ".join((*ANNOTATIONS, *ANNOTATION_READERS))
                 raise FaultError(f"unknown annotation; supported annotations: {known}", "annotations", key)
         return self
 
@@ -269,6 +279,12 @@ class PolicyMetadata(Metadata):
     def query_limits(self) -> QueryLimits | None:
         """The values of `dns.strict` and `dns.budget` for the endpoints of this policy, if it has any."""
         return QueryLimits.of_annotations(self.annotations)
+
+    @property
+    def sets(self) -> tuple[str, ...]:
+        """The sets that the annotation names for all names that this policy allows."""
+        text = (self.annotations or {}).get(SET_ANNOTATION)
+        return _annotated_sets(text) if text else ()
 
     @property
     def audit(self) -> bool:

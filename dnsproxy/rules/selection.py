@@ -72,6 +72,7 @@ class _Bundle:
         grants = [entry for statement in statements for entry in statement.grants]
         self.dns_server_names = dns_server_names(grants)
         self.sets = frozenset(name for _, grant in grants for name in grant.sets)
+        self.sets |= {name for statement in statements for name in statement.sets}
         self.has_server_names = any(grant.server_names for _, grant in grants)
         one_for_each_port_set = {
             (id(grant.ports), grant.check, grant.except_web): (pattern, grant) for pattern, grant in grants
@@ -196,7 +197,7 @@ class Outline(NamedTuple):
         """Return the outline of a statement."""
         selectors = tuple(pattern.text for pattern, _ in statement.grants)
         sets = {name for _, grant in statement.grants for name in grant.sets}
-        return cls(statement.one_label(), selectors, tuple(sets))
+        return cls(statement.one_label(), selectors, tuple(sets.union(statement.sets)))
 
 
 def out_of_reach(statements: Iterable[Statement], endpoints: Iterable[Endpoint]) -> list[Endpoint]:

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.rules import containers
 from dnsproxy.rules.documents import EndpointDocument
-from dnsproxy.rules.fields import ANNOTATIONS
-from dnsproxy.rules.query_limits import BUDGET_ANNOTATION
+from dnsproxy.rules.fields import ANNOTATION_READERS, ANNOTATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from dnsproxy.errors import Problem
     from dnsproxy.rules.documents import Object
 
-_ANNOTATIONS: Final = {key.partition("/")[2]: key for key in (*ANNOTATIONS, BUDGET_ANNOTATION)}
+_ANNOTATIONS: Final = {key.partition("/")[2]: key for key in (*ANNOTATIONS, *ANNOTATION_READERS)}
 _LABELS: Final = {
     key.partition(".")[2]: key
     for key in (containers.ALLOW, containers.DENY, containers.CHECK_NAMES, containers.MODE)

@@ -124,6 +124,7 @@ class Statement:
     checked: list[Access] = field(default_factory=list)
     query_limits: QueryLimits | None = None  # from the annotations of its document
     only_denies: bool = False  # an EgressPolicy without `allow` and `resolve`
+    sets: tuple[str, ...] = ()  # of the whole policy; each grant has them too, beside those of its entry
 
     @property
     def refuses(self) -> bool:
@@ -149,7 +150,7 @@ class Statement:
 
     def restriction(self) -> Statement:
         """Return the statement with its default deny and its denials, and without all that it allows."""
-        return replace(self, dns_rules=[], grants=[], opened=[], checked=[], allow_line=0)
+        return replace(self, dns_rules=[], grants=[], opened=[], checked=[], allow_line=0, sets=())
 
     def one_label(self) -> tuple[str, str] | None:
         """Return a label (key, value) that all selected endpoints must have; None if there is none."""
@@ -275,6 +276,7 @@ def native_statement(source: Object, policy: EgressPolicy) -> Statement:
     if spec.only_denies:
         # It is no place for further names either: with `allow`, it would deny all others.
         return replace(statement, default_deny=False, allow_line=0, only_denies=True)
+    statement.sets = policy.sets
     names: list[tuple[Pattern, Rule]] = []
     for key, entries in (("allow", spec.allow), ("resolve", spec.resolve)):
         if not entries:
@@ -312,7 +314,8 @@ def _open_ranges(
         statement.opened.append(Access(rule, EVERY_PORT if ranges is None else ranges, peers))
     elif allow.names is not None:
         ports = None if ranges is None else port_set(ranges)
-        grant = Grant(rule, ports, allow.sets, tuple(allow.cidrs or ()), check=check, follow=allow.follow)
+        sets = tuple(dict.fromkeys(statement.sets + allow.sets)) if allow.sets else statement.sets
+        grant = Grant(rule, ports, sets, tuple(allow.cidrs or ()), check=check, follow=allow.follow)
         statement.grants.append((allow.names, grant))
 
 
@@ -406,6 +409,7 @@ class CiliumReader(_PolicyReader):
         audit = policy.metadata.audit
         statement = Statement(spot, namespace, node, requirements, switch is not False, audit)
         statement.query_limits = policy.metadata.query_limits
+        statement.sets = policy.metadata.sets
         for place, allow in enumerate(rule.egress or ()):
             self._allow((*path, "egress", place), allow, statement)
         for place, deny in enumerate(rule.egress_deny or ()):
@@ -450,7 +454,7 @@ class CiliumReader(_PolicyReader):
         ports = _open_ports(rule)
         if rule.to_fqdns and (ports is None or ports):
             names = self.listed((*path, "toFQDNs"), rule.to_fqdns)
-            statement.grants += [(pattern, Grant(text, ports, (), ())) for pattern, text in names]
+            statement.grants += [(pattern, Grant(text, ports, statement.sets, ())) for pattern, text in names]
         for place, entry in enumerate(rule.to_ports or ()):
             if self._checks(entry):
                 self._open_server_names(path, place, rule, peers, statement)
@@ -474,7 +478,7 @@ class CiliumReader(_PolicyReader):
         if rule.to_fqdns is not None:
             opened = port_set(tuple(each for each in ranges if each.last - each.first < MAX_RANGE))
             for pattern, source in self.listed((*path, "toFQDNs"), rule.to_fqdns) if opened else ():
-                grant = Grant(source, opened, (), (), check=Check.TLS, server_names=patterns)
+                grant = Grant(source, opened, statement.sets, (), check=Check.TLS, server_names=patterns)
                 statement.grants.append((pattern, grant))
             return
         targets = [(ranges, peers)]

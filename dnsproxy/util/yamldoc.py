@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar, get_args
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError
+from pydantic import AfterValidator, AliasChoices, BaseModel, ConfigDict, Field, ValidationError
 from pydantic.alias_generators import to_camel
 
 from dnsproxy.errors import DocumentError, Problem
@@ -348,6 +348,9 @@ def _fields(annotation: Any, path: Path) -> dict[str, FieldInfo]:  # noqa: ANN40
     """Return the fields that a type allows at `path`, by their keys."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         fields = {info.alias or name: info for name, info in annotation.model_fields.items()}
+        for info in annotation.model_fields.values():
+            if isinstance(info.validation_alias, AliasChoices):
+                fields |= dict.fromkeys(map(str, info.validation_alias.choices), info)
         if not path:
             return fields
         info = fields.get(str(path[0]))

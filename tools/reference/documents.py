@@ -6,7 +6,7 @@ import json
 import sys
 from typing import Any, get_args
 
-from pydantic import BaseModel
+from pydantic import AliasChoices, BaseModel
 
 from dnsproxy.dyndns.models import GROUP, VERSION, DomainDocument
 from dnsproxy.rules.documents import (
@@ -17,8 +17,7 @@ from dnsproxy.rules.documents import (
     EndpointDocument,
     Resolve,
 )
-from dnsproxy.rules.fields import ANNOTATIONS, PolicyMetadata
-from dnsproxy.rules.query_limits import BUDGET_ANNOTATION
+from dnsproxy.rules.fields import ANNOTATION_READERS, ANNOTATIONS, PolicyMetadata
 from dnsproxy.util.yamldoc import KubernetesObject
 from tools.reference.models import HEADER, Schema, also_accept, described, read_descriptions, structure
 
@@ -79,6 +78,8 @@ def _describe(node: Schema, model: type[BaseModel]) -> None:
         if field.default and isinstance(field.default, str | int):
             text += f"\n\nDefault: `{json.dumps(field.default)}`."
         child |= described(text)
+        if isinstance(field.validation_alias, AliasChoices):
+            node["properties"] |= dict.fromkeys(field.validation_alias.choices, child)
         if inner := _model_in(field.annotation):
             _describe(child.get("items", child), inner)
     if model in (Allow, Resolve, Deny):
@@ -89,7 +90,7 @@ def _describe(node: Schema, model: type[BaseModel]) -> None:
 
 def _our_annotations() -> Schema:
     properties = {}
-    for key in *ANNOTATIONS, BUDGET_ANNOTATION:
+    for key in *ANNOTATIONS, *ANNOTATION_READERS:
         properties[key] = {"type": "string", **described(DESCRIPTIONS["annotations"][key])}
         if key in ANNOTATIONS:
             properties[key]["enum"] = list(ANNOTATIONS[key])

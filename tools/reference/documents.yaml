@@ -16,6 +16,7 @@ annotations:
   dnsproxy/check-names: With `"true"`, port 443 of the policy's names counts as `443/TLS`, and port 80 as `80/HTTP`.
   dnsproxy/dns-strict: With `"true"`, the setting `dns.strict` applies to the endpoints of this policy.
   dnsproxy/dns-budget: The queries of each endpoint of this policy may carry this many bytes per hour, such as `"65536"`.
+  dnsproxy/set: This has the effect of `spec.set`, also in Cilium's policies. Separate several sets with commas.
 
 EndpointDocument:
   spec: This section identifies the client by its addresses, or by units and users of this host.
@@ -41,6 +42,9 @@ EgressPolicySpec:
   deny: >-
     The endpoints may not resolve these names or connect to these networks, even if a policy or a grant allows them.
     A policy with only `deny` restricts nothing else.
+  set: >-
+    The daemon adds the addresses of all names under `allow` to this nftables set, or to a list of sets, such as
+    `4#inet#fw4#mine`. The `set` of an entry adds to these.
   mode: With `audit`, the policy refuses nothing, and the daemon records what it would refuse for `dnsproxy learn`.
 Selector:
   matchLabels: An endpoint must have all of these labels, with these values.
@@ -69,7 +73,7 @@ Allow:
     `files6`, and `4#inet#fw4#mine` names a set of yours.
   follow: >-
     If true, the daemon itself looks the name up at each TTL, so that the set has just its present addresses. This needs
-    `name` and `set`.
+    `name`, and a `set` of the entry or the policy.
 Deny:
   address: The endpoints may not connect to this address or network, whichever name leads there.
   ports: Only these ports of the address are denied, such as `22/TCP`. A denied name cannot have ports.

@@ -11,7 +11,7 @@ from pydantic import Field
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumNetworkPolicy, CiliumRule, EgressPeers, EgressRule, PortProtocol
 from dnsproxy.rules.documents import EgressPolicy
-from dnsproxy.rules.fields import EVERY_PORT, PortRange, Selector
+from dnsproxy.rules.fields import EVERY_PORT, SET_ANNOTATION, PortRange, Selector
 from dnsproxy.rules.grants import only_tcp, with_web_checks
 from dnsproxy.rules.groups import PRIVATE, Group
 from dnsproxy.rules.pattern import Pattern, match_pattern
@@ -60,6 +60,7 @@ _POD_RANGES: Final = address_spans(
     ),
     4,
 )
+_NO_SETS: Final = "a policy in the cluster cannot write to a node's nftables sets"
 # An API server that is no node, as in a managed cluster, is part of the world too.
 _INSIDE: Final[tuple[Selection, ...]] = (Part.NETWORKS, Part.STRAYS, Nodes())
 _CLUSTER: Final[tuple[Selection, ...]] = (*_INSIDE, Part.STRAY_PODS, Part.API_SERVER)
@@ -92,6 +93,7 @@ def read(
     source: Object, groups: Groups, domain: str, *, server_names: bool = False
 ) -> tuple[list[Statement], list[Problem]]:
     """Return the statements of a policy, and notes on what is not enforced. DocumentError for errors."""
+    _refuse_sets(source)
     notes: list[Problem] = []
     if isinstance(source.model, CiliumNetworkPolicy):
         found = _ClusterReader(source, notes, groups, server_names=server_names).statements(source.model)
@@ -112,7 +114,7 @@ def read(
         open_port_53(statement, groups)
         for place, (pattern, grant) in enumerate(statement.grants):
             if grant.sets:
-                message = "a policy in the cluster cannot write to a node's nftables sets: remove `set`"
+                message = f"{_NO_SETS}: remove `set`"
                 raise DocumentError([Problem(grant.rule.file, 0, 0, grant.rule.path, message)])
             widened = replace(
                 grant,
@@ -132,6 +134,16 @@ def read(
     for statement in found:
         _close_exposed_ports(statement, groups)
     return [statement for statement in found if not statement.node], notes
+
+
+def _refuse_sets(source: Object) -> None:
+    """Raise DocumentError if a policy as a whole asks for sets, which belong to the node's operator."""
+    policy, problem = source.model, source.document.problem
+    if policy.metadata.sets:
+        path = "metadata", "annotations", SET_ANNOTATION
+        raise DocumentError([problem(path, f"{_NO_SETS}: remove this annotation")])
+    if isinstance(policy, EgressPolicy) and policy.spec.sets:
+        raise DocumentError([problem(("spec", "set"), f"{_NO_SETS}: remove `set`")])
 
 
 def _guards(groups: Groups) -> tuple[Group, ...]:
