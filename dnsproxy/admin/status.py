@@ -288,7 +288,7 @@ def _unit_remarks(state: State, *, warnings: bool) -> Iterator[str]:
     policy = state.plan.policy
     keys_by_text: dict[str, list[str]] = {}
     for endpoint in state.endpoints().local:
-        if policy.selecting(endpoint) or policy.restricts(endpoint):
+        if policy.selection(endpoint).deciding or policy.restricts(endpoint):
             for remark in state.rulebook.units.remarks(endpoint.key):
                 if remark.is_warning == warnings:
                     keys_by_text.setdefault(f"{remark.problem}; {remark.fix}", []).append(endpoint.key)

@@ -76,7 +76,7 @@ def wanted(table: TableId, *, inside: Sequence[str], bridges: Sequence[str], hos
 
 def is_enforced(policy: Policy, endpoint: Endpoint) -> bool:
     """Tell whether a policy refuses anything to a unit or a user. Only then is it closed without a daemon."""
-    if policy.selecting(endpoint):
+    if policy.selection(endpoint).deciding:
         return not policy.selection(endpoint).enforces_nothing
     return policy.enforcement == "always"
 

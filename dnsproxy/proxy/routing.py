@@ -53,7 +53,7 @@ class Route:
     def for_name(self, name: bytes, verdict: Verdict) -> Route:
         """Return the route of one wire name."""
         if self.detour is not None and self.detour.applies(name, verdict):
-            return self.detour.route
+            return self.detour.route.for_name(name, verdict)
         return self
 
     def covers(self, verdict: Verdict) -> bool:
@@ -67,6 +67,10 @@ UPSTREAM: Final = Route()
 def fills_shared_sets(verdict: Verdict) -> bool:
     """Tell whether the addresses of a name go into sets that other endpoints use too."""
     return any(grant.sets for grant in verdict.grants.grants)
+
+
+def _has_sets_policy(_name: bytes, verdict: Verdict) -> bool:
+    return any(grant.only_sets for grant in verdict.grants.grants)
 
 
 def find_route(
@@ -110,7 +114,10 @@ def find_route(
         reports_redirect=is_replaced and destinations.expects_other_servers(force, endpoint),
     )
     if is_redirected and is_observed:
-        recorded = replace(route, opens_addresses=False, records_server=True)
+        # An audit does not suspend a policy with `mode: sets`, whose names need the operator's servers.
+        upstream = Route(counts_for="shared", strips_answers=False, records_answers=True)
+        for_sets = Detour(_has_sets_policy, upstream)
+        recorded = replace(route, opens_addresses=False, records_server=True, detour=for_sets)
         route = replace(route, detour=Detour(lambda name, _: not is_upstream_for(asked, name), recorded))
     elif not (found.trusted or gets_all_names):
         upstream = replace(route, server=b"", counts_for="shared")

@@ -6,6 +6,7 @@ endpoints may resolve and connect to. The models of Cilium's documents are in `c
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, Self
@@ -18,6 +19,7 @@ from dnsproxy.rules.entries import is_mistyped_address, no_name, split_entry
 from dnsproxy.rules.fields import (
     LENIENT,
     MAX_RANGE,
+    SET_ANNOTATION,
     CheckedPorts,
     Mac,
     Name,
@@ -297,7 +299,7 @@ class EgressPolicySpec(CamelModel):
     resolve: list[Resolve] | None = None
     deny: list[Deny] | None = None
     sets: SetNames = Field((), alias="set")
-    mode: Literal["audit", "enforce"] = "enforce"
+    mode: Literal["audit", "enforce", "sets"] = "enforce"
 
     @model_validator(mode="after")
     def _says_something(self) -> Self:
@@ -320,6 +322,31 @@ class EgressPolicy(PolicyObject):
     spec: EgressPolicySpec
 
     @model_validator(mode="after")
+    def _fits_its_mode(self) -> Self:
+        if self.spec.mode != "sets":
+            return self
+        message = (
+            "a policy with `mode: sets` neither restricts nor allows anything: remove this key, or move it "
+            "to another policy"
+        )
+        for key in self.metadata.annotations or ():
+            if key.startswith("dnsproxy/") and key != SET_ANNOTATION:
+                raise FaultError(message, "metadata", "annotations", key)
+        for key in "resolve", "deny":
+            if key in self.spec.model_fields_set:
+                raise FaultError(message, "spec", key)
+        for place, entry in enumerate(self.spec.allow or ()):
+            if entry.address is not None:
+                message = "only names fill sets: put this address into the set in your own rules"
+                raise FaultError(message, "spec", "allow", place)
+            if entry.ports is not None:
+                message = "with `mode: sets`, your own rules decide the ports: write the name without ports"
+                raise FaultError(message, "spec", "allow", place)
+            if entry.explicit_cnames is not None:
+                raise FaultError(message, "spec", "allow", place, "cnames")
+        return self
+
+    @model_validator(mode="after")
     def _entries_have_sets(self) -> Self:
         if self.sets:
             return self
@@ -327,6 +354,9 @@ class EgressPolicy(PolicyObject):
             if entry.follow and not entry.sets:
                 message = "there is no set that could follow the name: add the key `set`"
                 raise FaultError(message, "spec", "allow", place, "follow")
+            if self.spec.mode == "sets" and not entry.sets:
+                message = "this entry fills no set: add the key `set` to the entry or to `spec`"
+                raise FaultError(message, "spec", "allow", place)
         return self
 
     @property
@@ -338,6 +368,15 @@ class EgressPolicy(PolicyObject):
 # --- texts to objects
 
 NO_KIND = "expected an object with apiVersion and kind, such as dnsproxy/v1 and EgressPolicy"
+_ENTRIES_SHOWN = 20
+_WHOLE_POLICY = """to allow this host only these names, write:
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: allowed-names}
+spec:
+  endpointSelector: {matchLabels: {"reserved:host": ""}}
+  allow:
+"""
 KINDS: dict[str, tuple[str, type[PolicyObject]]] = {
     "Endpoint": ("dnsproxy/v1", EndpointDocument),
     "EgressPolicy": ("dnsproxy/v1", EgressPolicy),
@@ -429,11 +468,37 @@ def _checked_or_tolerated(document: Document, warnings: list[Problem] | None) ->
         return model
 
 
+def _policy_around(value: object) -> str:
+    """Return advice with a whole policy if a document has only entries, or else ""."""
+    entries = value
+    if isinstance(value, dict) and len(value) == 1:
+        entries = value.get("allow") or value.get("toFQDNs")
+    if not (entries and isinstance(entries, list)):
+        return ""
+    lines = []
+    for entry in entries[:_ENTRIES_SHOWN]:
+        try:
+            check(Document("", entry), Allow)
+        except DocumentError:
+            return ""
+        lines.append(f"  - {json.dumps(entry)}")
+    if len(entries) > _ENTRIES_SHOWN:
+        lines.append("  # Add the other entries here.")
+    return _WHOLE_POLICY + "\n".join(lines)
+
+
 def _checked(document: Document, *, lenient: bool = False) -> PolicyObject:
     kind, version = _head(document)
     known = f"supported kinds: {', '.join(KINDS)}"
     if kind is None:
-        raise DocumentError([replace(document.problem((), f"{NO_KIND}; {known}"), code="no-kind")])
+        raise DocumentError(
+            [
+                replace(
+                    document.problem((), f"{NO_KIND}; {_policy_around(document.value) or known}"),
+                    code="no-kind",
+                )
+            ]
+        )
     if not lenient and (unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS))):
         raise DocumentError([document.problem(path, message) for path, message in unreplaced])
     expected, model = KINDS[str(kind)]

@@ -59,6 +59,7 @@ class Grant:
     server_names: tuple[Pattern, ...] = ()
     except_web: bool = False
     follow: bool = False  # the daemon keeps the `sets` equal to what the name has
+    only_sets: bool = False  # from a policy with `mode: sets`, so it has no ports and allows no query
 
     def opens(self, port: tuple[int, int] | None) -> bool:
         """Tell whether it opens a port, with or without a check. None is a protocol that has no ports."""

@@ -113,7 +113,7 @@ def _without_dns_rule(statement: Statement) -> list[tuple[Rule, bytes]]:
     """Return the grants whose pattern has no DNS rule in the same statement, each with an example name."""
     dns_rules = list(rules_at([statement], PROTOCOLS["UDP"], DNS_PORT, None))
     patterns = {pattern for dns in dns_rules for pattern, _ in dns.names or ()}
-    if any(pattern.everything for pattern in patterns):
+    if statement.only_sets or any(pattern.everything for pattern in patterns):
         return []
     return [(grant.rule, _witness(pattern)) for pattern, grant in statement.grants if pattern not in patterns]
 

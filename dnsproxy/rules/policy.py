@@ -85,6 +85,16 @@ class Grants:
         self.guarded = any(grant.never for grant in self.grants)
         self.checks_tls = self.checks_tls or any(grant.check is Check.TLS for grant in self.grants)
 
+    @property
+    def is_followed(self) -> bool:
+        """Whether the daemon itself looks the name up, to keep sets equal to its addresses."""
+        return any(grant.follow for grant in self.grants)
+
+    @property
+    def allowing(self) -> list[Grant]:
+        """The grants, without those of policies that only fill sets."""
+        return [grant for grant in self.grants if not grant.only_sets]
+
 
 _NO_GRANTS = Grants()
 
@@ -245,8 +255,10 @@ class _Scope:
         )
 
     def _reason_without_rule(self, port: str) -> str:
-        if not self._selection.statements:
+        if not self._selection.deciding:
             always = ", and policy.enforcement is set to always" if self._selection.restricted else ""
+            if self._selection.statements:
+                return f"the policies of this endpoint only fill sets{always}"
             return f"no policy selects this endpoint{always}"
         if self._allowed:
             return "default deny is off in every policy that selects this endpoint"
@@ -262,8 +274,12 @@ class _Scope:
         verdict = self.made.get(ids) or self._memo.put(self.made, ids, self._make(ids))
         if self._strict is None or not verdict.allowed:
             return verdict
-        is_needed = verdict.grants.grants or self._allowing(ids) or self._strict.has(name)
-        return verdict if is_needed else self._narrowed
+        is_needed = verdict.grants.allowing or self._allowing(ids) or self._strict.has(name)
+        if is_needed:
+            return verdict
+        if verdict.grants.grants:  # An audited or followed name still fills its sets.
+            return replace(self._narrowed, grants=verdict.grants)
+        return self._narrowed
 
     def spells_out(self, pattern: Pattern) -> bool:
         """Tell whether a rule has this very pattern."""
@@ -297,6 +313,9 @@ class _Scope:
             no_cnames = not cnames and any(rule.no_cnames for rule in all_rules)
             return Verdict(True, rules[0], reason, grants, cnames, no_cnames=no_cnames)
         audited = self._selection.only_records and not self._allowed
+        if grants.is_followed and not (self._allowed or audited or grants.cnames):
+            # Our own lookups must not open a name of `toFQDNs` that the endpoint may not ask for.
+            grants = Grants(tuple(grant for grant in grants.grants if grant.only_sets))
         return Verdict(self._allowed, None, self._reason, grants, cnames=False, audited=audited)
 
     def is_above(self, name: bytes) -> bool:
@@ -563,7 +582,7 @@ class Policy:
         for endpoint in endpoints:
             if (caveat := endpoint.caveat) is None or caveat.gap != gaps:
                 continue
-            selecting = self.selecting(endpoint)
+            selecting = self.selection(endpoint).deciding
             # A policy for all containers does not mean those in the host's network, such as our own.
             if caveat.shared and not any(statement.requirements for statement in selecting):
                 continue

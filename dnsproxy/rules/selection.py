@@ -96,14 +96,19 @@ class Selection:
     `denied_ports` are denied for every peer, and with `denies_all` all packets are. `sets` are the names of
     the sets that rules fill. `kinds` are the endpoint's own sets, by address family. With `refuses_names`,
     some of the `denied_names` are enforced. `checked_ports` are all ports that have a check, with that check.
+    `deciding` are the statements that can restrict or allow something, unlike those that only fill sets.
     """
 
     def __init__(
         self, statements: Sequence[Statement], enforcement: str, audit: TimedAudit | None = None
     ) -> None:
-        self._bundles = bundles = list(_bundles_of(statements))
+        self._bundles = list(_bundles_of(statements))
         self.statements = dict.fromkeys(statements)
-        self.indexes = [bundle.index for bundle in bundles]
+        self.indexes = [bundle.index for bundle in self._bundles]
+        self.sets = frozenset[str]().union(*(bundle.sets for bundle in self._bundles))
+        # Policies with `mode: sets` have no part in anything below.
+        bundles = [bundle for bundle in self._bundles if not bundle.summary.only_sets]
+        self.deciding = [statement for statement in statements if not statement.only_sets]
         self.denied_names = [bundle.denied_names for bundle in bundles if bundle.denied_names]
         self.refuses_names = enforcement != "audit" and any(
             bundle.denied_names and not bundle.summary.audit for bundle in bundles
@@ -125,7 +130,6 @@ class Selection:
         self.dns_server_names = frozenset[bytes]().union(*(bundle.dns_server_names for bundle in bundles))
         self.enforces_nothing = enforcement == "audit" or all(bundle.summary.audit for bundle in bundles)
         self.has_names = any(bundle.has_names for bundle in bundles)
-        self.sets = frozenset[str]().union(*(bundle.sets for bundle in bundles))
         denying = [bundle for bundle in bundles if self.audited or not bundle.summary.audit]
         self.query_limits = strictest(bundle.query_limits for bundle in denying)
         denials = [denial for bundle in denying for denial in bundle.unconditional]
@@ -179,7 +183,7 @@ def _bundles_of(statements: Iterable[Statement]) -> Iterator[_Bundle]:
     for statement in statements:
         terms = tuple((term.key, term.operator, *(term.values or ())) for term in statement.requirements)
         selector = statement.source, statement.namespace, statement.node, terms
-        mode = statement.audit, statement.default_deny, statement.only_denies
+        mode = statement.audit, statement.default_deny, statement.only_denies, statement.only_sets
         alike.setdefault((selector, mode), []).append(statement)
     for members in map(tuple, alike.values()):
         yield _bundles.get(members) or _bundles.setdefault(members, _Bundle(members))

@@ -125,6 +125,7 @@ class Statement:
     query_limits: QueryLimits | None = None  # from the annotations of its document
     only_denies: bool = False  # an EgressPolicy without `allow` and `resolve`
     sets: tuple[str, ...] = ()  # of the whole policy; each grant has them too, beside those of its entry
+    only_sets: bool = False  # `mode: sets`: it neither restricts nor allows anything
 
     @property
     def refuses(self) -> bool:
@@ -134,6 +135,8 @@ class Statement:
     @property
     def has_names(self) -> bool:
         """Whether it opens the addresses of names, or lists the names that may be asked for."""
+        if self.only_sets:
+            return False
         return bool(self.grants) or any(dns.names and dns.everything is None for dns in self.dns_rules)
 
     def selects(self, endpoint: Endpoint, labels: Labels, host: Endpoint) -> bool:
@@ -287,8 +290,17 @@ def native_statement(source: Object, policy: EgressPolicy) -> Statement:
                 _open(statement, entry, rule)
             if entry.names is not None:
                 names.append((entry.names, rule))
+    if spec.mode == "sets":
+        return _only_filling_sets(statement)
     statement.dns_rules.append(_dns_rules(ANYONE, None, names))
     return statement
+
+
+def _only_filling_sets(statement: Statement) -> Statement:
+    """Return the statement without default deny and open ports. It is no place for allowed names either."""
+    no_ports = port_set(())
+    grants = [(names, replace(grant, ports=no_ports, only_sets=True)) for names, grant in statement.grants]
+    return replace(statement, grants=grants, default_deny=False, allow_line=0, only_sets=True)
 
 
 def _open(statement: Statement, allow: Allow, rule: Rule) -> None:

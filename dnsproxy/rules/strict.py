@@ -39,7 +39,7 @@ class StrictNames:
 
     def patterns(self) -> list[Pattern]:
         """Return the patterns of these names, and of those that open addresses."""
-        opening = [pattern for statement in self._selection.statements for pattern, _ in statement.grants]
+        opening = [pattern for statement in self._selection.deciding for pattern, _ in statement.grants]
         return opening + self._server_names + self._limits.internal_patterns()
 
 

@@ -124,6 +124,7 @@ def _read(
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])
     policies, notes = statements(objects, server_names=server_names)
+    policies = [policy for policy in policies if not policy.only_sets]  # No rules use sets in a sandbox.
     missing = {name for _, text in selection.texts for name in missing_names(text)}
     return policies, distinct([*selection.unread, *selection.notes, *notes]), missing
 

@@ -37,6 +37,7 @@ _HOLDS_POLICY = re.compile(
     rf"dnsproxy/v1|endpointSelector|{_KIND}(?:Endpoint|EgressPolicy|\w*NetworkPolicy)\b"
 ).search
 _HOLDS_DYNDNS = re.compile(rf"{_KIND}(?:Domain|Secret)\b").search
+_HOLDS_DNSMASQ_SETS = re.compile(r"^[ \t]*(?:nftset|ipset)[ \t]*=[ \t]*/", re.MULTILINE).search
 # What is left of a policy in a file that is cut short, or whose kind is misspelt.
 _HAS_TRACES = re.compile(r'"(?:cilium\.io|dnsproxy)\\?/v|toFQDNs|egressDeny').search
 # Names that say that a file is not meant to be in force: backups, samples, templates and manuals.
@@ -176,11 +177,17 @@ class _Reader:
     def _add_other(self, file: str, *, may_repeat: bool) -> None:
         if file.lower().endswith(files.ALL_SUFFIXES):
             self._optional.append((file, may_repeat))
-        elif _holds_ours(self._peek(file)):
+        elif _holds_ours(text := self._peek(file)):
             message = "not read: it contains documents, but its name does not end in .yaml, .yml or .json"
             if meant := self._is_meant_as_policy(file):
                 message += "; rename it, or append .disabled to ignore it"
             self._leave_out(_about(file, message), meant=meant)
+        elif not _IS_SET_ASIDE(file) and _HOLDS_DNSMASQ_SETS(text):
+            reason = (
+                "dnsproxy does not read the files of dnsmasq. Write these names into a policy with "
+                '`mode: sets`, as "Coming from dnsmasq" in docs/sets.md shows'
+            )
+            self._skip(file, reason)
 
     def _is_meant_as_policy(self, file: str) -> bool:
         """Tell a policy from a backup of one, and from a script or manual that quotes one."""

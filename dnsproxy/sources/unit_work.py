@@ -55,7 +55,7 @@ def users_with_policy(endpoints: EndpointTable, policy: Policy) -> dict[int, str
     """Return the key of the endpoint for each user ID that has a policy."""
     found: dict[int, str] = {}
     for endpoint in endpoints.local:
-        if policy.selecting(endpoint) or policy.restricts(endpoint):
+        if policy.selection(endpoint).deciding or policy.restricts(endpoint):
             found |= dict.fromkeys(endpoint.uids, endpoint.key)
     return found
 

@@ -348,9 +348,9 @@ def _fields(annotation: Any, path: Path) -> dict[str, FieldInfo]:  # noqa: ANN40
     """Return the fields that a type allows at `path`, by their keys."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         fields = {info.alias or name: info for name, info in annotation.model_fields.items()}
-        for info in annotation.model_fields.values():
-            if isinstance(info.validation_alias, AliasChoices):
-                fields |= dict.fromkeys(map(str, info.validation_alias.choices), info)
+        for declared in annotation.model_fields.values():
+            if isinstance(declared.validation_alias, AliasChoices):
+                fields |= dict.fromkeys(map(str, declared.validation_alias.choices), declared)
         if not path:
             return fields
         info = fields.get(str(path[0]))

@@ -86,6 +86,11 @@ def test_it_uses_the_latest_defaults_or_the_given_settings(checked, tmp_path):
         (HEAD + "  egress: [{toServices: [{k8sService: {name: db}}]}]", "p.yaml:6:"),
         (NATIVE + "  allow: [{name: a.example, set: mine}]", "remove `set`"),
         (NATIVE + "  allow: []\n  set: mine", "remove `set`"),
+        (NATIVE + "  allow: []\n  mode: sets", "audit"),
+        (
+            HEAD.replace("metadata: {", "metadata: {annotations: {dnsproxy/set: a}, ") + PODS,
+            "this annotation",
+        ),
         (NATIVE.replace("policy.", "") + "  allow: []", "expects policy.dnsproxy/v1"),
         (HEAD.replace("Network", "Netwrk") + PODS, "did you mean"),
         (HEAD.replace("{name: p}", "[]") + PODS, "needs a name"),

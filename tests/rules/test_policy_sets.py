@@ -1,11 +1,14 @@
-"""The sets that a policy names once for all its names."""
+"""The sets that a policy names once for all its names, and policies that only fill sets."""
 
 from __future__ import annotations
 
 import pytest
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.firewall.closed import is_enforced
 from dnsproxy.rules.loading import load
+from dnsproxy.sources import folder
+from dnsproxy.sources.switched_off import Unrestricted
 from dnsproxy.wire import names
 
 HOST = 'endpointSelector: {matchLabels: {"reserved:host": ""}}'
@@ -84,3 +87,73 @@ def test_the_keys_of_cilium_work_in_every_list(key):
 def test_an_error_names_the_key_as_it_is_written(entry, words):
     with pytest.raises(DocumentError, match=words):
         loaded(native(f"allow: [{{{entry}}}]"))
+
+
+@pytest.mark.parametrize("head", ["", "allow:\n", "toFQDNs:\n"])
+def test_the_error_for_a_bare_list_has_a_policy_that_works(head):
+    with pytest.raises(DocumentError) as caught:
+        loaded(f'{head}- matchName: a.example\n- matchPattern: "*.b.example"\n- c.example:443\n')
+    policy = str(caught.value).partition("write:\n")[2]
+    allowed = [verdict(f"{label}.example", policy).allowed for label in ("a", "x.b", "c", "d")]
+    assert allowed == [True, True, True, False]
+
+
+def test_a_file_of_dnsmasq_gets_a_note(tmp_path):
+    (tmp_path / "vpn.conf").write_text("# VPN\nnftset=/video.example.com/4#inet#fw4#vpn\n")
+    selection = folder.named([tmp_path])
+    assert "sets.md" in selection.notes[0].message
+    assert not selection.missing
+
+
+FILLING = native("mode: sets, set: vpn, allow: [a.example, {name: home.dyn.example, follow: true}]", "vpn")
+COMPANIES = {
+    "alone": "",
+    "enforced": native("allow: [a.example:443]"),
+    "audited": native("mode: audit, allow: []"),
+    "block list": native("deny: [b.example, 192.0.2.1]"),
+    "strict": native('resolve: ["*"]', 'p, annotations: {dnsproxy/dns-strict: "true"}'),
+    "cilium": CILIUM,
+}
+
+
+@pytest.mark.parametrize("is_off", [False, True])
+@pytest.mark.parametrize("enforcement", ["default", "always", "audit"])
+@pytest.mark.parametrize("company", COMPANIES)
+def test_a_policy_for_sets_changes_no_decision(company, enforcement, is_off):
+    def decisions(text):
+        table, policy = load([("policy.yaml", text)], enforcement=enforcement)
+        if is_off:
+            table, policy = Unrestricted(admits_strangers=False).rules(table, policy)
+        host, view = table.host, policy.view(table.host)
+        found = [repr(policy.connections(host)), policy.kinds(host), is_enforced(policy, host), policy.notes]
+        for label in "a", "b", "home.dyn", "dyn":
+            name = names.from_text(f"{label}.example")
+            result = view.verdict(name)
+            is_open = any(grant.opens((6, 22)) for grant in result.grants.grants)
+            found.append((result.allowed, result.audited, view.is_above(name), is_open))
+        return found
+
+    other = COMPANIES[company]
+    assert decisions(f"{other}---\n{FILLING}") == decisions(other)
+    assert sets_of("home.dyn.example", other, FILLING, enforcement=enforcement) == ["vpn"]
+
+
+def test_following_opens_no_name_that_the_endpoint_may_not_ask_for():
+    cilium = CILIUM.replace('"*"', "b.example").replace("a.example", "home.dyn.example")
+    assert sets_of("home.dyn.example", cilium, FILLING) == ["vpn"]
+
+
+@pytest.mark.parametrize(
+    ("spec", "words"),
+    [
+        ("allow: [a.example]", "fills no set"),
+        ("set: s, allow: [a.example:443]", "without ports"),
+        ("set: s, allow: [192.0.2.1]", "only names"),
+        ("set: s, allow: [{name: a.example, cnames: true}]", "cnames: .* remove this key"),
+        ('set: s, allow: [], resolve: ["*"]', "resolve: .* remove this key"),
+        ("set: s, deny: [a.example]", "deny: .* remove this key"),
+    ],
+)
+def test_a_policy_for_sets_refuses_keys_that_would_have_no_effect(spec, words):
+    with pytest.raises(DocumentError, match=words):
+        loaded(native(f"mode: sets, {spec}"))

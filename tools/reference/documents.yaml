@@ -45,7 +45,9 @@ EgressPolicySpec:
   set: >-
     The daemon adds the addresses of all names under `allow` to this nftables set, or to a list of sets, such as
     `4#inet#fw4#mine`. The `set` of an entry adds to these.
-  mode: With `audit`, the policy refuses nothing, and the daemon records what it would refuse for `dnsproxy learn`.
+  mode: >-
+    With `audit`, the policy refuses nothing, and the daemon records what it would refuse for `dnsproxy learn`. With
+    `sets`, the names under `allow` only fill their sets, and the policy neither restricts nor allows anything.
 Selector:
   matchLabels: An endpoint must have all of these labels, with these values.
   matchExpressions: The labels of an endpoint must meet all of these conditions.

@@ -36,6 +36,7 @@ def definitions() -> Iterator[dict[str, Any]]:
     native = schema_of(EgressPolicySpec, keep_unknown=True, replaced=replaced)
     # A policy in the cluster cannot fill sets.
     del native["properties"]["set"]
+    native["properties"]["mode"]["enum"].remove("sets")
     # An entry is a text or a mapping, which a structural schema cannot say.
     for key in ("allow", "resolve", "deny"):
         native["properties"][key] = {"type": "array", "items": ANYTHING}

@@ -142,6 +142,8 @@ def _refuse_sets(source: Object) -> None:
     if policy.metadata.sets:
         path = "metadata", "annotations", SET_ANNOTATION
         raise DocumentError([problem(path, f"{_NO_SETS}: remove this annotation")])
+    if isinstance(policy, EgressPolicy) and policy.spec.mode == "sets":
+        raise DocumentError([problem(("spec", "mode"), f"{_NO_SETS}: write audit or enforce")])
     if isinstance(policy, EgressPolicy) and policy.spec.sets:
         raise DocumentError([problem(("spec", "set"), f"{_NO_SETS}: remove `set`")])
 
