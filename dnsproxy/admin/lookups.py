@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 from dnsproxy.admin.state import TEXT_COST, Row, State, Steps, Time, in_steps, names_as_text
@@ -70,6 +71,16 @@ class Filter:
     pattern: Pattern | None = None
     cidr: Network | None = None
     busy: bool = True
+    with_followed: bool = True  # whether the leases of followed names count
+
+    def leased_name(self, state: State, key: str, name: bytes) -> bool:
+        """Tell whether an endpoint's leases of a wire name are listed."""
+        if not self.name(name):
+            return False
+        place = state.plan.places.get(key)
+        if self.with_followed or place is None or not state.plan.policy.sets:
+            return True
+        return not place.view.grants(name).is_followed
 
     def name(self, name: bytes) -> bool:
         """Tell whether a wire name is listed. `*` lists every name, also one that no selector can match."""
@@ -99,7 +110,8 @@ def _lookups(
         return
     for key in state.keys(endpoint):
         if source != "connection" and (cache := caches.endpoints.get(key)) is not None:
-            found = (cache.records_of(name) if chosen.name(name) else [] for name in cache.walk())
+            is_listed = partial(chosen.leased_name, state, key)
+            found = (cache.records_of(name) if is_listed(name) else [] for name in cache.walk())
             yield from _leases(state, key, "lookup", found, chosen)
         if source != "lookup" and (kept := caches.zombies.get(key)) is not None:
             yield from _connections(state, key, kept, chosen)

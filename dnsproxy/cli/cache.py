@@ -93,6 +93,7 @@ def clean(
     Their leases end. The next query for a name learns its addresses again. An address stays in the sets while
     connections may use it, as after any lease. With --cut-connections, it leaves the sets at once, and its
     connections end at their next packet, unless another name of the endpoint has the address, too.
+    A name with `follow` keeps its present addresses.
 
     \b
       dnsproxy cache clean -p '*.example.com'

@@ -72,6 +72,8 @@ def _state(found: Row) -> str:
             modes["enforced"] or modes["unfiltered"] or modes["strangers-blocked"]
         ):
             return "NOTHING RESTRICTED: the firewall is in place, but no policy restricts an endpoint"
+        if state == "enforcing" and not (modes["enforced"] or modes["unfiltered"]):
+            meaning = "only clients without an Endpoint are blocked; no policy restricts an endpoint"
         if state == "auditing" and modes["enforced"]:
             audited = counted(modes["audited"], "endpoint", "endpoints")
             enforced = counted(modes["enforced"], "other is", "others are")

@@ -491,14 +491,8 @@ def _checked(document: Document, *, lenient: bool = False) -> PolicyObject:
     kind, version = _head(document)
     known = f"supported kinds: {', '.join(KINDS)}"
     if kind is None:
-        raise DocumentError(
-            [
-                replace(
-                    document.problem((), f"{NO_KIND}; {_policy_around(document.value) or known}"),
-                    code="no-kind",
-                )
-            ]
-        )
+        advice = _policy_around(document.value) or known
+        raise DocumentError([replace(document.problem((), f"{NO_KIND}; {advice}"), code="no-kind")])
     if not lenient and (unreplaced := list(islice(placeholders(document.value), MAX_PROBLEMS))):
         raise DocumentError([document.problem(path, message) for path, message in unreplaced])
     expected, model = KINDS[str(kind)]

@@ -335,7 +335,7 @@ def test_no_document_has_a_limit_without_words():
     used = {keyword.arg for call in calls for keyword in call.keywords}
     assert used & LIMITS
     others = {"alias", "default", "default_factory", "description", "json_schema_extra", "repr"}
-    assert used <= LIMITS | others | {"validate_default", "examples"}
+    assert used <= LIMITS | others | {"validate_default", "examples", "validation_alias"}
 
 
 def test_only_the_first_errors_are_listed():
