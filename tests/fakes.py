@@ -144,7 +144,7 @@ class FakeSets:
     async def share(self, folder) -> None:
         pass
 
-    async def count_rules(self) -> int:
+    async def count_rules(self, specs=None) -> int:
         return 3
 
     async def foreign_change(self) -> bool:

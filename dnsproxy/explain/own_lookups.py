@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
+from dnsproxy.explain.entries import homes
+from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
@@ -41,7 +43,10 @@ def explain_denial(state: Daemon, urls: Iterable[str]) -> str:
         entries[name] = f'`- "{name}:{port}/TCP"`'
     if not entries:
         return ""
+    place = "a policy of the endpoint host"
+    if remark := default_sets(state.plan.policy, host).remark:
+        place = f"{homes.policy_of(state.plan.policy, host)}; {remark}"
     return (
         f"this host's policy does not allow {', '.join(entries)}: add {' and '.join(entries.values())} "
-        "under `allow` in a policy of the endpoint host"
+        f"under `allow` in {place}"
     )

@@ -62,8 +62,8 @@ class Sets(Protocol):
         Return the elements, if any, that were left alone because an element of the user's covers them.
         """
 
-    async def count_rules(self) -> int:
-        """Return the number of firewall rules that name the sets."""
+    async def count_rules(self, specs: Sequence[SetSpec] | None = None) -> int:
+        """Return the number of firewall rules that name the given sets, or by default any of ours."""
 
     async def foreign_change(self) -> bool:
         """Return when another program has changed a table that we use; True if it was the firewall."""

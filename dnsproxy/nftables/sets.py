@@ -202,9 +202,12 @@ class NftSets:
         self._next_expiry = inf
         self._changed.set()
 
-    async def count_rules(self) -> int:
-        """Return the number of rules, in any table, that look into sets that were asked for."""
-        return await self.run(self._count_rules)
+    async def count_rules(self, specs: Sequence[SetSpec] | None = None) -> int:
+        """Return the number of rules, in any table, that look into these sets, or into any ensured set."""
+        places = self._watched
+        if specs is not None:
+            places = {(netlink.FAMILIES[spec.family], spec.table, spec.name) for spec in specs}
+        return await self.run(self._count_rules, places)
 
     async def foreign_change(self) -> bool:
         """Return when somebody else has changed a set that was ensured, or its table, since last time.
@@ -434,11 +437,11 @@ class NftSets:
             left += [element for element in some if element.key not in lasting]
         return left
 
-    def _count_rules(self) -> int:
+    def _count_rules(self, places: set[tuple[int, str, str]]) -> int:
         found = 0
         for body in self.connection.dump(Request(netlink.GET_RULES, DUMP, 0, b"")):
             table, names = netlink.sets_in_rule(body)
-            found += any((body[0], table, name) in self._watched for name in names)
+            found += any((body[0], table, name) in places for name in names)
         return found
 
     def _sets(self, specs: Sequence[SetSpec]) -> dict[str, Shape] | None:

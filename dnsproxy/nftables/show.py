@@ -61,8 +61,9 @@ class ShowSets:
     async def share(self, folder: Path | None) -> None:
         """Do nothing: everybody may print."""
 
-    async def count_rules(self) -> int:
+    async def count_rules(self, specs: Sequence[SetSpec] | None = None) -> int:
         """Return 0: a rule cannot name a set that does not exist."""
+        del specs
         return 0
 
     async def foreign_change(self) -> bool:

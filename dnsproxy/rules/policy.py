@@ -690,6 +690,10 @@ class Policy:
         """Return the statements that select an endpoint, in document order."""
         return self.selection(endpoint).statements
 
+    def sets_of(self, statement: Statement) -> tuple[str, ...]:
+        """Return the sets that a statement names, for all its entries or for single ones."""
+        return self._outlines[statement].sets
+
     def selected_by(self, statement: Statement) -> list[Endpoint]:
         """Return the endpoints that a statement selects."""
         selections = dict(self._selections)

@@ -16,6 +16,7 @@ import structlog
 
 from dnsproxy.errors import DnsproxyError, Problem
 from dnsproxy.linux import ipvs
+from dnsproxy.rules.default_sets import with_default_sets
 from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface, conflicts
 from dnsproxy.rules.host_names import judged_as_host
 from dnsproxy.rules.policy import Policy
@@ -358,10 +359,9 @@ class Rulebook:
 
     async def _apply_grants(self) -> None:
         """Put a change of the grants in force; return when the kernel has it, also for known addresses."""
-        self.force.policy.grant(self.grants.for_policy())
-        self.force.policy.audit(
-            self.force.endpoints.endpoints, self.grants.audits(self.force.private, self._inside)
-        )
+        policy, endpoints = self.force.policy, self.force.endpoints.endpoints
+        policy.grant(with_default_sets(self.grants.for_policy(), policy, endpoints))
+        policy.audit(endpoints, self.grants.audits(self.force.private, self._inside))
         self._apply(replace(self.force))
         if self._enforcer is not None:
             await self._enforcer.applied(elements=True)
@@ -386,7 +386,7 @@ class Rulebook:
             policy.inherit(former)
         policy.keep_only(endpoints.endpoints)
         policy.limit_queries(QueryLimits() if is_off else self._dns.limits)
-        policy.grant(self.grants.for_policy())
+        policy.grant(with_default_sets(self.grants.for_policy(), policy, endpoints.endpoints))
         own_names = self._own_names()
         policy.set_own_names(own_names)
         return InForce(

@@ -221,15 +221,11 @@ ENTRY_WITH = {
 
 
 @pytest.mark.parametrize("field", documents.Allow.model_fields)
-def test_each_field_of_an_entry_is_saved_or_refused(run, policy, field):
+def test_each_field_of_an_entry_is_saved(run, policy, field):
     entry = ENTRY_WITH[field]
-    code, _, errors = run("allow", json.dumps(entry), "-e", "ci", "--save")
-    if "set" in entry:
-        assert (code, policy.read_text()) == (2, LEARNED)
-        assert "`set`" in errors
-    else:
-        saved = yaml.safe_load(policy.read_text())["spec"]["allow"][-1]
-        assert documents.Allow.model_validate(saved) == documents.Allow.model_validate(entry)
+    run("allow", json.dumps(entry), "-e", "ci", "--save")
+    saved = yaml.safe_load(policy.read_text())["spec"]["allow"][-1]
+    assert documents.Allow.model_validate(saved) == documents.Allow.model_validate(entry)
 
 
 def test_a_future_field_is_not_dropped(monkeypatch):

@@ -164,7 +164,7 @@ def test_a_file_keeps_its_link_owner_mode_and_line_ends(gateway):
         (["bad.test:443"], 1, "own.yaml:10"),
         (["new.test:99999"], 2, "99999"),
         (['new.test", "*'], 2, "nvalid"),
-        (["{name: new.test, set: shared}"], 2, "edit the policy"),
+        (["{name: new.test, cnames: false}"], 2, "edit the policy"),
         (["new.test", "--for", "1h"], 2, "does not expire"),
         (["new.test", "-e", "nobody"], 2, "unknown endpoint"),
     ],

@@ -64,6 +64,10 @@ CASES = {
         {**OPEN, "name": "db.shop.svc.cluster.local", "home": Home.CLUSTER, "reply": Reply("NXDOMAIN")},
         "db.shop.svc.cluster.local does not exist: the cluster's DNS",
     ),
+    "_in_no_named_set": (
+        {**OPEN, "sets_only": True, "named_sets_only": True, "down": "refused"},
+        "default/ci may resolve api.example.com, but it is in none of your sets",
+    ),
     "_no_such_name": ({**OPEN, "reply": Reply("NXDOMAIN")}, "api.example.com does not exist"),
     "_wrong_signature": (
         {**OPEN, "reply": Reply("SERVFAIL", bogus=True)},

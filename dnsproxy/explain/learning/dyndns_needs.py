@@ -1,0 +1,109 @@
+"""What DynDNS needs where the user's own firewall rules restrict the host, and with it the daemon.
+
+An audit does not show that: the provider is called only when the address changes, and most sources of the
+address only when others fail.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from dnsproxy.dyndns import documents
+from dnsproxy.dyndns.detect import BUILT_IN
+from dnsproxy.dyndns.sources import resolvers, router
+from dnsproxy.explain.entries import overrides
+from dnsproxy.explain.entries.proposal import Proposal
+from dnsproxy.rules.entries import SCHEMES, to_ascii
+from dnsproxy.rules.groups import PRIVATE
+from dnsproxy.rules.pattern import is_sayable
+from dnsproxy.wire import names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy
+
+_ROUTER_NETWORKS: Final = tuple(str(network) for network in PRIVATE if network.version == 4)
+
+
+@dataclass(slots=True)
+class DynDnsNeeds:
+    """The entries that DynDNS needs, each with its reason, and the destinations that have no name."""
+
+    entries: dict[Proposal, str] = field(default_factory=dict)
+    unnamed: set[str] = field(default_factory=set)
+
+    @classmethod
+    def of(cls, settings: Config, texts: Mapping[str, str]) -> DynDnsNeeds:
+        """Return the needs of the enabled records in the policy files."""
+        needs = cls()
+        for domain in documents.load(texts.items()).domains:
+            if not domain.enabled:
+                continue
+            needs._add_url(domain.endpoint, "DynDNS sends its updates there")
+            for url in filter(None, (settings.dyndns.hook_url, settings.dyndns.heartbeat_url)):
+                needs._add_url(url, "DynDNS reports there")
+            for length, wanted in (4, domain.search.ipv4), (16, domain.search.ipv6):
+                if wanted is None:
+                    continue
+                # Enough of the built-in sources have names, so the DNS servers among them are not needed.
+                built_in = [source for source in BUILT_IN[length] if not source.startswith("dns:")]
+                for source in wanted.sources or built_in:
+                    needs._add_source(source, length)
+        return needs
+
+    def missing(self, policy: Policy, host: Endpoint, learned: list[Proposal]) -> list[tuple[Proposal, str]]:
+        """Return the entries that are not denied, and that the policy and the `learned` entries lack."""
+        found = []
+        for proposal, reason in self.entries.items():
+            name = names.from_text(proposal.subject)
+            verdict = policy.view(host).verdict(name)
+            permits_private = [bool(entry.cidrs) for entry in learned if entry.subject == proposal.subject]
+            if verdict.allowed:
+                permits_private += [bool(grant.cidrs) for grant in verdict.grants.allowing]
+            is_covered = any(permits_private) if proposal.cidrs else bool(permits_private)
+            if not (is_covered or overrides.of_name(policy, host, name)):
+                found.append((proposal, reason))
+        return found
+
+    def warnings(self, policy: Policy, host: Endpoint) -> Iterator[str]:
+        """Yield lines about the needs that no entry can meet."""
+        for proposal in self.entries:
+            if denial := overrides.of_name(policy, host, names.from_text(proposal.subject)):
+                yield f"DynDNS uses {proposal.subject}, but {denial} denies it."
+        if self.unnamed:
+            yield "DynDNS also uses these destinations without a name. Accept them in your firewall rules:"
+            yield from (f"  {destination}" for destination in sorted(self.unnamed))
+
+    def _add_source(self, source: str, length: int) -> None:
+        kind, _, where = source.partition(":")
+        match kind:
+            case "dns":
+                self.unnamed.add(f"UDP port 53 of {' and '.join(resolvers.SERVICES[where].servers[length])}")
+            case "gateway":
+                self.unnamed.add("the default gateway (UPnP), if DynDNS should notice a carrier's NAT")
+            case "igd" if not where:
+                self.unnamed.add("your router, and UDP port 1900 of 239.255.255.250 to find it (UPnP)")
+            case "fritzbox" | "igd":
+                name = where.partition(":")[0] or router.BOX
+                self._add(Proposal(subject=name, cidrs=_ROUTER_NETWORKS), "DynDNS asks this router")
+            case "http" | "https":
+                self._add_url(source, "DynDNS asks it for the public address")
+
+    def _add_url(self, url: str, reason: str) -> None:
+        with suppress(ValueError):  # DynDNS cannot use a malformed URL either, and reports that itself.
+            parts = urlsplit(url)
+            port = parts.port or SCHEMES[parts.scheme]
+            self._add(Proposal(subject=to_ascii(parts.hostname or ""), ports=(f"{port}/TCP",)), reason)
+
+    def _add(self, proposal: Proposal, reason: str) -> None:
+        is_address = ":" in proposal.subject or proposal.subject.replace(".", "").isdigit()
+        if is_address:
+            self.unnamed.add(f"{proposal.subject} ({reason})")
+        elif is_sayable(proposal.subject):
+            self.entries.setdefault(proposal, reason)

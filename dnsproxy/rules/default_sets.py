@@ -1,0 +1,111 @@
+"""Decides which of the user's sets get a name that a command allows.
+
+A set may admit SSH or route into a VPN, and only the user's rules know that. So grants, `allow --save`,
+`learn` and all advice take a set only if the policies show that it holds what one endpoint may reach.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.rules import containers
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy, Timed
+    from dnsproxy.rules.statements import Statement
+
+NAME_A_SET: Final = (
+    'write `set: "4#inet#TABLE#SET"` with your set in the entry, or in the `spec` of its policy'
+)
+
+
+@dataclass(frozen=True, slots=True)
+class DefaultSets:
+    """The sets for the new names of an endpoint, or the `obstacle` to taking any.
+
+    Both are empty if the policies that restrict the endpoint name no sets.
+    """
+
+    names: tuple[str, ...] = ()
+    obstacle: str = ""
+
+    @property
+    def remark(self) -> str:
+        """What the user should know about a newly allowed name, or ""."""
+        if self.obstacle:
+            return f"the addresses go into none of your sets, because {self.obstacle}: {NAME_A_SET}"
+        if self.names:
+            return f"the addresses go into {', '.join(self.names)}, and your firewall rules decide the ports"
+        return ""
+
+
+def default_sets(policy: Policy, endpoint: Endpoint) -> DefaultSets:
+    """Return the policy-wide sets on which an endpoint's policies agree, unless they have another use."""
+    selection = policy.selection(endpoint)
+    is_tenant = endpoint.is_pod or containers.POLICY in endpoint.labels
+    if is_tenant or not (selection.sets and selection.restricted):
+        return DefaultSets()
+    allowing = [statement for statement in selection.deciding if statement.sets or _opens_names(statement)]
+    first = next((statement for statement in allowing if statement.sets and statement.default_deny), None)
+    if first is None:
+        # Rules in our own table usually read the endpoint's sets `ep.*`, which get every name.
+        of_entries = chain.from_iterable(map(policy.sets_of, allowing))
+        has_users_table = any("#" in name for name in of_entries)
+        if has_users_table:
+            return DefaultSets(
+                obstacle=f"no policy that restricts {endpoint.key} has a set for all its names"
+            )
+        return DefaultSets()
+    agreed = first.sets
+    for statement in allowing:
+        agreed = tuple(name for name in agreed if name in statement.sets)
+        if not agreed:
+            return DefaultSets(obstacle=f"{_place(first)} and {_place(statement)} do not name the same sets")
+    for name in agreed:
+        if other := _other_use(policy, endpoint, name):
+            return DefaultSets(obstacle=f"{other} also fills {name}")
+    return DefaultSets(agreed)
+
+
+def _opens_names(statement: Statement) -> bool:
+    """Tell whether a statement lets its endpoints connect to names, apart from followed names."""
+    return any((grant.ports is None or grant.ports) and not grant.follow for _, grant in statement.grants)
+
+
+def _other_use(policy: Policy, endpoint: Endpoint, set_name: str) -> str:
+    """Return what fills a set beside the names that an endpoint is allowed, or ""."""
+    for statement in policy.statements:
+        if set_name not in policy.sets_of(statement):
+            continue
+        if statement.only_sets:
+            return f"the policy with `mode: sets` in {_place(statement)}"
+        for _, grant in statement.grants:
+            if grant.follow and set_name in grant.sets:
+                return f"the followed name {grant.rule.text}"
+        for other in policy.selected_by(statement):
+            if containers.workload_key(other) != containers.workload_key(endpoint):
+                return f"the endpoint {other.key}"
+    return ""
+
+
+def _place(statement: Statement) -> str:
+    return f"{statement.place.file}:{statement.place.line}"
+
+
+def with_default_sets(
+    timed: Mapping[str | None, tuple[Timed, ...]], policy: Policy, endpoints: Iterable[Endpoint]
+) -> Mapping[str | None, tuple[Timed, ...]]:
+    """Return temporary grants that fill the default sets of their endpoints. The key None stands for all."""
+    if not (timed and policy.sets):
+        return timed
+    result = dict(timed)
+    for endpoint in endpoints:
+        granted = timed.get(None, ()) + timed.get(endpoint.key, ())
+        if granted and (sets := default_sets(policy, endpoint).names):
+            result[endpoint.key] = tuple((pattern, replace(grant, sets=sets)) for pattern, grant in granted)
+    return result

@@ -1,0 +1,170 @@
+"""The everyday commands on a host whose own nftables rules read the sets. Advice is pasted as it is."""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+import pytest
+import sites
+from patience import wait_for
+
+pytestmark = pytest.mark.kernel
+
+OLD, NEW, BRIEF, PAGE, PROVIDER = (f"198.51.100.{number}" for number in range(10, 15))
+ZONE = f"old A {OLD}\nnew A {NEW}\nbrief A {BRIEF}\npage A {PAGE}\nprovider A {PROVIDER}\nlan A 10.2.0.5"
+SET = "4#inet#mine#allowed4"
+RULES = """
+table inet mine {
+    set allowed4 { type ipv4_addr; }
+    chain output {
+        type filter hook output priority filter;
+        ip daddr @allowed4 tcp dport 443 accept
+        ip daddr 198.51.100.0/24 meta l4proto tcp reject with tcp reset
+    }
+}
+"""
+HEAD = """
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: host}
+spec:
+  endpointSelector: {matchLabels: {"reserved:host": ""}}
+"""
+NATIVE = f'{HEAD}  set: "{SET}"\n  mode: MODE\n  allow: []\n'
+CILIUM = """
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: host, annotations: {dnsproxy/set: "4#inet#mine#allowed4", dnsproxy/mode: MODE}}
+spec:
+  endpointSelector: {matchLabels: {"reserved:host": ""}}
+  egress:
+  - toPorts: [{ports: [{port: "53", protocol: ANY}], rules: {dns: [{matchName: listed.example.com}]}}]
+  - toFQDNs: [{matchName: listed.example.com}]
+"""
+DOMAIN = """
+---
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: home}
+spec:
+  fqdn: home.example.com
+  endpoint: https://provider.example.com/nic/update
+  password: {name: missing}
+  sources: {ipv4: ["file:/nonexistent"]}
+"""
+both_kinds = pytest.mark.parametrize("policy", [NATIVE, CILIUM], ids=["native", "cilium"])
+
+
+@pytest.fixture
+def site():
+    with sites.site() as made, made.serve():
+        made.nsd({"example.com": ZONE})
+        yield made
+
+
+def start(site, policy):
+    site.write(policy, listen=["127.0.0.1:53"])
+    (site.policies / "endpoints.yaml").unlink()
+    site.router.run("nft", "-f", "-", stdin=RULES)
+    site.start()
+
+
+def run(site, line, code=0):
+    done = site.dnsproxy(*shlex.split(line)[1:], "--config", site.config, check=False)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout
+
+
+def why(site, target):
+    return site.admin("GET", f"/v1/why?target={target}")
+
+
+def proposed(found, kind):
+    return next(row["text"] for row in found["details"] if row["kind"] == kind)
+
+
+def resolve(site, name):
+    return site.router.run("dig", "+short", "@127.0.0.1", f"{name}.example.com").stdout.split()
+
+
+def reaches(site, address):
+    try:
+        sites.open_connection(site.router, address).close()
+    except (ConnectionRefusedError, PermissionError):
+        return False
+    return True
+
+
+def works(site, name):
+    return any(reaches(site, address) for address in resolve(site, name))
+
+
+@both_kinds
+def test_a_learned_policy_fills_the_sets(site, policy):
+    start(site, policy.replace("MODE", "audit") + DOMAIN)
+    assert resolve(site, "old") == [OLD]
+    assert resolve(site, "lan") == ["10.2.0.5"]
+
+    said = run(site, "dnsproxy learn host --apply")
+
+    assert "no ports, and no connections to bare addresses" in said
+    assert reaches(site, OLD)  # without another lookup
+    assert works(site, "provider")
+    assert resolve(site, "new") == []
+    resolve(site, "lan")
+    assert "10.2.0.5" in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
+    run(site, proposed(why(site, "new.example.com"), "save"))
+    assert works(site, "new")
+
+
+@both_kinds
+def test_advice_fills_the_sets(site, policy):
+    start(site, policy.replace("MODE", "enforce"))
+    by_files = json.loads(run(site, "dnsproxy why --files new.example.com -o json", 1))
+    assert f"{SET}, and your firewall rules decide the ports" in by_files["advice"]
+    assert SET in run(site, proposed(by_files, "save"))
+    assert works(site, "new")
+    assert SET in why(site, "new.example.com")["answer"]
+    assert "your firewall rules or the server" in why(site, "new.example.com:22")["answer"]
+    assert f"accept {OLD} in your firewall rules" in why(site, OLD)["advice"]
+
+    site.admin("POST", "/v1/policy/draft?endpoint=host&target=page.example.com&advised=true")
+    assert works(site, "page")
+    assert SET in run(site, proposed(why(site, "brief.example.com"), "grant"))
+    assert works(site, "brief")
+
+
+def test_a_grant_survives_a_restart_and_leaves_the_set_at_its_end(site):
+    start(site, NATIVE.replace("MODE", "enforce"))
+    site.admin("POST", "/v1/grants?name=new.example.com&seconds=600")
+    site.admin("POST", "/v1/grants?name=brief.example.com&seconds=600&endpoint=host")
+    site.stop()
+    site.start()
+    assert reaches(site, NEW)
+    assert reaches(site, BRIEF)
+
+    site.admin("POST", "/v1/grants?name=brief.example.com&seconds=1&endpoint=host")
+    wait_for(lambda: not reaches(site, BRIEF))
+    assert works(site, "new")
+    site.admin("DELETE", "/v1/grants/1")
+    assert not reaches(site, NEW)
+
+
+def test_the_set_of_a_single_entry_is_not_taken(site):
+    start(site, f'{HEAD}  allow:\n  - {{name: old.example.com, set: "{SET}"}}\n')
+    assert "none of your sets" in run(site, proposed(why(site, "new.example.com"), "save"))
+    assert not works(site, "new")
+    found = why(site, "new.example.com")
+    assert "none of your sets" in found["answer"]
+    assert not found["fine"]
+    assert "none of your sets" in run(site, "dnsproxy why --files new.example.com")
+
+    run(site, f"""dnsproxy allow '{{name: new.example.com, set: "{SET}"}}' -e host --save""")
+    assert works(site, "new")
+
+    # Rules that read the endpoint's own sets need no `set`.
+    site.admin("POST", "/v1/grants?name=brief.example.com&seconds=600")
+    rules = "table inet dnsproxy { chain mine { ip daddr @ep.default.host.addr4 accept; }; }"
+    site.router.run("nft", "-f", "-", stdin=rules)
+    assert why(site, "brief.example.com")["fine"]

@@ -1,0 +1,71 @@
+"""What `learn` adds for DynDNS on a host without our firewall. Only files are read."""
+
+from __future__ import annotations
+
+import pytest
+
+from dnsproxy.explain.learning.learn import Observation
+from dnsproxy.explain.learning.learned import learn_rules
+from dnsproxy.sources import inputs
+
+FILE = """
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: host}
+spec:
+  endpointSelector: {matchLabels: {"reserved:host": ""}}
+  mode: audit
+  set: mine
+  allow: [listed.test]
+  deny: [denied.test]
+---
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: home}
+spec:
+  fqdn: home.example.com
+  endpoint: https://provider.test/nic/update
+  password: {env: PASSWORD}
+"""
+
+
+def learned(folder, spec="", more_settings=""):
+    (folder / "policies").mkdir()
+    (folder / "policies/host.yaml").write_text(f"{FILE}  {spec}\n")
+    (folder / "dnsproxy.yaml").write_text(f"policy: {{directory: policies}}\n{more_settings}")
+    settings = inputs.settings(folder / "dnsproxy.yaml")
+    table, _ = inputs.load(inputs.policies(settings), settings)
+    rules = learn_rules(settings, table.host, [Observation(("seen.test.",), 1)], is_audited=True)
+    return sorted(proposal.subject for proposal in rules.proposals), "\n".join(rules.warnings)
+
+
+@pytest.mark.parametrize(
+    ("source", "added", "warning"),
+    [
+        ("https://echo.test:8443/ip", ["echo.test"], ""),
+        ("https://listed.test", [], ""),
+        ("https://seen.test", [], ""),
+        ("https://denied.test", [], "DynDNS uses denied.test"),
+        ("https://192.0.2.7", [], "192.0.2.7"),
+        ("dns:opendns", [], "UDP port 53 of"),
+        ("fritzbox", ["fritz.box"], ""),
+        ("fritzbox:192.168.178.1", [], "192.168.178.1"),
+        ("igd", [], "UPnP"),
+        ("interface:eth0", [], ""),
+    ],
+)
+def test_each_source_gets_an_entry_or_a_warning(tmp_path, source, added, warning):
+    subjects, warnings = learned(tmp_path, f'sources: {{ipv4: ["{source}"]}}')
+    assert subjects == [*added, "provider.test", "seen.test"]
+    assert warning in warnings
+    assert ("DynDNS" in warnings) == bool(warning)
+
+
+def test_built_in_sources_and_hooks_are_included(tmp_path):
+    subjects, _ = learned(tmp_path, more_settings="dyndns: {heartbeat_url: 'https://beat.test/secret'}")
+    assert {"api4.ipify.org", "v4.ident.me", "beat.test"} <= set(subjects)
+
+
+@pytest.mark.parametrize(("spec", "settings"), [("enabled: false", ""), ("", "firewall: {host: true}")])
+def test_a_disabled_record_or_our_own_firewall_needs_no_entry(tmp_path, spec, settings):
+    assert learned(tmp_path, spec, settings)[0] == ["seen.test"]
