@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 from dnsproxy.explain.entries import homes
 from dnsproxy.rules.default_sets import default_sets
+from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
@@ -18,12 +19,17 @@ RECENT: Final = 3600.0  # seconds; a resolver in between may repeat a refusal fr
 
 
 def explain_denial(state: Daemon, urls: Iterable[str]) -> str:
-    """Return which entries the host's policy lacks for these URLs, or "" if it has refused none of them."""
+    """Return which entries the host's policy lacks for these URLs, or "" if it blocks none of them."""
     host = state.endpoints().host
     view = state.plan.policy.view(host)
     # On most hosts the daemon's lookups pass by the policy, so a verdict alone would blame it wrongly.
     refusals = state.exchange.seen.names(host.key, since=state.clock() - RECENT)
-    refused = {names.to_text(each.name).removesuffix("."): each.name for each in refusals if not each.audited}
+    refused = {names.to_text(each.name).removesuffix(".") for each in refusals if not each.audited}
+    sets = default_sets(state.plan.policy, host)
+    # The user's own rules stop the daemon's connections too. They are loaded when the audit is over.
+    needs_sets = bool(sets.names) and not (
+        state.plan.governs(host) or state.plan.policy.selection(host).audited
+    )
     entries = {}
     for url in urls:
         try:
@@ -31,10 +37,12 @@ def explain_denial(state: Daemon, urls: Iterable[str]) -> str:
             name, port = parts.hostname or "", parts.port
         except ValueError:  # No lookup was made for a malformed URL.
             continue
-        if name not in refused:
+        if not is_sayable(name):
             continue
-        verdict = view.verdict(refused[name])
-        if verdict.allowed or verdict.audited:
+        verdict = view.verdict(names.from_text(name))
+        was_refused = name in refused and not (verdict.allowed or verdict.audited)
+        is_in_no_set = needs_sets and verdict.allowed and not verdict.grants.allowing
+        if not (was_refused or is_in_no_set):
             continue
         if verdict.by_deny:
             return f"a deny entry of this host's policy matches {name}: see `dnsproxy why {name} -e host`"
@@ -44,8 +52,8 @@ def explain_denial(state: Daemon, urls: Iterable[str]) -> str:
     if not entries:
         return ""
     place = "a policy of the endpoint host"
-    if remark := default_sets(state.plan.policy, host).remark:
-        place = f"{homes.policy_of(state.plan.policy, host)}; {remark}"
+    if sets.remark:
+        place = f"{homes.policy_of(state.plan.policy, host)}; {sets.remark}"
     return (
         f"this host's policy does not allow {', '.join(entries)}: add {' and '.join(entries.values())} "
         f"under `allow` in {place}"

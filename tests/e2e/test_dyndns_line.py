@@ -84,3 +84,41 @@ def test_the_status_gives_the_lines_that_the_hosts_policy_lacks(place):
         (place.policies / "policy.yaml").write_text(documents("host", allow=allow))
         place.admin("POST", "/v1/reload")
     assert wait_for(lambda: place.updates, "the update") == [V4]
+
+
+OWN_POLICY = """
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: host}
+spec:
+  endpointSelector: {matchLabels: {"reserved:host": ""}}
+  set: "4#inet#mine#allowed4"
+  resolve: [provider.test]
+  allow:
+  - other.test
+"""
+OWN_RULES = """
+table inet mine {
+    set allowed4 { type ipv4_addr; }
+    chain output {
+        type filter hook output priority filter;
+        ip daddr != @allowed4 tcp dport 443 reject with tcp reset
+    }
+}
+"""
+
+
+def test_the_proposed_lines_work_under_the_users_own_rules(place):
+    place.write(OWN_POLICY, listen=["127.0.0.1:53"])
+    domain = document(endpoint="https://provider.test/update", sources="{ipv4: ['https://echo.test']}")
+    (place.policies / "domain.yaml").write_text(domain)
+    place.router.run("nft", "-f", "-", stdin=OWN_RULES)
+    place.start(patch="pass")
+    for name in "echo.test", "provider.test":  # The second name resolves, but is in no set.
+        message = await_message(place, f"this host's policy does not allow {name}")
+        assert "4#inet#mine#allowed4" in message
+        line, file = re.search(r"`(- .+?)` under `allow` in (.+?):", message).groups()
+        with (place.policies / file).open("a") as policy:
+            policy.write(f"  {line}\n")
+        place.admin("POST", "/v1/reload")
+    assert wait_for(lambda: place.updates, "the update") == [V4]
