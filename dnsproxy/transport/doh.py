@@ -21,9 +21,10 @@ from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
 
 from dnsproxy.errors import NetworkError
+from dnsproxy.proxy.servers import HTTP_CAPACITY
 from dnsproxy.transport.tcp import HEADER
 from dnsproxy.wire.addresses import with_port
-from dnsproxy.wire.message import MAX_MESSAGE
+from dnsproxy.wire.message import MAX_MESSAGE, MAX_TTL, older_by
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Mapping
@@ -45,6 +46,7 @@ class _Request:
     query: bytes
     sent: int = 0  # octets of the query
     was_refused: bool = False
+    age: int = 0  # seconds that the response has spent in HTTP caches
     body: bytearray = field(default_factory=bytearray)
 
 
@@ -72,7 +74,7 @@ class DohSession:
         self._queue: deque[_Request] = deque()  # These wait for a free stream.
         self._open: dict[int, _Request] = {}
         self._sending: dict[int, _Request] = {}  # the open ones that flow control holds up
-        self._stream_limit = 1  # until the server has told its own
+        self._stream_limit = HTTP_CAPACITY  # until the server has told its own
         self._is_closing = False
         self._input = bytearray()
         self._http = _Connection(
@@ -85,6 +87,16 @@ class DohSession:
     def is_finished(self) -> bool:
         """Whether no more answers will come. The remaining queries need another connection."""
         return self._is_closing and not self._open
+
+    @property
+    def capacity(self) -> int:
+        """How many requests can be open at once, or 0 if the server accepts no further one."""
+        return 0 if self._is_closing else self._stream_limit
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether a request is open or queued."""
+        return bool(self._open or self._queue)
 
     def ask(self, query: bytes) -> None:
         """Queue a query for `take_output`."""
@@ -182,12 +194,13 @@ class DohSession:
         if request is None:
             return
         is_refusal = isinstance(event, events.StreamReset) and event.error_code == ErrorCodes.REFUSED_STREAM
-        if is_refusal and not request.was_refused:  # The server has lowered its limit meanwhile.
+        if is_refusal and not request.was_refused:  # The server's limit is lower than we knew.
             self._enqueue(_Request(request.query, was_refused=True))
         elif problem := _read(event, request):
             results.failures.append((request.query[:2], problem))
         elif isinstance(event, events.StreamEnded):
-            results.answers.append(request.query[:2] + request.body[2:])  # The stream tells whose it is.
+            answer = request.query[:2] + request.body[2:]  # The stream tells whose it is.
+            results.answers.append(older_by(answer, request.age))
         else:
             return
         self._end_stream(stream)
@@ -196,7 +209,9 @@ class DohSession:
 def _read(event: events.Event, request: _Request) -> str:
     """Add an event to the response of a request. Return why that will be no answer, or ""."""
     if isinstance(event, events.ResponseReceived):
-        return _problem_in(dict(event.headers))
+        headers = dict(event.headers)
+        request.age = _age_in(headers)
+        return _problem_in(headers)
     if isinstance(event, events.DataReceived):
         request.body += event.data
         if len(request.body) > MAX_MESSAGE:
@@ -206,6 +221,14 @@ def _read(event: events.Event, request: _Request) -> str:
     elif isinstance(event, events.StreamEnded) and not _is_answer(request.body):
         return "its response is not a DNS message"
     return ""
+
+
+def _age_in(headers: Mapping[bytes, bytes]) -> int:
+    """Return the seconds of the header Age, which count against the TTLs (RFC 8484 section 5.1)."""
+    digits = headers.get(b"age", b"").partition(b",")[0].strip()
+    if not digits.isdigit():
+        return 0
+    return int(digits) if len(digits) <= 10 else MAX_TTL
 
 
 def _is_answer(body: bytearray) -> bool:

@@ -22,10 +22,11 @@ import errno
 import logging
 import socket
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Final, cast
 
 from dnsproxy.errors import FormError, NetworkError
-from dnsproxy.proxy.servers import Channel
+from dnsproxy.proxy.servers import HTTP_CAPACITY, Channel
 from dnsproxy.transport.complaints import Complaints
 from dnsproxy.transport.mmsg import CONNECTED, LARGEST_DATAGRAM, Receiver, Sender
 from dnsproxy.transport.sockets import enlarge, resolve
@@ -48,7 +49,9 @@ DRAINING: Final = 64  # replaced sockets that are still open, over all servers; 
 FIRST_REST: Final = 1.0  # seconds between two tries to open a socket
 LONGEST_REST: Final = 30.0
 CONNECT: Final = 2.0  # seconds for a TCP handshake
-IDLE: Final = 10.0  # seconds until we close an unused stream; firewalls on the way forget it without a word
+TLS_HANDSHAKE: Final = 4.0  # further seconds; TLS 1.2 takes two round trips
+IDLE: Final = 120.0  # seconds until we close the last unused stream to a server
+SPARE_IDLE: Final = 10.0  # the same for its other streams, since servers limit their connections
 SILENT: Final = 3  # looks, one a second, at a stream that owes answers and gives none
 UNACKNOWLEDGED: Final = 5_000  # milliseconds until the kernel gives up a stream that nobody acknowledges
 STREAMS: Final = 8  # for each server; most of them are closed most of the time
@@ -108,7 +111,7 @@ class _Answers:
                 sink.send(wire, peer)
 
     def lose_one(self, ident: bytes, now: float) -> None:
-        """Have the exchange send one question to another server. The others stay on this channel."""
+        """Have the exchange send one question again. The others stay on this channel."""
         if (flight := self.channel.pending.pop(ident, None)) is not None:
             failed = Channel(self.channel.server, self.channel.sink, stream=True)
             failed.pending[ident] = flight
@@ -181,7 +184,8 @@ class UpstreamStream(asyncio.Protocol):
         self._unsent = bytearray()  # waits for the connection
         self._transport: asyncio.Transport | None = None
         self._task: asyncio.Task[None] | None = None
-        self._used = self._answered_at = self._retry_at = 0.0
+        self._used = self._failed_at = self._retry_at = 0.0
+        self._awaits_answer = False  # none has come since the last query
         self._silent = 0  # looks in a row
         self._closed = False
 
@@ -190,6 +194,7 @@ class UpstreamStream(asyncio.Protocol):
         del peer
         frame = framed(wire)
         self._used = self._loop.time()
+        self._awaits_answer = True
         transport = self._transport
         waiting = len(self._unsent) if transport is None else self._buffered(transport)
         if self._closed or waiting + len(frame) > UNSENT:
@@ -202,6 +207,7 @@ class UpstreamStream(asyncio.Protocol):
         else:
             self._unsent += frame
             if self._task is None:
+                self.channel.opened_at = self._used
                 self._task = self._spawn(self._connect())
 
     def _buffered(self, transport: asyncio.Transport) -> int:
@@ -227,25 +233,44 @@ class UpstreamStream(asyncio.Protocol):
 
         The questions on it are sent again, and the next one opens another connection.
         """
-        answered_at = self.channel.answered_at
-        self._silent = self._silent + 1 if answered_at == self._answered_at < self._used else 0
-        self._answered_at = answered_at
-        idle = not self.channel.pending and now - self._used >= IDLE
-        if self._transport is not None and (idle or self._silent >= SILENT):
-            self._silent = 0
+        if self._transport is None:
+            return
+        if self._awaits_answer:
+            self._silent += 1
+        if self._silent >= SILENT or self._has_expired(now):
             self._transport.abort()  # `close` would wait half a minute for a TLS server that has gone
+
+    def _has_expired(self, now: float) -> bool:
+        if self.channel.pending or now - self._used < SPARE_IDLE:
+            return False
+        is_spare = any(other.heard_at > self.channel.heard_at for other in self._server.tcp)
+        return is_spare or now - self._used >= IDLE
+
+    def _take(self, answers: Iterable[bytes]) -> None:
+        """Note that the connection works, and give its answers to the exchange."""
+        self.channel.heard_at = now = self._loop.time()
+        self._awaits_answer = False
+        self._silent = 0
+        self._failed_at = 0.0
+        self._server.problem = ""
+        self._answers.take(answers, now)
+
+    def _note_failure(self, problem: str) -> None:
+        """Rest after the second failure in a row, so that a lasting one costs no handshake for each query."""
+        now = self._loop.time()
+        self._server.problem = problem
+        if self._server.certificate and now - self._failed_at < FIRST_REST:
+            self._retry_at = now + FIRST_REST
+        self._failed_at = now
 
     async def _connect(self) -> None:
         server = self._server
         try:
-            async with asyncio.timeout(CONNECT):
-                await self._handshake()
+            await self._handshake()
             if not server.path:  # Over HTTPS, only an answer shows that all is well.
                 server.problem = ""
         except (OSError, NetworkError) as error:
-            server.problem = tls.reason(error, server.certificate)
-            if server.certificate:  # a wrong certificate stays wrong for longer than until the next query
-                self._retry_at = self._loop.time() + FIRST_REST
+            self._note_failure(tls.reason(error, server.certificate))
             log.debug("upstream %s over TCP: %s", server, server.problem)
             if self._task is asyncio.current_task():
                 self._task = None
@@ -256,18 +281,22 @@ class UpstreamStream(asyncio.Protocol):
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            await self._loop.sock_connect(sock, address)
+            async with asyncio.timeout(CONNECT):
+                await self._loop.sock_connect(sock, address)
             name = self._server.certificate or None
             # The first call reads a hundred certificates.
             make_context = tls.http2_context if self._server.path else tls.context
             context = await asyncio.to_thread(make_context) if name else None
-            await self._loop.create_connection(lambda: self, sock=sock, ssl=context, server_hostname=name)
+            async with asyncio.timeout(TLS_HANDSHAKE):
+                await self._loop.create_connection(lambda: self, sock=sock, ssl=context, server_hostname=name)
         except BaseException:
             sock.close()
             raise
 
     def _fail(self) -> None:
         self._unsent.clear()  # the exchange has these questions too
+        self.channel.opened_at = self.channel.heard_at = 0.0
+        self.channel.capacity = HTTP_CAPACITY
         self._answers.lose(self._loop.time())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -275,7 +304,7 @@ class UpstreamStream(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._task = None
         self._frames = Frames()
-        self._answers.strays = 0
+        self._answers.strays = self._silent = 0
         self._write(self._transport, bytes(self._unsent))
         self._unsent.clear()
 
@@ -284,7 +313,8 @@ class UpstreamStream(asyncio.Protocol):
         assert self._transport is not None
         self._frames.feed(data)
         try:
-            self._answers.take(iter(self._frames.take, None), self._loop.time())
+            if (first := self._frames.take()) is not None:
+                self._take(chain([first], iter(self._frames.take, None)))
         except FormError:
             self._transport.abort()
         if self._answers.strays >= STRAYS:
@@ -323,9 +353,9 @@ class HttpsStream(UpstreamStream):
         except NetworkError as error:
             self._break_off(str(error))
             return
+        self.channel.capacity = self._session.capacity
         if results.answers:
-            self._server.problem = ""
-            self._answers.take(results.answers, self._loop.time())
+            self._take(results.answers)
         for ident, problem in results.failures:
             self._server.problem = problem
             self._answers.lose_one(ident, self._loop.time())
@@ -334,7 +364,10 @@ class HttpsStream(UpstreamStream):
     def look(self, now: float) -> None:
         """Also cancel the requests that nobody waits for any more."""
         super().look(now)
-        if self._transport is not None and not self._transport.is_closing():
+        self._cancel_abandoned()
+
+    def _cancel_abandoned(self) -> None:
+        if self._transport is not None and self._session.has_requests and not self._transport.is_closing():
             self._session.keep_only({*self.channel.pending, self.channel.probe})
             self._flush()
 
@@ -347,6 +380,8 @@ class HttpsStream(UpstreamStream):
         for query in iter(self._frames.take, None):
             self._session.ask(query)
         self._flush()
+        if self._session.queued_octets and len(self.channel.pending) <= self.channel.capacity:
+            self._cancel_abandoned()  # They take the room that this query was promised.
 
     def _flush(self) -> None:
         transport = self._transport
@@ -359,8 +394,7 @@ class HttpsStream(UpstreamStream):
 
     def _break_off(self, problem: str) -> None:
         assert self._transport is not None
-        self._server.problem = problem
-        self._retry_at = self._loop.time() + FIRST_REST
+        self._note_failure(problem)
         self._transport.abort()
 
 

@@ -987,6 +987,21 @@ def shortened(answer: bytes, end: int, most: int) -> bytes:
     return bytes(out)
 
 
+def older_by(answer: bytes, seconds: int) -> bytes:
+    """Return an answer with `seconds` taken off each TTL. A signed or broken answer stays as it is."""
+    if not seconds or answer[4:6] != _ONE or has_tsig(answer):
+        return answer
+    try:
+        end = _after_question(answer)
+    except FormError:
+        return answer
+    out = bytearray(answer)
+    for _, at, kind, ttl in _records(answer, end):
+        if kind >> 16 != _OPT_TYPE:
+            out[at - 6 : at - 2] = max(ttl - seconds, 0).to_bytes(4, "big")
+    return bytes(out)
+
+
 def strip(answer: bytes, end: int, keep: Callable[[bytes], bool], *, keep_ech: bool = True) -> bytes:
     """Return an answer without the addresses that `keep` refuses, in records of any section and in hints.
 

@@ -762,8 +762,8 @@ async def test_a_server_with_a_wrong_certificate_is_told_no_question(certified, 
             inbox = Inbox()
             for number in range(3):
                 forward(exchange, number, inbox, stream=True)
-                if fault == "no TLS":
-                    await until(lambda: far.writers)
+                if fault == "no TLS" and number < 2:  # After two failures, the stream rests.
+                    await until(lambda: len(far.writers) > number)  # noqa: B023 - awaited here
                     far.writers[-1].write(b"what?")
                 await until(lambda: len(inbox.got) == number + 1)  # noqa: B023 - awaited here
                 assert server.problem.startswith(problem)
