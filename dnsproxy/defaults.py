@@ -87,6 +87,8 @@ class Behaviour(Enum):
     RARER_RENEWALS = "0.5.0", "idle names are looked up less often"
     WAITING_START = "0.5.0", "a missing address or an error in a policy does not stop a start"
 
+    DYNDNS_ERROR_PAGES = "0.6.0", "a DynDNS record recovers from an error page of its provider"
+
     def __init__(self, version: str, gain: str) -> None:
         self.version = version
         self.gain = gain

@@ -217,6 +217,17 @@ class Poll:
         return outside <= self._unreachable and bool(self._unreachable or self._absent)
 
     @property
+    def fails_online(self) -> bool:
+        """Whether the sources have failed, although the reply of a web service shows that the line is up."""
+        outcome = self.outcome
+        if not isinstance(outcome, Unavailable) or outcome.why is Why.REJECTED:
+            return False
+        if len(self._votes()) > 1:  # Sources differ for a moment after a reconnect.
+            return False
+        reached = {*self._said, *self._rejected, *self._faults} - self._unreachable
+        return any(source.startswith(("http:", "https:")) for source in reached)
+
+    @property
     def right(self) -> frozenset[str]:
         """The sources that agreed on the outcome, under their whole names."""
         outcome = self.outcome

@@ -106,6 +106,7 @@ class Detector:
             self._finding(ipv6.result()),
             cgnat=poll is not None and poll.cgnat,
             offline=all(each.offline and not self._denial(each) for each in polls),
+            online=any(each.fails_online for each in polls),
         )
 
     def _denial(self, poll: Poll) -> str:

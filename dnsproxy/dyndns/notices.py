@@ -131,7 +131,7 @@ def of_hold(hold: UpdateHold, text: str) -> Notice:
         )
         return Notice("hold", code, "DynDnsUpdateHalted", "Warning", halted)
     minutes = (hold.until - hold.since) / 60
-    blocked = RULES[hold.code].kind is Kind.BLOCKED
+    blocked = RULES[hold.code].kind is Kind.BLOCKED or hold.code is Code.ERROR_PAGE
     reason = "DynDnsUpdateBlocked" if blocked else "DynDnsUpdateFailed"
     delayed = f"{sentence}; retrying in {minutes:.0f} minutes, then at longer intervals"
     return Notice("hold", code, reason, "Warning", delayed)

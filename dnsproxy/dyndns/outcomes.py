@@ -149,6 +149,7 @@ class Found:
     ipv6: Finding
     cgnat: bool = False
     offline: bool = field(default=False, compare=False)  # The line seems to be down for all families.
+    online: bool = field(default=False, compare=False)  # An address is missing although its line is up.
 
 
 # --- one update
@@ -193,6 +194,7 @@ class Code(Enum):
     TOO_MANY = "http-429"
     SERVER_ERROR = "http-5xx"
     NO_SERVICE = "http-404"  # or 405, 410: no such service there
+    ERROR_PAGE = "http-4xx"  # 403, 404, 405 or 410 without a word, if the Provider `retries_pages`
     REDIRECT = "http-3xx"  # not followed
     UNKNOWN = "unknown"  # another word, nothing, HTML, another HTTP status
     TIMEOUT = "timeout"  # the server may have acted

@@ -64,10 +64,10 @@ class Pacing:
         """Tell whether the network may still be coming up."""
         return now < self._changed_at + POLLING_PERIOD
 
-    def after_failed_search(self, interval: float, now: float) -> float:
-        """Return the time of the next pass."""
+    def after_failed_search(self, interval: float, now: float, *, online: bool = False) -> float:
+        """Return the time of the next pass. If the line is `online`, there is nothing to poll for."""
         self.end_family_wait()
-        if self.is_polling(now):
+        if self.is_polling(now) and not online:
             return now + POLL_INTERVAL
         if self._offline_since is not None and now < self._offline_since + OFFLINE_PERIOD:
             return now + OFFLINE_INTERVAL

@@ -108,6 +108,12 @@ RULES: Final[dict[Code, ReplyRule]] = {
     Code.ABUSE: ReplyRule(
         Kind.BLOCKED, 3600.0, DAY, advice="the provider has blocked the host name because of too many updates"
     ),
+    Code.ERROR_PAGE: ReplyRule(
+        Kind.SERVER,
+        3600.0,
+        DAY,
+        advice="the service may be down for maintenance; if this lasts, check spec.endpoint and the password",
+    ),
     Code.DNSERR: _SERVER,
     Code.NINE_ONE_ONE: _SERVER,
     Code.SERVER_ERROR: _SERVER,
@@ -256,6 +262,13 @@ def addresses(found: Found, before: Found | None, accepted: Target | None) -> tu
 def halt(state: RecordState) -> UpdateHold | None:
     """Return the hold if it has no end of its own."""
     return state.hold if state.hold is not None and state.hold.until is None else None
+
+
+def refusal(state: RecordState) -> UpdateHold | None:
+    """Return the hold if another document or password would end it."""
+    if state.hold is not None and state.hold.code is Code.ERROR_PAGE:
+        return state.hold
+    return halt(state)
 
 
 def resumed(state: RecordState) -> RecordState:

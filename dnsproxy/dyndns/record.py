@@ -216,11 +216,11 @@ class Record:
             self._tell([notices.of_password(password.reason)])
             return self._now() + domain.interval
         self._tell([notices.of_password("")])
-        halt = plan.halt(self.view.state)
-        if halt is not None and await self._is_refused(halt, domain, password):
-            return self._rest(Rest(Phase.HALTED))
-        if halt is not None:
+        refusal = plan.refusal(self.view.state)
+        if refusal is not None and not await self._is_refused(refusal, domain, password):
             self._end_hold("the Domain or its password has changed")
+        if plan.halt(self.view.state) is not None:
+            return self._rest(Rest(Phase.HALTED))
         return await self._search(domain, password)
 
     async def _is_refused(self, halt: UpdateHold, domain: Domain, password: Password) -> bool:
@@ -253,8 +253,9 @@ class Record:
             return self._rest_without_address(found)
         target = Target(domain.endpoint, domain.hostname, domain.username, addresses)
         upcoming = await self._reach(target, password)
-        if self.view.phase is Phase.IN_SYNC and self.view.problem and self._pacing.is_polling(self._now()):
-            return self._now() + pacing.POLL_INTERVAL  # One of the published families is still missing.
+        lacks_family = self.view.phase is Phase.IN_SYNC and self.view.problem
+        if lacks_family and self._pacing.is_polling(self._now()) and not found.online:
+            return self._now() + pacing.POLL_INTERVAL
         return upcoming
 
     async def _find(self, domain: Domain, accepted: tuple[bytes, ...]) -> Found:
@@ -315,10 +316,10 @@ class Record:
         self._pacing.succeeded()
         state = plan.settle(self.view.state, target, reply, self._now(), stop_on_abuse=domain.stop_on_abuse)
         state = replace(state, attempt_at=self._now())  # a slow request may have arrived only now
-        if (halt := plan.halt(state)) is not None:
+        if (refusal := plan.refusal(state)) is not None:
             self._refused = password
             sealed = await self._shared.in_thread(password.sealed, os.urandom(16))
-            state = replace(state, hold=replace(halt, document=domain.fingerprint, password=sealed))
+            state = replace(state, hold=replace(refusal, document=domain.fingerprint, password=sealed))
         if state.hold is None:
             self._pacing.end_family_wait()
         self._show(state=state)
@@ -351,7 +352,7 @@ class Record:
     def _rest_without_address(self, found: Found) -> float:
         why = trouble(found, None)
         self._show(phase=Phase.NO_ADDRESS, problem=why.reason if why else "no address family is configured")
-        return self._pacing.after_failed_search(self.view.domain.interval, self._now())
+        return self._pacing.after_failed_search(self.view.domain.interval, self._now(), online=found.online)
 
     def _rest_unsent(self, reply: Reply) -> float:
         domain, problem = self.view.domain, advice(reply.code, self.view.state.text)

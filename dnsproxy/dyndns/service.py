@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
+from dnsproxy.defaults import Behaviour
 from dnsproxy.dyndns.documents import Documents
 from dnsproxy.util import times
 
@@ -94,6 +95,13 @@ class Domains:
             await asyncio.sleep(self._restart_delay)
 
 
+def make_provider(config: Config, may_send: Callable[[], bool] | None = None) -> Publisher:
+    """Return the way to the providers that the settings select."""
+    from dnsproxy.dyndns.strato import Provider  # noqa: PLC0415 - it loads aiohttp
+
+    return Provider(may_send=may_send, retries_pages=config.has(Behaviour.DYNDNS_ERROR_PAGES))
+
+
 def make_sync(
     config: Config,
     storage: Storage | None,
@@ -106,7 +114,6 @@ def make_sync(
     from dnsproxy.dyndns.detect import Detector  # noqa: PLC0415 - 10 MB that most do without
     from dnsproxy.dyndns.passwords import Passwords  # noqa: PLC0415
     from dnsproxy.dyndns.states import Clocks  # noqa: PLC0415
-    from dnsproxy.dyndns.strato import Provider  # noqa: PLC0415
     from dnsproxy.dyndns.sync import Sync  # noqa: PLC0415
     from dnsproxy.linux.timesync import is_synchronised  # noqa: PLC0415
     from dnsproxy.util.hook import Heartbeat, Hook  # noqa: PLC0415
@@ -123,5 +130,9 @@ def make_sync(
     }
     arguments: dict[str, Any] = usual | parts
     return Sync(
-        publisher=publisher or Provider(), storage=storage, hook=hook, heartbeat=heartbeat, **arguments
+        publisher=publisher or make_provider(config),
+        storage=storage,
+        hook=hook,
+        heartbeat=heartbeat,
+        **arguments,
     )

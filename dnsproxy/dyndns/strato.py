@@ -41,6 +41,7 @@ _STATUS: Final = {
     401: Code.BADAUTH, 403: Code.BADAUTH, 404: Code.NO_SERVICE, 405: Code.NO_SERVICE, 410: Code.NO_SERVICE,
     429: Code.TOO_MANY,
 }  # fmt: skip
+_PAGES: Final = (403, 404, 405, 410)  # A web server also sends these during maintenance.
 _TROUBLE: Final = {
     Trouble.TLS: Code.TLS,
     Trouble.NETWORK: Code.NETWORK,
@@ -59,13 +60,14 @@ class Provider:
     limits: Limits = LIMITS
     cafile: str | None = None
     may_send: Callable[[], bool] | None = None  # as in Question
+    retries_pages: bool = False  # Only the words of the protocol and HTTP 401 halt a record.
 
     async def publish(self, request: Request) -> Reply:
         """Send one update, once. A failure is a Reply, too; ValueError if the request must never be sent."""
         answer = await fetch(replace(question(request), may_send=self.may_send), self.limits, self.cafile)
         if isinstance(answer, Failure):
             return Reply(_TROUBLE[answer.trouble], answer.reason, sent=answer.sent)
-        return understood(answer, request, time.time())
+        return understood(answer, request, time.time(), retries_pages=self.retries_pages)
 
 
 def question(request: Request) -> Question:
@@ -90,7 +92,7 @@ def _basic(request: Request) -> str:
 # --- the answer
 
 
-def understood(response: Response, request: Request, wall: float) -> Reply:
+def understood(response: Response, request: Request, wall: float, *, retries_pages: bool = False) -> Reply:
     """Return the meaning of a response. `wall` is the current time, for a Retry-After with a date."""
     body = response.body.decode("utf-8-sig", "replace")
     text = printable(_struck(body, request)) or "an empty response"
@@ -98,6 +100,8 @@ def understood(response: Response, request: Request, wall: float) -> Reply:
     code, stored = _word(body, request) if response.whole else (None, ())
     if 300 <= response.status < 400 or (code in _SUCCESS and not 200 <= response.status < 300):
         code = None
+    if code is None and retries_pages and response.status in _PAGES:
+        code = Code.ERROR_PAGE
     reply = Reply(
         code or _by_status(response.status),
         printable(status + text),

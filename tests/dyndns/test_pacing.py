@@ -233,3 +233,22 @@ async def test_a_forced_update_outlasts_an_attempt_that_sent_nothing(world):
         world.provider.unreachable = None
         await minutes(1)
     assert world.sent() == [V4, V4]
+
+
+@pytest.mark.parametrize("status", [200, 429])
+async def test_any_http_reply_ends_the_polling_although_another_source_is_silent(world, monkeypatch, status):
+    asked = []
+
+    async def fetch(question, *_):
+        if "silent" in question.url:
+            await asyncio.Event().wait()
+        if "useless" in question.url:
+            return Response(200, {}, b"hello")
+        asked.append(world.now())
+        return Response(status, {}, V4.encode())
+
+    monkeypatch.setattr(echo, "fetch", fetch)
+    sources = "{ipv4: ['https://silent.test', 'https://busy.test', 'https://useless.test']}"
+    async with world.running(domain(sources=sources)):
+        await minutes(15)
+    assert gaps(asked) == pytest.approx([40, 70, 130, 250, 310], abs=1)

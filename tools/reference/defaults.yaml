@@ -65,3 +65,5 @@ WAITING_START: >-
   The daemon exits with code 3 if a policy has an error at its start. It exits with code 4 if an address of `listen`
   or `metrics.listen` does not exist. It waits only while an interface with clients behind it has yet to get its
   address. See [a start that waits](operations.md#what-a-start-waits-for).
+DYNDNS_ERROR_PAGES: >-
+  One page with HTTP 403, 404, 405 or 410 halts a record until you resume it. See [updates](dyndns.md#updates).

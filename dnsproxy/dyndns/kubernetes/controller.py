@@ -29,9 +29,8 @@ from dnsproxy.dyndns.kubernetes.notes import Notes, state_in, state_of_original
 from dnsproxy.dyndns.kubernetes.secrets import Secrets
 from dnsproxy.dyndns.models import ascii_name
 from dnsproxy.dyndns.plan import Phase, RecordState
-from dnsproxy.dyndns.service import make_sync
+from dnsproxy.dyndns.service import make_provider, make_sync
 from dnsproxy.dyndns.states import Clocks
-from dnsproxy.dyndns.strato import Provider
 from dnsproxy.kube.client import ApiError, Client
 from dnsproxy.kube.watch import Watch
 
@@ -85,7 +84,7 @@ class Controller:
         self.sync = make_sync(
             config,
             self._notes,
-            Provider(may_send=lease.is_held),
+            make_provider(config, may_send=lease.is_held),
             detector=SharedDetector(Detector(), self._on_new_address),
             read_password=self._secrets.read,
             clocks=self._clocks,

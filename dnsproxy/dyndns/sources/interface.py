@@ -3,7 +3,8 @@
 For a host that has its public address itself. Temporary addresses (RFC 8981) change daily and deprecated
 ones die, so neither is taken, nor any that the kernel is not sure of yet. Of several that are left, one that
 a person or DHCPv6 gave for good comes first, then the longest prefix, then the youngest: after a router has
-lost its prefix without a word, the old one stays preferred for days.
+lost its prefix without a word, the old one stays preferred for days. A DHCPv6 lease outlives its prefix too,
+and then comes last.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ FOREVER: Final = 0xFFFFFFFF  # a lifetime in IFA_CACHEINFO
 TEMPORARY: Final = 0x01
 UNSURE: Final = 0x04 | 0x08 | 0x40  # optimistic, failed as a duplicate, tentative
 DEPRECATED: Final = 0x20
+_MUCH_LATER: Final = 6_000  # a minute, in the hundredths of a second of `Entry.created`
 _FOREIGN: Final = (b"\x7f", bytes((169, 254)), b"\xfe\x80", bytes(15) + b"\x01")  # loopback, link-local
 
 
@@ -47,8 +49,22 @@ async def ask(name: str, length: int) -> bytes:
 
 def choose(entries: Iterable[Entry], length: int) -> bytes | None:
     """Return the address that is best published; one that is not public only if there is no other."""
-    usable = [entry for entry in entries if len(entry.address) == length and _lasts(entry)]
-    return max(usable, key=_rank).address if usable else None
+    family = [entry for entry in entries if len(entry.address) == length]
+    usable = [entry for entry in family if _lasts(entry)]
+    current = [entry for entry in usable if is_public(entry.address) and not _has_lost_prefix(entry, family)]
+    return max(current or usable, key=_rank).address if usable else None
+
+
+def _has_lost_prefix(lease: Entry, entries: list[Entry]) -> bool:
+    """Tell whether an address is a DHCPv6 lease from a prefix that the router has replaced."""
+    if lease.bits != 128 or lease.preferred == FOREVER:
+        return False
+    announced = [entry for entry in entries if entry.bits == 64 and is_public(entry.address)]
+    siblings = [entry for entry in announced if entry.address[:8] == lease.address[:8]]
+    if siblings:
+        return all(entry.flags & DEPRECATED for entry in siblings)
+    # The kernel removes a deprecated address after some hours. Then only the ages show the change.
+    return any(_lasts(entry) and entry.created > lease.created + _MUCH_LATER for entry in announced)
 
 
 def _lasts(entry: Entry) -> bool:

@@ -108,3 +108,17 @@ async def test_a_real_kernel_in_a_network_namespace():
 async def test_an_interface_that_is_not_there():
     with network_namespace(), pytest.raises(SourceError, match=r"cannot be read: .*o such"):
         await interface.ask("ppp7", 4)
+
+
+def test_a_lease_from_a_deprecated_prefix_comes_after_the_new_prefix():
+    old, lease = entry("2a01:238:9::1", DEPRECATED, preferred=0), entry("2a01:238:9::77", bits=128)
+    assert choose([old, lease, STABLE], 16) == STABLE.address
+    assert choose([old, lease, entry("fd00::1")], 16) == lease.address
+    # Later, the kernel removes the deprecated address, while the lease may last for a day.
+    new = STABLE._replace(created=360_000)
+    assert choose([lease, new], 16) == new.address
+
+
+def test_a_lease_keeps_its_rank_while_its_prefix_lives():
+    lease, worn_out = entry("2a01:238:1::77", bits=128), entry("2a01:238:1::5", TEMPORARY | DEPRECATED)
+    assert choose([STABLE._replace(created=360_000), worn_out, lease], 16) == lease.address
