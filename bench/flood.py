@@ -1,24 +1,31 @@
 """What a flood of queries does to another endpoint: `PYTHONPATH=tests python bench/flood.py`, as root.
 
-dnsperf floods the daemon of a router. Another machine asks for one new name after the other, which the daemon
-has to forward.
+dnsperf floods the daemon of a router. Another machine asks for new names, which the daemon has to forward.
+It asks at a fixed rate, so a slow or lost reply hides no part of the flood.
 """
 
 from __future__ import annotations
 
+import select
 import time
 from contextlib import nullcontext
 from pathlib import Path
 from statistics import median, quantiles
+from typing import TYPE_CHECKING
 
-import dns.exception
+import dns.message
 import flooded_home
-from home import BY_UPSTREAM
+from home import BY_UPSTREAM, PROXY, outcome
 from page import print_if_missed, print_table
+
+if TYPE_CHECKING:
+    import socket
 
 SECONDS = 15
 AIM_MS = 20
-PAUSE = 0.005
+RATE = 200  # queries of the bystander in a second
+QUERIES = SECONDS * RATE
+TIMEOUT = 5  # seconds to wait after the last query
 TICKS = 100  # of a process's CPU time in a second
 CASES = (("", 0), ("a dead server", 20_000), ("denied names", 20_000), ("one cached name", 200_000))
 
@@ -29,27 +36,42 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / TICKS
 
 
+def ask_steadily(sock: socket.socket) -> list[float]:
+    """Send each query once, and return the seconds that each right answer took."""
+    sent_at: list[float] = []
+    waits: dict[int, float] = {}
+    began = time.monotonic()
+    end = began + SECONDS + TIMEOUT
+    while len(waits) < QUERIES and time.monotonic() < end:
+        number = len(sent_at)
+        due_at = began + number / RATE if number < QUERIES else end
+        readable, _, _ = select.select([sock], [], [], max(0, due_at - time.monotonic()))
+        if readable:
+            reply = dns.message.from_wire(sock.recv(4096))
+            if outcome(reply) == BY_UPSTREAM:
+                waits[reply.id] = time.monotonic() - sent_at[reply.id]
+        elif number < QUERIES:
+            query = dns.message.make_query(f"new{number}.good.test", "A", id=number)
+            sent_at.append(time.monotonic())
+            sock.sendto(query.to_wire(), (PROXY, 53))
+    return list(waits.values())
+
+
 def measure(kind: str, rate: int) -> list[str]:
     """Return the row for one flood. Without a `kind`, there is none."""
-    seconds, asked, failed = [], 0, 0
     with flooded_home.flooded_home() as home, flooded_home.client_socket(home.app) as sock:
         used_before, began = cpu_seconds(home.proxy.pid), time.monotonic()
         with flooded_home.flood(home, home.pihole, kind, rate) if kind else nullcontext():
-            end = time.monotonic() + SECONDS
-            while time.monotonic() < end:
-                time.sleep(PAUSE)
-                asked += 1
-                try:
-                    outcome, waited = flooded_home.ask_once(sock)
-                except dns.exception.Timeout:
-                    failed += 1
-                    continue
-                failed += outcome != BY_UPSTREAM
-                seconds.append(waited)
+            seconds = ask_steadily(sock)
         load = (cpu_seconds(home.proxy.pid) - used_before) / (time.monotonic() - began)
     times = median(seconds), quantiles(seconds, n=100)[98], max(seconds)
     label = f"up to {rate:,} a second for {kind}" if kind else "none"
-    return [label, f"{failed} of {asked:,}", *(f"{each * 1000:.1f}" for each in times), f"{load:.0%}"]
+    return [
+        label,
+        f"{QUERIES - len(seconds)} of {QUERIES:,}",
+        *(f"{each * 1000:.1f}" for each in times),
+        f"{load:.0%}",
+    ]
 
 
 def main() -> None:

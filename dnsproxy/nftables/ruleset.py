@@ -188,8 +188,11 @@ class NftFirewall:
         elements = [(name, (key, b"")) for name, key in flooding]
         keys = {key: "" for _, key in elements}
         sets = {name: keys for name, _ in elements}
-        additions = packing.map_elements(messages.NEW_ELEMENTS, Firewall(self._main.id, maps=sets), elements)
-        await self._sets.transact(list(additions))
+        firewall = Firewall(self._main.id, maps=sets)
+        additions = list(packing.map_elements(messages.NEW_ELEMENTS, firewall, elements))
+        deletions = packing.map_elements(messages.DELETE_ELEMENTS, firewall, elements)
+        # Adding a present key does not restart its timeout, and deleting an absent key is an error.
+        await self._sets.transact([*additions, *deletions, *additions])
 
     async def flush(self, names: Iterable[str]) -> None:
         """Empty some sets that the rules fill."""

@@ -41,6 +41,8 @@ class Excess:
         self._counts["limited"] += count
         if self._floods.note("queries", client.view.endpoint.key, count, now, client.source):
             self.floods_until = client.floods_until = now + MEMORY
+            places = client.address_places or client.places
+            self._floods.note_crowding(client.view.endpoint.key, client.source, lambda: places.taken)
 
     def refuse_floods(
         self, datagrams: list[Datagram], now: float, replies: list[bytes], peers: list[Any]
@@ -70,14 +72,16 @@ class Excess:
         """Return the replies, with their peers, to queries of one sender that have found no room to wait."""
         self._counts["queries"] += len(datagrams)
         self._counts["limited"] += len(datagrams)
-        is_known = self.note_lost(source, len(datagrams), now)
-        return _refusals(datagrams) if is_known else []
-
-    def note_lost(self, source: bytes, count: int, now: float) -> bool:
-        """Blame a packed address for queries that nobody has judged. Tell whether an endpoint has it."""
         endpoint = self._clients.endpoint_key(source)
-        self._floods.note("queries", endpoint, count, now, source)
-        return bool(endpoint)
+        if self._floods.note("queries", endpoint, len(datagrams), now, source):
+            self._floods.note_overload(endpoint, source, now)
+        return _refusals(datagrams) if endpoint else []
+
+    def note_overflow(self, source: bytes, lost: int, now: float) -> None:
+        """Blame a packed address for filling a socket's buffer, which has `lost` so many queries."""
+        endpoint = self._clients.endpoint_key(source)
+        self._floods.note("queries", endpoint, lost, now, source)
+        self._floods.note_overload(endpoint, source, now)
 
 
 def _refusals(datagrams: list[Datagram]) -> list[tuple[bytes, Any]]:

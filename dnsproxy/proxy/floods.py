@@ -19,6 +19,10 @@ Kind: TypeAlias = Literal["queries", "checks"]
 
 THRESHOLD: Final = 100  # refusals within a second; fewer can hit a sender that only shares an endpoint
 RECENT: Final = 60.0  # seconds for which a flood is reported after its last refusal
+RELAPSE: Final = 10.0  # seconds within which new signs belong to the same flood
+BACK_OFF: Final = 4  # A limit is held for so many times as long as the overload has lasted,
+LONGEST_HOLD: Final = 60.0  # but at most for so many seconds.
+STUCK: Final = 1_000  # queries of a limited sender in flight, which show that its server is still silent
 SENDERS: Final = 256  # that are remembered
 STRANGERS: Final = "stranger"  # stands for the senders without an endpoint
 
@@ -36,13 +40,14 @@ class Flood:
     second: int = -1
     refused_this_second: int = 0
     last_seen: float = -inf  # when it was last above the threshold
+    overloads_since: float = -inf
+    held_until: float = -inf
+    in_flight: Callable[[], int] | None = None  # counts its queries, once it has had too many in flight
 
     def __str__(self) -> str:
         address = f" at {to_text(self.address)}" if self.address else ""
-        return (
-            f"{self.sender}{address} sends more {_WHAT[self.kind]} than can be handled; "
-            f"at least {self.refused:,} were refused"
-        )
+        refused = f"; at least {self.refused:,} were refused" if self.refused else ""
+        return f"{self.sender}{address} sends more {_WHAT[self.kind]} than can be handled{refused}"
 
 
 class Floods:
@@ -67,16 +72,43 @@ class Floods:
 
         if flood.second != int(now):
             flood.second, flood.refused_this_second = int(now), 0
-        was_flooding = flood.refused_this_second >= THRESHOLD
         flood.refused += count
         flood.refused_this_second += count
         if flood.refused_this_second < THRESHOLD:
             return False
 
-        flood.last_seen = now
-        if kind == "queries" and address and not was_flooding:
-            self.on_queries(address)
+        self._report(flood, now)
         return True
+
+    def note_overload(self, sender: str, address: bytes, now: float) -> None:
+        """Limit a sender, already known to `note`, whose queries take more time than the daemon has.
+
+        The limit hides whether such a flood goes on. So it is held for longer each time the flood is back.
+        """
+        flood = self._floods["queries", sender, address]
+        if now > flood.held_until + RELAPSE:
+            flood.overloads_since = now
+        flood.held_until = now + min(BACK_OFF * (now - flood.overloads_since), LONGEST_HOLD)
+        self._report(flood, now)
+
+    def note_crowding(self, sender: str, address: bytes, in_flight: Callable[[], int]) -> None:
+        """Keep the limit of a sender, already known to `note`, while its queries pile up at a server."""
+        self._floods["queries", sender, address].in_flight = in_flight
+
+    def renew_limits(self, now: float) -> None:
+        """Report the floods again that show no excess only because they are limited."""
+        for flood in self._floods.values():
+            if now - flood.last_seen > RELAPSE:
+                flood.in_flight = None
+            is_stuck = flood.in_flight is not None and flood.in_flight() >= STUCK
+            if is_stuck or now < flood.held_until:
+                self._report(flood, now)
+
+    def _report(self, flood: Flood, now: float) -> None:
+        is_reported = flood.last_seen >= int(now)
+        flood.last_seen = now
+        if flood.kind == "queries" and flood.address and not is_reported:
+            self.on_queries(flood.address)
 
     def recent(self, now: float) -> list[Flood]:
         """Return the floods that are going on or have just ended, the largest first."""

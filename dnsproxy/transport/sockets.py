@@ -117,12 +117,14 @@ def enlarge(sock: socket.socket) -> None:
                 sock.setsockopt(socket.SOL_SOCKET, ask, size)
 
 
-def dropped_datagrams(sock: socket.socket) -> int:
-    """Return how many datagrams the kernel has dropped at a socket, mostly because its buffer was full."""
+def buffer_state(sock: socket.socket) -> tuple[int, int, int]:
+    """Return the used octets of a socket's receive buffer, its size, and the number of dropped datagrams."""
     reply = sock.getsockopt(socket.SOL_SOCKET, SO_MEMINFO, 4 * (SK_MEMINFO_DROPS + 1))
     numbers = memoryview(reply).cast("I")
     # qemu, which runs images of another architecture, passes on only the first number.
-    return numbers[SK_MEMINFO_DROPS] if len(numbers) > SK_MEMINFO_DROPS else 0
+    if len(numbers) <= SK_MEMINFO_DROPS:
+        return 0, BUFFER, 0
+    return numbers[0], numbers[1], numbers[SK_MEMINFO_DROPS]
 
 
 def make_transparent(sock: socket.socket) -> None:

@@ -17,10 +17,11 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.linux.flows import Direction
+from dnsproxy.transport.buffer_gauge import BufferGauge
 from dnsproxy.transport.complaints import Complaints
 from dnsproxy.transport.fair_queue import FairQueue
 from dnsproxy.transport.mmsg import BATCH, Receiver, Sender, flow_of, layout_of
-from dnsproxy.transport.sockets import LARGEST_QUERY, dropped_datagrams, enlarge
+from dnsproxy.transport.sockets import LARGEST_QUERY, enlarge
 from dnsproxy.wire.addresses import from_text, unmapped, with_port
 
 if TYPE_CHECKING:
@@ -34,7 +35,6 @@ ROUNDS: Final = 4  # batches per turn, then others get theirs; the socket is sti
 QUEUE: Final = 8_192  # datagrams that wait for one socket to be writable
 BURST: Final = 128  # queries that are judged as they came, which is faster than taking turns
 STEP: Final = 32  # queries of the fair queue that are judged in one turn: about two milliseconds
-OVERFLOWS: Final = 3  # turns in a row with a full buffer that show a flood; a stall of ours causes one
 _TRY_AGAIN: Final = (-errno.EAGAIN, -errno.EINTR)
 
 
@@ -180,8 +180,7 @@ class UdpListener(Datagrams):
         self._burst: list[Datagram] = []  # of this turn
         self._waiting = FairQueue()
         self._last_sources: Sequence[bytes] = ()
-        self._dropped = dropped_datagrams(sock)
-        self._overflows = 0
+        self._gauge: BufferGauge | None = None  # while the listener is behind
         super().__init__(sock, Receiver(LARGEST_QUERY, layout), Sender(layout), loop)
 
     def take(self, wires: Sequence[bytes], now: float) -> None:
@@ -201,6 +200,8 @@ class UdpListener(Datagrams):
         """Judge a small burst at once, and let a larger one wait for its senders' turns."""
         if is_behind:
             self._look_for_overflow()
+        else:
+            self._gauge = None
         if not self._burst:
             return
         burst, self._burst = self._burst, []
@@ -226,14 +227,12 @@ class UdpListener(Datagrams):
 
     def _look_for_overflow(self) -> None:
         """Find the sender that fills the socket's buffer faster than even cached replies empty it."""
-        dropped_before, self._dropped = self._dropped, dropped_datagrams(self._sock)
-        lost = self._dropped - dropped_before
-        self._overflows = self._overflows + 1 if lost > 0 else 0
-        if self._overflows < OVERFLOWS:
-            return
-        ((source, count),) = Counter(self._last_sources).most_common(1)
-        if count > BATCH // 4:
-            self._exchange.excess.note_lost(source, lost, self._loop.time())
+        if self._gauge is None:
+            self._gauge = BufferGauge(self._sock)
+        elif self._gauge.is_flooded():
+            ((source, count),) = Counter(self._last_sources).most_common(1)
+            if count > BATCH // 4:
+                self._exchange.excess.note_overflow(source, self._gauge.lost, self._loop.time())
 
     def _client_keys(self, sources: Sequence[bytes], peers: Sequence[bytes]) -> Sequence[bytes]:
         """Return the keys under which the exchange knows some senders. Each begins with the address."""

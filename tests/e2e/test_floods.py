@@ -46,6 +46,20 @@ def test_a_bystander_gets_every_answer_and_the_sender_is_named(home, server):
     assert ask(home.pihole, "www.good.test", server) == BY_UPSTREAM
 
 
+def test_the_limit_is_renewed_before_it_ends(home):
+    left = []
+
+    def is_renewed():
+        listed = home.elements("dnsproxy/flooding4")
+        if left:
+            assert "elements" in listed, "the limit has lapsed"
+        left.extend(map(int, re.findall(r"expires (\d+)s", listed)))
+        return len(left) > 1 and 0 < left[-2] < left[-1]
+
+    with flood(home, home.pihole, "a dead server", 20_000):
+        wait_for(is_renewed, "a later end of the limit")
+
+
 def test_a_burst_is_no_flood(home):
     queries = home.directory / "burst.txt"
     queries.write_text("".join(f"burst{number}.denied.test A\n" for number in range(30_000)))

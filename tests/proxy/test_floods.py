@@ -6,7 +6,7 @@ import pytest
 from exchange_world import World
 from home import ENDPOINTS, native
 
-from dnsproxy.proxy.floods import RECENT, SENDERS, THRESHOLD, Floods
+from dnsproxy.proxy.floods import RECENT, SENDERS, STUCK, THRESHOLD, Floods
 from dnsproxy.wire.addresses import from_text as packed
 
 APP, CAMERA, LAPTOP = packed("10.10.0.11"), packed("10.10.0.70"), packed("10.10.0.71")
@@ -74,3 +74,38 @@ def test_a_few_refusals_are_no_flood_and_few_senders_are_remembered():
     for number in range(2 * SENDERS):
         floods.note("checks", f"default/n{number}", THRESHOLD, 10)
     assert len(floods.recent(10)) == SENDERS
+
+
+def seconds_without_limit(world, seconds, on_lapse):
+    """Play the firewall, whose limit ends five seconds after the last report."""
+    lapses, limited_until = [], 0
+    for now in seconds:
+        if now >= limited_until:
+            lapses.append(now)
+            on_lapse(now)
+        world.exchange.floods.renew_limits(now)
+        if CAMERA in world.limited:
+            limited_until = now + 5
+        world.limited.clear()
+    return lapses
+
+
+def test_the_limit_of_a_lasting_overload_lapses_ever_more_rarely_and_ends_after_it(world):
+    def flood(now):
+        if now < 400 or now == 500:
+            world.exchange.excess.note_overflow(CAMERA, 0, now)
+
+    lapses = seconds_without_limit(world, range(200, 510), flood)
+    assert lapses == [200, 205, 229, 293, 357, *range(421, 501), *range(505, 510)]
+
+
+def test_the_limit_lasts_as_long_as_the_server_is_silent():
+    world = World(1, ENDPOINTS + POLICY, queries=3 * STUCK, per_channel=STUCK)
+    world.limited = []
+    world.exchange.floods.on_queries = world.limited.append
+    for number in range(STUCK + THRESHOLD):
+        world.ask(f"n{number}.good.test", source=CAMERA)
+    assert seconds_without_limit(world, range(100, 200), bool) == [100]
+    for _ in range(STUCK):
+        world.tick(200)
+    assert seconds_without_limit(world, range(200, 203), bool) == [200, 201, 202]
