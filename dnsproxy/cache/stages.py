@@ -59,7 +59,12 @@ def stay_of(terms: Terms, zombie: Zombie, name: bytes, now: float) -> Stay:
         return Stay("closing", cause="off")
     if renewals is not None and name in renewals.ended(zombie.address):
         return stay_for_use(terms, zombie, now, grace=0.0) or Stay("closing", cause="forced")
-    return stay_for_use(terms, zombie, now, terms.grace) or _stay_while_idle(terms, zombie, name, now)
+    for_use = stay_for_use(terms, zombie, now, terms.grace)
+    if for_use is not None and for_use != AWAITING_SCAN:
+        return for_use
+    idle = _stay_while_idle(terms, zombie, name, now)
+    # Only closing needs the proof of a scan. A renewed address stays either way, so it can sleep.
+    return idle if for_use is None or idle.stage == "renewed" else AWAITING_SCAN
 
 
 def stay_for_use(terms: Terms, zombie: Zombie, now: float, grace: float) -> Stay | None:

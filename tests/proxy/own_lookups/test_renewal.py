@@ -328,3 +328,18 @@ def test_a_connection_after_a_restart_does_not_undo_cache_clean():
     idle.connected = set()
     idle.wait(180, step=60)
     assert idle.ports(FIRST) == set()
+
+
+def test_after_a_restart_a_renewed_address_sleeps_at_once_and_a_lost_one_waits_for_two_scans():
+    idle = resolved_once()
+    idle.wait(DAY)
+    idle = restarted(idle)
+    zombies = idle.caches.zombies["default/ci"]
+    idle.collect()
+    assert (len(zombies), zombies.watched()) == (1, [])
+    idle.zone["www.example.com"] = f"A {SECOND}"
+    idle.renew_once()
+    idle.wait(600)
+    assert len(zombies) == 1
+    idle.wait(600)
+    assert len(zombies) == 0
