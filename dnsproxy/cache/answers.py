@@ -291,9 +291,20 @@ class Answers:
     def forget(self, matches: Callable[[bytes], bool]) -> Iterator[None]:
         """Drop the answers to questions for the matching names, in steps."""
         self.failures.clear()
-        for number, key in enumerate(list(self._entries), 1):
+
+        def is_for_name(key: bytes) -> bool:
             question = _without_server(key)
-            if matches(question[: end_of(question)]):
+            return matches(question[: end_of(question)])
+
+        yield from self._drop_all(is_for_name)
+
+    def drop_expired(self, now: float) -> Iterator[None]:
+        """Drop the answers that are too old to serve even as stale ones, in steps."""
+        return self._drop_all(lambda key: self.find(key, now) is None)
+
+    def _drop_all(self, matches: Callable[[bytes], bool]) -> Iterator[None]:
+        for number, key in enumerate(list(self._entries), 1):
+            if matches(key):
                 self._drop(key)
             if number % STEP == 0:
                 yield

@@ -56,6 +56,7 @@ if TYPE_CHECKING:
 __all__ = ["Grant", "Grants", "Policy", "Rule", "Verdict", "View", "build", "load"]  # noqa: F822 - see the last line
 
 MAX_REMEMBERED = 100_000  # verdicts, views and grants: 30 MB, enough for all names of a busy host
+_SMALL_MEMO = 100  # entries
 
 Enforcement: TypeAlias = Literal["default", "always", "audit"]
 Ids: TypeAlias = tuple[int, ...]  # patterns, by their place in the matcher
@@ -147,6 +148,13 @@ class BoundedMemo:
         """Empty one of the dicts, and let go of it."""
         self.count -= len(memo)
         self._filled.pop(id(memo), memo).clear()
+
+    def drop_large(self) -> Iterator[None]:
+        """Empty the dicts that have grown with the names of queries, one in each step."""
+        for memo in list(self._filled.values()):
+            if len(memo) > _SMALL_MEMO:
+                self.drop(memo)
+                yield
 
     def close(self) -> None:
         """Empty all dicts, and keep them empty."""

@@ -612,3 +612,24 @@ def test_an_answer_with_a_short_ttl_has_ready_replies_and_is_refreshed_in_time(t
             world.log.clear()
             expiry = now + ttl
     assert world.ready > 500  # of 600: one reply in each second is made anew, and a few for each refresh
+
+
+def test_pruning_keeps_an_answer_for_as_long_as_it_can_serve_as_a_stale_one():
+    world = Cached(stale=1000).known()
+    answers = world.exchange.answers
+    list(world.exchange.prune(1159.0))
+    assert len(answers) == 1
+    list(world.exchange.prune(1161.0))
+    assert (len(answers), answers.octets) == (0, 0)
+
+
+def test_pruning_frees_verdicts_and_open_addresses_and_no_client_notices():
+    world = Cached().known()
+    world.ask(NAME)
+    for number in range(200):
+        world.ask(f"n{number}.denied.test")
+    assert (world.policy.memo.count > 200, len(world.plan.opened)) == (True, 1)
+    list(world.exchange.prune(100.0))
+    assert (world.policy.memo.count < 20, len(world.plan.opened)) == (True, 0)
+    world.ask(NAME)
+    assert (world.reply().answer[0][0].address, world.waiting) == ("93.184.216.34", [])

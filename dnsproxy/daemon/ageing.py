@@ -1,0 +1,22 @@
+"""The task that frees the memory of names which clients no longer ask for."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.linux import memory
+
+if TYPE_CHECKING:
+    from dnsproxy.proxy.exchange import Exchange
+
+PERIOD: Final = 86_400.0  # seconds
+
+
+async def keep_pruning(exchange: Exchange) -> None:
+    """Prune the caches once a day, until cancelled."""
+    while True:
+        await asyncio.sleep(PERIOD)
+        for _ in exchange.prune(asyncio.get_running_loop().time()):
+            await asyncio.sleep(0)
+        await asyncio.to_thread(memory.trim)
