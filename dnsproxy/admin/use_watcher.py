@@ -19,6 +19,7 @@ from dnsproxy.rules.allowing import entry_key, name_entries, policy_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
+    from dnsproxy.namemanager.plan import Place
     from dnsproxy.namemanager.tracker import Tracker
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.snapshot import InForce
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 TICK: Final = 5.0  # seconds between two updates
 LONGEST_TICK: Final = 60.0  # After a longer pause, the process was stopped and has watched nothing.
-STEP: Final = 200  # endpoints, entries or addresses in one turn of the loop
+STEP: Final = 200  # endpoints, entries or names in one turn of the loop
 
 
 class TrackingDaemon(Daemon, Protocol):
@@ -56,6 +57,7 @@ class UseWatcher:
         self._followed: InForce | None = None
         self._updated_at: float | None = None
         self._updating = asyncio.Lock()
+        self._matched = 0  # addresses and names since the last pause, of all endpoints in a scan
 
     def restore(self, memo: Mapping[str, bytes]) -> None:
         """Take over the record of an earlier process."""
@@ -97,13 +99,18 @@ class UseWatcher:
     async def note_connections(self, key: str, ages: Mapping[bytes, float]) -> None:
         """Note that an endpoint has used some addresses, each so many seconds ago."""
         state, now = self._state, self._state.clock()
-        for count, (address, age) in enumerate(ages.items(), 1):
-            place = state.plan.places.get(key)
-            if place is None or not state.plan.policy.selection(place.view.endpoint).statements:
+        place = state.plan.places.get(key)
+        if place is None or not state.plan.policy.selection(place.view.endpoint).statements:
+            return
+        for names, age in _in_pieces(place, ages):
+            present = state.plan.places.get(key)  # The rules may have changed since the last turn.
+            if present is None:
                 return
-            if names := place.names(address):
-                state.exchange.used_entries.note_connection(place.view.endpoint, names, now - age)
-            if count % STEP == 0:
+            if names:
+                state.exchange.used_entries.note_connection(present.view.endpoint, names, now - age)
+            self._matched += 1 + len(names)
+            if self._matched >= STEP:
+                self._matched = 0
                 await asyncio.sleep(0)
 
     async def read_notes(self, key: str, *, with_zombies: bool) -> None:
@@ -196,6 +203,14 @@ class UseWatcher:
                     await keeper.remember_with_batch(key, value)
                 if count % STEP == 0:
                     await asyncio.sleep(0)
+
+
+def _in_pieces(place: Place, ages: Mapping[bytes, float]) -> Iterator[tuple[list[bytes], float]]:
+    """Yield the names of each address with its age, at most STEP at a time, and once if there are none."""
+    for address, age in ages.items():
+        names = place.names(address)
+        for first in range(0, len(names) or 1, STEP):
+            yield names[first : first + STEP], age
 
 
 async def _in_turns(steps: Iterable[None]) -> None:

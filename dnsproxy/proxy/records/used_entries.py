@@ -9,13 +9,14 @@ from dnsproxy.proxy.links import SERVICE
 from dnsproxy.rules.allowing import entry_key, policy_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable
 
     from dnsproxy.cache.aliases import Aliases
     from dnsproxy.proxy.queries import Query
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.selection import NameIndex
 
 RECENT_NAMES: Final = 100_000  # of all endpoints, which are not matched again for a while
 
@@ -66,11 +67,12 @@ class UsedEntries:
         for owner in self._aliases.owners(endpoint.key, (name,), now):
             self._note_name(endpoint, owner.removeprefix(SERVICE), now)
 
-    def note_connection(self, endpoint: Endpoint, names: Iterable[bytes], at: float) -> None:
+    def note_connection(self, endpoint: Endpoint, names: Collection[bytes], at: float) -> None:
         """Note a connection to an address that is kept for these names."""
         self._note_catch_alls(endpoint, at)
-        for name in names:
-            self._note_name(endpoint, name, at)
+        for index in self._policy.selection(endpoint).indexes:
+            patterns = set(chain.from_iterable(map(index.match, names)))
+            self._note_patterns(endpoint, index, patterns, at)
 
     def take(self) -> dict[tuple[str, str], float]:
         """Return the times of use since the last call, by the keys of policy and entry."""
@@ -86,11 +88,16 @@ class UsedEntries:
 
     def _note_name(self, endpoint: Endpoint, name: bytes, at: float) -> None:
         for index in self._policy.selection(endpoint).indexes:
-            for pattern in index.match(name):
-                for rule in index.dns_rules[pattern].values():
-                    self._note(endpoint, rule, at)
-                for grant in chain.from_iterable(index.grants[pattern].values()):
-                    self._note(endpoint, grant.rule, at)
+            self._note_patterns(endpoint, index, index.match(name), at)
+
+    def _note_patterns(
+        self, endpoint: Endpoint, index: NameIndex, patterns: Iterable[int], at: float
+    ) -> None:
+        for pattern in patterns:
+            for rule in index.dns_rules[pattern].values():
+                self._note(endpoint, rule, at)
+            for grant in chain.from_iterable(index.grants[pattern].values()):
+                self._note(endpoint, grant.rule, at)
 
     def _note(self, endpoint: Endpoint, rule: Rule, at: float) -> None:
         key = policy_key(rule, endpoint, self._workload_of), entry_key(rule)
