@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Mapping
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping
 
 TOGETHER: Final = 5.0  # seconds within which a resolver tries a name and its variants
 LONGEST_STEM: Final = 8  # labels. Without a limit, a client could make each listing slow with long names.
+_MOST_ENDINGS: Final = 100  # Comparing each name with more would take longer than the full search.
 _LOCAL: Final = "lan", "local", "localdomain", "home", "corp", "internal", "home.arpa", "fritz.box"
 _LOCAL_DOMAINS: Final = tuple(map(names.from_text, _LOCAL))
 
@@ -72,6 +73,25 @@ def wanted_names(
                 found[name] = stem
                 break
     return found
+
+
+def suspects(refused: Collection[bytes]) -> set[bytes]:
+    """Return the names that can matter to `wanted_names`, at a small part of its cost."""
+    found: set[bytes] = set()
+    endings = set(_LOCAL_DOMAINS)
+    stems: list[bytes] = []  # the earlier names that the present one begins with, each without the root
+    for name in sorted(refused):  # A name comes directly before those that begin with it.
+        while stems and not name.startswith(stems[-1]):
+            stems.pop()
+        for stem in stems:
+            found.update((stem + names.ROOT, name))
+            endings.add(name[len(stem) :])
+            if len(endings) > _MOST_ENDINGS:
+                return set(refused)
+        if name != names.ROOT:
+            stems.append(name[:-1])
+    search_domains = tuple(endings)
+    return found.union(name for name in refused if name.endswith(search_domains))
 
 
 def may_be_variant(name: bytes, wanted: bytes) -> bool:

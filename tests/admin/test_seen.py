@@ -51,3 +51,13 @@ def test_refusals_that_a_new_rule_allows_can_be_told_apart():
     world.swap(POLICY.replace("*.example.com", "new.example.net"))
     assert listed(allowed=True, most=1) == ["new.example.net.", 443]
     assert listed(allowed=False) == ["bad.example.net.", 22]
+
+
+def test_a_short_listing_does_not_judge_all_names_of_a_long_record():
+    world = World()
+    for name in "evil.example.org", *(f"n{number}.test" for number in range(200)), "evil.example.org.lan":
+        world.ask(name)
+    list(world.exchange.prune(world.now))
+    (row,) = rows(seen(world.state, CI, most=1, allowed=False))
+    assert row["wanted-name"] == "evil.example.org."
+    assert world.policy.memo.count < 20

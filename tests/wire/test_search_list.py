@@ -1,5 +1,7 @@
 """Which names a resolver's search list has made, with and without knowing the list."""
 
+import random
+
 import pytest
 
 from dnsproxy.wire import names, search_list
@@ -79,3 +81,16 @@ def test_a_variant_that_is_still_tried_after_its_stem_was_allowed_in_vain_is_wan
     times = {"db.prod": 10, "db.prod.lan": (10.1, 500)}
     assert guessed(times) == {"db.prod.lan": "db.prod"}
     assert guessed(times, allowed=["db.prod"]) == {}
+
+
+def test_the_suspects_alone_give_the_same_variants():
+    chance = random.Random(1)
+    for _ in range(500):
+        refused = {}
+        for _ in range(chance.randrange(30)):
+            labels = chance.choices(["a", "b", "ab", "lan"], k=chance.randint(1, 4))
+            refused[from_text(".".join(labels))] = Asked(chance.randrange(9), chance.randrange(9, 20))
+        suspects = search_list.suspects(refused)
+        fewer = {name: asked for name, asked in refused.items() if name in suspects}
+        expected = search_list.wanted_names(refused, lambda *_: True)
+        assert search_list.wanted_names(fewer, lambda *_: True) == expected
