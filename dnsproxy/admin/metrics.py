@@ -25,6 +25,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector as Source
 
 from dnsproxy import __version__
+from dnsproxy.admin.finders import findings
 from dnsproxy.admin.status import ready, sets_status
 from dnsproxy.explain.enforcement import Mode
 from dnsproxy.observe.checks import DROP_REASONS, END_REASONS
@@ -109,6 +110,7 @@ class Reader(Source):
         yield from _arrivals(state)
         yield from _passes(state)
         yield from _upkeep(state)
+        yield _findings(state)
         if self._per_endpoint:
             yield from _endpoints(state)
 
@@ -299,6 +301,12 @@ def _upkeep(state: State) -> Iterator[Metric]:
         yield _gauge("store_problem", "whether the state cannot be written", int(bool(store["problem"])))
         if store["age"] is not None:
             yield _gauge("store_age_seconds", "age of the state on disk", store["age"])
+
+
+def _findings(state: State) -> Metric:
+    counts = Counter((finding.code, finding.severity) for finding in findings(state))
+    samples = [({"code": code, "severity": severity}, count) for (code, severity), count in counts.items()]
+    return _gauge("findings", "findings that `dnsproxy status` shows", samples)
 
 
 def _endpoints(state: State) -> Iterator[Metric]:

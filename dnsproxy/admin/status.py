@@ -9,15 +9,16 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dnsproxy import __version__
 from dnsproxy.admin import domains, grants
+from dnsproxy.admin.finders import findings, upstream_outage
 from dnsproxy.admin.state import Row, State, Time
-from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
+from dnsproxy.explain.findings import FAILURES, FIREWALL, Finding, Headline, headline
 from dnsproxy.util.tls import ClockReason
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Mapping
 
 # These three are released names.
 SETS_ONLY: Final = Mode.SETS_ONLY.value
@@ -32,6 +33,7 @@ MEANINGS: Final = {
     Mode.STARTING: NOT_VERIFIED,
     Mode.NOT_ENFORCING: "see its log",
 }
+_STARTING: Final = Headline(Mode.STARTING.value, NOT_VERIFIED, "bad")
 
 
 @dataclass
@@ -124,6 +126,8 @@ class ModesRow(Row):
 class StatusRow(Row):
     """The whole state. `problem` says why nothing is enforced, `broken` which parts beside DNS failed.
 
+    `headline` and `findings` are the verdict that every display shows. The other lists have parts of it.
+
     `meaning` explains the state, and `problems` are all that need attention, as sentences for people. `rules`
     is the number of firewall rules that name the sets, where the daemon keeps none of its own. `left-out`
     names the files that are meant as policies and are not in force. `audited` endpoints are in audit mode.
@@ -166,6 +170,8 @@ class StatusRow(Row):
     set_warnings: list[str] = field(default_factory=list)  # about followed names and merged addresses
     unit_warnings: list[str] = field(default_factory=list)  # about services and users with a policy
     unit_notes: list[str] = field(default_factory=list)  # what their policies do not cover in any case
+    headline: Headline = _STARTING
+    findings: list[Finding] = field(default_factory=list)
 
 
 @dataclass
@@ -201,14 +207,6 @@ def conntrack(state: State) -> ConntrackRow:
     )
 
 
-def _faults_of_files(faults: Mapping[str, str]) -> Iterator[str]:
-    """Yield a sentence for each fault. Settings and policies have the same one if both were read again."""
-    for text in dict.fromkeys(faults.values()):
-        kinds = " and ".join(kind for kind, each in faults.items() if each == text)
-        for line in text.split("\n"):
-            yield f"keeping the previous {kinds} because of an error: {line}"
-
-
 def sets_status(state: State) -> dict[str, Any]:
     """Return the manager's numbers, with the state and the problem of the whole proxy."""
     found = enforcement(state)
@@ -221,22 +219,14 @@ def status(state: State, rules: int | None = None) -> StatusRow:
     succeeded, ended_at = state.reloaded()
     found = domains.summary(state.domains())
     losses = state.surroundings.arrivals.losses
+    listed, modes, meaning = findings(state), _modes(state), _meaning(manager, rules)
+    counts = None if manager["problem"] else modes.as_json()  # The problem matters more than the numbers.
     return StatusRow(
         version=__version__,
         pid=os.getpid(),
         state=manager["state"],
-        meaning=_meaning(manager, rules),
-        problems=[
-            *state.awaited_sources(),
-            *filter(None, [_dead(state) or state.awaited_server()]),
-            *map(str, losses),
-            *_faults_of_files(state.faults()),
-            *state.source_problems(),
-            *(f"{part} failed; retrying: {each}" for part, each in state.broken().items()),
-            *(f"{key} is closed because {reason}" for key, reason in manager["closed"].items()),
-            *(f"set {name}: {each}" for name, each in manager["failing"].items()),
-            *(f"DynDNS: {each}" for each in found["problems"]),
-        ],
+        meaning=meaning,
+        problems=[each.message for each in listed if each.severity in FAILURES and each.subject != FIREWALL],
         problem=manager["problem"],
         rules=rules,
         started_at=state.time(state.started_at),
@@ -274,27 +264,18 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         floods=_floods(state),
         audits=[grants.row(state, grant) for grant in state.grants if grant.is_audit],
         evictions=_evictions(state),
-        modes=_modes(state),
+        modes=modes,
         failed_hooks=dict(state.failed_hooks),
-        set_warnings=[*state.follow_warnings(), *user_sets.warnings(state.plan)],
-        unit_warnings=list(_unit_remarks(state, warnings=True)),
-        unit_notes=list(_unit_remarks(state, warnings=False)),
+        set_warnings=_messages(listed, "set-warning", "warning"),
+        unit_warnings=_messages(listed, "unit-uncovered", "warning"),
+        unit_notes=_messages(listed, "unit-uncovered", "note"),
+        headline=headline(manager["state"], meaning, counts, listed),
+        findings=listed,
     )
 
 
-def _unit_remarks(state: State, *, warnings: bool) -> Iterator[str]:
-    if state.rulebook is None:
-        return
-    policy = state.plan.policy
-    keys_by_text: dict[str, list[str]] = {}
-    for endpoint in state.endpoints().local:
-        if policy.selection(endpoint).deciding or policy.restricts(endpoint):
-            for remark in state.rulebook.units.remarks(endpoint.key):
-                if remark.is_warning == warnings:
-                    keys_by_text.setdefault(f"{remark.problem}; {remark.fix}", []).append(endpoint.key)
-    for text, keys in keys_by_text.items():
-        subject = keys[0] if len(keys) == 1 else f"each of {', '.join(keys)}"
-        yield f"{subject} {text}"
+def _messages(listed: list[Finding], code: str, severity: str) -> list[str]:
+    return [finding.message for finding in listed if (finding.code, finding.severity) == (code, severity)]
 
 
 def _modes(state: State) -> ModesRow:
@@ -338,15 +319,6 @@ def _meaning(manager: Mapping[str, Any], rules: int | None) -> str:
     return f"{meaning}; {rules} {'rule uses' if rules == 1 else 'rules use'} the sets"
 
 
-def _dead(state: State) -> str:
-    """Return the problem if no upstream server answers, or ""."""
-    servers = list(state.servers())
-    if not all(server.is_down for server in servers):
-        return ""
-    named = [f"{server} ({server.problem})" if server.problem else str(server) for server in servers]
-    return state.awaited_server() or f"no upstream server answers: {', '.join(named)}"
-
-
 def ready(state: State) -> ReadyRow:
     """Tell whether the proxy can do its work, and which parts prevent it.
 
@@ -364,7 +336,7 @@ def ready(state: State) -> ReadyRow:
         "sources": "; ".join(state.awaited_sources()),
         "listeners": "" if state.listening() else unserved or "not listening on any address yet",
         "sets": firewall.failure,
-        "upstream": _dead(state),
+        "upstream": upstream_outage(state),
         "queries": "; ".join(loss.problem for loss in outages),
     }
     failing = [PartRow(part, reason) for part, reason in reasons.items() if reason]

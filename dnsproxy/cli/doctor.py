@@ -44,7 +44,7 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
     case = checks.Case(config, partial(client.connect, socket, config), probes.client(netns, pid))
     rows = []
     for check, finding in checks.examine(case):
-        rows.append({"check": check, **finding._asdict()})
+        rows.append({"check": check, **vars(finding.in_common_form(check)), **finding._asdict()})
         if output == "table":
             _line(check, finding)
     if output != "table":

@@ -8,6 +8,8 @@ import click
 
 from dnsproxy.cli import options
 from dnsproxy.cli.output import counted, moment, paint, printable, show_value, wrapped
+from dnsproxy.doctor.reported import findings_in, headline_in
+from dnsproxy.explain.findings import FAILURES, FIREWALL, Finding
 
 if TYPE_CHECKING:
     from dnsproxy.cli.client import Admin
@@ -16,8 +18,9 @@ if TYPE_CHECKING:
 SHOWN = "shown, not enforced"
 TROUBLES = ("queued", "waiting", "timeouts", "refused", "failures", "drift", "cut")
 AUDITED_SHOWN = 10
-FLOODS = 5  # senders that are shown
-FINE = ("enforcing", "auditing", "sets only", SHOWN)
+FINE = ("enforcing", "auditing", "sets only", SHOWN)  # a released name
+_COLOURS = {"good": "green", "calm": "green", "warn": "yellow", "bad": "red"}
+_RELEASED_WORDS = {"hook-failed": "hook", "flood": "flood"}
 
 
 @click.command()
@@ -33,52 +36,39 @@ def status(admin: Admin, output: str) -> int:
     queries do not reach it, a file has errors or is left out, or a background task has failed.
     """
     found = admin.get("/v1/status")
-    fine = found["state"] in FINE
+    headline = headline_in(found)
     if output == "table":
-        _line("state", _state(found), "green" if fine else "red")
-        if "modes" in found:  # An older daemon lacks that key.
-            _line("endpoints", _modes(found))
-        for problem in found["problems"]:
-            _line("ERROR", problem, "red")
-        for setting, reason in found.get("failed-hooks", {}).items():
-            _line("hook", f"the last call of {setting} failed: {reason}", "yellow")
-        for warning in (*found.get("set-warnings", []), *found.get("unit-warnings", [])):
-            _line("warning", warning, "yellow")
-        for audit in found.get("audits", []):
-            ending = f"ends {moment(audit['until'])}, or with `dnsproxy grants revoke {audit['number']}`"
-            _line("audit", f"{audit['endpoint-id']} (by {audit['by']}) {ending}", "yellow")
-        for flood in found.get("floods", [])[:FLOODS]:
-            _line("flood", flood["problem"], "yellow")
-        for word, told in _facts(found).items():
-            _line(word, told)
-        for note in found.get("unit-notes", []):
-            _line("note", note)
+        _line("state", f"{headline.word.upper()}: {headline.meaning}", _COLOURS[headline.tone])
+        _details(found)
     else:
         show_value(found, output)
-    answered = any(server["usable"] for server in found["upstreams"]) and not found.get("lost-queries")
-    all_in_force = not found["faults"] and not found.get("left-out")  # An older daemon lacks that key.
-    return 0 if fine and answered and all_in_force and not found["broken"] else 1
+    return int(headline.tone == "bad")
+
+
+def _details(found: Row) -> None:
+    if "modes" in found:  # An older daemon lacks that key.
+        _line("endpoints", _modes(found))
+    findings = [finding for finding in findings_in(found) if finding.subject != FIREWALL]
+    _findings(findings, FAILURES, "ERROR", "red")
+    _findings(findings, ("warning",), "warning", "yellow")
+    for audit in found.get("audits", []):
+        ending = f"ends {moment(audit['until'])}, or with `dnsproxy grants revoke {audit['number']}`"
+        _line("audit", f"{audit['endpoint-id']} (by {audit['by']}) {ending}", "yellow")
+    for word, told in _facts(found).items():
+        _line(word, told)
+    _findings(findings, ("note",), "note")
+
+
+def _findings(findings: list[Finding], severities: tuple[str, ...], word: str, colour: str = "") -> None:
+    for finding in findings:
+        if finding.severity in severities:
+            _line(_RELEASED_WORDS.get(finding.code, word), finding.message, colour)
+            if finding.fix not in finding.message:
+                print(printable(f"{'fix':11}   {finding.fix}"))  # A wrapped command could not be pasted.
 
 
 def _line(word: str, told: str, colour: str = "") -> None:
     print(paint(wrapped(printable(f"{word:11}   {told}"), indent=14), colour))
-
-
-def _state(found: Row) -> str:
-    """Return the first line. Scripts look for its first word, so that changes only where it is untrue."""
-    state, meaning, modes = found["state"], found["meaning"], found.get("modes")
-    if modes is not None and not found["problem"]:
-        if state == "enforcing" and not (
-            modes["enforced"] or modes["unfiltered"] or modes["strangers-blocked"]
-        ):
-            return "NOTHING RESTRICTED: the firewall is in place, but no policy restricts an endpoint"
-        if state == "enforcing" and not (modes["enforced"] or modes["unfiltered"]):
-            meaning = "only clients without an Endpoint are blocked; no policy restricts an endpoint"
-        if state == "auditing" and modes["enforced"]:
-            audited = counted(modes["audited"], "endpoint", "endpoints")
-            enforced = counted(modes["enforced"], "other is", "others are")
-            meaning = f"only {audited}; {enforced} enforced"
-    return f"{state.upper()}: {meaning}"
 
 
 def _modes(found: Row) -> str:

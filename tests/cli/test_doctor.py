@@ -31,7 +31,10 @@ def test_a_failure_ends_with_one_and_json_has_it_all(dnsproxy, finds):
     finds(Finding(FAIL, "broken", "mend it"))
     code, out, _ = dnsproxy("doctor", "-o", "json")
     assert code == 1
-    assert json.loads(out) == [{"check": "look", "result": "fail", "message": "broken", "hint": "mend it"}]
+    released = {"check": "look", "result": "fail", "message": "broken", "hint": "mend it"}
+    assert json.loads(out) == [
+        released | {"code": "look", "severity": "error", "subject": "look", "fix": "mend it"}
+    ]
     assert dnsproxy("doctor")[1].startswith("FAIL   look ")
 
 

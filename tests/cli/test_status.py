@@ -12,7 +12,9 @@ from dnsproxy.config import read
 
 STATUS = plain(status(World(now=12.0).state))
 DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": ""}
-FINE = STATUS | {"state": "enforcing", "meaning": "it was read back"}
+# A daemon up to 0.5.0 sends no verdict, so the command has to make it.
+OLDER = {key: value for key, value in STATUS.items() if key not in ("headline", "findings")}
+FINE = OLDER | {"state": "enforcing", "meaning": "it was read back"}
 
 
 def told(dnsproxy, daemon, **change) -> tuple[int, dict[str, str]]:

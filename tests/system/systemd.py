@@ -189,7 +189,11 @@ class Machine:
 
     def wait_until_all_is_well(self):
         """The daemon starts before the network, so its status may name a missing address at first."""
-        wait_for(lambda: self.show("StatusText") == "enforcing", "a status without a problem", 15)
+        wait_for(
+            lambda: self.show("StatusText") in ("enforcing", "nothing restricted"),
+            "a status without a problem",
+            15,
+        )
 
     def journal(self, unit="dnsproxy"):
         return self.run("journalctl", "--boot", "--output=cat", "--unit", unit).stdout

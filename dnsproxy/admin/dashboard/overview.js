@@ -3,16 +3,18 @@
 // -- the state, in the words of `dnsproxy status` -----------------------------------------------------------
 
 const ICON = '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circle cx="8" cy="8" r="6" fill="tone"/></svg>';
-const TONES = {"enforcing": "good", "auditing": "warn", "sets only": "calm", "shown, not enforced": "warn", "not enforcing": "bad"};
 
-function showState({state, meaning, problems}) {
-  const tone = TONES[state] ?? "";
-  document.documentElement.dataset.tone = problems.length && tone === "good" ? "warn" : tone;
-  setText($("word"), state);
+function showState({word, meaning, tone = ""}, findings = []) {
+  document.documentElement.dataset.tone = tone;
+  setText($("word"), word);
   setText($("meaning"), `${meaning[0].toUpperCase()}${meaning.slice(1)}`);
-  show("problems", problems.map(text => ({key: text, text})));
+  // The headline already tells of the firewall.
+  const shown = findings.filter(({severity, subject}) => severity !== "note" && subject !== "firewall");
+  show("problems", shown.map(({severity, message, fix}) => ({
+    key: message, text: message.includes(fix) ? message : `${message}. Fix: ${fix}`, data: {severity},
+  })));
   $("icon").href = `data:image/svg+xml,${encodeURIComponent(ICON.replace("tone", getComputedStyle($("dot")).backgroundColor))}`;
-  document.title = `${state} · dnsproxy`;
+  document.title = `${word} · dnsproxy`;
   $("all").hidden = $("tools").hidden = false;
 }
 

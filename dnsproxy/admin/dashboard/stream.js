@@ -35,7 +35,7 @@ function receive({events, status, lists, past, refused}) {
     // The daemon converts this time from its monotonic clock for each request, so it varies a little.
     const reported = Date.parse(status.reload.at);
     if (Math.abs(reported - reloadedAt) > 500) reloadedAt = reported;
-    showState(status);
+    showState(status.headline, status.findings);
     showUpstreams(status);
     sample(status);
   }
@@ -128,7 +128,7 @@ async function begin() {
     if (signal.aborted) return;
     work.abort();
     if (error instanceof LoggedOut) return showLogin();
-    showState({state: "not connected", meaning: "retrying every two seconds; if the daemon was restarted, `dnsproxy ui` prints a new link", problems: []});
+    showState({word: "not connected", meaning: "retrying every two seconds; if the daemon was restarted, `dnsproxy ui` prints a new link"});
     await pause(PERIOD);
     begin();
   }
@@ -137,7 +137,7 @@ async function begin() {
 function showLogin() {
   work.abort();
   closeDialog();
-  showState({state: "logged out", meaning: "run `dnsproxy ui` on the host of the daemon, and open the link that it prints", problems: []});
+  showState({word: "logged out", meaning: "run `dnsproxy ui` on the host of the daemon, and open the link that it prints"});
   $("all").hidden = $("tools").hidden = true;
 }
 

@@ -1,0 +1,138 @@
+"""All findings of the daemon. `status`, `doctor`, the dashboard, systemd and the metrics only show them.
+
+A new kind of finding is a `yield` in one of the FINDERS, and a row in docs/troubleshooting.md. A finder does
+no I/O: survey.py reads the kernel and the files beforehand.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.admin import domains
+from dnsproxy.explain import user_sets
+from dnsproxy.explain.enforcement import Mode, enforcement
+from dnsproxy.explain.findings import FIREWALL, Finding
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from dnsproxy.admin.state import State
+
+_FLOODS_SHOWN: Final = 5
+_AFTER_EDIT: Final = "correct the file, and run `dnsproxy reload`"
+
+
+def findings(state: State) -> list[Finding]:
+    """Return all that the operator should know now."""
+    return [finding for finder in FINDERS for finding in finder(state)]
+
+
+def _firewall(state: State) -> Iterator[Finding]:
+    firewall = enforcement(state)
+    if firewall.failure:
+        code = "starting" if firewall.mode is Mode.STARTING else "not-enforcing"
+        fix = "dnsproxy firewall on" if state.plan.force.switched_off else ""
+        yield Finding(code, "critical", FIREWALL, firewall.failure, fix)
+    elif firewall.mode is Mode.ONLY_SHOWN:
+        fix = "to enforce them, set `sets: {backend: nft}` and give it CAP_NET_ADMIN"
+        yield Finding("sets-only-shown", "warning", FIREWALL, "the sets are only printed", fix)
+    elif state.survey.rules == 0:
+        fix = "set `firewall.inside` to the interfaces of the clients, or load rules of your own"
+        yield Finding("sets-unused", "error", FIREWALL, "no firewall rule uses the sets", fix)
+    for sentence in state.awaited_sources():
+        yield Finding("source-awaited", "error", "sources", sentence)
+
+
+def upstream_outage(state: State) -> str:
+    """Return the problem if no upstream server answers, or ""."""
+    servers = list(state.servers())
+    if not all(server.is_down for server in servers):
+        return ""
+    named = [f"{server} ({server.problem})" if server.problem else str(server) for server in servers]
+    return state.awaited_server() or f"no upstream server answers: {', '.join(named)}"
+
+
+def _upstreams(state: State) -> Iterator[Finding]:
+    fix = "check the network, or correct `upstream.servers` and run `dnsproxy reload`"
+    if outage := upstream_outage(state):
+        yield Finding("no-upstream", "critical", "upstream", outage, fix)
+    elif awaited := state.awaited_server():  # The servers of `upstream.routes` work.
+        yield Finding("no-upstream", "error", "upstream", awaited, fix)
+
+
+def _queries(state: State) -> Iterator[Finding]:
+    for loss in state.surroundings.arrivals.losses:
+        yield Finding("queries-lost", "critical", loss.interface, str(loss), loss.command)
+    for flood in state.exchange.floods.recent(state.clock())[:_FLOODS_SHOWN]:
+        yield Finding("flood", "warning", flood.sender, str(flood))
+
+
+def _files(state: State) -> Iterator[Finding]:
+    faults = state.faults()
+    # Settings and policies have the same error if both were read again.
+    for text in dict.fromkeys(faults.values()):
+        kinds = " and ".join(kind for kind, fault in faults.items() if fault == text)
+        for line in text.split("\n"):
+            message = f"keeping the previous {kinds} because of an error: {line}"
+            yield Finding("file-error", "critical", kinds, message, _AFTER_EDIT)
+
+
+def _sources(state: State) -> Iterator[Finding]:
+    left_out = state.left_out()
+    for problem in state.source_problems():
+        if file := next((file for file in left_out if problem.startswith(file)), ""):
+            yield Finding("policy-left-out", "critical", file, problem, _AFTER_EDIT)
+        else:
+            yield Finding("source-error", "error", "sources", problem)
+
+
+def _tasks(state: State) -> Iterator[Finding]:
+    for part, reason in state.broken().items():
+        yield Finding("task-failed", "critical", part, f"{part} failed; retrying: {reason}")
+    for setting, reason in state.failed_hooks.items():
+        yield Finding("hook-failed", "warning", setting, f"the last call of {setting} failed: {reason}")
+
+
+def _sets(state: State) -> Iterator[Finding]:
+    manager = state.manager.status()
+    for key, reason in manager["closed"].items():
+        yield Finding("endpoint-closed", "error", key, f"{key} is closed because {reason}")
+    for name, reason in manager["failing"].items():
+        yield Finding("set-failing", "error", name, f"set {name}: {reason}")
+    for warning in (*state.follow_warnings(), *user_sets.warnings(state.plan)):
+        yield Finding("set-warning", "warning", "sets", warning)
+
+
+def _dyndns(state: State) -> Iterator[Finding]:
+    for problem in domains.summary(state.domains())["problems"]:
+        yield Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}")
+
+
+def _units(state: State) -> Iterator[Finding]:
+    if state.rulebook is None:
+        return
+    policy = state.plan.policy
+    keys_by_remark: dict[tuple[str, str, bool], list[str]] = {}
+    for endpoint in state.endpoints().local:
+        if policy.selection(endpoint).deciding or policy.restricts(endpoint):
+            for remark in state.rulebook.units.remarks(endpoint.key):
+                keys = keys_by_remark.setdefault((remark.problem, remark.fix, remark.is_warning), [])
+                keys.append(endpoint.key)
+    for (problem, fix, is_warning), keys in keys_by_remark.items():
+        subject = ", ".join(keys)
+        who = subject if len(keys) == 1 else f"each of {subject}"
+        message = f"{who} {problem}; {fix}"
+        yield Finding("unit-uncovered", "warning" if is_warning else "note", subject, message, fix)
+
+
+FINDERS: Final = (
+    _firewall,
+    _upstreams,
+    _queries,
+    _files,
+    _sources,
+    _tasks,
+    _sets,
+    _dyndns,
+    _units,
+)

@@ -1,0 +1,80 @@
+"""The form of the daemon's verdict on itself: a headline, and a list of findings.
+
+admin/finders.py makes the findings. Commands import this module too, so it needs only the standard library.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+from dnsproxy.util.words import counted
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+# A critical finding fails `status` and `doctor`. An error concerns a single part, and fails only `doctor`.
+Severity: TypeAlias = Literal["critical", "error", "warning", "note"]
+Tone: TypeAlias = Literal["good", "calm", "warn", "bad"]
+
+FAILURES: Final = ("critical", "error")
+FIREWALL: Final = "firewall"  # the subject of the findings that the headline tells of
+_TONES: Final[dict[str, Tone]] = {
+    "enforcing": "good",
+    "sets only": "calm",
+    "auditing": "warn",
+    "nothing restricted": "warn",
+    "shown, not enforced": "warn",
+}
+
+
+@dataclass(frozen=True)
+class Finding:
+    """Something that the operator should know. `code` is stable, and the texts are for people.
+
+    `subject` is what it is about, such as an endpoint, an interface or a setting. `fix` is a command or an
+    instruction, and is empty if the message says all that is known.
+    """
+
+    code: str
+    severity: Severity
+    subject: str
+    message: str
+    fix: str = ""
+
+
+@dataclass(frozen=True)
+class Headline:
+    """The state in a word and in a sentence. The `tone` is `bad` exactly if a finding is critical."""
+
+    word: str
+    meaning: str
+    tone: Tone
+
+
+def headline(
+    state: str, meaning: str, modes: Mapping[str, int] | None, findings: Sequence[Finding]
+) -> Headline:
+    """Return the headline. Scripts look for its word, so that differs from `state` only where it must.
+
+    `modes` counts the endpoints, as in /v1/status. Without it, the state and its meaning are kept.
+    """
+    word = state
+    if modes and state == "enforcing" and not (modes["enforced"] or modes["unfiltered"]):
+        if modes["strangers-blocked"]:
+            meaning = "only clients without an Endpoint are blocked; no policy restricts an endpoint"
+        else:
+            word = "nothing restricted"
+            meaning = "the firewall is in place, but no policy restricts an endpoint"
+    if modes and state == "auditing" and modes["enforced"]:
+        audited = counted(modes["audited"], "endpoint", "endpoints")
+        enforced = counted(modes["enforced"], "other is", "others are")
+        meaning = f"only {audited}; {enforced} enforced"
+
+    severities = {finding.severity for finding in findings}
+    tone = _TONES.get(word, "bad")
+    if "critical" in severities:
+        tone = "bad"
+    elif tone == "good" and ("error" in severities or (modes and not modes["enforced"])):
+        tone = "warn"
+    return Headline(word, meaning, tone)
