@@ -183,7 +183,7 @@ def _combined_value(path: KeyPath, setup: Setup, installation: Installation) -> 
             return present + [item for item in proposed if item not in present]
         return proposed
     # All else is a suggestion. A running proxy that lacks the key relies on its default.
-    is_settled = installation.has_proxy if path[0] in SHARED_SECTIONS else _has_use(setup.use, installation)
+    is_settled = installation.has_proxy if path[0] in SHARED_SECTIONS else installation.has_use(setup.use)
     return proposed if present is None and not is_settled else None
 
 
@@ -260,18 +260,6 @@ def _notes_on_listeners(setup: Setup, installation: Installation, settings: conf
 # -- policies and records
 
 
-def _has_use(use: str, installation: Installation) -> bool:
-    settings = installation.settings
-    firewall = settings.firewall
-    uses = {
-        "router": firewall.inside,
-        "host": firewall.host,
-        "unit": firewall.units,
-        "docker": settings.docker,
-    }
-    return bool(uses[use])
-
-
 def _is_unedited(text: str, original: str) -> bool:
     """Tell whether a file is as `init` has written it, in this release or an earlier one."""
     return schemas.without_comments(text) == schemas.without_comments(original)
@@ -287,7 +275,7 @@ def _add_first_policy(combined: Setup, setup: Setup, installation: Installation)
     policies = installation.policies()
     first = setup.files[FIRST_POLICY]
     has_first = any(_is_unedited(text, first) for text in policies.values())
-    if _has_use(setup.use, installation) or installation.has(path) or has_first:
+    if installation.has_use(setup.use) or installation.has(path) or has_first:
         return
     combined.files[path] = policies[path] = first.replace("{name: audit", f"{{name: {name}")
     # The user may have an endpoint with the name or the addresses of one of ours.

@@ -40,7 +40,7 @@ def choose(machine: Machine, given: Sequence[str]) -> HostDns:
     current = machine.asked_servers()
     if follows_machine and any(server in TAILSCALE for server in current):
         upstream = _servers_behind_tailscale(machine)
-    asked = _addresses(upstream) or (current if follows_machine else [])
+    asked = addresses_of(upstream) or (current if follows_machine else [])
     if any(server in TAILSCALE for server in asked):
         raise ChoiceError(
             "--upstream: the queries of Tailscale's server would loop through the proxy: omit the option, or "
@@ -96,7 +96,8 @@ def _servers_behind_tailscale(machine: Machine) -> list[str]:
     return servers
 
 
-def _addresses(servers: Sequence[str]) -> list[str]:
+def addresses_of(servers: Sequence[str]) -> list[str]:
+    """Return the addresses of the servers that get plain queries."""
     found = []
     for text in servers:
         with suppress(ValueError):  # a server over TLS, or an error that the check of the settings reports

@@ -37,6 +37,7 @@ class Machine:
     podman_groups: tuple[int, ...] = ()  # needed to reach Podman's socket; none without Podman
     resolved_servers: tuple[str, ...] = ()  # those that systemd-resolved asks
     resolved_groups: tuple[tuple[str, ...], ...] = ()  # all of its servers, with one list for each link
+    resolved_uses_tls: bool = False
     before_tailscale: tuple[str, ...] = ()  # from the resolv.conf that Tailscale has replaced
     resolver_programs: dict[int, str] = field(default_factory=dict)  # by process ID, on whatever port
     has_root_resolver: bool = False  # root runs one of this host's other DNS servers
@@ -104,6 +105,7 @@ def inspect() -> Machine:
         podman_groups=engines.podman_groups(),
         resolved_servers=_resolvers(RESOLVED),
         resolved_groups=resolvers.resolved_groups() if RESOLVED.exists() else (),
+        resolved_uses_tls=RESOLVED.exists() and resolvers.resolved_uses_tls(),
         before_tailscale=_resolvers(resolvers.BEFORE_TAILSCALE),
         resolver_programs=resolvers.running_programs(),
         shared_bridges=engines.shared_bridges(),

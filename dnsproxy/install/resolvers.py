@@ -23,13 +23,21 @@ def resolved_groups() -> tuple[tuple[str, ...], ...]:
 
     Its resolv.conf lacks the servers that get some domains only, as those of a VPN do.
     """
+    return parse_groups(_resolvectl("dns"))
+
+
+def resolved_uses_tls() -> bool:
+    """Tell whether systemd-resolved uses DNS over TLS, or tries to, globally or on a link."""
+    return re.search(r": (yes|opportunistic)\b", _resolvectl("dnsovertls")) is not None
+
+
+def _resolvectl(command: str) -> str:
     try:
-        text = subprocess.check_output(
-            ["resolvectl", "dns"], text=True, stderr=subprocess.DEVNULL, timeout=30
+        return subprocess.check_output(
+            ["resolvectl", command], text=True, stderr=subprocess.DEVNULL, timeout=30
         )
     except (OSError, subprocess.SubprocessError):
-        return ()
-    return parse_groups(text)
+        return ""
 
 
 def parse_groups(text: str) -> tuple[tuple[str, ...], ...]:

@@ -68,6 +68,8 @@ class Setup:
     client_interfaces: list[str] = field(default_factory=list)  # where queries come in; may end in *
     replaced: set[str] = field(default_factory=set)  # those of `files` that may exist with another text
     private: set[str] = field(default_factory=lambda: {PASSWORD})  # those that only root may read
+    user_files: dict[str, str] = field(default_factory=dict)  # new files that belong to the user afterwards
+    resolver_steps: list[str] = field(default_factory=list)  # they follow `steps`, and `--now` runs none
 
 
 def router(machine: Machine, program: Sequence[str], inside: Sequence[str], upstream: Sequence[str]) -> Setup:
@@ -118,7 +120,7 @@ def host(machine: Machine, program: Sequence[str], upstream: Sequence[str]) -> S
         setup.notes += guest_dns.notes(machine)
     setup.required.append(("firewall", "host"))
     setup.client_interfaces = [HOST_INTERFACE]
-    _propose_docker_dns(setup, machine, upstream)
+    propose_docker_dns(setup, machine, upstream)
     setup.examples.append("dnsproxy learn host --apply   # after the machine has done its usual work")
     return setup
 
@@ -155,7 +157,7 @@ def docker(
         setup.required.append(("docker", "host"))
         setup.steps.insert(0, "systemctl enable --now podman.socket")
     else:
-        servers = _propose_docker_dns(setup, machine, upstream)
+        servers = propose_docker_dns(setup, machine, upstream)
         setup.files[SETTINGS] += fill("engine-docker.yaml", dns=json.dumps(servers))
         setup.files[f"{PROXY_UNIT}.d/engine.conf"] = fill("engine.conf", group=machine.engine_group)
         setup.required.append(("docker", "dns"))
@@ -275,7 +277,7 @@ def gate_unit(program: Sequence[str]) -> str:
     return re.sub(r"(?<=ConditionFileIsExecutable=).*", lambda _: program[0].replace("%", "%%"), text)
 
 
-def _propose_docker_dns(setup: Setup, machine: Machine, upstream: Sequence[str]) -> list[str]:
+def propose_docker_dns(setup: Setup, machine: Machine, upstream: Sequence[str]) -> list[str]:
     """Add the steps after which containers send their own queries, and return the servers that they ask."""
     daemon = machine.docker
     if daemon is None:

@@ -1,0 +1,1 @@
+# The firewall rules for this machine's own programs are yours, in /etc/dnsproxy-rules.nft.
