@@ -14,7 +14,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
-.PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-deep test-old-defaults
+.PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-sets-guide test-deep test-old-defaults
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -47,7 +47,7 @@ test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as D
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m "not (packaging or release)"
 
-RELEASE_TESTS := test-packaging test-first-steps test-deep test-old-defaults test-ipvs test-old-kernel soak
+RELEASE_TESTS := test-packaging test-first-steps test-sets-guide test-deep test-old-defaults test-ipvs test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -59,6 +59,10 @@ test-packaging: $(VENV)/.dev $(BIN)/uv ## the files of a release, and the second
 test-first-steps: $(VENV)/.dev ## make run, make test and make deb on a new Debian 13, as root
 	@tools/parts system
 	$(BIN)/python -m pytest -q tests/system/test_first_steps.py
+
+test-sets-guide: $(VENV)/.dev $(BIN)/uv ## `init sets` with each DHCP client, and beside other uses, as root
+	@tools/parts system
+	$(BIN)/python -m pytest -q tests/system/test_sets_guide.py -m release
 
 test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
 	DNSPROXY_DEEP=1 $(PYTEST) -m deep --timeout=3600

@@ -77,7 +77,7 @@ def _harm(use: str, endpoint: Endpoint, statement: Statement) -> str:
             f"{policy} would then cut {endpoint.key} off from all but its names. If it should only fill your "
             f"sets, {TO_SETS_MODE}. Then run this again"
         )
-    if statement.audit or (use == "sets" and sets_setup.SETS <= set(statement.sets)):
+    if statement.audit or (use == "sets" and set(statement.sets) >= sets_setup.SETS):
         return ""
     return (
         f"{policy} restricts {endpoint.key} through your own rules, and each firewall would block what only "

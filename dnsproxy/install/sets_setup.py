@@ -76,10 +76,8 @@ def way_out(root: Path) -> list[str]:
     """Return the commands that are still needed until neither the rules nor the resolver need the proxy."""
     if not is_set_up(root):
         return []
-    commands = []
-    for file in _MAIN_RULESETS:
-        if _has_line(root / file, _INCLUDE):
-            commands.append(f"sed -i --follow-symlinks '\\|{_INCLUDE}|d' /{file}")
+    including = [file for file in _MAIN_RULESETS if _has_line(root / file, _INCLUDE)]
+    commands = [f"sed -i --follow-symlinks '\\|{_INCLUDE}|d' /{file}" for file in including]
     if os.path.lexists(root / setups.UNITS / "multi-user.target.wants/dnsproxy-rules.service"):
         commands.append("systemctl disable --now dnsproxy-rules")
     if " hook " in _nft(root, f"list table {TABLE}"):

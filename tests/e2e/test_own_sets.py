@@ -6,18 +6,18 @@ import json
 import re
 import socket
 import sys
-from pathlib import Path
 
 import pytest
 import sites
 import yaml
 from firewall_world import control_group
 from patience import PATIENCE, wait_for
+from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+
+from dnsproxy.defaults import LATEST
 
 pytestmark = pytest.mark.kernel
 
-GUIDE = (Path(__file__).parents[2] / "docs/sets.md").read_text()
-RESTRICT, VPN, ADMIT = "Restrict a host", "Route some names through a VPN", "Admit a DynDNS name"
 # Documentation prefixes count as private anyway. These are not allocated, and the site has no way out.
 TODAY, TOMORROW = "3000:1::", "3000:2::"
 ZONE = f"""
@@ -33,6 +33,7 @@ covered.video A 198.51.101.7
 *.house AAAA {TODAY}5
 *.house AAAA {TOMORROW}5
 """
+both_guides = pytest.mark.parametrize("guide", [GUIDE, RELEASED], ids=["today", "0.5.0"])
 QUICK = "import dnsproxy.daemon.follower as follower; follower.SHORTEST_PAUSE = 0.2"
 
 
@@ -49,21 +50,18 @@ def group(tmp_path):
         yield made
 
 
-def block(heading, language):
-    section = GUIDE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.search(f"```{language}\n(.*?)```", section, re.DOTALL)[1]
-
-
 def load(site, rules):
     site.router.run("nft", "-f", "-", stdin=f"flush ruleset\n{rules}")
 
 
-def set_up(site, recipe, *listen):
-    settings = yaml.safe_load(block("Set up", "yaml"))
+def set_up(site, recipe, *listen, guide=GUIDE):
+    settings = yaml.safe_load(block("Set up", "yaml", RELEASED))
+    if guide == GUIDE:
+        settings["defaults"] = LATEST
     settings["listen"] += listen
-    site.write(block(recipe, "yaml"), **settings)
+    site.write(block(recipe, "yaml", guide), **settings)
     (site.policies / "endpoints.yaml").unlink()
-    load(site, block(recipe, "nft"))
+    load(site, block(recipe, "nft", guide))
 
 
 def command(site, *arguments):
@@ -102,12 +100,35 @@ def renumber(site, machine, prefix):
         site.router.run("ip", "-6", "route", "replace", "2001:db8:1::/64", "via", f"{prefix}5")
 
 
-def test_restrict_a_host(site):
+def test_restrict_a_container(site):
     site.nsd({"example.com": ZONE})
-    set_up(site, RESTRICT)
+    set_up(site, CONTAINER, "10.1.0.1:53")
+    load(site, block(CONTAINER, "nft").replace("jobs0", "client"))
+    site.start()
+    assert not reaches(site.client, "198.51.100.10")
+    assert [reaches(site.client, each) for each in resolve(site.client, "10.1.0.1", "updates")] == [True] * 2
+    assert not resolve(site.client, "10.1.0.1", "other")
+    assert not reaches(site.client, "2001:db8:1::11")
+
+
+@both_guides
+@pytest.mark.parametrize("recipe", [VPN, ADMIT])
+def test_doctor_does_not_advise_our_firewall_for_a_recipe(site, recipe, guide):
+    site.nsd({"example.com": ZONE})
+    set_up(site, recipe, guide=guide)
+    load(site, block(recipe, "nft").partition("\tchain")[0] + "}")
+    site.start()
+    advice = said(site, "doctor")
+    assert "load your own rules" in advice
+    assert "this host itself is not restricted" in advice
+    assert not re.search(r"firewall\.(host|inside)", advice)
+
+
+def test_restrict_a_host_as_in_release_0_5(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, RESTRICT, guide=RELEASED)
     resolv_conf = site.directory / "resolv.conf"
-    resolv_conf.touch()
-    site.router.run("sh", "-ec", block(RESTRICT, "sh").replace("/etc/", f"{site.directory}/"))
+    resolv_conf.write_text("nameserver 127.0.0.1\n")
     site.start()
 
     def connect_by_name(name):
@@ -122,7 +143,7 @@ def test_restrict_a_host(site):
         assert connect_by_name("updates").returncode == 0
         assert "gaierror" in connect_by_name("other").stderr
         renumber(site, site.world, prefix)
-        load(site, block(RESTRICT, "nft"))
+        load(site, block(RESTRICT, "nft", RELEASED))
         wait_for(lambda: reaches(site.router, "198.51.100.10") and reaches(site.router, "2001:db8:1::10"))
         assert not reaches(site.router, "198.51.100.11")
         assert not reaches(site.router, "2001:db8:1::11")
@@ -133,7 +154,8 @@ def test_restrict_a_host(site):
     assert "is not in the sets of default/host" in closed.stdout
 
 
-def test_route_names_through_a_vpn(site):
+@both_guides
+def test_route_names_through_a_vpn(site, guide):
     site.nsd({"example.com": ZONE})
     # A cable stands in for the tunnel. Like a tunnel, it delivers all packets without asking for neighbours.
     far_end = site.lab.namespace("wg0")
@@ -142,7 +164,7 @@ def test_route_names_through_a_vpn(site):
         namespace.run("ip", "link", "set", link, "address", "02:00:00:00:09:09", "arp", "off")
     for network in sites.PRIVATE:
         far_end.run("ip", "route", "add", "local", network, "dev", "lo")
-    set_up(site, VPN, "10.1.0.1:53")
+    set_up(site, VPN, "10.1.0.1:53", guide=guide)
     site.router.run("sh", "-ec", block(VPN, "sh"))
     site.start()
 
@@ -170,7 +192,8 @@ def stop_server(site, server):
     wait_for(lambda: not site.world.run("ss", "-Hlntu", "sport = :53").stdout)
 
 
-def test_admit_a_dyndns_name(site):
+@both_guides
+def test_admit_a_dyndns_name(site, guide):
     old, new = ("198.51.100.1", "2001:db8:1:0:1::5"), ("198.51.100.2", "2001:db8:1:0:2::5")
     site.world.address("router", f"{old[1]}/128", f"{new[1]}/128")
 
@@ -195,7 +218,7 @@ def test_admit_a_dyndns_name(site):
         return site.admin("GET", "/v1/status")["set-warnings"]
 
     server = publish(old)
-    set_up(site, ADMIT)
+    set_up(site, ADMIT, guide=guide)
     site.amend(upstream={"attempt": 0.5, "timeout": 1.0})
     site.start(patch=QUICK)
     options = {"family": socket.AF_INET6, "dualstack_ipv6": True, "backlog": 4096}
@@ -265,7 +288,7 @@ def add_routed(site, elements):
 
 
 def without_names(site):
-    change_policy(site, re.sub(r"  allow:\n(    - .*\n)+", "", block(VPN, "yaml")))
+    change_policy(site, re.sub(r"  allow:\n(    - .*\n)+", "  allow: []\n", block(VPN, "yaml")))
 
 
 @pytest.mark.parametrize("flags", ["", "flags interval;"])
