@@ -1,0 +1,180 @@
+"""`dnsproxy init sets`, and the recipes for sets beside each use. system/test_sets_guide.py has traffic."""
+
+import subprocess
+
+import pytest
+from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+
+from dnsproxy.install import installed, service
+from dnsproxy.install.sets_setup import RULES
+from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS
+from dnsproxy.linux import cgroups
+from dnsproxy.sources import inputs
+
+OTHER_USES = "router", "host", "unit nginx", "user nobody", "docker", "dyndns"
+USES = "sets", *OTHER_USES
+OF_LOCAL_PROGRAMS = "host", "unit nginx", "user nobody"
+RESOLVED = {"resolvers": ("127.0.0.53",), "resolved_servers": ("10.0.0.1", "fe80::1%2")}
+
+
+@pytest.fixture(autouse=True)
+def _without_systemd(monkeypatch):
+    monkeypatch.setattr(service, "show", lambda _: {})
+    monkeypatch.setattr(cgroups, "unsupported", str)
+
+
+def contents(root):
+    return {path: path.read_bytes() for path in root.rglob("*") if path.is_file()}
+
+
+def write(root, path, text):
+    (root / path).parent.mkdir(parents=True, exist_ok=True)
+    (root / path).write_text(text)
+
+
+def blocked_by_our_firewall(root):
+    installation = installed.find(root)
+    table, policy = installed.load(root, installation.policies())
+    governed = [each for each in table.endpoints if inputs.governs(installation.settings.firewall, each)]
+    return [each.key for each in governed if policy.restricts(each) and not policy.selection(each).audited]
+
+
+def run_commands(root, text):
+    script = text.partition(":\n")[2].partition("\n\n")[0]
+    subprocess.run(["sh", "-ec", script.replace("/etc/", f"{root}/etc/")], check=True)
+
+
+def test_the_settings_name_the_real_servers_and_have_no_firewall(run, tmp_path):
+    run("sets", dns_listeners=frozenset({"127.0.0.53"}), **RESOLVED)
+    settings = inputs.settings(tmp_path / SETTINGS)
+    assert [server.address for server in settings.upstream.servers] == ["10.0.0.1", "fe80::1%2"]
+    assert settings.listen == [("127.0.0.1", 53)]
+    assert not settings.firewall.governs
+
+
+@pytest.mark.parametrize(
+    ("options", "facts", "remedy"),
+    [
+        ("", {"dns_listeners": frozenset({"0.0.0.0"})}, "port=0"),
+        ("", {**RESOLVED, "resolved_uses_tls": True}, "tls://"),
+        ("", {**RESOLVED, "resolved_groups": (("10.0.0.1",), ("10.8.0.1",))}, "upstream.routes"),
+        ("", {"resolvers": ("100.100.100.100",)}, "upstream.routes"),
+        ("", {"resolvers": ("127.0.2.1",)}, "that it forwards to"),
+        ("", {"resolvers": ("127.0.0.53",)}, "--upstream"),
+        ("--upstream 127.0.0.53", RESOLVED, "that it forwards to"),
+    ],
+)
+def test_a_host_that_would_lose_its_dns_gets_a_remedy(run, tmp_path, options, facts, remedy):
+    assert remedy in run(f"sets {options}", **facts)
+    assert not contents(tmp_path)
+    if remedy != "port=0":
+        assert "Next" in run("sets --upstream tls://192.0.2.53#dns.example", **facts)
+
+
+def test_the_rules_stay_the_users(run, tmp_path):
+    run("sets")
+    write(tmp_path, RULES, "# mine\n")
+    before = contents(tmp_path)
+    assert "Next" in run("sets", resolvers=("127.0.0.1",), dns_listeners=frozenset({"127.0.0.1"}))
+    assert contents(tmp_path) == before
+    assert "moved" in run("sets --undo")
+    assert "audit-sets.yaml" in run("sets")
+    assert (tmp_path / RULES).read_text() == "# mine\n"
+
+
+def test_the_way_out_restores_the_resolver_and_then_another_use_can_follow(run, tmp_path):
+    resolv_conf, original = tmp_path / "etc/resolv.conf", "nameserver 10.0.0.1\nsearch lan\n"
+    write(tmp_path, resolv_conf, original)
+    write(tmp_path, "etc/dhcpcd.conf", "")
+    write(tmp_path, "etc/dhcpcd.enter-hook", "mine")
+    run_commands(tmp_path, run("sets").partition("Then point")[2])
+    assert resolv_conf.read_text() == "nameserver 127.0.0.1\nsearch lan\n"
+    assert "Then point" not in run("sets")
+    write(tmp_path, f"{POLICIES}/names.yaml", block(RESTRICT, "yaml"))
+    write(tmp_path, f"{POLICIES}/admit.yaml", block(ADMIT, "yaml"))
+    run_commands(tmp_path, run("sets --undo"))
+    assert resolv_conf.read_text() == original
+    assert (tmp_path / "etc/dhcpcd.enter-hook").read_text() == "mine\n"
+    run("sets --undo")
+    assert [path.name for path in (tmp_path / POLICIES).iterdir()] == ["admit.yaml"]
+    assert "Next" in run("host")
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "command"),
+    [
+        ("etc/resolv.conf", "nameserver 127.0.0.1", "editor /etc/resolv.conf"),
+        ("etc/nftables.conf", f'include "/{RULES}"', "/etc/nftables.conf"),
+        (f"{UNITS}/multi-user.target.wants/dnsproxy-rules.service", "", "disable --now dnsproxy-rules"),
+    ],
+)
+def test_undo_changes_nothing_while_something_depends_on_the_proxy(run, tmp_path, path, text, command):
+    run("sets")
+    write(tmp_path, path, text)
+    before = contents(tmp_path)
+    assert command in run("sets --undo")
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize("use", OTHER_USES)
+@pytest.mark.parametrize("is_first", [True, False])
+def test_init_sets_beside_each_use(run, tmp_path, use, is_first):
+    first, second = ("sets", use) if is_first else (use, "sets")
+    assert "Next" in run(first)
+    facts = {}
+    if is_first:
+        write(tmp_path, f"{POLICIES}/names.yaml", block(RESTRICT, "yaml"))
+        facts = {"resolvers": ("127.0.0.1",), "dns_listeners": frozenset({"127.0.0.1"})}
+    before = contents(tmp_path)
+    said = run(second, **facts)
+    if use in OF_LOCAL_PROGRAMS:
+        assert "--undo" in said
+        assert contents(tmp_path) == before
+        run(f"{first} --undo")
+        assert "Next" in run(second)
+        return
+    assert "Next" in said
+    settings = inputs.settings(tmp_path / SETTINGS)
+    assert ("127.0.0.1", 53) in settings.listen
+    assert [server.address for server in settings.upstream.servers] == ["10.0.0.1"]
+    assert (tmp_path / RULES).exists()
+    assert not blocked_by_our_firewall(tmp_path)
+
+
+@pytest.mark.parametrize("use", USES)
+@pytest.mark.parametrize("recipe", [VPN, ADMIT])
+def test_a_recipe_after_each_use_restricts_nobody(run, tmp_path, recipe, use):
+    assert "Next" in run(use)
+    write(tmp_path, f"{POLICIES}/recipe.yaml", block(recipe, "yaml"))
+    assert not blocked_by_our_firewall(tmp_path)
+
+
+@pytest.mark.parametrize("use", USES)
+@pytest.mark.parametrize(
+    ("recipe", "guide", "stopped"),
+    [
+        (VPN, GUIDE, ()),
+        (ADMIT, GUIDE, ()),
+        (CONTAINER, GUIDE, ("router", "docker")),
+        (VPN, RELEASED, ("router", "docker")),
+        (ADMIT, RELEASED, ("host", "sets")),
+        (RESTRICT, RELEASED, ("sets", *OF_LOCAL_PROGRAMS)),
+    ],
+)
+def test_each_use_after_a_recipe_restricts_nobody_or_stops(run, tmp_path, recipe, guide, stopped, use):
+    policy = block(recipe, "yaml", guide)
+    write(tmp_path, SETTINGS, block("Set up", "yaml", RELEASED))
+    write(tmp_path, f"{POLICIES}/recipe.yaml", policy)
+    before = contents(tmp_path)
+    said = run(use)
+    if use in stopped:
+        assert "recipe.yaml" in said
+        assert "`mode: sets`" in said
+        assert contents(tmp_path) == before
+        write(
+            tmp_path, f"{POLICIES}/recipe.yaml", policy.replace('  resolve: ["*"]\n', "") + "  mode: sets\n"
+        )
+        said = run(use)
+    assert "Next" in said
+    assert ("127.0.0.1", 53) in inputs.settings(tmp_path / SETTINGS).listen
+    assert not blocked_by_our_firewall(tmp_path)
