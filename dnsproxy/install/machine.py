@@ -47,6 +47,7 @@ class Machine:
     # The choices of a proxy that is set up already:
     has_endpoints: bool = False
     has_upstream: bool = False
+    upstream_servers: tuple[str, ...] = ()
     has_host_dns: bool = False  # the host is restricted, and the settings deal with its resolver
     inside: tuple[str, ...] = ()
     container_dns: tuple[str, ...] = ()

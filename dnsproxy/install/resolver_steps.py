@@ -73,11 +73,13 @@ def from_proxy(root: Path) -> list[str]:
     commands = []
     if PROXY in _nameservers(root / RESOLV_CONF):
         backup = RESOLV_CONF + BACKUP_SUFFIX
-        former = _nameservers(root / backup)
-        if former and PROXY not in former:
+        if any(server != PROXY for server in _nameservers(root / backup)):
             commands.append(f"mv /{backup} /{RESOLV_CONF}")
         else:
             commands.append(f"editor /{RESOLV_CONF}   # replace {PROXY} by the DNS server of your network")
+        if (root / "run/systemd/resolve").exists():
+            # It has taken the proxy for one of its servers from the plain file, and would keep asking it.
+            commands.append("systemctl try-restart systemd-resolved")
     for rewriter in REWRITERS:
         if rewriter.is_stopped(root):
             remove = "sed -i '/# dnsproxy$/d'" if rewriter.is_shared else "rm"

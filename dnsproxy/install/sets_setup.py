@@ -35,20 +35,20 @@ _EMPTY_SETS: Final = (
 
 def plan(machine: Machine, program: Sequence[str], upstream: Sequence[str], root: Path) -> Setup:
     """Return the set-up. ChoiceError if the machine would lose DNS, or some of its names, by the steps."""
-    present = (installed.find(root) or installed.empty(root)).settings.upstream
+    mark = (installed.find(root) or installed.empty(root)).settings.upstream.mark
     _check_machine(machine, root)
-    if not present.mark:
+    if not mark:
         raise _refusal("the rules know the proxy's queries by upstream.mark, which is 0: remove that setting")
     if not (upstream or machine.has_upstream):
         upstream = _present_servers(machine)
-    _refuse_local_servers(machine, [*upstream, *map(str, present.servers)])
+    _refuse_local_servers(machine, [*upstream, *machine.upstream_servers])
 
     setup = setups.proxy("sets", machine, program, [f"{PROXY}:53"], upstream)
     setup.required.append(("listen",))
     setup.files[SETS_DROP_IN] = setups.fill("sets.conf", empty_sets=_EMPTY_SETS)
     setup.files[RULES_UNIT] = setups.fill("dnsproxy-rules.service", empty_sets=_EMPTY_SETS)
     if not os.path.lexists(root / RULES):
-        setup.user_files[RULES] = setups.fill("dnsproxy-rules.nft", mark=present.mark)
+        setup.user_files[RULES] = setups.fill("dnsproxy-rules.nft", mark=mark)
     setup.steps.remove("dnsproxy check")  # `init` has read all files.
     setup.resolver_steps = resolver_steps.to_proxy(root, machine.lookup_helpers)
     setup.notes.append("if this machine moves to another network, change upstream.servers in the settings")

@@ -322,7 +322,7 @@ def _own_names_of_host(machine: Machine, daemon: DockerDaemon) -> str:
 
 def _real_servers(machine: Machine, upstream: Sequence[str]) -> list[str]:
     """Return the servers that containers get answers from today, or else the upstream servers."""
-    for servers in machine.asked_servers(), machine.resolved_servers, upstream:
+    for servers in machine.asked_servers(), machine.resolved_servers, upstream, machine.upstream_servers:
         usable = []
         for text in servers:
             with suppress(ValueError):  # a server over TLS

@@ -140,7 +140,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     later = commands_after("Later", host.start())
     for command in later.splitlines():
         assert command.partition("   #")[0].strip() + "\n" in "".join(blocks(RESTRICT, "sh"))
-    assert "firewall." not in host.sh("dnsproxy doctor", code=1)
+    assert "firewall." not in host.sh("dnsproxy doctor")
     # Otherwise the second update would wait for five minutes.
     host.sh(f"cd /usr/lib/{packages.NAME}/site/dnsproxy/dyndns; echo 'SPACING = 1.0' >>plan.py; rm -rf __py*")
     host.step("3. Add a DynDNS record", editor="echo secret >")
@@ -179,6 +179,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host.assert_restricted(LISTED)
     assert way_out in host.sh("dnsproxy firewall off --all; dnsproxy firewall on")
     host.undo()
+    assert "127.0.0.1" not in host.sh("resolvectl dns")
     assert "home.example.de" in host.sh("dnsproxy domains list")
     host.sh("dnsproxy uninstall --yes")
     assert host.sh(RESOLVER_FILES) == before
