@@ -57,7 +57,7 @@ REWRITERS: Final = (
 
 def to_proxy(root: Path, helpers: nss.Helpers) -> list[str]:
     """Return the commands that are still needed until all programs ask the proxy, also after a boot."""
-    commands = []
+    commands: list[str] = []
     for rewriter in REWRITERS:
         if (root / rewriter.evidence).exists() and not rewriter.is_stopped(root):
             commands += f"printf '{rewriter.text}' >>/{rewriter.file}", *rewriter.reload

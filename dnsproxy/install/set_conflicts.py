@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
 
 from dnsproxy.install import installed, sets_setup
 from dnsproxy.install.errors import ChoiceError
-from dnsproxy.sources import inputs
+from dnsproxy.linux import interfaces
 
 if TYPE_CHECKING:
     from dnsproxy.install.installed import Installation
+    from dnsproxy.install.machine import Machine
+    from dnsproxy.install.setups import Setup
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.statements import Statement
-
-TO_SETS_MODE: Final = "add `mode: sets` to its `spec`, and remove `resolve`"
 
 
 def restricting_with_sets(policy: Policy, endpoint: Endpoint) -> list[Statement]:
@@ -36,26 +37,25 @@ def lacks_sets_mode(statement: Statement) -> bool:
     )
 
 
-def check(use: str, installation: Installation) -> None:
+def check(setup: Setup, installation: Installation, machine: Machine) -> None:
     """Raise ChoiceError if a use cannot be added to an installation without harm to what works there."""
-    if reason := _conflict(use, installation):
+    if reason := _conflict(setup, installation, machine):
         raise ChoiceError(f"nothing was written, because {reason}")
 
 
-def _conflict(use: str, installation: Installation) -> str:
-    if use in ("host", "unit") and sets_setup.is_set_up(installation.root):
+def _conflict(setup: Setup, installation: Installation, machine: Machine) -> str:
+    use = setup.use
+    if use in ("host", "unit") and installation.has_use("sets"):
         return (
             "`dnsproxy init sets` has left the programs of this machine to your own rules, and each firewall "
             "would block what only the other allows. Run `dnsproxy init sets --undo` first"
         )
-    if use == "dyndns" or installation.has_use(use):
+    adds_interface = use == "router" and setup.client_interfaces != list(machine.inside)
+    if use == "dyndns" or (installation.has_use(use) and not adds_interface):
         return ""
     table, policy = installed.load(installation.root, installation.policies())
-    affected = [table.host]
-    if use in ("router", "docker"):
-        affected = [each for each in table.endpoints if not (each.is_host or each.is_local)]
-    for endpoint in affected:
-        if not inputs.governs(installation.settings.firewall, endpoint):
+    for endpoint in table.endpoints:
+        if _is_affected(endpoint, setup, installation, machine):
             for statement in restricting_with_sets(policy, endpoint):
                 if reason := _harm(use, endpoint, statement):
                     return reason
@@ -67,6 +67,23 @@ def _conflict(use: str, installation: Installation) -> str:
     return ""
 
 
+def _is_affected(endpoint: Endpoint, setup: Setup, installation: Installation, machine: Machine) -> bool:
+    """Tell whether a set-up brings rules for an endpoint that our firewall has not filtered so far."""
+    if setup.use not in ("router", "docker"):
+        return endpoint.is_host and not installation.has_use("host")
+    if endpoint.is_host or endpoint.is_local:
+        return False
+    if setup.use == "router" and not machine.inside:
+        return True
+    # Other clients are filtered already, or stay unfiltered. Only the networks on the new interfaces count.
+    added = [name for name in setup.client_interfaces if name not in machine.inside]
+    gateways: list[str] = []
+    for name, addresses in machine.addresses.items():
+        if interfaces.matches(name, added):
+            gateways += addresses
+    return any(ip_address(gateway) in prefix for gateway in gateways for prefix in endpoint.prefixes)
+
+
 def _harm(use: str, endpoint: Endpoint, statement: Statement) -> str:
     """Return what a use would do to an endpoint with this statement, and the remedy; or ""."""
     policy = f"the policy in {statement.place.file}"
@@ -75,7 +92,7 @@ def _harm(use: str, endpoint: Endpoint, statement: Statement) -> str:
             return ""
         return (
             f"{policy} would then cut {endpoint.key} off from all but its names. If it should only fill your "
-            f"sets, {TO_SETS_MODE}. Then run this again"
+            "sets, add `mode: sets` to its `spec`, and remove `resolve`. Then run this again"
         )
     if statement.audit or (use == "sets" and set(statement.sets) >= sets_setup.SETS):
         return ""

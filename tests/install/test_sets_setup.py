@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
 
-from dnsproxy.install import installed, service
+from dnsproxy.install import engines, installed, service
 from dnsproxy.install.sets_setup import RULES
 from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS
 from dnsproxy.linux import cgroups
@@ -35,7 +35,8 @@ def write(root, path, text):
 def blocked_by_our_firewall(root):
     installation = installed.find(root)
     table, policy = installed.load(root, installation.policies())
-    governed = [each for each in table.endpoints if inputs.governs(installation.settings.firewall, each)]
+    firewall = installation.settings.firewall
+    governed = [each for each in table.endpoints if (firewall.host if each.is_host else firewall.inside)]
     return [each.key for each in governed if policy.restricts(each) and not policy.selection(each).audited]
 
 
@@ -155,8 +156,8 @@ def test_a_recipe_after_each_use_restricts_nobody(run, tmp_path, recipe, use):
     [
         (VPN, GUIDE, ()),
         (ADMIT, GUIDE, ()),
-        (CONTAINER, GUIDE, ("router", "docker")),
-        (VPN, RELEASED, ("router", "docker")),
+        (CONTAINER, GUIDE, ("router",)),
+        (VPN, RELEASED, ("router",)),
         (ADMIT, RELEASED, ("host", "sets")),
         (RESTRICT, RELEASED, ("sets", *OF_LOCAL_PROGRAMS)),
     ],
@@ -178,3 +179,20 @@ def test_each_use_after_a_recipe_restricts_nobody_or_stops(run, tmp_path, recipe
     assert "Next" in said
     assert ("127.0.0.1", 53) in inputs.settings(tmp_path / SETTINGS).listen
     assert not blocked_by_our_firewall(tmp_path)
+
+
+@pytest.mark.parametrize("use", ["docker", "router --inside docker0"])
+def test_a_further_interface_stops_for_an_old_recipe_on_its_network(run, tmp_path, use):
+    run("router")
+    write(tmp_path, f"{POLICIES}/vpn.yaml", block(VPN, "yaml", RELEASED).replace("10.1.0.", "172.17.0."))
+    assert "`mode: sets`" in run(use)
+    assert "Next" in run("router")
+
+
+def test_containers_get_the_real_server_when_the_host_asks_the_proxy(run, tmp_path, monkeypatch):
+    for name in "DOCKER_SOCKET", "DOCKER_PID", "DOCKER_SETTINGS":
+        monkeypatch.setattr(engines, name, tmp_path / name)
+    engines.DOCKER_SOCKET.touch()
+    run("sets")
+    run("docker", resolvers=("127.0.0.1",), docker=engines.docker_daemon())
+    assert inputs.settings(tmp_path / SETTINGS).docker.dns == ["10.0.0.1"]
