@@ -10,6 +10,8 @@ from dnsproxy.install.errors import ChoiceError
 from dnsproxy.linux import interfaces
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dnsproxy.install.installed import Installation
     from dnsproxy.install.machine import Machine
     from dnsproxy.install.setups import Setup
@@ -18,12 +20,20 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Statement
 
 
+def has_own_set(names: Iterable[str]) -> bool:
+    """Tell whether one of the sets is in a table of the user's. A bare name is a set in our table."""
+    return any("#" in name for name in names)
+
+
 def restricting_with_sets(policy: Policy, endpoint: Endpoint) -> list[Statement]:
     """Return the statements that fill the user's sets, and by which our firewall would restrict too."""
     found = []
     for statement in policy.selecting(endpoint):
-        fills_sets = statement.sets or any(grant.sets for _, grant in statement.grants)
-        if fills_sets and statement.default_deny:
+        filling = [has_own_set(grant.sets) for _, grant in statement.grants]
+        if not (statement.default_deny and (any(filling) or has_own_set(statement.sets))):
+            continue
+        # A list of allowed names in which only some have a set is meant for our firewall.
+        if all(filling) or lacks_sets_mode(statement):
             found.append(statement)
     return found
 

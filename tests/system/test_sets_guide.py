@@ -153,10 +153,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     readme = (TREE / "README.md").read_text()
     assert NATIVE in readme
     assert host.sh(f"getent hosts {LISTED}") in readme
-    assert (
-        re.search(f'{SITES[LISTED]} comment ".*?"', host.sh("nft list set inet allowlist allowed4"))[0]
-        in readme
-    )
+    assert re.search("elements = { (.*) }", readme)[1] in host.sh("nft list set inet allowlist allowed4")
 
     host.sh(f"ip address add {NEXT_WAN}/24 dev wan; ip route add default via {GATEWAY} src {NEXT_WAN}")
     wait_for(lambda: f"myip={NEXT_WAN}" in box.log("provider"), "the update under the rules", 90)
