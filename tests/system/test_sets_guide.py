@@ -172,6 +172,9 @@ def test_the_guide_from_the_package_to_its_removal(box):
         host.assert_restricted(LISTED, MATCHED, USUAL, name)
         host.sh("systemctl enable nftables")  # The second boot has `flush ruleset`.
 
+    host.sh("systemctl stop dnsproxy-rules")
+    assert host.reaches(SITES[OTHER], OTHER, LISTED) == [True, False, True]
+    host.sh("systemctl start dnsproxy-rules")
     way_out = commands_after("try again", host.sh("dnsproxy uninstall --yes", code=2))
     host.assert_restricted(LISTED)
     assert way_out in host.sh("dnsproxy firewall off --all; dnsproxy firewall on")
