@@ -37,10 +37,24 @@ def _firewall(state: State) -> Iterator[Finding]:
         fix = "to enforce them, set `sets: {backend: nft}` and give it CAP_NET_ADMIN"
         yield Finding("sets-only-shown", "warning", FIREWALL, "the sets are only printed", fix)
     elif state.survey.rules == 0:
-        fix = "set `firewall.inside` to the interfaces of the clients, or load rules of your own"
-        yield Finding("sets-unused", "error", FIREWALL, "no firewall rule uses the sets", fix)
+        yield _unused_sets(state)
     for sentence in state.awaited_sources():
         yield Finding("source-awaited", "error", "sources", sentence)
+
+
+def _unused_sets(state: State) -> Finding:
+    """Advise our firewall only if no policy is written for the user's, whose clients it would cut off."""
+    message = "no firewall rule uses the sets"
+    selections = map(state.plan.policy.selection, state.endpoints().endpoints)
+    with_own_sets = [each for each in selections if any("#" in name for name in each.sets)]
+    if not with_own_sets:
+        fix = "set `firewall.inside` to the interfaces of the clients, or load rules of your own"
+        return Finding("sets-unused", "error", FIREWALL, message, fix)
+    if all(selection.audited for selection in with_own_sets):
+        return Finding(
+            "sets-unused", "warning", FIREWALL, message, "load your own rules after `dnsproxy learn`"
+        )
+    return Finding("sets-unused", "error", FIREWALL, message, "load your own rules that use the sets")
 
 
 def upstream_outage(state: State) -> str:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Statement
 
 
-def has_own_set(names: Iterable[str]) -> bool:
+def _has_own_set(names: Iterable[str]) -> bool:
     """Tell whether one of the sets is in a table of the user's. A bare name is a set in our table."""
     return any("#" in name for name in names)
 
@@ -29,8 +29,8 @@ def restricting_with_sets(policy: Policy, endpoint: Endpoint) -> list[Statement]
     """Return the statements that fill the user's sets, and by which our firewall would restrict too."""
     found = []
     for statement in policy.selecting(endpoint):
-        filling = [has_own_set(grant.sets) for _, grant in statement.grants]
-        if not (statement.default_deny and (any(filling) or has_own_set(statement.sets))):
+        filling = [_has_own_set(grant.sets) for _, grant in statement.grants]
+        if not (statement.default_deny and (any(filling) or _has_own_set(statement.sets))):
             continue
         # A list of allowed names in which only some have a set is meant for our firewall.
         if all(filling) or lacks_sets_mode(statement):

@@ -175,6 +175,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host.sh("systemctl stop dnsproxy-rules")
     assert host.reaches(SITES[OTHER], OTHER, LISTED) == [True, False, True]
     host.sh("systemctl start dnsproxy-rules")
+    host.sh(f"resolvectl query {LISTED}")  # Now systemd-resolved has read the plain resolv.conf.
     way_out = commands_after("try again", host.sh("dnsproxy uninstall --yes", code=2))
     host.assert_restricted(LISTED)
     assert way_out in host.sh("dnsproxy firewall off --all; dnsproxy firewall on")
