@@ -186,7 +186,7 @@ def _load_tag() -> Iterator[Tree]:
         yield _bits(bytes(4), _TAG_WORD, register)
 
 
-@lru_cache(1024)
+@lru_cache(64)  # An entry keeps a whole chain alive, and each grant makes another chain.
 def _samples(rules: tuple[Rule, ...], endpoint: str) -> tuple[bytes, ...]:
     return tuple(_sample(rule, endpoint) for rule in rules)
 
