@@ -16,7 +16,9 @@ from dnsproxy.proxy.named import MOST, OBSERVED, PER_ENDPOINT, REPLACEABLE, Name
 from dnsproxy.proxy.records import audit
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.proxy.servers import Routes, Server
+from dnsproxy.rules.peers import TimedAudit
 from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.rules.timed_audit import reachable
 from dnsproxy.sources.grants import TimedGrant
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text as packed
@@ -234,3 +236,17 @@ def test_changed_answers_are_stored_apart_from_the_rows_that_older_releases_read
     assert rows(restored) == dict.fromkeys(stored)
     restored.give_back(stored)
     assert rows(restored) == dict.fromkeys(stored)
+
+
+@pytest.mark.parametrize("most", [1, 2])
+def test_a_timed_audit_searches_a_limited_number_of_names_for_open_ports(monkeypatch, most):
+    monkeypatch.setattr(audit, "HOLDERS", most)
+    world = Resolver("  allow: [web.test:443, ssh.test:22]", dns=SETTINGS)
+    world.policy.audit(world.endpoints.endpoints, {KEY: TimedAudit(KEY, 10**6, reachable(()))})
+    world.enforce(replace(world.force))
+    world.observe("web.test", packed(SITE))
+    world.observe("ssh.test", packed(SITE))
+    world.zone = {"missing.test": f"A {SITE}"}
+    world.look_up("missing.test")
+    seen = world.exchange.seen
+    assert len(seen.connections(audit.timed_key(seen, KEY))) == most
