@@ -238,8 +238,8 @@ def test_changed_answers_are_stored_apart_from_the_rows_that_older_releases_read
     assert rows(restored) == dict.fromkeys(stored)
 
 
-@pytest.mark.parametrize("most", [1, 2])
-def test_a_timed_audit_searches_a_limited_number_of_names_for_open_ports(monkeypatch, most):
+@pytest.mark.parametrize(("most", "finds_both"), [(1, False), (3, True)])
+def test_a_timed_audit_searches_a_limited_number_of_names_for_open_ports(monkeypatch, most, finds_both):
     monkeypatch.setattr(audit, "HOLDERS", most)
     world = Resolver("  allow: [web.test:443, ssh.test:22]", dns=SETTINGS)
     world.policy.audit(world.endpoints.endpoints, {KEY: TimedAudit(KEY, 10**6, reachable(()))})
@@ -249,4 +249,5 @@ def test_a_timed_audit_searches_a_limited_number_of_names_for_open_ports(monkeyp
     world.zone = {"missing.test": f"A {SITE}"}
     world.look_up("missing.test")
     seen = world.exchange.seen
-    assert len(seen.connections(audit.timed_key(seen, KEY))) == most
+    ports = {each.port for each in seen.connections(audit.timed_key(seen, KEY))}
+    assert (ports == {22, 443}) is finds_both
