@@ -41,7 +41,7 @@ SITES = {
 ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
 SECONDS = 300  # that are measured; each timer of minutes fires at least once
 FLOWS = 100_000
-PATIENCE = 300  # real seconds
+PATIENCE = 600  # real seconds
 COLUMNS = CORE, WRITTEN, ASKED, MEMORY, RESTART, SCRAPE, WAIT = (
     "% of a core",
     "MB written an hour",
@@ -161,7 +161,7 @@ def _bound(address: tuple[str, int]) -> socket.socket:
     return sock
 
 
-def daemon_command(site: Site, release: str | None) -> list[str]:
+def daemon_command(site: Site, release: str | None, **sections: object) -> list[str]:
     """Write the settings, policies and state. Return the command for this checkout or for a release."""
     directory, code = site.directory, HERE.parent
     if release:
@@ -182,7 +182,7 @@ def daemon_command(site: Site, release: str | None) -> list[str]:
         "admin": {"socket": str(directory / "admin.sock")},
     }
     config = directory / "config.yaml"
-    config.write_text(json.dumps(settings))
+    config.write_text(json.dumps(settings | sections))
     site.model.store(directory / "state")
     return [*python, str(HERE / "moved_clock.py"), str(directory / "clock"), "run", "--config", str(config)]
 
@@ -222,11 +222,11 @@ def everyday(site: Site) -> dict[str, float]:
     }
 
 
-def scrape(site: Site) -> float:
-    """Return the CPU seconds for one scrape of the metrics."""
+def request_cost(site: Site, path: str) -> float:
+    """Return the CPU seconds for one request to the admin API."""
     before = site.cpu()
     admin = str(site.directory / "admin.sock")
-    site.router.run("curl", "-fsS", "--unix-socket", admin, "http://localhost/metrics", timeout=PATIENCE)
+    site.router.run("curl", "-fsS", "--unix-socket", admin, f"http://localhost{path}", timeout=PATIENCE)
     return site.cpu() - before
 
 
@@ -260,14 +260,11 @@ def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
     site.process.kill()
     site.process.wait()
     figures = {RESTART: site.start(command)}
-    if name == "office":  # The first scans of its million addresses would take too long.
-        yield name, figures | {MEMORY: Tree(site.process.pid).resident()}
-        return
     if site.model.is_audited:
         site.ask_for_all(TXT)  # This fills the audit record, and changes no lease.
     settle(site)
     label = "home, audited" if site.model.is_audited else name
-    yield label, figures | everyday(site) | {SCRAPE: scrape(site)}
+    yield label, figures | everyday(site) | {SCRAPE: request_cost(site, "/metrics")}
     if name == "home":
         yield f"home, {FLOWS:,} UDP flows", with_flows(site)
 
