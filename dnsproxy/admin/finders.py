@@ -6,19 +6,21 @@ no I/O: survey.py reads the kernel and the files beforehand.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.admin import domains
 from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.findings import FIREWALL, Finding
+from dnsproxy.rules.destinations import is_only_observed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from dnsproxy.admin.state import State
 
-_FLOODS_SHOWN: Final = 5
+_SHOWN: Final = 5  # findings of a kind of which there can be one for each client
 _AFTER_EDIT: Final = "correct the file, and run `dnsproxy reload`"
 
 
@@ -36,7 +38,7 @@ def _firewall(state: State) -> Iterator[Finding]:
     elif firewall.mode is Mode.ONLY_SHOWN:
         fix = "to enforce them, set `sets: {backend: nft}` and give it CAP_NET_ADMIN"
         yield Finding("sets-only-shown", "warning", FIREWALL, "the sets are only printed", fix)
-    elif state.survey.rules == 0:
+    elif state.survey.rules == 0 and _fills_sets(state):
         yield _unused_sets(state)
     for sentence in state.awaited_sources():
         yield Finding("source-awaited", "error", "sources", sentence)
@@ -57,6 +59,17 @@ def _unused_sets(state: State) -> Finding:
     return Finding("sets-unused", "error", FIREWALL, message, "load your own rules that use the sets")
 
 
+def _fills_sets(state: State) -> bool:
+    """Tell whether a policy allows connections. With only `resolve` and `deny`, it is meant to filter DNS."""
+    selections = map(state.plan.policy.selection, state.endpoints().endpoints)
+    return any(selection.sets or any(selection.kinds.values()) for selection in selections)
+
+
+def _outsiders(state: State) -> Iterator[Finding]:
+    for outsider in islice(state.survey.outsiders.values(), _SHOWN):
+        yield Finding("outside-firewall", "critical", outsider.endpoint, outsider.problem, outsider.fix)
+
+
 def upstream_outage(state: State) -> str:
     """Return the problem if no upstream server answers, or ""."""
     servers = list(state.servers())
@@ -70,14 +83,35 @@ def _upstreams(state: State) -> Iterator[Finding]:
     fix = "check the network, or correct `upstream.servers` and run `dnsproxy reload`"
     if outage := upstream_outage(state):
         yield Finding("no-upstream", "critical", "upstream", outage, fix)
-    elif awaited := state.awaited_server():  # The servers of `upstream.routes` work.
+        return
+    if awaited := state.awaited_server():  # The servers of `upstream.routes` work.
         yield Finding("no-upstream", "error", "upstream", awaited, fix)
+    for server in state.servers():
+        if server.is_down or (server.problem and not server.has_answered):
+            message = f"upstream {server} fails: {server.problem or 'it does not answer'}"
+            yield Finding("upstream-failing", "warning", str(server), message, fix)
+        elif server.errors and not server.has_answered:
+            message = f"upstream {server} has replied only with errors so far"
+            yield Finding("upstream-failing", "warning", str(server), message, fix)
+
+
+def _unencrypted_audits(state: State) -> Iterator[Finding]:
+    force = state.plan.force
+    encrypted = ", ".join(str(server) for server in state.servers() if server.certificate)
+    for endpoint in (force.endpoints.host, *force.endpoints.local):
+        if encrypted and state.plan.governs(endpoint) and is_only_observed(force, endpoint):
+            message = (
+                f"{endpoint.key} is in audit mode, so its queries go unencrypted to the server that it asks; "
+                f"only those that it sends to the proxy itself go to {encrypted}"
+            )
+            fix = "test the server with `dnsproxy doctor`, and then enforce the policy"
+            yield Finding("audit-unencrypted", "warning", endpoint.key, message, fix)
 
 
 def _queries(state: State) -> Iterator[Finding]:
     for loss in state.surroundings.arrivals.losses:
         yield Finding("queries-lost", "critical", loss.interface, str(loss), loss.command)
-    for flood in state.exchange.floods.recent(state.clock())[:_FLOODS_SHOWN]:
+    for flood in state.exchange.floods.recent(state.clock())[:_SHOWN]:
         yield Finding("flood", "warning", flood.sender, str(flood))
 
 
@@ -89,6 +123,9 @@ def _files(state: State) -> Iterator[Finding]:
         for line in text.split("\n"):
             message = f"keeping the previous {kinds} because of an error: {line}"
             yield Finding("file-error", "critical", kinds, message, _AFTER_EDIT)
+    if waiting := ", ".join(state.needs_restart()):
+        message = f"these changed settings wait for a restart: {waiting}"
+        yield Finding("restart-needed", "warning", "settings", message, "systemctl restart dnsproxy")
 
 
 def _sources(state: State) -> Iterator[Finding]:
@@ -141,7 +178,9 @@ def _units(state: State) -> Iterator[Finding]:
 
 FINDERS: Final = (
     _firewall,
+    _outsiders,
     _upstreams,
+    _unencrypted_audits,
     _queries,
     _files,
     _sources,

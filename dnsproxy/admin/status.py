@@ -14,7 +14,9 @@ from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
 from dnsproxy.explain.findings import FAILURES, FIREWALL, Finding, Headline, headline
+from dnsproxy.proxy.servers import Health  # noqa: TC001 - the OpenAPI document reads it
 from dnsproxy.util.tls import ClockReason
+from dnsproxy.util.words import counted
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ class UpstreamRow(Row):
     usable: bool
     problem: str
     clock_suspected: bool = False
+    health: Health = "not asked yet"
 
 
 @dataclass
@@ -219,15 +222,16 @@ def status(state: State, rules: int | None = None) -> StatusRow:
     succeeded, ended_at = state.reloaded()
     found = domains.summary(state.domains())
     losses = state.surroundings.arrivals.losses
-    listed, modes, meaning = findings(state), _modes(state), _meaning(manager, rules)
-    counts = None if manager["problem"] else modes.as_json()  # The problem matters more than the numbers.
+    verdict = _with_outsiders(state, manager)
+    listed, modes, meaning = findings(state), _modes(state), _meaning(verdict, rules)
+    counts = None if verdict["problem"] else modes.as_json()  # The problem matters more than the numbers.
     return StatusRow(
         version=__version__,
         pid=os.getpid(),
-        state=manager["state"],
+        state=verdict["state"],
         meaning=meaning,
         problems=[each.message for each in listed if each.severity in FAILURES and each.subject != FIREWALL],
-        problem=manager["problem"],
+        problem=verdict["problem"],
         rules=rules,
         started_at=state.time(state.started_at),
         listen=list(state.listening()),
@@ -248,6 +252,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
                 not each.is_down,
                 each.problem,
                 isinstance(each.problem, ClockReason),
+                each.health,
             )
             for each in state.servers()
         ],
@@ -269,9 +274,17 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         set_warnings=_messages(listed, "set-warning", "warning"),
         unit_warnings=_messages(listed, "unit-uncovered", "warning"),
         unit_notes=_messages(listed, "unit-uncovered", "note"),
-        headline=headline(manager["state"], meaning, counts, listed),
+        headline=headline(verdict["state"], meaning, counts, listed),
         findings=listed,
     )
+
+
+def _with_outsiders(state: State, manager: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the state and the problem. Readiness ignores outsiders, since a device must not decide it."""
+    if not state.survey.outsiders or manager["state"] not in SOUND:
+        return manager
+    outsiders = counted(len(state.survey.outsiders), "restricted endpoint is", "restricted endpoints are")
+    return {"state": Mode.NOT_ENFORCING.value, "problem": f"{outsiders} outside the firewall"}
 
 
 def _messages(listed: list[Finding], code: str, severity: str) -> list[str]:
@@ -280,7 +293,10 @@ def _messages(listed: list[Finding], code: str, severity: str) -> list[str]:
 
 def _modes(state: State) -> ModesRow:
     firewall, endpoints = state.settings.firewall, state.endpoints().endpoints
-    counts = Counter(endpoint_mode(state, firewall, endpoint) for endpoint in endpoints)
+    outsiders = state.survey.outsiders
+    counts = Counter(
+        endpoint_mode(state, firewall, endpoint) for endpoint in endpoints if endpoint.key not in outsiders
+    )
     covered_families: set[int] = set()
     for endpoint in endpoints:
         covered_families.update(prefix.version for prefix in endpoint.prefixes if prefix.prefixlen == 0)
@@ -288,7 +304,7 @@ def _modes(state: State) -> ModesRow:
         enforced=counts["enforced"],
         audited=counts["audited"],
         free=counts["free"],
-        unfiltered=counts["unfiltered"],
+        unfiltered=counts["unfiltered"] + len(outsiders),
         strangers_blocked=bool(firewall.inside) and covered_families != {4, 6},
     )
 

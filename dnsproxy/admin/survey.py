@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.enforcement import Mode, enforcement
+from dnsproxy.explain.outsiders import Outsider, find_outsiders
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
@@ -23,6 +24,7 @@ class Survey:
 
     taken_at: float = field(default=-inf, compare=False)
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
+    outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
 
 
 async def take_survey(state: Daemon) -> Survey:
@@ -31,4 +33,5 @@ async def take_survey(state: Daemon) -> Survey:
     with suppress(DnsproxyError, OSError):  # The state is shown also while the kernel does not answer.
         if enforcement(state).mode is Mode.SETS_ONLY:
             survey.rules = await state.sets.count_rules()
+        survey.outsiders = await find_outsiders(state)
     return survey

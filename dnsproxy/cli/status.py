@@ -74,7 +74,7 @@ def _line(word: str, told: str, colour: str = "") -> None:
 def _modes(found: Row) -> str:
     modes = found["modes"]
     others = f"{modes['audited']} audited, {modes['free']} free"
-    if found["state"] not in ("enforcing", "auditing"):
+    if {found["state"], found["sets"]["state"]}.isdisjoint(("enforcing", "auditing")):
         if wanted := modes["enforced"] + modes["unfiltered"]:
             return f"{wanted} with a policy to enforce, {others}"
         return f"0 enforced, {others}"  # Policies that are switched off count as audits.
@@ -133,7 +133,7 @@ def _strangers(queries: int) -> dict[str, str]:
 
 def _upstream(server: Row) -> str:
     if server["usable"]:
-        return f"{server['server']} ok"
+        return f"{server['server']} {server.get('health', 'ok')}"
     reason = server["problem"] or counted(server["failures"], "failure", "failures")
     return f"{server['server']} FAILING ({reason})"
 

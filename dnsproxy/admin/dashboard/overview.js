@@ -23,9 +23,9 @@ function setText(element, text) {
 }
 
 function showUpstreams({upstreams}) {
-  show("upstreams", upstreams.map(({server, usable, failures}) => ({
+  show("upstreams", upstreams.map(({server, usable, health, failures}) => ({
     key: server, name: server.replace(/:53$/, ""), data: {well: usable},
-    state: usable ? "responding" : `not responding (${count(failures, "failure", "failures")})`,
+    state: {ok: "responding", failing: `not responding (${count(failures, "failure", "failures")})`}[health] ?? health,
   })));
 }
 
