@@ -6,14 +6,17 @@ no I/O: survey.py reads the kernel and the files beforehand.
 
 from __future__ import annotations
 
-from itertools import islice
+from itertools import filterfalse, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.admin import domains
 from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.findings import FIREWALL, Finding
+from dnsproxy.rules import lint
 from dnsproxy.rules.destinations import is_only_observed
+from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
     from dnsproxy.admin.state import State
 
 _SHOWN: Final = 5  # findings of a kind of which there can be one for each client
+_RECENT: Final = 600.0  # seconds
 _AFTER_EDIT: Final = "correct the file, and run `dnsproxy reload`"
 
 
@@ -68,6 +72,52 @@ def _fills_sets(state: State) -> bool:
 def _outsiders(state: State) -> Iterator[Finding]:
     for outsider in islice(state.survey.outsiders.values(), _SHOWN):
         yield Finding("outside-firewall", "critical", outsider.endpoint, outsider.problem, outsider.fix)
+
+
+def _unfiltered(state: State) -> Iterator[Finding]:
+    """Yield the endpoints whose policies allow connections, while the firewall is only for others."""
+    if state.manager.governor.firewall is None:
+        return
+    keys_by_setting: dict[str, list[str]] = {}
+    for endpoint in filterfalse(state.plan.governs, state.endpoints().endpoints):
+        selection = state.plan.policy.selection(endpoint)
+        if any(selection.kinds.values()) and not (selection.sets or selection.only_records):
+            setting = "firewall.host" if endpoint.is_host else "firewall.inside"
+            keys_by_setting.setdefault(setting, []).append(endpoint.key)
+    for setting, keys in keys_by_setting.items():
+        who = keys[0] if len(keys) == 1 else f"{keys[0]} and {len(keys) - 1} more"
+        message = f"without `{setting}`, dnsproxy filters only the queries of {who}, and no connections"
+        yield Finding(
+            "only-dns-filtered", "warning", setting, message, f"set `{setting}`, and restart dnsproxy"
+        )
+
+
+def _obstacles(state: State) -> Iterator[Finding]:
+    for obstacle in state.survey.obstacles:
+        yield Finding("forwarding-blocked", "warning", "forwarding", obstacle.problem, obstacle.fix)
+
+
+def _unused_policies(state: State) -> Iterator[Finding]:
+    policy, endpoints = state.plan.policy, state.endpoints().endpoints
+    unused = lint.without_endpoint(policy, state.file_statements(), endpoints)
+    if not unused:
+        return
+    # A policy may wait for a container or a label. Beside an Endpoint without a policy, a typo is likelier.
+    written = (endpoint for endpoint in endpoints if endpoint.file and not endpoint.is_wide)
+    is_suspect = any(not endpoint.managed and not policy.selecting(endpoint) for endpoint in written)
+    for problem in unused[:_SHOWN]:
+        yield Finding("policy-unused", "warning" if is_suspect else "note", problem.file, str(problem))
+
+
+def _strangers(state: State) -> Iterator[Finding]:
+    """Yield the last client without an endpoint. Anybody can forge its queries, so this is only a note."""
+    if not state.exchange.counts["strangers"]:
+        return
+    last = max(state.exchange.clients.of(None), key=attrgetter("refused"), default=None)
+    if last is not None and state.clock() - last.refused[0] < _RECENT:
+        address = to_text(last.source)
+        message = f"the queries of {address} are refused, because no Endpoint has that address"
+        yield Finding("unknown-client", "note", address, message, f"dnsproxy why {address}")
 
 
 def upstream_outage(state: State) -> str:
@@ -179,6 +229,10 @@ def _units(state: State) -> Iterator[Finding]:
 FINDERS: Final = (
     _firewall,
     _outsiders,
+    _unfiltered,
+    _obstacles,
+    _unused_policies,
+    _strangers,
     _upstreams,
     _unencrypted_audits,
     _queries,

@@ -5,17 +5,22 @@ It is read when somebody asks for the state, so an idle daemon reads nothing.
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain.diagnosis import surroundings
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.outsiders import Outsider, find_outsiders
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.explain.diagnosis.surroundings import Obstacle
+
+_OBSTACLES_PERIOD: Final = 5.0  # seconds; the dashboard asks more often, and other firewalls can be large
 
 
 @dataclass
@@ -25,13 +30,32 @@ class Survey:
     taken_at: float = field(default=-inf, compare=False)
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
+    obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
+    obstacles_at: float = field(default=-inf, compare=False)
 
 
-async def take_survey(state: Daemon) -> Survey:
+async def take_survey(state: Daemon, former: Survey) -> Survey:
     """Read all evidence now."""
-    survey = Survey(state.clock())
+    survey = Survey(state.clock(), obstacles_at=former.obstacles_at)
     with suppress(DnsproxyError, OSError):  # The state is shown also while the kernel does not answer.
         if enforcement(state).mode is Mode.SETS_ONLY:
             survey.rules = await state.sets.count_rules()
         survey.outsiders = await find_outsiders(state)
+        if former.obstacles or survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD:
+            survey.obstacles, survey.obstacles_at = await _find_obstacles(state), survey.taken_at
     return survey
+
+
+async def _find_obstacles(state: Daemon) -> list[Obstacle]:
+    if state.manager.governor.firewall is None:
+        return []
+    settings = state.settings
+    bridges = [interface.name for interface in state.plan.force.interfaces] if settings.docker else []
+
+    def read() -> list[Obstacle]:
+        found = list(surroundings.of_forwarding(settings.sets.table, settings.firewall.inside))
+        for bridge in bridges:
+            found += surroundings.forwarding_off(4, bridge)
+        return [obstacle for obstacle in dict.fromkeys(found) if obstacle.certain]
+
+    return await asyncio.to_thread(read)

@@ -241,7 +241,7 @@ def _differing(one: Config, other: Config) -> list[str]:
     for section in type(one).model_fields:
         left, right = getattr(one, section), getattr(other, section)
         keys = getattr(type(left), "model_fields", None)
-        if keys is None:
+        if keys is None or right is None:  # A section such as `docker` can be left out.
             found += [section] if left != right else []
         else:
             found += [f"{section}.{key}" for key in keys if getattr(left, key) != getattr(right, key)]

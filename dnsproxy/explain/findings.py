@@ -70,6 +70,8 @@ def headline(
         audited = counted(modes["audited"], "endpoint", "endpoints")
         enforced = counted(modes["enforced"], "other is", "others are")
         meaning = f"only {audited}; {enforced} enforced"
+    if modes and state == "sets only" and modes["audited"]:
+        meaning += f"; {counted(modes['audited'], 'endpoint is', 'endpoints are')} in audit mode"
 
     severities = {finding.severity for finding in findings}
     tone = _TONES.get(word, "bad")

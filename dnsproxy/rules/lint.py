@@ -76,6 +76,14 @@ def review(policy: _Policy, stated: Sequence[Statement], endpoints: Sequence[End
     return notes + _unaskable(policy, doubtful, endpoints)
 
 
+def without_endpoint(
+    policy: _Policy, stated: Sequence[Statement], endpoints: Sequence[Endpoint]
+) -> list[Problem]:
+    """Return a note for each statement that selects none of the endpoints."""
+    chosen = _selecting_any(policy, endpoints) if stated else {}
+    return _selecting_nobody([statement for statement in stated if statement not in chosen], endpoints)
+
+
 def _unaskable(policy: _Policy, doubtful: set[Statement], endpoints: Iterable[Endpoint]) -> list[Problem]:
     """Return a note for each rule of some statements that opens names which an endpoint may not query."""
     notes: dict[Rule, Problem] = {}

@@ -26,7 +26,14 @@ def test_the_status_says_it_all(world):
     assert row["state"] == "starting"
     assert row["queries"]["queries"] == 1
     assert row["upstreams"] == [
-        {"server": "192.0.2.53:53", "failures": 0, "usable": True, "problem": "", "clock-suspected": False}
+        {
+            "server": "192.0.2.53:53",
+            "failures": 0,
+            "usable": True,
+            "problem": "",
+            "clock-suspected": False,
+            "health": "not asked yet",
+        }
     ]
     assert row["conntrack"]["started-at"] is None
     assert row["started-at"] == "2001-09-09T02:03:20.000000Z"

@@ -100,3 +100,7 @@ def test_a_dnsmasq_for_guests_is_told_not_to_ask_resolved(run, owners, monkeypat
     monkeypatch.setattr("dnsproxy.install.dnsmasq.asks_resolved", lambda _pid: True)
     guests = {"addresses": {"virbr0": ["192.168.122.1"]}, "dns_listeners": frozenset(["192.168.122.1"])}
     assert "another server than systemd-resolved" in run("host", **guests)
+
+
+def test_init_says_that_an_audit_does_not_use_the_encrypted_server(run):
+    assert "unencrypted" in run("host --upstream https://192.0.2.53/dns-query#dns.example")
