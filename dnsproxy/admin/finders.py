@@ -173,6 +173,10 @@ def _files(state: State) -> Iterator[Finding]:
         for line in text.split("\n"):
             message = f"keeping the previous {kinds} because of an error: {line}"
             yield Finding("file-error", "critical", kinds, message, _AFTER_EDIT)
+    if state.survey.lacks_folder and state.folder().name != "policies.d":  # The default one may be unused.
+        message = f"the policy folder {state.folder()} does not exist, so only labels restrict containers"
+        fix = "correct `policy.directory`, and run `dnsproxy reload`"
+        yield Finding("folder-missing", "warning", "policy.directory", message, fix)
     if waiting := ", ".join(state.needs_restart()):
         message = f"these changed settings wait for a restart: {waiting}"
         yield Finding("restart-needed", "warning", "settings", message, "systemctl restart dnsproxy")

@@ -30,6 +30,7 @@ class Survey:
     taken_at: float = field(default=-inf, compare=False)
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
+    lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
     obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
     obstacles_at: float = field(default=-inf, compare=False)
 
@@ -40,6 +41,7 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
     with suppress(DnsproxyError, OSError):  # The state is shown also while the kernel does not answer.
         if enforcement(state).mode is Mode.SETS_ONLY:
             survey.rules = await state.sets.count_rules()
+        survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.outsiders = await find_outsiders(state)
         if former.obstacles or survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD:
             survey.obstacles, survey.obstacles_at = await _find_obstacles(state), survey.taken_at
