@@ -14,7 +14,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
-.PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-sets-guide test-deep test-old-defaults
+.PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-sets-guide test-networks test-deep test-old-defaults
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -47,7 +47,7 @@ test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as D
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m "not (packaging or release)"
 
-RELEASE_TESTS := test-packaging test-first-steps test-sets-guide test-deep test-old-defaults test-ipvs test-old-kernel soak
+RELEASE_TESTS := test-packaging test-first-steps test-sets-guide test-networks test-deep test-old-defaults test-ipvs test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -63,6 +63,10 @@ test-first-steps: $(VENV)/.dev ## make run, make test and make deb on a new Debi
 test-sets-guide: $(VENV)/.dev $(BIN)/uv ## `init sets` with each DHCP client, and beside other uses, as root
 	@tools/parts system
 	$(BIN)/python -m pytest -q tests/system/test_sets_guide.py -m release
+
+test-networks: $(VENV)/.dev ## a machine with NetworkManager that changes its network, as root
+	@tools/parts system
+	$(BIN)/python -m pytest -q tests/system/test_networks.py
 
 test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
 	DNSPROXY_DEEP=1 $(PYTEST) -m deep --timeout=3600

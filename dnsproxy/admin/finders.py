@@ -17,11 +17,13 @@ from dnsproxy.explain.findings import FIREWALL, Finding
 from dnsproxy.rules import lint
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.wire.addresses import to_text
+from dnsproxy.wire.names import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from dnsproxy.admin.state import State
+    from dnsproxy.proxy.servers import Server
 
 _SHOWN: Final = 5  # findings of a kind of which there can be one for each client
 _RECENT: Final = 600.0  # seconds
@@ -120,10 +122,15 @@ def _strangers(state: State) -> Iterator[Finding]:
         yield Finding("unknown-client", "note", address, message, f"dnsproxy why {address}")
 
 
+def is_vacant(state: State, server: Server) -> bool:
+    """Tell whether nothing listens at a server's address. Only then is a default server still awaited."""
+    return bool(state.awaited_server()) and server in state.servers().of(ROOT)
+
+
 def upstream_outage(state: State) -> str:
     """Return the problem if no upstream server answers, or ""."""
     servers = list(state.servers())
-    if not all(server.is_down for server in servers):
+    if not all(server.is_down or is_vacant(state, server) for server in servers):
         return ""
     named = [f"{server} ({server.problem})" if server.problem else str(server) for server in servers]
     return state.awaited_server() or f"no upstream server answers: {', '.join(named)}"
@@ -131,6 +138,8 @@ def upstream_outage(state: State) -> str:
 
 def _upstreams(state: State) -> Iterator[Finding]:
     fix = "check the network, or correct `upstream.servers` and run `dnsproxy reload`"
+    for warning in state.upstream_warnings():
+        yield Finding("upstream-kept", "warning", "upstream", warning)
     if outage := upstream_outage(state):
         yield Finding("no-upstream", "critical", "upstream", outage, fix)
         return

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dnsproxy import __version__
 from dnsproxy.admin import domains, grants
-from dnsproxy.admin.finders import findings, upstream_outage
+from dnsproxy.admin.finders import findings, is_vacant, upstream_outage
 from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
@@ -249,8 +249,8 @@ def status(state: State, rules: int | None = None) -> StatusRow:
             UpstreamRow(
                 str(each),
                 each.failures,
-                not each.is_down,
-                each.problem,
+                not (each.is_down or is_vacant(state, each)),
+                "nothing listens there" if is_vacant(state, each) else each.problem,
                 isinstance(each.problem, ClockReason),
                 each.health,
             )

@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import json
 import pwd
+from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.config import resolv_conf, upstreams_of
+from dnsproxy.config import is_listener, resolv_conf, upstreams_of
+from dnsproxy.daemon import last_servers
+from dnsproxy.daemon.last_servers import LastServers
+from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DocumentError
+from dnsproxy.linux import sockets, uplinks
 from dnsproxy.util import files, resolver_file
-from dnsproxy.wire.addresses import RESOLVED_STUBS, from_text
+from dnsproxy.wire.addresses import DNS_PORT, RESOLVED_STUBS, ServerAddress, from_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from dnsproxy.config import Config
     from dnsproxy.errors import Problem
-    from dnsproxy.wire.addresses import ServerAddress
 
 RESOLVED: Final = Path("/run/systemd/resolve/resolv.conf")  # the servers that systemd-resolved asks
+# Nobody means the proxy by these. systemd-resolved may start later, and Docker's resolver is behind NAT.
+_OTHER_RESOLVERS: Final = *RESOLVED_STUBS, from_text("127.0.0.11")
 
 
 class DefaultServers(NamedTuple):
@@ -29,15 +36,93 @@ class DefaultServers(NamedTuple):
     of_resolved: bool = False
 
 
+class HostResolver(NamedTuple):
+    """Whether resolv.conf leads to another DNS server, and which servers stand in if it does not."""
+
+    last: LastServers
+    points_at_proxy: bool = False  # It lists only our own listeners and `vacant` addresses.
+    vacant: tuple[str, ...] = ()  # its loopback addresses on whose port 53 nothing listens
+
+    @property
+    def kept(self) -> list[ServerAddress]:
+        """The servers that are asked in place of those in the file."""
+        return list(map(ServerAddress, self.last.addresses)) if self.points_at_proxy else []
+
+
+def host_resolver(config: Config, local: Collection[bytes], last: LastServers | None = None) -> HostResolver:
+    """Compare resolv.conf with the `last` servers, which are by default the stored ones. Blocking."""
+    keeps_servers = config.has(Behaviour.LAST_SERVERS) and bool(watched(config))
+    if not keeps_servers:
+        last = LastServers()
+    elif last is None:
+        last = last_servers.load(config.state.directory)
+    if not (keeps_servers or config.firewall.host) or not (listed := _nameservers(config)):
+        return HostResolver(last)
+
+    def is_usable(address: str) -> bool:
+        return not (is_listener(ServerAddress(address), config.listen, local) or _is_vacant(address))
+
+    if usable := tuple(filter(is_usable, listed)):
+        return HostResolver(LastServers(usable, uplinks.default_gateway()) if keeps_servers else last)
+    if not any(map(is_usable, last.addresses)) or (last.gateway and uplinks.has_left(last.gateway)):
+        last = LastServers()
+    elif (gateway := uplinks.default_gateway()) and last.gateway in (None, uplinks.Gateway(gateway.address)):
+        last = last._replace(gateway=gateway)  # The route or the MAC address came after the servers.
+    others = (address for address in listed if not is_listener(ServerAddress(address), config.listen, local))
+    return HostResolver(last, points_at_proxy=True, vacant=tuple(others))
+
+
+def _nameservers(config: Config) -> list[str]:
+    """Return the addresses that resolv.conf leads to, including those of the proxy."""
+    addresses: list[str] = []
+    for path in host_files(config):
+        try:
+            servers, _ = resolv_conf(files.read_text(path, errors="replace"), str(path), (), ())
+        except DocumentError:
+            return []
+        addresses = [server.address for server in servers]
+        if not any(from_text(address) in RESOLVED_STUBS for address in addresses):
+            break
+    return addresses
+
+
+def _is_vacant(address: str) -> bool:
+    packed = from_text(address)
+    if not ip_address(packed).is_loopback or packed in _OTHER_RESOLVERS:
+        return False
+    # A socket on :: may take IPv4 too.
+    return sockets.bound_to(DNS_PORT, ("udp",)).isdisjoint((packed, bytes(len(packed)), from_text("::")))
+
+
+def describe(config: Config, resolver: HostResolver) -> str:
+    """Return the consequence of a resolv.conf that points at the proxy, and the setting to write."""
+    cause = f"{config.upstream.resolv_conf} leads only to this proxy"
+    if resolver.vacant:
+        cause = f"{config.upstream.resolv_conf} leads to {resolver.vacant[0]}, where no DNS server listens"
+    if not resolver.kept:
+        return f"{cause}, and no other server is known in this network; set `upstream.servers`"
+    advice = f"set `upstream.servers` to {json.dumps(resolver.last.addresses)}"
+    if resolver.vacant and not config.firewall.host:
+        advice += f', and add "{ServerAddress(resolver.vacant[0])}" to `listen`'
+    return f"{cause}, so the previous servers are used while the host stays in this network; {advice}"
+
+
 def watched(config: Config) -> list[Path]:
     """Return the files that the default servers depend on."""
+    return [] if config.upstream.servers else host_files(config)
+
+
+def host_files(config: Config) -> list[Path]:
+    """Return resolv.conf, and that of systemd-resolved if its queries come to the proxy."""
     path = config.upstream.resolv_conf
-    if path is None or config.upstream.zone is not None or config.upstream.servers:
+    if path is None or config.upstream.zone is not None:
         return []
     return [path, RESOLVED] if config.firewall.host else [path]
 
 
-def default_servers(config: Config, local: Collection[bytes]) -> DefaultServers:
+def default_servers(
+    config: Config, local: Collection[bytes], resolver: HostResolver | None = None
+) -> DefaultServers:
     """Return the servers of the settings, or else of the files; DocumentError if there is none.
 
     With `firewall.host`, the queries of systemd-resolved come to the proxy, so its servers are asked in its
@@ -46,6 +131,10 @@ def default_servers(config: Config, local: Collection[bytes]) -> DefaultServers:
     paths = watched(config)
     if not paths:
         return DefaultServers(list(config.upstream.servers), [])
+    resolver = resolver or host_resolver(config, local)
+    if resolver.kept:
+        note = config.problem(("upstream", "resolv_conf"), describe(config, resolver))
+        return DefaultServers(resolver.kept, [note])
     servers, notes = upstreams_of(config, files.read_text(paths[0], errors="replace"), str(paths[0]), local)
     has_stub = any(from_text(server.address) in RESOLVED_STUBS for server in servers)
     if has_stub and config.firewall.host and RESOLVED.exists():

@@ -271,7 +271,8 @@ def _host(force: InForce, settings: Settings) -> dict[str, Chain]:
         redirects += _unit_redirects(settings)
     if settings.host:
         by_server = Verdict("goto", _chain_of(force, force.endpoints.host)[0])
-        choosing += (*stubs, *floods.limiting_rules(), *_for_listeners(force), (by_server,))
+        vacant = ((_address("daddr", address), _HOST_PROXY) for address in sorted(force.dns.vacant))
+        choosing += (*stubs, *floods.limiting_rules(), *vacant, *_for_listeners(force), (by_server,))
         redirects[:0] = _redirects(settings, own=True)
     return {
         "dnsproxy/host-intercept": Chain(tuple(entry), hook=Hook("filter", "output", _BEFORE_RAW)),
@@ -312,7 +313,7 @@ def _family(version: int) -> Match:
 
 def _for_listeners(force: InForce) -> Iterator[Rule]:
     """Yield the rules that leave queries alone which are sent to the proxy anyway."""
-    for address in sorted(force.dns.listeners):
+    for address in sorted(force.dns.listeners - force.dns.vacant):
         if any(address):
             yield _address("daddr", address), ACCEPT
         else:

@@ -36,9 +36,9 @@ def accepted() -> list[Direction]:
     ]
 
 
-def bound_to(port: int) -> set[bytes]:
+def bound_to(port: int, protocols: tuple[str, ...] = ("udp", "tcp")) -> set[bytes]:
     """Return the packed addresses at which a server has a port, for UDP or TCP."""
-    return {entry.local[0] for protocol in ("udp", "tcp") for entry in _servers(protocol, port)}
+    return {entry.local[0] for protocol in protocols for entry in _servers(protocol, port)}
 
 
 def listening_ports() -> set[int]:

@@ -48,6 +48,8 @@ class DnsSettings:
     # These two come with the defaults of 0.5.0.
     follows_dnames: bool = False
     pods_as_in_cilium: bool = False  # They keep the servers and the addresses that their policies open.
+    # Those of `listeners` that have no socket. resolv.conf names them, so their queries are redirected.
+    vacant: frozenset[bytes] = frozenset()
 
     def is_unfiltered(self, name: bytes) -> bool:
         """Tell whether a wire name is in a zone whose answers keep all their addresses."""

@@ -84,6 +84,31 @@ def test_take_over_waits_without_a_predecessor_and_a_successor_survives_a_later_
     daemon.said("keeping the previous ones")
 
 
+def test_a_vacant_address_is_no_server_for_a_successor(daemon):
+    (daemon.folder / "resolv.conf").write_text("nameserver 127.0.0.77\n")
+    daemon.write(defaults="0.6.0", upstream={"resolv_conf": "resolv.conf"})
+    done = second_instance(daemon, "--take-over")
+    assert (done.returncode, "127.0.0.77, where no DNS server listens" in done.stderr) == (3, True)
+    assert allowed(daemon) == ["www"]
+
+
+@pytest.mark.parametrize(
+    ("defaults", "damage", "server"),
+    [("0.6.0", "", "127.0.0.11:53"), ("0.6.0", "]", "127.0.0.77:53"), ("0.5.0", "", "127.0.0.77:53")],
+)
+def test_the_last_servers_outlive_the_daemon(tmp_path, defaults, damage, server):
+    file = tmp_path / "resolv.conf"
+    file.write_text("nameserver 127.0.0.11\n")  # Docker's resolver needs no socket on port 53.
+    with running(tmp_path, defaults=defaults, upstream={"resolv_conf": "resolv.conf"}) as daemon:
+        stop(daemon)
+        file.write_text("nameserver 127.0.0.77\n")
+        if damage:
+            (tmp_path / "state/last-servers.json").write_text(damage)
+        daemon.start()
+        assert [row["server"] for row in status(daemon)["upstreams"]] == [server]
+        assert run("status", "-c", daemon.config).returncode == (1 if damage else 0)
+
+
 def test_it_serves_the_other_addresses_only_with_the_new_defaults(daemon):
     stop(daemon)
     listen = ["192.0.2.77:5300", f"127.0.0.1:{daemon.port}"]

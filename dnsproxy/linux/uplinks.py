@@ -1,0 +1,50 @@
+"""Tells which network this host is in. The functions block, and find nothing if netlink is forbidden."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from dnsproxy.linux import routes, rtnetlink
+from dnsproxy.wire.addresses import from_text, to_text
+
+_PUBLIC_ADDRESSES: Final = from_text("1.0.0.0"), from_text("2400::")  # No packet is sent there.
+
+
+class Gateway(NamedTuple):
+    """The router of a default route. Many networks share its address, but not its MAC address."""
+
+    address: str
+    mac: str = ""  # empty until the kernel has resolved the address
+
+
+def default_gateway() -> Gateway | None:
+    """Return the router towards the internet, preferring IPv4. A point-to-point link has none."""
+    with suppress(OSError):
+        for route in map(rtnetlink.route_to, _PUBLIC_ADDRESSES):
+            if route.gateway:
+                return Gateway(to_text(route.gateway), _mac_of(route.gateway, route.link))
+    return None
+
+
+def has_left(former: Gateway) -> bool:
+    """Tell whether this host is now in another network than that of a gateway. Being offline is no move."""
+    present = default_gateway()
+    if present is None or (":" in present.address) != (":" in former.address):
+        return False  # During a boot, one IP version is up before the other.
+    # A VPN or a second uplink may have taken the default route, while the former network is still there.
+    address = from_text(former.address)
+    for link, _ in socket.if_nameindex():
+        if address in routes.gateways([link]):
+            mac = _mac_of(address, link)
+            if not (mac and former.mac) or mac == former.mac:
+                return False
+    return True
+
+
+def _mac_of(address: bytes, link: int) -> str:
+    for neighbour in rtnetlink.neighbours():
+        if (neighbour.address, neighbour.link) == (address, link) and neighbour.mac:
+            return neighbour.mac.hex(":")
+    return ""
