@@ -110,7 +110,7 @@ class Listening:
             log.warning("cannot listen on an address", reason=reason)
         while True:
             self._due.clear()
-            reasons = {}
+            reasons, former_sockets = {}, list(offered)
             for address in self._sockets:
                 if reason := await self._serve(address, listeners, offered):
                     reasons[address] = reason
@@ -119,7 +119,7 @@ class Listening:
                 log.info("now listening on an address", listen=str(address))
             for _, reason in reasons.items() - former.items():
                 log.warning("cannot listen on an address", reason=reason)
-            if reasons != former:
+            if reasons != former or offered != former_sockets:
                 changed()
             await first(self._due.wait(), asyncio.sleep(RECHECK))
 

@@ -1,7 +1,7 @@
 """Keeps the ports open while systemd restarts the service, so that queries wait instead of failing.
 
-A daemon that stops leaves its sockets with systemd, which passes them to the next one. If no start follows,
-systemd closes them.
+A daemon gives systemd copies of its sockets before it answers. After a stop or a crash, systemd passes them
+to the next daemon. If no start follows, systemd closes them.
 """
 
 from __future__ import annotations

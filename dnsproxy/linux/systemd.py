@@ -39,10 +39,11 @@ def passed_sockets(environment: MutableMapping[str, str] = os.environ) -> list[s
 
 
 def store_sockets(sockets: Sequence[socket.socket], environment: Mapping[str, str] = os.environ) -> None:
-    """Leave sockets with systemd for the next process, if the unit has room for them."""
+    """Leave sockets with systemd for the next process, in place of earlier ones, if the unit has room."""
     room = environment.get("FDSTORE", "")
     if room.isdecimal() and int(room) > 0:
         descriptors = [sock.fileno() for sock in sockets][: min(int(room), _MOST_DESCRIPTORS)]
+        _send(f"FDSTOREREMOVE=1\nFDNAME={STORED}", (), environment)
         _send(f"FDSTORE=1\nFDNAME={STORED}\nFDPOLL=0", descriptors, environment)
 
 

@@ -95,7 +95,7 @@ def test_a_query_between_two_daemons_is_answered(systemd):
         client.sendto(query.to_wire(), ("127.0.0.1", port))
         with systemd.service(f"127.0.0.1:{port}"):
             assert query.is_response(dns.message.from_wire(client.recv(512)))
-            assert systemd.store == []
+            assert len(systemd.store) == 2, "a crash would leave one socket for UDP, and one for TCP"
 
 
 def test_the_port_of_a_former_address_is_freed(systemd):

@@ -53,6 +53,8 @@ def test_sockets_are_stored_only_if_the_unit_has_room(tmp_path, room, stored):
         manager.bind(environment["NOTIFY_SOCKET"])
         store_sockets([sock], environment)
         notify("STOPPING=1", environment=environment)
+        if stored:
+            assert manager.recv(100).startswith(b"FDSTOREREMOVE=1\n")
         message, descriptors, _, _ = socket.recv_fds(manager, 100, 5)
         inodes = [os.fstat(descriptor).st_ino for descriptor in descriptors]
         for descriptor in descriptors:

@@ -192,7 +192,7 @@ def test_with_a_typing_error_the_router_boots_closed_and_the_service_stays_down(
 
 
 def test_firewall_off_tells_of_the_socket_unit(home):
-    home.follow("install.md", "Hold the ports after a crash", ADDRESSES=f"{ROUTER}:53")
+    home.follow("install.md", "Hold the ports during a stop", ADDRESSES=f"{ROUTER}:53")
     remedy = re.search("To stay off: (.*)", home.sh("systemctl stop dnsproxy; dnsproxy firewall off"))[1]
     assert "warning" not in home.sh(remedy)
     assert not home.reaches("tv", VIDEO), "no query starts the daemon"
