@@ -115,3 +115,17 @@ def test_a_crash_beside_the_socket_unit(box, router):
     assert count_answers(box) == 50
     router.sh("systemctl stop dnsproxy.socket dnsproxy; systemctl start dnsproxy.socket dnsproxy")
     assert look_up(box, "www.example.com") == ANSWER
+
+
+@pytest.mark.parametrize(
+    ("mount", "reason"),
+    [("--bind -o ro /var/lib/dnsproxy-boot", "Read-only"), ("-t tmpfs -o nr_inodes=1 none", "No space")],
+)
+def test_switching_off_needs_no_disk(box, router, mount, reason):
+    router.sh(f"systemctl start dnsproxy; mount {mount} /var/lib/dnsproxy-boot")
+    daemon = router.show("MainPID")
+    said = router.sh("dnsproxy firewall off --all")
+    assert ("only until the next boot" in said, reason in said) == (True, True)
+    assert (look_up(box, "denied.example.org"), router.show("MainPID")) == (ANSWER, daemon)
+    router.sh("dnsproxy firewall on; umount /var/lib/dnsproxy-boot")
+    assert look_up(box, "denied.example.org") == ""

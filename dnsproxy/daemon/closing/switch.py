@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.elements import TableId
 
 FILE: Final = Path("/var/lib/dnsproxy-boot/switched-off")
+UNTIL_BOOT: Final = Path("/run/dnsproxy-switched-off")  # in its place, if the disk is full or read-only
 # With this empty chain, a daemon confirms that the rules in its table refuse nothing.
 CONFIRMATION: Final = "dnsproxy/switched-off"
 PERIOD: Final = 0.5  # seconds between two looks at the file
@@ -26,7 +27,14 @@ PERIOD: Final = 0.5  # seconds between two looks at the file
 
 def is_off() -> bool:
     """Tell whether all restrictions of this machine are switched off."""
-    return os.path.exists(FILE)  # noqa: PTH110 - raises nothing
+    return os.path.exists(FILE) or os.path.exists(UNTIL_BOOT)  # noqa: PTH110 - raises nothing
+
+
+def clear() -> None:
+    """Delete the files of the switch."""
+    for path in FILE, UNTIL_BOOT:
+        if path.exists():  # On a read-only disk, even deleting a missing file fails.
+            path.unlink()
 
 
 async def follow(apply: Callable[[], None]) -> None:
