@@ -88,6 +88,7 @@ class Behaviour(Enum):
     WAITING_START = "0.5.0", "a missing address or an error in a policy does not stop a start"
 
     DYNDNS_ERROR_PAGES = "0.6.0", "a DynDNS record recovers from an error page of its provider"
+    LATE_RESOLVER_USERS = "0.6.0", "a missing user in firewall.resolver_users does not stop a start"
     LAST_SERVERS = "0.6.0", "DNS keeps working if resolv.conf is pointed at the proxy"
 
     def __init__(self, version: str, gain: str) -> None:

@@ -160,12 +160,20 @@ def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]
 
 
 def resolver_users(config: Config) -> tuple[int, ...]:
-    """Return the user IDs of `firewall.resolver_users`; DocumentError for an unknown name."""
-    found = []
+    """Return the user IDs of `firewall.resolver_users`. With older defaults, an unknown name is an error."""
+    found, unknown = look_up_resolver_users(config)
+    if unknown and not config.has(Behaviour.LATE_RESOLVER_USERS):
+        raise DocumentError(unknown)
+    return found
+
+
+def look_up_resolver_users(config: Config) -> tuple[tuple[int, ...], list[Problem]]:
+    """Return the IDs of those users that exist now, and a problem for each other name. Blocking."""
+    found, unknown = [], []
     for index, user in enumerate(config.firewall.resolver_users):
         try:
             found.append(user if isinstance(user, int) else pwd.getpwnam(user).pw_uid)
         except (KeyError, ValueError):
             message = f"there is no user {user!r}; `ps -eo user,comm` shows the user of the resolver"
-            raise DocumentError([config.problem(("firewall", "resolver_users", index), message)]) from None
-    return tuple(found)
+            unknown.append(config.problem(("firewall", "resolver_users", index), message))
+    return tuple(found), unknown

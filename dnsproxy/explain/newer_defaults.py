@@ -39,6 +39,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.SHORT_CONNECTIONS: firewall.governs and not settings.cache.renew,
         Behaviour.EARLY_START: bool(firewall.inside) or firewall.host,
         Behaviour.DYNDNS_ERROR_PAGES: not is_agent,
+        Behaviour.LATE_RESOLVER_USERS: bool(firewall.resolver_users),
         Behaviour.LAST_SERVERS: not is_agent,
         Behaviour.SET_MARKS: not is_agent,
         Behaviour.INSIDE_PREFIXES: bool(firewall.inside),

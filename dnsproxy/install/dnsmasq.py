@@ -11,7 +11,7 @@ from dnsproxy.util import resolver_file
 from dnsproxy.wire.addresses import RESOLVED_STUBS, to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 SETTINGS: Final = "/etc/dnsmasq.conf"
 RESOLV_CONF: Final = "/etc/resolv.conf"
@@ -28,6 +28,13 @@ def asks_resolved(pid: int) -> bool:
         for file in [value for name, value in options if name == "resolv-file"] or [RESOLV_CONF]:
             servers += resolver_file.parse(_read(file)).nameservers
     return any(to_text(stub) in servers for stub in RESOLVED_STUBS)
+
+
+def shared_addresses(pids: Iterable[int]) -> Iterator[str]:
+    """Yield the addresses at which these processes serve a connection that NetworkManager shares."""
+    for options in map(_options, pids):
+        if any(name == "conf-dir" and value.endswith("/dnsmasq-shared.d") for name, value in options):
+            yield from (value for name, value in options if name == "listen-address")
 
 
 def _options(pid: int) -> list[tuple[str, str]]:

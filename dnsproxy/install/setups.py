@@ -87,11 +87,13 @@ def router(machine: Machine, program: Sequence[str], inside: Sequence[str], upst
     addresses = [address for name in added for address in machine.addresses[name]]
     taken = list(filter(machine.serves_dns, addresses))
     listen = [f"{address}:53" for address in addresses if address not in taken]
+    hotspots = [address for address in taken if address in machine.hotspot_servers]
     if not (upstream or machine.has_upstream or machine.inside):
         # The server that the clients use today knows their local names and block lists.
-        upstream = taken[:1]
+        upstream = [address for address in taken if address not in hotspots][:1]
     setup = proxy("router", machine, program, listen or [ASIDE], upstream, inside=json.dumps(inside))
     setup.required += [("firewall", "inside"), *([("listen",)] if listen else [])]
+    _keep_servers(setup, hotspots)
     setup.client_interfaces = inside
     setup.notes.insert(0, f"the clients are behind {', '.join(inside)}")
     setup.examples += [
@@ -110,9 +112,7 @@ def host(machine: Machine, program: Sequence[str], upstream: Sequence[str]) -> S
             "Tailscale's server cannot be the upstream, so the settings name the servers behind it: change "
             "upstream.servers if this machine moves to another network"
         )
-    if dns.kept_servers:
-        _require(setup, ("dns", "servers"), dns.kept_servers, _text("kept-servers.yaml"))
-        setup.notes.append(f"queries for {', '.join(dns.kept_servers)} still go there, for its own names")
+    _keep_servers(setup, dns.kept_servers)
     if dns.resolver_users:
         _require(setup, ("firewall", "resolver_users"), dns.resolver_users, resolver_users_text())
         setup.notes.append(note_on_resolver_users(dns.resolver_users))
@@ -133,7 +133,16 @@ def resolver_users_text() -> str:
 def note_on_resolver_users(users: Sequence[str | int]) -> str:
     """Return the note that says whose queries are exempt from the host's policy."""
     names = ", ".join(map(str, users))
-    return f"queries from the user {names} are not filtered, because it runs this host's DNS server"
+    return (
+        f"queries from the user {names} are not filtered, because it runs this host's DNS server. They open "
+        "no address either, so other programs of that user cannot reach allowed names"
+    )
+
+
+def _keep_servers(setup: Setup, servers: list[str]) -> None:
+    if servers:
+        _require(setup, ("dns", "servers"), servers, _text("kept-servers.yaml"))
+        setup.notes.append(f"queries for {', '.join(servers)} still go there, for its own names")
 
 
 def _require(setup: Setup, path: KeyPath, value: object, source: str) -> None:

@@ -10,6 +10,8 @@ from dnsproxy.linux import routes, rtnetlink
 from dnsproxy.wire.addresses import from_text, to_text
 
 _PUBLIC_ADDRESSES: Final = from_text("1.0.0.0"), from_text("2400::")  # No packet is sent there.
+_TUNNELS: Final = "tun", "wireguard"
+_SECONDARY: Final = 0x01  # IFA_F_SECONDARY, which for IPv6 marks a temporary address
 
 
 class Gateway(NamedTuple):
@@ -41,6 +43,25 @@ def has_left(former: Gateway) -> bool:
             if not (mac and former.mac) or mac == former.mac:
                 return False
     return True
+
+
+def fingerprint() -> set[object]:
+    """Return a value that changes when this host joins or leaves a network or a VPN.
+
+    Containers, temporary addresses and renewed leases do not change it.
+    """
+    marks: set[object] = set()
+    with suppress(OSError):
+        links = {link.number for link in rtnetlink.links() if link.kind in _TUNNELS}
+        links.update(rtnetlink.route_to(address).link for address in _PUBLIC_ADDRESSES)
+        for entry in rtnetlink.addresses():
+            if entry.link not in links or not entry.is_global or entry.flags & _SECONDARY:
+                continue
+            if len(entry.address) == 4:
+                marks.add((entry.address, entry.created))  # The next network may assign the same address.
+            else:
+                marks.add(entry.address[:8])
+    return marks
 
 
 def _mac_of(address: bytes, link: int) -> str:

@@ -1,5 +1,7 @@
 """A machine with NetworkManager that moves between two networks, and can share its connection."""
 
+import json
+
 from system.box import wait_for
 from system.systemd import DNSPROXY, Machine
 
@@ -12,10 +14,11 @@ HOTSPOT = "10.42.0.1"
 class Laptop(Machine):
     """It boots at home. `dns` is NetworkManager's setting of that name."""
 
-    more_packages = ("network-manager",)
+    more_packages = "network-manager", "libnss-systemd"
 
     def __init__(self, box, dns):
-        super().__init__(box, (*GATEWAYS, "hotspot"), self._plug_in)
+        # `halt` asks `ip link show` for the first link, and "home" is a keyword there.
+        super().__init__(box, ("cafe", "home", "hotspot"), self._plug_in)
         self.box = box
         self._lookups = 0
         box.sh("ip route add local 93.184.216.0/24 dev lo; ip netns add guest")
@@ -63,12 +66,15 @@ class Laptop(Machine):
         name = name or f"name{self._lookups}.example.com"
         return self.program(f"--uid={user}", "getent", "ahostsv4", name).stdout.partition(" ")[0]
 
-    def restrict_host(self):
-        self.write(
-            f"{POLICIES}/mine.yaml",
-            "{apiVersion: dnsproxy/v1, kind: EgressPolicy, metadata: {name: mine}, spec: "
-            '{endpointSelector: {matchLabels: {"reserved:host": ""}}, allow: ["*.example.com:80"]}}',
-        )
+    def restrict(self, endpoint):
+        labels = {"reserved:host": ""} if endpoint == "host" else {"reserved:endpoint": endpoint}
+        policy = {
+            "apiVersion": "dnsproxy/v1",
+            "kind": "EgressPolicy",
+            "metadata": {"name": f"restrict-{endpoint}"},
+            "spec": {"endpointSelector": {"matchLabels": labels}, "allow": ["*.example.com:80"]},
+        }
+        self.write(f"{POLICIES}/restrict-{endpoint}.yaml", json.dumps(policy))
         self.sh("dnsproxy reload")
 
     def await_status(self, text, *, present=True):

@@ -3,7 +3,7 @@
 import sys
 
 import pytest
-from system.box import Box, wait_for
+from system.box import Box
 from system.systemd import DNSPROXY, Machine
 
 SETTINGS = "/etc/dnsproxy/dnsproxy.yaml"

@@ -67,6 +67,9 @@ WAITING_START: >-
   address. See [a start that waits](operations.md#what-a-start-waits-for).
 DYNDNS_ERROR_PAGES: >-
   One page with HTTP 403, 404, 405 or 410 halts a record until you resume it. See [updates](dyndns.md#updates).
+LATE_RESOLVER_USERS: >-
+  The daemon exits with code 3 if such a user does not exist yet, as with `DynamicUser=`. See [a user that comes
+  later](operations.md#what-a-start-waits-for).
 LAST_SERVERS: >-
   A loopback address in resolv.conf becomes the upstream server even if nothing listens there, and a restart forgets
   the previous servers. See [a resolv.conf that names the proxy](dns-servers.md#if-resolvconf-names-the-proxy).
