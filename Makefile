@@ -70,6 +70,8 @@ test-networks: $(VENV)/.dev ## a machine with NetworkManager that changes its ne
 
 test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
 	DNSPROXY_DEEP=1 $(PYTEST) -m deep --timeout=3600
+	@tools/parts system
+	DNSPROXY_DEEP=1 $(BIN)/python -m pytest -q -m deep tests/system/test_mistakes.py
 
 test-old-defaults: parts $(VENV)/.dev ## the end-to-end tests without the setting `defaults`, as root
 	DNSPROXY_OLD_DEFAULTS=1 $(PYTEST) tests/e2e --ignore-glob='*/test_exec*'

@@ -1,0 +1,111 @@
+"""After each mistake of an operator, real traffic is compared with the findings and with `why`."""
+
+import re
+import time
+from contextlib import ExitStack, suppress
+
+import pytest
+from patience import PATIENCE
+from system.box import Box
+from system.installations import Installation
+from system.internet import BAD
+from system.mistakes import KINDS, MISTAKES
+
+SLOW = re.compile("drops|uplink|pattern|interface is misspelt|left out|without a restart")
+COMMANDS = ("nft ", "sysctl ", "iptables ")
+
+
+def cases():
+    """The gate makes each quick mistake on the first kind that it fits."""
+    for kind in KINDS:
+        for mistake in MISTAKES:
+            if kind in mistake.kinds:
+                marks = () if kind == mistake.kinds[0] and not SLOW.search(mistake.name) else pytest.mark.deep
+                yield pytest.param(kind, mistake, id=f"{kind}: {mistake.name}", marks=marks)
+
+
+@pytest.fixture(scope="module")
+def installation_of(tmp_path_factory):
+    """Only the installation of the last kind is kept running."""
+    running = {}
+    with ExitStack() as boxes:
+
+        def get(kind):
+            if kind not in running:
+                running.clear()
+                boxes.close()
+                running[kind] = Installation(boxes.enter_context(Box(tmp_path_factory.mktemp("box"))), kind)
+                eventually(assert_all_is_well, running[kind])
+            return running[kind]
+
+        yield get
+
+
+def eventually(check, *arguments):
+    """Repeat a check until it passes: the daemon needs some queries to notice a dead server, for example."""
+    deadline = time.monotonic() + PATIENCE
+    while time.monotonic() < deadline:
+        with suppress(AssertionError):
+            return check(*arguments)
+        time.sleep(0.3)
+    return check(*arguments)
+
+
+def alarms(status):
+    return [finding for finding in status["findings"] if finding["severity"] != "note"]
+
+
+def assert_all_is_well(site):
+    assert site.traffic() == site.meant
+    assert alarms(site.status()) == []
+
+
+def assert_reports_are_true(site, mistake):
+    """Return the findings that name the cause."""
+    traffic, status = site.traffic(), site.status()
+    if not mistake.cause:
+        assert (traffic, alarms(status)) == (site.meant, [])
+    causes = [finding for finding in status["findings"] if re.search(mistake.cause, finding["message"])]
+    if mistake.is_reported or traffic != site.meant:
+        assert causes or re.search(mistake.cause, status["headline"]["meaning"]), (traffic, alarms(status))
+
+    allowed, forbidden = site.why(f"{site.label}.good.example:80"), site.why(f"{BAD}:80")
+    if "your own firewall rules may" in allowed["answer"]:
+        return causes  # The daemon cannot know which clients these rules are for, and says so.
+    if not (traffic.allowed_lookup and traffic.allowed_connection):
+        assert not allowed["fine"], (traffic, allowed["answer"])
+    elif traffic == site.meant:
+        assert allowed["fine"], allowed["answer"]
+    if traffic.forbidden_connection:
+        assert "closed" not in forbidden["answer"], forbidden["answer"]
+    else:
+        assert not forbidden["fine"], forbidden["answer"]
+    return causes
+
+
+def follow(site, fix):
+    """Paste a command, or follow an instruction word for word. False if it needs the operator's judgement."""
+    if fix.startswith(COMMANDS):
+        site.sh(fix)
+    elif added := re.fullmatch(r"add (\S+) to `firewall.inside`, and restart dnsproxy", fix):
+        site.sh(f"sed -i 's/inside: ./&{added[1]}, /' dnsproxy.yaml")
+        site.restart()
+    else:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(("kind", "mistake"), list(cases()))
+def test_a_mistake_is_named_and_its_fix_works(installation_of, kind, mistake):
+    site = installation_of(kind)
+    try:
+        site.sh(mistake.script)
+        if mistake.restart:
+            site.restart()
+        causes = eventually(assert_reports_are_true, site, mistake)
+        if causes and all(follow(site, cause["fix"]) for cause in causes):
+            eventually(assert_all_is_well, site)
+    finally:
+        site.sh(f"sysctl -w net.ipv4.ip_forward=1; {mistake.undo}")
+        site.restore_files()
+    eventually(assert_all_is_well, site)
