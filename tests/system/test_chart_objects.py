@@ -9,6 +9,7 @@ from system.pods import TREE
 from system.released import released_chart
 
 from dnsproxy import config
+from dnsproxy.defaults import LATEST
 
 CHART = TREE / "config/helm/dnsproxy"
 DOMAINS, GROUPS = "domains.dyndns.contrib.strato.com", "ciliumcidrgroups.cilium.io"
@@ -72,6 +73,20 @@ def test_an_older_installation_or_image_gets_the_settings_of_its_chart(cluster, 
     for configmap in (*upgraded, installed(cluster, "pinned", f"--set=image.tag={version}")):
         assert configmap["data"]["dnsproxy.yaml"] == released["data"]["dnsproxy.yaml"]
         assert configmap["metadata"]["annotations"]["dnsproxy/defaults"] == version
+
+
+def test_only_a_new_controller_has_the_new_defaults_and_it_keeps_them(cluster, tmp_path):
+    def after(release, *options, chart=CHART):
+        alone = "--set=agent.enabled=false,controller.enabled=true", "--no-hooks"
+        cluster.helm("upgrade", "--install", release, chart, *alone, *options)
+        settings = cluster.get("configmap", f"{release}-controller")["data"]["dnsproxy.yaml"]
+        return config.read(settings, "dnsproxy.yaml").defaults
+
+    assert after("old", chart=released_chart(tmp_path, "6fbe045a")) is None
+    assert after("old") is None
+    assert after("pinned", "--set=image.tag=0.5.0") is None
+    assert after("new") == after("new") == LATEST
+    assert after("new", "--set=controller.settings.defaults=0.5.0") == "0.5.0"
 
 
 def test_only_a_new_installation_or_the_option_gives_the_roles_of_a_namespace_rights(cluster, tmp_path):

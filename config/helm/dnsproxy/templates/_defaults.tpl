@@ -36,6 +36,19 @@ policy: {server_names: check}
 {{- end }}
 {{- end }}
 
+{{/*
+The controller's `defaults`, which its own ConfigMap remembers, since there may be no agent. It is empty for
+versions before 0.6.0: they change nothing for DynDNS, and their charts did not write the setting.
+*/}}
+{{- define "dnsproxy.controllerDefaults" -}}
+{{- $version := include "dnsproxy.defaultsVersion" . }}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-controller") }}
+{{- if and $installed (not .Values.agent.defaults) }}
+{{- $version = dig "metadata" "annotations" "dnsproxy/defaults" "0.2.0" $installed }}
+{{- end }}
+{{- if semverCompare ">=0.6.0" $version }}{{ $version }}{{ end }}
+{{- end }}
+
 {{/* Not empty if the roles for namespaces are wanted. An upgrade must not give anybody new rights by itself. */}}
 {{- define "dnsproxy.aggregatesRoles" -}}
 {{- if kindIs "bool" .Values.aggregateRoles }}

@@ -4,7 +4,9 @@
 {{- $name := printf "%s-controller" .Release.Name }}
 {{- $role := empty $values.namespace | ternary "ClusterRole" "Role" }}
 {{- $metrics := dict "metrics" (dict "listen" "[::]:9353" "public" true) }}
-{{- $settings := mergeOverwrite (deepCopy $values.settings) $metrics | toYaml }}
+{{- $version := include "dnsproxy.controllerDefaults" . }}
+{{- $defaults := empty $version | ternary dict (dict "defaults" $version) }}
+{{- $settings := mergeOverwrite $defaults (deepCopy $values.settings) $metrics | toYaml }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -62,6 +64,10 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "dnsproxy.metadata" $controller | nindent 2 }}
+  {{- with $version }}
+  annotations:
+    dnsproxy/defaults: {{ quote . }}
+  {{- end }}
 data:
   {{ include "dnsproxy.revisionKey" $settings }}: ""
   dnsproxy.yaml: |
