@@ -23,15 +23,18 @@ def doctor(text):
 @pytest.mark.parametrize(
     ("text", "gains"),
     [
-        ("", "serverNames, CNAME, still has it, last use, learned, your sets, DNAME, start, DynDNS"),
-        ('defaults: "0.3.0"', "CNAME, still has it, last use, learned, your sets, DNAME, start, DynDNS"),
+        ("", "serverNames, CNAME, still has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS"),
+        (
+            'defaults: "0.3.0"',
+            "CNAME, still has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS",
+        ),
         (
             "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
-            "still has it, learned, your sets, DNAME, start, DynDNS",
+            "still has it, learned, your sets, IPv6, DNAME, start, DynDNS",
         ),
         (
             'defaults: "0.4.0"\nfirewall: {host: true}',
-            "discarded, before the network, your sets, /etc/hosts, DNAME, less often, start, DynDNS",
+            "discarded, before the network, your sets, IPv6, /etc/hosts, DNAME, less often, start, DynDNS",
         ),
         (
             "kubernetes: {}",
