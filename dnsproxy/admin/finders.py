@@ -15,6 +15,7 @@ from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.findings import FIREWALL, Finding
 from dnsproxy.rules import lint
+from dnsproxy.rules.default_sets import has_user_set
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.wire.addresses import to_text
 from dnsproxy.wire.names import ROOT
@@ -54,7 +55,7 @@ def _unused_sets(state: State) -> Finding:
     """Advise our firewall only if no policy is written for the user's, whose clients it would cut off."""
     message = "no firewall rule uses the sets"
     selections = map(state.plan.policy.selection, state.endpoints().endpoints)
-    with_own_sets = [each for each in selections if any("#" in name for name in each.sets)]
+    with_own_sets = [each for each in selections if has_user_set(each.sets)]
     if not with_own_sets:
         fix = "set `firewall.inside` to the interfaces of the clients, or load rules of your own"
         return Finding("sets-unused", "error", FIREWALL, message, fix)

@@ -62,6 +62,8 @@ def to_proxy(root: Path, helpers: nss.Helpers) -> list[str]:
         if (root / rewriter.evidence).exists() and not rewriter.is_stopped(root):
             commands += f"printf '{rewriter.text}' >>/{rewriter.file}", *rewriter.reload
     if _nameservers(root / RESOLV_CONF) != [PROXY]:
+        if not text_of(root / RESOLV_CONF):
+            commands.append(f"echo >>/{RESOLV_CONF}")  # sed inserts nothing into a file without lines.
         # If the file is a link, sed keeps the link as the backup, and writes a plain file.
         script = f"-e '1i nameserver {PROXY}' -e '/^nameserver/d' -e '/^#/d'"
         commands.append(f"sed -i{BACKUP_SUFFIX} {script} /{RESOLV_CONF}")

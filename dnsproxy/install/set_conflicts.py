@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING
 from dnsproxy.install import installed, sets_setup
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.linux import interfaces
+from dnsproxy.rules.default_sets import has_user_set
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from dnsproxy.install.installed import Installation
     from dnsproxy.install.machine import Machine
     from dnsproxy.install.setups import Setup
@@ -20,17 +19,12 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Statement
 
 
-def _has_own_set(names: Iterable[str]) -> bool:
-    """Tell whether one of the sets is in a table of the user's. A bare name is a set in our table."""
-    return any("#" in name for name in names)
-
-
 def restricting_with_sets(policy: Policy, endpoint: Endpoint) -> list[Statement]:
     """Return the statements that fill the user's sets, and by which our firewall would restrict too."""
     found = []
     for statement in policy.selecting(endpoint):
-        filling = [_has_own_set(grant.sets) for _, grant in statement.grants]
-        if not (statement.default_deny and (any(filling) or _has_own_set(statement.sets))):
+        filling = [has_user_set(grant.sets) for _, grant in statement.grants]
+        if not (statement.default_deny and (any(filling) or has_user_set(statement.sets))):
             continue
         # A list of allowed names in which only some have a set is meant for our firewall.
         if all(filling) or lacks_sets_mode(statement):

@@ -200,7 +200,7 @@ class _Endpoints:
     def _accept_own_policy(self, endpoint: Endpoint) -> None:
         """Stop if a policy for other endpoints would restrict a new one. One that was written for it may."""
         stranger = replace(endpoint, labels={})
-        for statement in self._policy.selecting(stranger):
+        for statement in self._policy.selection(stranger).deciding:
             if not statement.audit:
                 raise ChoiceError(
                     f"nothing was written, because the policy in {statement.place.file} would restrict "

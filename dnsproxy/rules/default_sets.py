@@ -44,6 +44,11 @@ class DefaultSets:
         return ""
 
 
+def has_user_set(names: Iterable[str]) -> bool:
+    """Tell whether one of the sets is in a table of the user's. A bare name is a set in our table."""
+    return any("#" in name for name in names)
+
+
 def default_sets(policy: Policy, endpoint: Endpoint) -> DefaultSets:
     """Return the policy-wide sets on which an endpoint's policies agree, unless they have another use."""
     selection = policy.selection(endpoint)
@@ -55,8 +60,7 @@ def default_sets(policy: Policy, endpoint: Endpoint) -> DefaultSets:
     if first is None:
         # Rules in our own table usually read the endpoint's sets `ep.*`, which get every name.
         of_entries = chain.from_iterable(map(policy.sets_of, allowing))
-        has_users_table = any("#" in name for name in of_entries)
-        if has_users_table:
+        if has_user_set(of_entries):
             return DefaultSets(
                 obstacle=f"no policy that restricts {endpoint.key} has a set for all its names"
             )

@@ -5,10 +5,10 @@ import subprocess
 import pytest
 from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
 
-from dnsproxy.install import engines, installed, service
+from dnsproxy.install import engines, installed, resolver_steps, service
 from dnsproxy.install.sets_setup import RULES
 from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS
-from dnsproxy.linux import cgroups
+from dnsproxy.linux import cgroups, nss
 from dnsproxy.sources import inputs
 
 OTHER_USES = "router", "host", "unit nginx", "user nobody", "docker", "dyndns"
@@ -43,6 +43,18 @@ def blocked_by_our_firewall(root):
 def run_commands(root, text):
     script = text.partition(":\n")[2].partition("\n\n")[0]
     subprocess.run(["sh", "-ec", script.replace("/etc/", f"{root}/etc/")], check=True)
+
+
+def test_a_policy_that_fills_sets_for_everybody_does_not_stop_a_restricted_unit(run, tmp_path):
+    run("router")
+    specs = {
+        "vpn": "endpointSelector: {}, mode: sets, set: vpn",
+        "nginx": "endpointSelector: {matchLabels: {unit: nginx}}",
+    }
+    for name, spec in specs.items():
+        head = f"apiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {{name: {name}}}"
+        write(tmp_path, f"{POLICIES}/{name}.yaml", f"{head}\nspec: {{{spec}, allow: [a.example]}}\n")
+    assert "Next" in run("unit nginx")
 
 
 def test_the_settings_name_the_real_servers_and_have_no_firewall(run, tmp_path):
@@ -196,3 +208,9 @@ def test_containers_get_the_real_server_when_the_host_asks_the_proxy(run, tmp_pa
     run("sets")
     run("docker", resolvers=("127.0.0.1",), docker=engines.docker_daemon())
     assert inputs.settings(tmp_path / SETTINGS).docker.dns == ["10.0.0.1"]
+
+
+def test_an_empty_resolv_conf_gets_the_proxy_too(tmp_path):
+    write(tmp_path, "etc/resolv.conf", "")
+    run_commands(tmp_path, "\n".join(["Steps:", *resolver_steps.to_proxy(tmp_path, nss.Helpers())]))
+    assert (tmp_path / "etc/resolv.conf").read_text().split() == ["nameserver", "127.0.0.1"]
