@@ -291,6 +291,17 @@ def _denied_on_all_ports(name: str) -> str:
     )
 
 
+_NO_SET_TO_FOLLOW = "there is no set that could follow the name: add the key `set`"
+
+
+def check_single_entry(document: Document) -> Allow:
+    """Check an entry of `allow` from a label or a command, where no policy gives it sets."""
+    entry = check(document, Allow)
+    if entry.follow and not entry.sets:
+        raise DocumentError([document.problem(("follow",), _NO_SET_TO_FOLLOW)])
+    return entry
+
+
 class EgressPolicySpec(CamelModel):
     """The selected endpoints, and the names that they may resolve and connect to."""
 
@@ -352,8 +363,7 @@ class EgressPolicy(PolicyObject):
             return self
         for place, entry in enumerate(self.spec.allow or ()):
             if entry.follow and not entry.sets:
-                message = "there is no set that could follow the name: add the key `set`"
-                raise FaultError(message, "spec", "allow", place, "follow")
+                raise FaultError(_NO_SET_TO_FOLLOW, "spec", "allow", place, "follow")
             if self.spec.mode == "sets" and not entry.sets:
                 message = "this entry fills no set: add the key `set` to the entry or to `spec`"
                 raise FaultError(message, "spec", "allow", place)

@@ -169,7 +169,7 @@ def opened(before: Loaded, after: Loaded) -> list[Problem]:
                 if not _is_enforced(before.policy, endpoint):
                     continue
                 # A file that still selects the endpoint was not cut off: its author has chosen audit mode.
-                remaining = {statement.place.file for statement in after.policy.selecting(owner)}
+                remaining = {statement.place.file for statement in after.policy.selection(owner).deciding}
                 policies = [file for file in policies if file not in remaining]
             sources = policies if owner.key == endpoint.key else [endpoint.file]
             if file := next(filter(os.path.exists, sources), None):

@@ -87,7 +87,7 @@ def unknown_users(endpoints: EndpointTable) -> list[Problem]:
     for endpoint in endpoints.local:
         for name in _unknown_names(endpoint):
             message = f"unknown user {name!r} in {endpoint.key}: {UNKNOWN_USER_FIX}"
-            problems.append(Problem(endpoint.file, 0, 0, "", message))
+            problems.append(Problem(endpoint.file, 0, 0, "", message, code="unknown-user"))
     return problems
 
 

@@ -11,11 +11,12 @@ from admin_world import CI, POLICY, World
 
 from dnsproxy.admin import drafts
 from dnsproxy.cli.client import Admin
+from dnsproxy.cli.learn import ALL_ALLOWED
 from dnsproxy.doctor import checks
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.diagnosis.causes import read_target
 from dnsproxy.explain.entries import saving
-from dnsproxy.rules import documents
+from dnsproxy.rules import containers, documents
 
 SETTINGS = """
 listen: ["10.1.0.1:53"]
@@ -197,6 +198,7 @@ def test_doctor_reports_each_error_of_check_once(run, policy, monkeypatch, text,
     rows = json.loads(run("doctor", "-o", "json")[1])
     (row,) = (row for row in rows if word in row["message"])
     assert row["result"] == "fail"
+    assert row["check"] == ("services" if word == "unknown user" else "settings")
     assert row["message"] in run("check")[2]
 
 
@@ -252,3 +254,48 @@ def test_an_entry_is_saved_in_its_usual_form(run, policy, given, written):
     _, shown, _ = run("allow", given, "-e", "ci", "--save")
     assert policy.read_text() == f"{LEARNED}  - {written}  # {saving.COMMENT}\n"
     assert '"' not in shown.partition("saved: ")[2], "this is also the form for a label"
+
+
+@pytest.mark.parametrize(("saved", "stays_link"), [("policies.d", False), (".", True)])
+def test_a_link_can_be_written_if_the_saved_folder_has_all_policies(run, policy, tmp_path, saved, stays_link):
+    # The settings are no policy, so they must not be in that folder.
+    store = tmp_path / "saved"
+    policy.parent.rename(store / "policies.d")
+    policy = store / "policies.d" / policy.name
+    folders = f"saved: {store / saved}, directory: {store}/policies.d"
+    (tmp_path / "dnsproxy.yaml").write_text(SETTINGS.replace("saved: saved", folders))
+    move_behind_link(policy, tmp_path / "checkout.yaml")
+    assert run(*WRITERS["allow"])[0] == 0
+    assert NAME in policy.read_text()
+    assert policy.is_symlink() == stays_link
+
+
+def test_follow_without_a_set_is_a_wrong_argument(run, policy):
+    code, _, errors = run("allow", f"{{name: {NAME}, follow: true}}", "-e", "ci", "--save")
+    assert (code, policy.read_text()) == (2, LEARNED)
+    assert "add the key `set`" in errors
+
+
+def test_an_entry_may_have_the_keys_of_cilium(run, policy):
+    assert run("allow", f"{{matchName: {NAME}, ports: [22]}}", "-e", "ci", "--save")[0] == 0
+    assert f'"{NAME}:22"' in policy.read_text()
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+def test_a_set_that_the_label_of_a_container_fills_is_not_taken(run, daemon, policy, writer):
+    policy.unlink()
+    text = LEARNED.replace("learned-ci", "own") + '  set: "4#inet#t#web"\n'
+    policy.with_name("own.yaml").write_text(text)
+    labels = {containers.POLICY: "label-1", containers.ALLOW: "{name: a.test, set: '4#inet#t#web'}"}
+    daemon.says("GET /v1/endpoints", [{"endpoint-id": "docker/job", "labels": labels, "source": "docker"}])
+    assert run(*WRITERS[writer])[0] == 0
+    (written,) = (path.read_text() for path in policy.parent.iterdir() if NAME in path.read_text())
+    assert "4#inet#t#web" not in written
+
+
+def test_learn_promises_nothing_if_no_lookup_could_be_recorded(run, policy, tmp_path):
+    (tmp_path / "dnsproxy.yaml").write_text(SETTINGS.replace("firewall: {inside: [br0]}", ""))
+    policy.write_text(f'{LEARNED}  resolve: ["*"]\n  mode: audit\n')
+    _, *shown = run("learn", "ci")
+    assert "none is recorded" in "".join(shown)
+    assert ALL_ALLOWED not in "".join(shown)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall.closed import is_enforced
 from dnsproxy.rules.loading import load
-from dnsproxy.sources import folder
+from dnsproxy.sources import files, folder
+from dnsproxy.sources.docker import labels
 from dnsproxy.sources.switched_off import Unrestricted
 from dnsproxy.wire import names
 
@@ -157,3 +159,20 @@ def test_following_opens_no_name_that_the_endpoint_may_not_ask_for():
 def test_a_policy_for_sets_refuses_keys_that_would_have_no_effect(spec, words):
     with pytest.raises(DocumentError, match=words):
         loaded(native(f"mode: sets, {spec}"))
+
+
+def test_a_file_that_is_cut_off_after_its_policy_for_sets_frees_nobody(tmp_path):
+    settings = config.read(f"policy: {{directory: {tmp_path}}}", "dnsproxy.yaml")
+    (tmp_path / "audit.yaml").write_text(native("mode: audit, allow: []", "audit"))
+    (tmp_path / "host.yaml").write_text(f"{FILLING}---\n{COMPANIES['enforced']}")
+    before = files.load_documents(settings)
+    (tmp_path / "host.yaml").write_text(FILLING)
+    (fault,) = files.opened(before, files.load_documents(settings))
+    assert "no longer restricts" in fault.message
+
+
+def test_follow_without_a_set_in_a_label_does_not_deny_everything():
+    own = ("dnsproxy.allow", "{matchName: a.example, follow: true}"), ("dnsproxy.deny", "b.example")
+    _, statement, errors = labels.policy_of(labels.PolicyLabels(own, ()))
+    assert "add the key `set`" in errors[0]
+    assert [rule.text for _, rule in statement.denied_names] == ["b.example"]

@@ -157,7 +157,10 @@ def _entries(text: str, label: str = ALLOW) -> tuple[list[object], list[str]]:
             continue
         try:
             document = parse(entry, PLACE)[0] if entry.startswith("{") else Document(PLACE, entry)
-            check(document, documents.Allow if label == ALLOW else documents.Deny)
+            if label == ALLOW:
+                documents.check_single_entry(document)
+            else:
+                check(document, documents.Deny)
             entries.append(document.value)
         except DocumentError as error:
             message = error.problems[0].message
