@@ -23,18 +23,21 @@ def doctor(text):
 @pytest.mark.parametrize(
     ("text", "gains"),
     [
-        ("", "serverNames, CNAME, still has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS"),
+        (
+            "",
+            "serverNames, CNAME, has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS, resolv",
+        ),
         (
             'defaults: "0.3.0"',
-            "CNAME, still has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS",
+            "CNAME, still has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS, resolv",
         ),
         (
             "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
-            "still has it, learned, your sets, IPv6, DNAME, start, DynDNS",
+            "still has it, learned, your sets, IPv6, DNAME, start, DynDNS, resolv",
         ),
         (
             'defaults: "0.4.0"\nfirewall: {host: true}',
-            "discarded, before the network, your sets, IPv6, /etc/hosts, DNAME, less often, start, DynDNS",
+            "discarded, comes up, your sets, IPv6, /etc/hosts, DNAME, less often, start, DynDNS, resolv",
         ),
         (
             "kubernetes: {}",
@@ -56,7 +59,7 @@ def test_doctor_can_name_everything_that_newer_defaults_bring():
     installations = (
         "kubernetes: {}",
         "docker: {}",
-        'defaults: "0.4.0"\nfirewall: {inside: [lan], host: true, units: true}',
+        'defaults: "0.4.0"\nfirewall: {inside: [lan], host: true, units: true, resolver_users: [root]}',
     )
     told = " ".join(finding.message for text in installations for finding in doctor(text))
     for gain in (*GAINS.values(), *(behaviour.gain for behaviour in Behaviour)):
