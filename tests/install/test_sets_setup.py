@@ -3,6 +3,7 @@
 import subprocess
 
 import pytest
+import yaml
 from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
 
 from dnsproxy.install import engines, installed, resolver_steps, service
@@ -127,6 +128,16 @@ def test_undo_changes_nothing_while_something_depends_on_the_proxy(run, tmp_path
     before = contents(tmp_path)
     assert command in run("sets --undo")
     assert contents(tmp_path) == before
+
+
+def test_undo_leaves_no_entry_without_its_set(run, tmp_path):
+    run("sets")
+    policy = yaml.safe_load(block(RESTRICT, "yaml"))
+    policy["spec"]["allow"][0]["set"] = policy["spec"].pop("set")
+    write(tmp_path, f"{POLICIES}/names.yaml", yaml.safe_dump(policy))
+    run("sets --undo")
+    assert not (tmp_path / POLICIES / "names.yaml").exists()
+    assert (tmp_path / "etc/dnsproxy/undone/names.yaml").exists()
 
 
 @pytest.mark.parametrize("use", OTHER_USES)
