@@ -194,8 +194,10 @@ def _files(state: State) -> Iterator[Finding]:
 
 def _sources(state: State) -> Iterator[Finding]:
     left_out = state.left_out()
+    errors = state.rulebook.errors() if state.rulebook else []
+    file_of = {str(error): error.file for error in errors if error.file in left_out}
     for problem in state.source_problems():
-        if file := next((file for file in left_out if problem.startswith(file)), ""):
+        if file := file_of.get(problem):
             yield Finding("policy-left-out", "critical", file, problem, _AFTER_EDIT)
         else:
             yield Finding("source-error", "error", "sources", problem)
