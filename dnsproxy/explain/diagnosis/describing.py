@@ -173,6 +173,8 @@ def _why_kept(view: View, zombies: Zombies, zombie: Zombie, name: bytes, now: fl
     if name not in zombie.names:
         name = next(iter(zombie.names))
     stay = stay_of(zombies, zombie, name, now)
+    if stay.stage == "renewed" and not is_renewed(view.verdict(name)):
+        return KEPT["new"]  # The renewer will give this name up when its turn comes.
     reason = _STAGES[stay.stage]
     if stay.until is not None:
         reason = reason.format(end=relative(now - stay.until))
