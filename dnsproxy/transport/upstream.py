@@ -255,10 +255,9 @@ class UpstreamStream(asyncio.Protocol):
         self._server.problem = ""
         self._answers.take(answers, now)
 
-    def _note_failure(self, problem: str) -> None:
+    def _note_failure(self) -> None:
         """Rest after the second failure in a row, so that a lasting one costs no handshake for each query."""
         now = self._loop.time()
-        self._server.problem = problem
         if self._server.certificate and now - self._failed_at < FIRST_REST:
             self._retry_at = now + FIRST_REST
         self._failed_at = now
@@ -270,7 +269,10 @@ class UpstreamStream(asyncio.Protocol):
             if not server.path:  # Over HTTPS, only an answer shows that all is well.
                 server.problem = ""
         except (OSError, NetworkError) as error:
-            self._note_failure(tls.reason(error, server.certificate))
+            server.problem = tls.reason(error, server.certificate)
+            # A closed port has cost no handshake, and a server that restarts is back in a moment.
+            if not isinstance(error, ConnectionRefusedError):
+                self._note_failure()
             log.debug("upstream %s over TCP: %s", server, server.problem)
             if self._task is asyncio.current_task():
                 self._task = None
@@ -394,7 +396,8 @@ class HttpsStream(UpstreamStream):
 
     def _break_off(self, problem: str) -> None:
         assert self._transport is not None
-        self._note_failure(problem)
+        self._server.problem = problem
+        self._note_failure()
         self._transport.abort()
 
 

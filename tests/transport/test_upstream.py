@@ -771,6 +771,21 @@ async def test_a_server_with_a_wrong_certificate_is_told_no_question(certified, 
             assert not [wire for wire, _ in far.asked if message(0)[2:] in wire]
 
 
+async def test_a_restarted_server_is_asked_as_soon_as_it_listens(certified):
+    async with answering() as far:
+        server = Server(*far.sock.getsockname(), "dns.test")
+        context = certified("dns.test")
+        async with asking(server) as (exchange, _):
+            inbox = Inbox()
+            for number in range(2):
+                forward(exchange, number, inbox, stream=True)
+                await until(lambda: len(inbox.got) == number + 1)  # noqa: B023 - awaited here
+            await far.accept(context)
+            forward(exchange, 2, inbox, stream=True)
+            await until(lambda: far.asked or len(inbox.got) == 3)
+            assert far.asked
+
+
 # -- both ends of the transport ---------------------------------------------------------------------------
 
 
