@@ -6,7 +6,7 @@ import pytest
 
 from dnsproxy.explain.diagnosis import guest_dns
 from dnsproxy.explain.diagnosis.causes import Finding
-from dnsproxy.proxy.records.senders import Forwarder
+from dnsproxy.proxy.records.senders import Forwarder, Sender
 
 STUB, BRIDGE = bytes([127, 0, 0, 53]), bytes([192, 168, 122, 1])
 
@@ -24,3 +24,11 @@ def test_a_query_of_resolved_gets_a_hint_only_beside_guests(monkeypatch, link, s
     finding, evidence = guest_dns.explain(state, b"name", denied, [])
     assert finding == denied
     assert any("192.168.122.1" in line and "resolver_users" in line for _, line in evidence) == has_hint
+
+
+@pytest.mark.parametrize(
+    ("exempt", "sender", "lines"),
+    [("root", "root", 1), (0, "root", 1), ("root", "0", 1), (61999, "61999", 1), (61999, "root", 0)],
+)
+async def test_an_exempt_user_is_recognised_by_name_or_id(exempt, sender, lines):
+    assert len(await guest_dns.exempt_senders([exempt], [Sender("", sender)])) == lines
