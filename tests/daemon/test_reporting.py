@@ -1,0 +1,68 @@
+"""The line in `systemctl status`, while no client sends a query."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from admin_world import CI, World
+from patience import PATIENCE
+
+from dnsproxy.admin import survey
+from dnsproxy.daemon import reporting
+from dnsproxy.explain.outsiders import Outsider
+from dnsproxy.proxy.servers import Routes
+
+
+@pytest.fixture
+async def service(monkeypatch):
+    made = SimpleNamespace(world=World(), line="", outsiders={}, surveys=0)
+    ticks = asyncio.Queue()
+
+    async def find_outsiders(_state):
+        made.surveys += 1
+        return dict(made.outsiders)
+
+    async def sleep(seconds):
+        ticks.task_done()
+        await ticks.get()
+        made.world.now += seconds
+
+    async def skip(seconds):
+        for _ in range(seconds):
+            ticks.put_nowait(None)
+        await asyncio.wait_for(ticks.join(), PATIENCE)
+
+    async def report():
+        await ticks.get()
+        await reporting.keep_service_status(made.world.state)
+
+    monkeypatch.setenv("NOTIFY_SOCKET", "unused")
+    monkeypatch.setattr(survey, "find_outsiders", find_outsiders)
+    monkeypatch.setattr(reporting, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(reporting, "notify", lambda line: setattr(made, "line", line))
+    made.skip = skip
+    task = asyncio.create_task(report())
+    async with made.world.writing():
+        yield made
+    task.cancel()
+
+
+async def test_an_alarm_ends_when_the_device_has_gone_and_then_nothing_is_read(service):
+    service.outsiders[CI] = Outsider(CI, bytes([10, 1, 0, 5]), "vlan7")
+    await service.skip(5)
+    assert "vlan7" in service.line
+    service.outsiders.clear()
+    await service.skip(70)
+    assert "vlan7" not in service.line
+    service.surveys = 0
+    await service.skip(200)
+    assert service.surveys == 0
+
+
+async def test_a_missing_default_server_is_shown_beside_working_routes(service):
+    await service.skip(5)
+    service.world.state.awaited_server = lambda: "waiting for a DNS server"
+    routes = service.world.routes
+    service.world.state.servers = lambda: Routes([], {b"\x04corp\x00": list(routes)})
+    await service.skip(2)
+    assert "waiting for a DNS server" in service.line
