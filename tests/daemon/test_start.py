@@ -1,8 +1,11 @@
 """A start while something is missing: a DNS server, an address, or valid policies."""
 
 import json
+import subprocess
+from pathlib import Path
 
 import dns.rcode
+import isolation
 import pytest
 import yaml
 from daemon.test_app import DOMAIN, POLICY, domains, running, second_instance, status
@@ -107,6 +110,23 @@ def test_the_last_servers_outlive_the_daemon(tmp_path, defaults, damage, server)
         daemon.start()
         assert [row["server"] for row in status(daemon)["upstreams"]] == [server]
         assert run("status", "-c", daemon.config).returncode == (1 if damage else 0)
+
+
+@pytest.mark.kernel
+def test_a_server_that_answers_behind_nat_is_not_vacant(daemon, tmp_path_factory):
+    if Path("/etc/resolv.conf").read_text() != isolation.RESOLV_CONF:
+        pytest.skip("beside system tests, the rule would go into the machine's own firewall")
+    folder = tmp_path_factory.mktemp("front")
+    (folder / "resolv.conf").write_text("nameserver 127.0.0.78\n")
+    rule = f"ip daddr 127.0.0.78 udp dport 53 dnat to 127.0.0.1:{daemon.port}"
+    table = f"table ip resolver {{ chain out {{ type nat hook output priority -100; {rule}; }}; }}"
+    subprocess.run(["nft", table], check=True)
+    try:
+        with running(folder, defaults="0.6.0", upstream={"resolv_conf": "resolv.conf"}) as front:
+            assert allowed(front) == ["www"]
+            assert (status(front)["problems"], readiness(front)[0]) == ([], 200)
+    finally:
+        subprocess.run(["nft", "delete table ip resolver"], check=True)
 
 
 def test_it_serves_the_other_addresses_only_with_the_new_defaults(daemon):
