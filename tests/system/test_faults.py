@@ -113,6 +113,7 @@ def test_a_crash_beside_the_socket_unit(box, router):
     router.follow("install.md", "Hold the ports during a stop", ADDRESSES=f"{ROUTER}:53 {LATE}:53")
     kill(router)
     assert count_answers(box) == 50
+    # A restart of both is a race for any service: systemd starts no socket unit beside a running service.
     router.sh("systemctl stop dnsproxy.socket dnsproxy; systemctl start dnsproxy.socket dnsproxy")
     assert look_up(box, "www.example.com") == ANSWER
 
