@@ -56,4 +56,4 @@ def _line(check: str, finding: Finding) -> None:
     line = wrapped(printable(f"{LABELS[finding.result]:4}   {check:9}   {finding.message}"), indent=19)
     print(paint(line, COLOURS.get(finding.result, "")), flush=True)
     if finding.hint:
-        print(wrapped(f"{'':19}{printable(finding.hint)}", indent=19), flush=True)
+        print(f"{'':19}{printable(finding.hint)}", flush=True)  # A wrapped command could not be pasted.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -141,20 +142,34 @@ def text(value: object) -> str:
 
 def room() -> float:
     """Return the characters in a line of the terminal; without a terminal, there is no limit."""
-    return os.get_terminal_size(sys.stdout.fileno()).columns if sys.stdout.isatty() else inf
+    if not sys.stdout.isatty():
+        return inf
+    # A serial console has the width 0, and so has the terminal that apt makes when a script runs it.
+    return os.get_terminal_size(sys.stdout.fileno()).columns or inf
 
 
 def wrapped(value: str, indent: int = 0, most: float | None = None) -> str:
-    """Return a text whose lines are broken between words to fit the terminal, further parts indented."""
+    """Return a text whose lines are broken between words to fit the terminal, further parts indented.
+
+    Commands stay whole, so that they can be pasted: those in backticks, and indented lines below the first.
+    """
     most = room() if most is None else most
     if all(len(line) <= most for line in value.split("\n")):
         return value
     import textwrap
 
+    if "\n " in value:
+        indent = 0  # The rest of a sentence must not look like one of the commands below it.
     wrapper = textwrap.TextWrapper(
         int(most), subsequent_indent=" " * indent, break_long_words=False, break_on_hyphens=False
     )
-    return "\n".join(map(wrapper.fill, value.split("\n")))
+
+    def fill(line: str) -> str:
+        glued = re.sub("`[^`]*`", lambda quoted: quoted[0].replace(" ", "\0"), line)
+        return wrapper.fill(glued).replace("\0", " ")
+
+    first, *others = value.split("\n")
+    return "\n".join([fill(first), *(line if line.startswith(" ") else fill(line) for line in others)])
 
 
 def paint(value: str, colour: str) -> str:

@@ -27,6 +27,13 @@ def test_lines_have_a_result_a_check_and_a_hint(dnsproxy, finds):
     )  # fmt: skip
 
 
+def test_a_hint_can_be_pasted_from_a_narrow_terminal(dnsproxy, finds, monkeypatch):
+    command = "iptables -I FORWARD -i lan -o wan -j ACCEPT"
+    monkeypatch.setattr("dnsproxy.cli.output.room", lambda: 40)
+    finds(Finding(FAIL, "dropped", command))
+    assert command in dnsproxy("doctor")[1]
+
+
 def test_a_failure_ends_with_one_and_json_has_it_all(dnsproxy, finds):
     finds(Finding(FAIL, "broken", "mend it"))
     code, out, _ = dnsproxy("doctor", "-o", "json")

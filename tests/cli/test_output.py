@@ -77,6 +77,21 @@ def test_a_terminal_gets_colours_and_lines_that_fit(monkeypatch):
     os.close(side)
 
 
+def test_a_terminal_without_a_size_has_no_limit(monkeypatch):
+    main, side = os.openpty()  # as under apt in a script, or on a serial console
+    monkeypatch.setattr("sys.stdout", Terminal(side))
+    assert output.wrapped("word " * 40) == "word " * 40
+    os.close(main)
+    os.close(side)
+
+
+def test_commands_stay_on_one_line_for_pasting():
+    command = "systemctl disable --now dnsproxy-rules"
+    assert output.wrapped(f"run `{command}` as root", most=20) == f"run\n`{command}`\nas root"
+    text = f"run this command as root:\n  {command}"
+    assert output.wrapped(text, indent=2, most=20) == f"run this command as\nroot:\n  {command}"
+
+
 @pytest.mark.parametrize(("kind", "read"), [("json", json.loads), ("yaml", yaml.safe_load)])
 def test_json_and_yaml_are_the_rows_as_they_are(capsys, kind, read):
     output.show(iter(ROWS), COLUMNS, kind)
