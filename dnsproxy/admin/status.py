@@ -223,7 +223,8 @@ def status(state: State, rules: int | None = None) -> StatusRow:
     found = domains.summary(state.domains())
     losses = state.surroundings.arrivals.losses
     verdict = _with_outsiders(state, manager)
-    listed, modes, meaning = findings(state), _modes(state), _meaning(verdict, rules)
+    listed, modes = findings(state), _modes(state)
+    meaning = _meaning(verdict, rules, modes.unfiltered)
     counts = None if verdict["problem"] else modes.as_json()  # The problem matters more than the numbers.
     return StatusRow(
         version=__version__,
@@ -325,8 +326,11 @@ def _floods(state: State) -> list[FloodRow]:
     return rows
 
 
-def _meaning(manager: Mapping[str, Any], rules: int | None) -> str:
+def _meaning(manager: Mapping[str, Any], rules: int | None, unfiltered: int) -> str:
     """Return the state of the firewall in words, with the problem if there is one."""
+    if unfiltered and manager["state"] == Mode.ENFORCING and not manager["problem"]:
+        others = counted(unfiltered, "endpoint", "endpoints")
+        return f"the firewall filters its clients, but not the connections of {others} with a policy"
     meaning: str = manager["problem"] or MEANINGS[manager["state"]]
     if rules is None:  # the daemon keeps the rules, or cannot count those of others
         return meaning

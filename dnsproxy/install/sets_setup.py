@@ -26,6 +26,8 @@ SETS: Final = {"4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"}
 RULES: Final = "etc/dnsproxy-rules.nft"  # not in /etc/dnsproxy, which a removal deletes
 RULES_UNIT: Final = f"{setups.UNITS}/dnsproxy-rules.service"
 LOAD_RULES: Final = "systemctl enable --now dnsproxy-rules"
+# After a `flush ruleset` the unit is still active, so starting it would load nothing.
+RELOAD_RULES: Final = "systemctl enable dnsproxy-rules && systemctl reload-or-restart dnsproxy-rules"
 _MAIN_RULESETS: Final = "etc/nftables.conf", "etc/sysconfig/nftables.conf"
 _INCLUDE: Final = f'include "/{RULES}"'
 _EMPTY_SETS: Final = (

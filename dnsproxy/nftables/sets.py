@@ -479,17 +479,31 @@ def _by_set(elements: Iterable[Element]) -> dict[SetSpec, list[Element]]:
 # --- Sentences ---
 
 
+def _advice_for_missing_set(spec: SetSpec, sets: dict[str, Shape]) -> str:
+    """Point out a likely typo first, since no rule would use a new set with the misspelt name."""
+    from difflib import get_close_matches  # noqa: PLC0415 - half a MB, which only this fault needs
+
+    create = f"create it with `{add_set(spec)}`"
+    fitting = [name for name, shape in sets.items() if shape.fits(spec)]
+    if not spec.ours and (similar := get_close_matches(spec.name, fitting, n=1, cutoff=0.8)):
+        return f"if you meant {similar[0]}, correct the policy; otherwise {create}"
+    return create
+
+
 def _problem(spec: SetSpec, sets: dict[str, Shape] | None) -> SetError | None:
     """Say why a set, among those of its table, cannot take our elements, and how to mend it."""
     if sets is None:
         commands_needed = f"`{add_table(spec)}` and `{add_set(spec)}`"
+        remedy = (
+            "create it" if spec.ours else "load your firewall rules again, or create it without any rules"
+        )
         return SetError(
             Cause.TABLE_MISSING,
             f"there is no table {spec.family} {spec.table}",
-            f"create it with {commands_needed}",
+            f"{remedy} with {commands_needed}",
         )
     if spec.name not in sets:
-        return SetError(Cause.SET_MISSING, f"there is no set {spec}", f"create it with `{add_set(spec)}`")
+        return SetError(Cause.SET_MISSING, f"there is no set {spec}", _advice_for_missing_set(spec, sets))
     shape = sets[spec.name]
     if shape.fits(spec):
         return None

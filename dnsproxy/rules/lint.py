@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary, ref
 
 from dnsproxy.errors import Problem
 from dnsproxy.rules import containers
+from dnsproxy.rules.default_sets import has_user_set
 from dnsproxy.rules.fields import PROTOCOLS, Check
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.resolvers import rules_at
@@ -56,13 +57,15 @@ def _findings(statement: Statement) -> _Findings:
 
 def beyond_sets(policy: _Policy, endpoints: Iterable[Endpoint]) -> list[Problem]:
     """Return notes on the rules of some endpoints that need more of a firewall than its sets."""
-    chosen = _selecting_any(policy, endpoints)
-    rules = dict.fromkeys(rule for statement in chosen for rule in _findings(statement).beyond_sets)
-    message = (
-        "not enforced here: without a firewall, dnsproxy only adds resolved addresses to sets. To enforce "
-        "this, set `firewall.inside` for clients, or `firewall.host` for this host"
-    )
-    return [Problem(rule.file, rule.line, rule.column, rule.path, message) for rule in rules]
+    limit = "not enforced here: without a firewall, dnsproxy only adds resolved addresses to sets"
+    messages = {}
+    for statement in _selecting_any(policy, endpoints):
+        remedy = "set `firewall.inside` for clients, or `firewall.host` for this host"
+        if has_user_set(statement.sets):
+            remedy = "write it in your own firewall rules"
+        for rule in _findings(statement).beyond_sets:
+            messages[rule] = f"{limit}. To enforce this, {remedy}"
+    return [Problem(rule.file, rule.line, rule.column, rule.path, text) for rule, text in messages.items()]
 
 
 def review(policy: _Policy, stated: Sequence[Statement], endpoints: Sequence[Endpoint]) -> list[Problem]:

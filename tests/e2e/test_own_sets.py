@@ -124,6 +124,40 @@ def test_doctor_does_not_advise_our_firewall_for_a_recipe(site, recipe, guide):
     assert not re.search(r"firewall\.(host|inside)", advice)
 
 
+def test_no_command_advises_our_firewall_beside_the_users_rules(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, CONTAINER, "10.1.0.1:53")
+    load(site, block(CONTAINER, "nft").replace("jobs0", "client"))
+    site.start()
+    policy = block(CONTAINER, "yaml")
+    change_policy(site, policy + "    - 198.51.100.40:80\n")
+    for words, advice in (
+        (["check"], "in your own firewall rules"),
+        (["audit", "jobs"], "`mode: audit`"),
+        (["allow", "other.example.com:443/TLS", "-e", "jobs"], "without /TLS"),
+    ):
+        done = command(site, *words)
+        assert advice in done.stdout + done.stderr
+        assert not re.search(r"firewall\.(host|inside)", done.stdout + done.stderr)
+
+    change_policy(site, policy + "  mode: audit\n")
+    assert not reaches(site.client, resolve(site.client, "10.1.0.1", "other")[0])
+    assert "other.example.com" in said(site, "learn", "jobs")
+
+
+def test_a_router_does_not_vouch_for_the_users_rules(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, RESTRICT, "10.1.0.1:53", guide=RELEASED)
+    site.amend(firewall={"inside": ["client"]})
+    site.start()
+    status = said(site, "status")
+    assert "but not the connections of 1 endpoint with a policy" in status
+    assert "nothing else" not in status
+
+    site.amend(listen=["127.0.0.1:53", "10.1.0.1:53", "10.2.0.1:53"])
+    assert "restart dnsproxy after a change of `listen`" in said(site, "doctor")
+
+
 def test_restrict_a_host_as_in_release_0_5(site):
     site.nsd({"example.com": ZONE})
     set_up(site, RESTRICT, guide=RELEASED)

@@ -23,7 +23,8 @@ def test_a_missing_table_is_named_with_the_commands_that_make_it():
     assert problem is not None
     assert problem.cause is Cause.TABLE_MISSING
     assert str(problem) == (
-        "there is no table inet fw4: create it with `nft add table inet fw4` "
+        "there is no table inet fw4: load your firewall rules again, "
+        "or create it without any rules with `nft add table inet fw4` "
         "and `nft add set inet fw4 github '{ type ipv4_addr; }'`"
     )
 
@@ -35,6 +36,11 @@ def test_a_missing_set_is_named_with_the_command_that_makes_it():
     assert str(problem) == (
         "there is no set inet fw4 github: create it with `nft add set inet fw4 github '{ type ipv4_addr; }'`"
     )
+
+
+def test_a_misspelt_set_gets_the_similar_one_of_the_right_type():
+    problem = sets._problem(USERS, {"github4": Shape(7, 4, 0, 0), "github6": Shape(8, 16, 0, 0)})
+    assert "github: if you meant github4, correct the policy; otherwise create it with" in str(problem)
 
 
 def test_a_misfit_says_what_is_there_what_is_needed_and_what_to_do():
