@@ -418,6 +418,8 @@ class Zombies(Journaled):
             gone: list[Gone] = []
             for name in piece:
                 stay = stay_of(self, zombie, name, now)
+                if stay.stage == "renewed":  # It awaits no scan, and would count for as long as it sleeps.
+                    self._count_alive(zombie, is_alive=False)
                 if stay.cause is None:
                     wakes_at = min(wakes_at, self._prepare_decision(zombie, name, stay, now))
                 elif name in zombie.fqdns:
