@@ -7,8 +7,6 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import structlog
-
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux.uplinks import Gateway
 from dnsproxy.util import files
@@ -19,8 +17,6 @@ if TYPE_CHECKING:
 
 FILE: Final = "last-servers.json"
 VERSION: Final = 1
-
-log = structlog.get_logger("dnsproxy")
 
 
 class LastServers(NamedTuple):
@@ -46,13 +42,13 @@ def load(directory: Path | None) -> LastServers:
 
 
 def store(directory: Path | None, servers: LastServers) -> None:
-    """Bring the file in a state directory up to date. A failure is only logged."""
+    """Bring the file in a state directory up to date. OSError if it cannot be written."""
     if directory is None or servers == load(directory):
         return
     path = directory / FILE
     try:
         replace_file(path, json.dumps({"version": VERSION, **servers._asdict()}).encode(), 0o600)
-    except OSError as error:
-        log.warning("cannot save the upstream servers", file=str(path), reason=error.strerror)
+    except OSError:
         with suppress(OSError):  # The next start must not bring outdated servers back.
             path.unlink()
+        raise
