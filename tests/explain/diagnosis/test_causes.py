@@ -20,6 +20,7 @@ from dnsproxy.explain.diagnosis.causes import (
 from dnsproxy.explain.diagnosis.facts import Shortage
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.entries.homes import Home
+from dnsproxy.explain.outsiders import Outsider
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules.checks import Check
 from dnsproxy.rules.loading import load
@@ -35,6 +36,10 @@ CASES = {
     "_not_in_force": (
         {**OPEN, "trouble": "there is no interface br0: mend `inside`"},
         "the firewall is not active: there is no interface br0",
+    ),
+    "_outside_firewall": (
+        {**OPEN, "outside": Outsider("default/ci", address("10.2.0.7"), "vlan2")},
+        "default/ci is outside the firewall: 10.2.0.7 is behind the interface vlan2",
     ),
     "_rules_not_loaded": (
         {**OPEN, "unloaded": "the kernel refused a rule", "reply": Reply("SERVFAIL")},
