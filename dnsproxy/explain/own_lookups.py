@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
@@ -20,11 +21,32 @@ RECENT: Final = 3600.0  # seconds; a resolver in between may repeat a refusal fr
 
 def explain_denial(state: Daemon, urls: Iterable[str]) -> str:
     """Return which entries the host's policy lacks for these URLs, or "" if it blocks none of them."""
-    host = state.endpoints().host
-    view = state.plan.policy.view(host)
+    host, urls = state.endpoints().host, list(urls)
     # On most hosts the daemon's lookups pass by the policy, so a verdict alone would blame it wrongly.
     refusals = state.exchange.seen.names(host.key, since=state.clock() - RECENT)
     refused = {names.to_text(each.name).removesuffix(".") for each in refusals if not each.audited}
+    if not _advice(state, urls, refused):
+        return ""
+    # DynDNS looks its provider up only when it has an address, and would then be refused again.
+    providers = _providers(state)
+    return _advice(state, [*urls, *providers], refused.union(providers.values()))
+
+
+def _providers(state: Daemon) -> dict[str, str]:
+    """Return the URLs to which DynDNS sends updates, each with the name that it has to look up."""
+    sync, found = state.domains(), {}
+    for view, _ in sync.views() if sync else ():
+        with suppress(ValueError):
+            name = urlsplit(view.domain.endpoint).hostname or ""
+            is_address = ":" in name or name.replace(".", "").isdigit()
+            if view.domain.enabled and not is_address:
+                found[view.domain.endpoint] = name
+    return found
+
+
+def _advice(state: Daemon, urls: Iterable[str], refused: set[str]) -> str:
+    host = state.endpoints().host
+    view = state.plan.policy.view(host)
     sets = default_sets(state.plan.policy, host)
     # The user's own rules stop the daemon's connections too. They are loaded when the audit is over.
     needs_sets = bool(sets.names) and not (

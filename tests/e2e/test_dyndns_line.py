@@ -76,13 +76,14 @@ def test_a_late_line_with_a_later_prefix_makes_one_update(place):
 def test_the_status_gives_the_lines_that_the_hosts_policy_lacks(place):
     allow = ["other.test:443"]
     start(place, allow, sources="{ipv4: ['https://echo.test']}")
-    for name in "echo.test", "provider.test":
-        await_message(place, f"this host's policy does not allow {name}")
-        status = place.dnsproxy("status", "--config", place.config, check=False).stdout
-        print(status)
-        allow += re.findall(r'`-\s+"(.+?)"`', status)
-        (place.policies / "policy.yaml").write_text(documents("host", allow=allow))
-        place.admin("POST", "/v1/reload")
+    await_message(place, "this host's policy does not allow echo.test, provider.test")
+    status = place.dnsproxy("status", "--config", place.config, check=False).stdout
+    doctor = place.dnsproxy("doctor", "--config", place.config, check=False).stdout
+    error = re.search("ERROR +(DynDNS: .*)", status)[1]
+    assert re.search(f"(?i)fail +daemon +{re.escape(error)}", doctor)
+    allow += re.findall(r'`-\s+"(.+?)"`', status)
+    (place.policies / "policy.yaml").write_text(documents("host", allow=allow))
+    place.admin("POST", "/v1/reload")
     assert wait_for(lambda: place.updates, "the update") == [V4]
 
 
@@ -114,11 +115,11 @@ def test_the_proposed_lines_work_under_the_users_own_rules(place):
     (place.policies / "domain.yaml").write_text(domain)
     place.router.run("nft", "-f", "-", stdin=OWN_RULES)
     place.start(patch="pass")
-    for name in "echo.test", "provider.test":  # The second name resolves, but is in no set.
-        message = await_message(place, f"this host's policy does not allow {name}")
-        assert "4#inet#mine#allowed4" in message
-        line, file = re.search(r"`(- .+?)` under `allow` in (.+?):", message).groups()
-        with (place.policies / file).open("a") as policy:
-            policy.write(f"  {line}\n")
-        place.admin("POST", "/v1/reload")
+    message = await_message(place, "this host's policy does not allow echo.test")
+    assert "provider.test" in message, "it resolves, but is in no set"
+    assert "4#inet#mine#allowed4" in message
+    file = re.search("under `allow` in (.+?):", message)[1]
+    with (place.policies / file).open("a") as policy:
+        policy.writelines(f"  {line}\n" for line in re.findall("`(- .+?)`", message))
+    place.admin("POST", "/v1/reload")
     assert wait_for(lambda: place.updates, "the update") == [V4]
