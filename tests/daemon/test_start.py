@@ -13,6 +13,9 @@ from patience import PATIENCE, wait_for
 from program import run
 from sites import ask_admin
 
+from dnsproxy.config import read
+from dnsproxy.daemon.build import UpstreamSource
+
 pytestmark = pytest.mark.network
 
 TYPO = POLICY.replace("allow", "alow")
@@ -110,6 +113,22 @@ def test_the_last_servers_outlive_the_daemon(tmp_path, defaults, damage, server)
         daemon.start()
         assert [row["server"] for row in status(daemon)["upstreams"]] == [server]
         assert run("status", "-c", daemon.config).returncode == (1 if damage else 0)
+
+
+def test_older_defaults_trust_a_server_without_a_socket_until_a_query_fails(tmp_path):
+    file = tmp_path / "resolv.conf"
+    file.write_text("nameserver 127.0.0.77\n")
+    settings = {"defaults": "0.5.0", "firewall": {"host": True}, "upstream": {"resolv_conf": str(file)}}
+    config = read(json.dumps(settings | {"state": {"directory": None}}), "settings")
+    source = UpstreamSource(frozenset(), waits=True)
+    routes = source.routes(config)
+    assert not routes.absence()
+    source.require_server(config)  # A successor may take over.
+    (server,) = routes
+    server.failures = 1
+    assert "no DNS server listens" in routes.absence()
+    server.has_answered = True
+    assert not routes.absence(), "one slow name is no outage"
 
 
 @pytest.mark.kernel
