@@ -182,6 +182,7 @@ def _failed(errors: Sequence[DnsproxyError]) -> int:
             else [f"dnsproxy: {error}"]
         )
     ]
+    lines += [f"dnsproxy: {note}" for error in errors for note in getattr(error, "__notes__", ())]
     text = "\n".join(dict.fromkeys(lines))
     print(journal.with_level("error", text) if journal.is_stderr() else text, file=sys.stderr)
     return errors[0].exit_code

@@ -119,6 +119,17 @@ def test_a_failed_reload_leaves_all_files_as_they_were(add_entry, daemon, world,
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize("writer", WRITERS)
+@pytest.mark.parametrize("broken", ["policies.d/other.yaml", "dnsproxy.yaml", "only-for-the-daemon"])
+def test_an_error_in_another_file_says_that_nothing_was_saved(run, daemon, policy, tmp_path, writer, broken):
+    (tmp_path / broken).write_text("a: [")
+    daemon.says("POST /v1/reload", {"error": "reload failed", "faults": [broken]}, status=422)
+    code, _, err = run(*WRITERS[writer])
+    assert (code, policy.read_text()) == (3, LEARNED)
+    assert broken in err
+    assert "nothing was saved" in err
+
+
 def test_a_link_stays_a_link(add_entry, policy, tmp_path):
     move_behind_link(policy, tmp_path / "checkout.yaml")
     assert add_entry() == ""
