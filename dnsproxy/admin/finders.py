@@ -47,6 +47,9 @@ def _firewall(state: State) -> Iterator[Finding]:
         yield Finding("sets-only-shown", "warning", FIREWALL, "the sets are only printed", fix)
     elif state.survey.rules == 0 and _fills_sets(state):
         yield _unused_sets(state)
+    for names in state.survey.unused_sets[:_SHOWN]:
+        message = f"no firewall rule uses {' or '.join(names)}, so that policy blocks no connections"
+        yield Finding("sets-unused", "warning", names[0], message, "load your own rules that use the sets")
     for sentence in state.awaited_sources():
         yield Finding("source-awaited", "error", "sources", sentence)
 

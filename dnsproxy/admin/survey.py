@@ -15,10 +15,12 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.diagnosis import surroundings
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.outsiders import Outsider, find_outsiders
+from dnsproxy.rules.default_sets import has_user_set
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.diagnosis.surroundings import Obstacle
+    from dnsproxy.firewall.elements import SetSpec
 
 _OBSTACLES_PERIOD: Final = 5.0  # seconds; the dashboard asks more often, and other firewalls can be large
 
@@ -29,6 +31,7 @@ class Survey:
 
     taken_at: float = field(default=-inf, compare=False)
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
+    unused_sets: list[tuple[str, ...]] = field(default_factory=list)  # although rules use other sets
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
     lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
     obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
@@ -41,11 +44,31 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
     with suppress(DnsproxyError, OSError):  # The state is shown also while the kernel does not answer.
         if enforcement(state).mode is Mode.SETS_ONLY:
             survey.rules = await state.sets.count_rules()
+        if survey.rules:
+            survey.unused_sets = await _find_unused_sets(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.outsiders = await find_outsiders(state)
         if former.obstacles or survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD:
             survey.obstacles, survey.obstacles_at = await _find_obstacles(state), survey.taken_at
     return survey
+
+
+async def _find_unused_sets(state: Daemon) -> list[tuple[str, ...]]:
+    """Return the `spec.set` of each restricting policy whose addresses no firewall rule reads."""
+    plan = state.plan
+    endpoint_sets: dict[tuple[str, ...], list[SetSpec]] = {}  # Rules may read these instead.
+    for place in plan.places.values():
+        selection = plan.policy.selection(place.view.endpoint)
+        if selection.audited:
+            continue
+        for statement in selection.deciding:
+            if statement.default_deny and has_user_set(statement.sets):
+                endpoint_sets.setdefault(statement.sets, []).extend(place.sets.values())
+    unused = []
+    for names, specs in endpoint_sets.items():
+        if not await state.sets.count_rules([*plan.named_sets(names), *specs]):
+            unused.append(names)
+    return unused
 
 
 async def _find_obstacles(state: Daemon) -> list[Obstacle]:

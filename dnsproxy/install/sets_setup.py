@@ -63,10 +63,22 @@ def plan(machine: Machine, program: Sequence[str], upstream: Sequence[str], root
         "dnsproxy learn host --apply   # after the machine has done its usual work",
         f"{LOAD_RULES}   # loads /{RULES}, now and at each boot",
     ]
-    for file in _MAIN_RULESETS:
-        if _has_line(root / file, "flush ruleset") and not _has_line(root / file, _INCLUDE):
-            setup.examples.append(f"printf '\\n{_INCLUDE}\\n' >>/{file}   # it has `flush ruleset`")
+    setup.examples += [f"{command}   # it has `flush ruleset`" for command in missing_includes(root).values()]
     return setup
+
+
+def missing_includes(root: Path) -> dict[str, str]:
+    """Return the files whose `flush ruleset` deletes the rules, each with the command that includes them."""
+    return {
+        f"/{file}": f"printf '\\n{_INCLUDE}\\n' >>/{file}"
+        for file in _MAIN_RULESETS
+        if _has_line(root / file, "flush ruleset") and not _has_line(root / file, _INCLUDE)
+    }
+
+
+def are_rules_enabled(root: Path) -> bool:
+    """Tell whether each boot loads the user's rules."""
+    return os.path.lexists(root / setups.UNITS / "multi-user.target.wants/dnsproxy-rules.service")
 
 
 def is_set_up(root: Path) -> bool:
@@ -80,7 +92,7 @@ def way_out(root: Path) -> list[str]:
         return []
     including = [file for file in _MAIN_RULESETS if _has_line(root / file, _INCLUDE)]
     commands = [f"sed -i --follow-symlinks '\\|{_INCLUDE}|d' /{file}" for file in including]
-    if os.path.lexists(root / setups.UNITS / "multi-user.target.wants/dnsproxy-rules.service"):
+    if are_rules_enabled(root):
         commands.append("systemctl disable --now dnsproxy-rules")
     if " hook " in _nft(root, f"list table {TABLE}"):
         commands.append(f"nft delete table {TABLE}")

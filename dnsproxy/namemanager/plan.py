@@ -253,7 +253,7 @@ class Plan:
         for spec in place.sets.values():
             del self._owners[spec]
         self.opened.forget(endpoint.key)
-        self.worklist.sets.update(self._named_sets(selection.sets))
+        self.worklist.sets.update(self.named_sets(selection.sets))
         return place
 
     def _occupy(self, endpoint: Endpoint, *, chain_is_safe: bool) -> None:
@@ -268,12 +268,13 @@ class Plan:
         self.kernel.change_required(specs, ())
 
     def _require_named(self) -> None:
-        former, self._named = self._named, dict.fromkeys(self._named_sets(self.policy.sets))
+        former, self._named = self._named, dict.fromkeys(self.named_sets(self.policy.sets))
         dropped = [spec for spec in former if spec not in self._named and spec not in self._owners]
         self.kernel.change_required(self._named, dropped)
         self.worklist.sets |= former.keys() ^ self._named.keys()
 
-    def _named_sets(self, texts: Iterable[str]) -> Iterator[SetSpec]:
+    def named_sets(self, texts: Iterable[str]) -> Iterator[SetSpec]:
+        """Yield the sets that these values of `set` stand for."""
         return filter(
             None, (named_set(self._table, text, version) for text in sorted(texts) for version in VERSIONS)
         )
@@ -287,7 +288,7 @@ class Plan:
         users = []
         for place in self.places.values():
             selection = self.policy.selection(place.view.endpoint)
-            if spec in self._named_sets(selection.sets):
+            if spec in self.named_sets(selection.sets):
                 users.append(place)
         return users
 

@@ -85,7 +85,7 @@ def test_it_is_removed_by_one_command_but_not_under_a_running_daemon(gateway):
     assert (refused.returncode, "stop it" in refused.stderr) == (4, True)
     assert not reaches(gateway.client, OTHER)
     gateway.stop()
-    assert "nothing is restricted any more" in command(gateway, "firewall", "off").stdout
+    assert "dnsproxy restricts nothing any more" in command(gateway, "firewall", "off").stdout
     assert reaches(gateway.client, OTHER)
 
 

@@ -145,6 +145,19 @@ def test_no_command_advises_our_firewall_beside_the_users_rules(site):
     assert "other.example.com" in said(site, "learn", "jobs")
 
 
+def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site):
+    site.nsd({"example.com": ZONE})
+    set_up(site, CONTAINER, "10.1.0.1:53")
+    (site.policies / "admit.yaml").write_text(block(ADMIT, "yaml"))
+    load(site, block(CONTAINER, "nft") + block(ADMIT, "nft"))
+    site.start()
+    assert "no firewall rule" not in said(site, "status")
+    site.router.run("nft", "flush chain inet jobs forward")
+    status = command(site, "status")
+    assert status.returncode == 0
+    assert "no firewall rule uses 4#inet#jobs#allowed4 or 6#inet#jobs#allowed6" in status.stdout
+
+
 def test_a_router_does_not_vouch_for_the_users_rules(site):
     site.nsd({"example.com": ZONE})
     set_up(site, RESTRICT, "10.1.0.1:53", guide=RELEASED)
