@@ -6,7 +6,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from dnsproxy.explain.entries import homes
 from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.rules.pattern import is_sayable
 from dnsproxy.wire import names
@@ -75,6 +74,8 @@ def _advice(state: Daemon, urls: Iterable[str], refused: set[str]) -> str:
         return ""
     place = "a policy of the endpoint host"
     if sets.remark:
+        from dnsproxy.explain.entries import homes  # noqa: PLC0415 - it loads yaml, which exec does without
+
         place = f"{homes.policy_of(state.plan.policy, host)}; {sets.remark}"
     return (
         f"this host's policy does not allow {', '.join(entries)}: add {' and '.join(entries.values())} "

@@ -481,11 +481,13 @@ def _by_set(elements: Iterable[Element]) -> dict[SetSpec, list[Element]]:
 
 def _advice_for_missing_set(spec: SetSpec, sets: dict[str, Shape]) -> str:
     """Point out a likely typo first, since no rule would use a new set with the misspelt name."""
+    create = f"create it with `{add_set(spec)}`"
+    if spec.ours:
+        return create
     from difflib import get_close_matches  # noqa: PLC0415 - half a MB, which only this fault needs
 
-    create = f"create it with `{add_set(spec)}`"
     fitting = [name for name, shape in sets.items() if shape.fits(spec)]
-    if not spec.ours and (similar := get_close_matches(spec.name, fitting, n=1, cutoff=0.8)):
+    if similar := get_close_matches(spec.name, fitting, n=1, cutoff=0.8):
         return f"if you meant {similar[0]}, correct the policy; otherwise {create}"
     return create
 

@@ -124,7 +124,7 @@ def test_a_plain_run_imports_nothing_that_it_does_not_need(host):
     done = host.run(command[0], "-v", *command[1:])
     modules = set(re.findall(r"^import '(\S+)'", done.stderr, re.MULTILINE))
     assert (done.stdout, "dnsproxy.cli.exec" in modules) == ("hello\n", True)
-    unneeded = "cli.why", "cli.state", "dyndns.models", "explain.causes", "sandbox.git.guard"
+    unneeded = "cli.why", "cli.state", "dyndns.models", "explain.diagnosis.causes", "sandbox.git.guard"
     assert not modules & {"yaml", "dnslib", "idna", *(f"dnsproxy.{name}" for name in unneeded)}
 
 

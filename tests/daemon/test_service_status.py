@@ -8,7 +8,7 @@ from admin_world import CI, World
 from patience import PATIENCE
 
 from dnsproxy.admin import survey
-from dnsproxy.daemon import reporting
+from dnsproxy.daemon import service_status
 from dnsproxy.explain.outsiders import Outsider
 from dnsproxy.proxy.servers import Routes
 
@@ -34,12 +34,11 @@ async def service(monkeypatch):
 
     async def report():
         await ticks.get()
-        await reporting.keep_service_status(made.world.state)
+        await service_status.keep_service_status(made.world.state)
 
-    monkeypatch.setenv("NOTIFY_SOCKET", "unused")
     monkeypatch.setattr(survey, "find_outsiders", find_outsiders)
-    monkeypatch.setattr(reporting, "asyncio", SimpleNamespace(sleep=sleep))
-    monkeypatch.setattr(reporting, "notify", lambda line: setattr(made, "line", line))
+    monkeypatch.setattr(service_status, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(service_status, "notify", lambda line: setattr(made, "line", line))
     made.skip = skip
     task = asyncio.create_task(report())
     async with made.world.writing():
