@@ -147,6 +147,7 @@ def test_a_failed_boot_with_the_units_of_the_last_release(site):
     site.reboot()
     assert "need another DNS server" in site.assert_opened_by("Switch everything off")
     site.sh("systemctl restart dnsproxy-boot dnsproxy-gate@nginx")
+    site.sh("systemctl start nginx")  # It restarts with its gate, and that command does not wait for it.
     assert site.reaching(ADDRESS) == FIVE
 
     site.write("/etc/resolv.conf", "nameserver 192.168.1.1\n")
@@ -160,6 +161,7 @@ def test_a_failed_boot_with_the_units_of_the_last_release(site):
 def test_the_recipe_without_python(site):
     site.sh("systemctl stop dnsproxy; dnsproxy firewall off")
     site.sh("systemctl restart dnsproxy-boot dnsproxy-gate@nginx")
+    site.sh("systemctl start nginx")  # It restarts with its gate, and that command does not wait for it.
     site.sh(f"mv {DNSPROXY} /root")
     site.assert_opened_by("Switch off without Python")
     site.sh(f"mv /root/dnsproxy {DNSPROXY}; dnsproxy firewall on")
@@ -177,6 +179,7 @@ def test_a_stop_and_a_failed_start_leave_everything_off(site):
     site.sh(f"chmod 600 {SETTINGS}")
     assert "stay off" in site.sh("dnsproxy firewall on", code=1)
     site.sh(f"chmod 644 {SETTINGS}; systemctl restart dnsproxy-boot dnsproxy-gate@nginx")
+    site.sh("systemctl start nginx")  # It restarts with its gate, and that command does not wait for it.
     assert site.reaching(ADDRESS) == FIVE
     site.sh("dnsproxy firewall on")
 
