@@ -14,7 +14,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
-.PHONY: test-kernel test-hosted test-release test-packaging test-first-steps test-sets-guide test-networks test-deep test-old-defaults
+.PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -45,9 +45,9 @@ SYSTEM_TESTS ?= tests/system
 SYSTEM_PYTEST = $(BIN)/python -m pytest -q --numprocesses=2 --dist=loadgroup --no-loadscope-reorder $(SYSTEM_TESTS)
 test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as Docker, in private namespaces, as root
 	@tools/parts system
-	$(SYSTEM_PYTEST) -m "not (packaging or release)"
+	$(SYSTEM_PYTEST) -m "not (packaging or long or release)"
 
-RELEASE_TESTS := test-packaging test-first-steps test-sets-guide test-networks test-deep test-old-defaults test-ipvs test-old-kernel soak
+RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults test-ipvs test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -55,6 +55,10 @@ test-packaging: $(VENV)/.dev $(BIN)/uv ## the files of a release, and the second
 	@tools/parts system
 	@tools/parts packaging
 	$(SYSTEM_PYTEST) -m packaging
+
+test-long: $(VENV)/.dev $(BIN)/uv ## the system tests that take too long for the gate, as root
+	@tools/parts system
+	$(SYSTEM_PYTEST) -m long
 
 test-first-steps: $(VENV)/.dev ## make run, make test and make deb on a new Debian 13, as root
 	@tools/parts system

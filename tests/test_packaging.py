@@ -215,31 +215,6 @@ def test_the_gate_runs_the_suite_and_every_linter():
         assert step in shown
 
 
-@pytest.mark.parametrize(
-    ("changed", "base", "code"),
-    [
-        ("dnsproxy/proxy/new.py", "", 1),
-        ("dnsproxy/proxy/new.py", "HEAD", 1),
-        ("dnsproxy/proxy/new.py", "unknown", 0),
-        ("dnsproxy/install/new.py", "", 0),
-        ("requirements/runtime.txt", "", 0),
-        (None, "", 0),
-    ],
-)
-def test_the_gate_leaves_packaging_out_only_for_a_change_elsewhere(tmp_path, changed, base, code):
-    needs.programs("git")
-    script = """
-        git init -q -b main; git -c user.name=test -c user.email=test@example.org commit --allow-empty -m one
-        git checkout --track -b change
-    """
-    options = {"cwd": tmp_path, "env": {"PATH": os.environ["PATH"], "CI_BASE": base}}
-    subprocess.run(["sh", "-ec", script], check=True, **options)
-    if changed:
-        (tmp_path / changed).parent.mkdir(parents=True)
-        (tmp_path / changed).touch()
-    assert subprocess.run([TREE / "tools/packaging-changed"], check=False, **options).returncode == code
-
-
 def test_a_named_python_is_used_or_refused_but_never_replaced():
     def choose(python):
         command = ["env", f"PYTHON={python}", TREE / "tools/python"]

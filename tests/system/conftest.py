@@ -26,6 +26,8 @@ LONGEST_GROUPS = (
     "test_way_back.py",
     "test_soak.py",
 )
+# `make test-long` runs these. With them, the gate would not end in time on two slow cores.
+OUTSIDE_THE_GATE = "test_chart.py", "programs", "test_server.py", "test_power_cut.py"
 
 
 def group_of(item):
@@ -38,6 +40,8 @@ def pytest_itemcollected(item):
     item.add_marker(pytest.mark.kernel)
     item.add_marker(pytest.mark.timeout(1800))
     item.add_marker(pytest.mark.xdist_group(group_of(item)))
+    if group_of(item) in OUTSIDE_THE_GATE:
+        item.add_marker(pytest.mark.long)
 
 
 @pytest.hookimpl(trylast=True)
