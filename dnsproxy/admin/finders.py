@@ -15,8 +15,8 @@ from dnsproxy.explain import user_sets
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.findings import FIREWALL, Finding
 from dnsproxy.rules import lint
-from dnsproxy.rules.default_sets import has_user_set
 from dnsproxy.rules.destinations import is_only_observed
+from dnsproxy.rules.grants import has_user_set
 from dnsproxy.wire.addresses import to_text
 from dnsproxy.wire.names import ROOT
 

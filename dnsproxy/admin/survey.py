@@ -15,7 +15,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.diagnosis import surroundings
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.outsiders import Outsider, find_outsiders
-from dnsproxy.rules.default_sets import has_user_set
+from dnsproxy.rules.grants import has_user_set
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon

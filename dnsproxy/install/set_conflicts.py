@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from dnsproxy.install import installed, sets_setup
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.linux import interfaces
-from dnsproxy.rules.default_sets import has_user_set
+from dnsproxy.rules.grants import has_user_set
 
 if TYPE_CHECKING:
     from dnsproxy.install.installed import Installation

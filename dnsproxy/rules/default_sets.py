@@ -11,6 +11,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.rules import containers
+from dnsproxy.rules.grants import has_user_set
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -42,11 +43,6 @@ class DefaultSets:
         if self.names:
             return f"the addresses go into {', '.join(self.names)}, and your firewall rules decide the ports"
         return ""
-
-
-def has_user_set(names: Iterable[str]) -> bool:
-    """Tell whether one of the sets is in a table of the user's. A bare name is a set in our table."""
-    return any("#" in name for name in names)
 
 
 def default_sets(policy: Policy, endpoint: Endpoint) -> DefaultSets:

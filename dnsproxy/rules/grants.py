@@ -105,3 +105,8 @@ def port_ranges(grant: Grant) -> tuple[PortRange, ...]:
 def only_tcp(ranges: Iterable[PortRange]) -> tuple[PortRange, ...]:
     """Return the ranges that can have a check."""
     return tuple(ports for ports in ranges if ports.protocol == TCP)
+
+
+def has_user_set(names: Iterable[str]) -> bool:
+    """Tell whether one of the sets is in a table of the user's. A bare name is a set in our table."""
+    return any("#" in name for name in names)

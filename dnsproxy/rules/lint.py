@@ -9,8 +9,8 @@ from weakref import WeakKeyDictionary, ref
 
 from dnsproxy.errors import Problem
 from dnsproxy.rules import containers
-from dnsproxy.rules.default_sets import has_user_set
 from dnsproxy.rules.fields import PROTOCOLS, Check
+from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.resolvers import rules_at
 from dnsproxy.rules.statements import Statement, labels_of
