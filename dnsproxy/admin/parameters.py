@@ -260,3 +260,6 @@ class OfEvents(OfEndpoint):
     rate: Annotated[
         int, Field(ge=1, le=1_000_000, description="events a second at most; refused and failed ones first")
     ] = 1_000_000
+    greet: Annotated[
+        Literal["true", "false"], Field(description="begin with an empty line, without waiting for an event")
+    ] = "false"

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from browser import chromium, log_in
+from browser import chromium, firefox, log_in
 from patience import PATIENCE, wait_for
 from sites import POLICY, open_connection, site
 from tls_hello import hello
@@ -76,6 +76,15 @@ def test_the_page_shows_what_is_refused_and_allows_it(gateway):
             page.evaluate("getLists().then(share)")
             refusal(page, allowed_by_now).wait_for(state="detached")
         assert page.context.faults == []
+
+
+def test_firefox_shows_a_daemon_without_any_traffic(gateway):
+    with firefox(gateway) as browser:
+        browser.wait_for_text("#word", "nforcing")
+        assert gateway.admin("GET", "/v1/status")["queries"]["queries"] == 0
+        assert ask(gateway.client, "www.shut.test") == []
+        browser.click("#refused button", "Allow 10 min")
+        browser.wait_for_text("#grants", "www.shut.test")
 
 
 def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gateway):

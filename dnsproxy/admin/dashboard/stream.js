@@ -50,7 +50,7 @@ async function followEvents(body) {
     if (done) throw new Error("the daemon ended the events");
     const lines = (rest + value).split("\n");
     rest = lines.pop();
-    share({events: lines.map(line => JSON.parse(line))});
+    share({events: lines.filter(Boolean).map(line => JSON.parse(line))});
   }
 }
 
@@ -104,7 +104,7 @@ const getRefused = async () => ({refused: await get("/v1/seen", {most: LINES, al
 
 // The events are followed before the earlier refusals are read, so that none is missing between the two.
 async function lead(signal) {
-  const {body} = await ask("GET", "/v1/events", {rate: RATE}, {signal});
+  const {body} = await ask("GET", "/v1/events", {rate: RATE, greet: true}, {signal});
   await Promise.all([followEvents(body), getRefused().then(share), followState(signal), followLists(signal), followHistory(signal)]);
 }
 
