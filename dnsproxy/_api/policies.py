@@ -19,7 +19,7 @@ from dnsproxy.rules.loading import joined
 from dnsproxy.rules.parsing import FileParser
 from dnsproxy.rules.pattern import no_name
 from dnsproxy.rules.policy import Enforcement, Policy
-from dnsproxy.sources import folder
+from dnsproxy.sources import folder, list_files
 from dnsproxy.util import files
 from dnsproxy.util.yamlparse import Budget
 from dnsproxy.wire import addresses, names
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules import endpoints as internal
     from dnsproxy.rules.compiled import Decision, Port
+    from dnsproxy.rules.lists import ListReader
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.statements import Statement
 
@@ -77,7 +78,9 @@ class Policies:
             raise DocumentError(selection.missing)
         if not selection.texts:
             raise DocumentError.of(paths[0], files.NO_FILES)
-        return cls._from_texts(selection.texts, [*selection.unread, *selection.notes], server_names)
+        return cls._from_texts(
+            selection.texts, [*selection.unread, *selection.notes], server_names, list_files.read
+        )
 
     @classmethod
     def from_text(cls, text: str, *, filename: str = "<text>", server_names: bool = False) -> Self:
@@ -86,9 +89,14 @@ class Policies:
 
     @classmethod
     def _from_texts(
-        cls, texts: Iterable[tuple[str, str]], notes: Iterable[Problem], server_names: bool
+        cls,
+        texts: Iterable[tuple[str, str]],
+        notes: Iterable[Problem],
+        server_names: bool,
+        read_list: ListReader | None = None,
     ) -> Self:
-        content = joined(FileParser(server_names=server_names).parse(texts, Budget()), lenient=False)
+        parser = FileParser(server_names=server_names, read_list=read_list)
+        content = joined(parser.parse(texts, Budget()), lenient=False)
         endpoints = content.endpoints
         policies = cls.__new__(cls)
         host = built_in_host()

@@ -11,6 +11,7 @@ from dnsproxy.admin.state import SHORT, Row, State, Time
 from dnsproxy.errors import KernelError
 from dnsproxy.explain.unused import entries_to_keep, has_open_dns_port, unobserved_entries
 from dnsproxy.rules.allowing import entry_key, name_entries, other_entries, policy_key
+from dnsproxy.rules.statements import lists_of
 from dnsproxy.util import times
 
 if TYPE_CHECKING:
@@ -81,7 +82,12 @@ async def unused(state: State, endpoint: Endpoint, seconds: float) -> UnusedRow:
     own = set(policy.selecting(endpoint))
     # With YAML's aliases, one line can be an entry of several lists in its file.
     files = {statement.place.file for statement in own if statement.place.line}
-    statements = [each for each in policy.statements if each in own or each.place.file in files]
+    files |= lists_of(own)  # Policies share list files too.
+    statements = [
+        statement
+        for statement in policy.statements
+        if statement in own or not files.isdisjoint((statement.place.file, *statement.lists))
+    ]
     await _catch_up(state, endpoint, statements)
 
     result = UnusedRow()
@@ -100,7 +106,10 @@ async def unused(state: State, endpoint: Endpoint, seconds: float) -> UnusedRow:
             elif row.last_used is None:
                 result.too_new.append(row)
     for rule, row in candidates:
-        if row.advice or (rule.file, rule.line, rule.column) in needed:
+        is_needed = (rule.file, rule.line, rule.column) in needed
+        if is_needed and rule.is_listed and not row.advice:
+            continue  # Its line is in use, for the names below it or by another policy.
+        if row.advice or is_needed:
             row.advice = row.advice or _REPEATED
             result.kept.append(row)
         else:

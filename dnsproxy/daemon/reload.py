@@ -20,7 +20,7 @@ from dnsproxy import config as settings
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify
-from dnsproxy.sources.files import dropped, load_documents, opened, oversized, watched
+from dnsproxy.sources.files import dropped, load_documents, opened, oversized, watched, watched_lists
 from dnsproxy.sources.inputs import settings as read_settings
 from dnsproxy.sources.units import unusable
 
@@ -138,7 +138,9 @@ class Reloader:
             self.tell(kind)
 
     def _watched(self, kind: str) -> list[Path]:
-        return watched(self.config) if kind == "policies" else self._upstream.watched(self.config)
+        if kind == "policies":
+            return watched(self.config) + watched_lists(self.loaded, self.problems)
+        return self._upstream.watched(self.config)
 
     async def _announced(self, kinds: list[str]) -> None:
         tells_systemd = self._tells_systemd and not self.is_starting

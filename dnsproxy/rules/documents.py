@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, Self
 
-from pydantic import AliasChoices, Field, PlainValidator, ValidationInfo, model_validator
+from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, ValidationInfo, model_validator
 
 from dnsproxy.errors import DocumentError, Problem, distinct
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 
 MAX_ENDPOINT_NAME = 128  # it becomes part of the names of sets, which the kernel limits to 255
+NO_LIST_HERE = "only a policy file of your own can name a list: write the names here instead"
 
 
 def _unit(value: object) -> str:
@@ -117,11 +118,31 @@ def _without_stray_space(entry: object) -> object:
     return entry
 
 
+def _list_file(path: str) -> str:
+    if "://" in path:
+        raise ValueError("dnsproxy downloads nothing: save the list below the directory of this policy")
+    if not path or not path.isprintable() or path.startswith("/") or ".." in path.split("/"):
+        raise ValueError(
+            f"invalid file {path!r}: expected a relative path below the directory of this policy, "
+            "such as lists/names.txt"
+        )
+    return path
+
+
 class _Entry(CamelModel):
     """What the entries of `resolve`, `allow` and `deny` have in common."""
 
     name: Name | None = Field(None, validation_alias=AliasChoices("name", "matchName"))
     pattern: NamePattern | None = Field(None, validation_alias=AliasChoices("pattern", "matchPattern"))
+    file: Annotated[str, AfterValidator(_list_file)] | None = None
+    subdomains: bool = False
+
+    @model_validator(mode="after")
+    def _subdomains_of_a_list(self) -> Self:
+        if self.subdomains and self.file is None:
+            message = 'only valid with `file`: for the names below one name, add the pattern "**.NAME"'
+            raise FaultError(message, "subdomains")
+        return self
 
     @model_validator(mode="before")
     @classmethod
@@ -133,14 +154,14 @@ class _Entry(CamelModel):
 
     @property
     def names(self) -> Pattern | None:
-        """The pattern, from `name` or `pattern`; None for an address."""
+        """The pattern, from `name` or `pattern`; None for an address or a list."""
         return self.name or self.pattern
 
 
 class Resolve(_Entry):
     """A name that endpoints may query."""
 
-    subjects: ClassVar[tuple[str, ...]] = ("name", "pattern")
+    subjects: ClassVar[tuple[str, ...]] = ("name", "pattern", "file")
 
     cnames: bool = False
 
@@ -190,7 +211,7 @@ class Resolve(_Entry):
 class Allow(Resolve):
     """A name that endpoints may query and connect to afterwards, or a network that they may connect to."""
 
-    subjects = ("name", "pattern", "address")
+    subjects = ("name", "pattern", "address", "file")
 
     address: Prefix | None = None
     ports: list[NativePorts] | None = None
@@ -255,19 +276,19 @@ class Deny(_Entry):
             return _without_stray_space(value)
         subject, ports, is_address = split_entry(value)
         if ports and not is_address:
-            raise ValueError(_denied_on_all_ports(subject))
+            raise ValueError(denied_on_all_ports(subject))
         key = "address" if is_address else "pattern" if "*" in subject else "name"
         return {key: subject, "ports": [ports]} if ports else {key: subject}
 
     @model_validator(mode="after")
     def _fits_its_subject(self) -> Self:
-        if sum(subject is not None for subject in (self.name, self.pattern, self.address)) != 1:
-            raise ValueError("expected exactly one of these keys: name, pattern, address")
+        if sum(subject is not None for subject in (self.name, self.pattern, self.address, self.file)) != 1:
+            raise ValueError("expected exactly one of these keys: name, pattern, address, file")
         if self.names is not None:
             if (wrong := no_name(self.names.written)) is not None:
                 raise ValueError(wrong)
             if self.ports is not None:
-                raise FaultError(_denied_on_all_ports(self.names.written), "ports")
+                raise FaultError(denied_on_all_ports(self.names.written), "ports")
         for place, listed in enumerate(self.ports or ()):
             if isinstance(listed, CheckedPorts):
                 message = (
@@ -284,7 +305,8 @@ class Deny(_Entry):
         return str(self.address) if self.names is None else self.names.written
 
 
-def _denied_on_all_ports(name: str) -> str:
+def denied_on_all_ports(name: str) -> str:
+    """Return the error for a denied name with ports."""
     return (
         f"a name cannot be denied on only some ports, because it does not resolve at all: write {name} "
         "without a port, or allow only the ports that it needs"
@@ -294,9 +316,16 @@ def _denied_on_all_ports(name: str) -> str:
 _NO_SET_TO_FOLLOW = "there is no set that could follow the name: add the key `set`"
 
 
+def refuse_list(document: Document, entry: Allow | Deny) -> None:
+    """Raise DocumentError if a single entry names a list."""
+    if entry.file is not None:
+        raise DocumentError([document.problem(("file",), NO_LIST_HERE)])
+
+
 def check_single_entry(document: Document) -> Allow:
     """Check an entry of `allow` from a label or a command, where no policy gives it sets."""
     entry = check(document, Allow)
+    refuse_list(document, entry)
     if entry.follow and not entry.sets:
         raise DocumentError([document.problem(("follow",), _NO_SET_TO_FOLLOW)])
     return entry
@@ -319,6 +348,12 @@ class EgressPolicySpec(CamelModel):
                 "at least one of allow, resolve and deny is required; to allow nothing, write allow: []"
             )
         return self
+
+    @property
+    def list_files(self) -> list[str]:
+        """The lists that the entries name, as they are written."""
+        entries = *(self.allow or ()), *(self.resolve or ()), *(self.deny or ())
+        return [entry.file for entry in entries if entry.file is not None]
 
     @property
     def only_denies(self) -> bool:

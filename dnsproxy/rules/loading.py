@@ -26,6 +26,8 @@ from dnsproxy.util.yamlparse import Budget
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
+    from dnsproxy.rules.lists import ListReader
+
 
 def build(
     documents: Iterable[Object], endpoints: EndpointTable, *, enforcement: Enforcement = "default"
@@ -54,6 +56,7 @@ def load(
     host: bool = True,
     lenient: bool = False,
     server_names: bool = False,
+    read_list: ListReader | None = None,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
@@ -61,7 +64,8 @@ def load(
     does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
     release 0.1.0 did not see, as the daemon does. `server_names` opens the ports that have `serverNames`.
     """
-    content = joined(FileParser(server_names=server_names).parse(texts, Budget()), lenient=lenient)
+    parser = FileParser(server_names=server_names, read_list=read_list)
+    content = joined(parser.parse(texts, Budget()), lenient=lenient)
     return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
 
 
@@ -72,7 +76,7 @@ def joined(files: Sequence[ParsedFile], *, lenient: bool) -> Content:
     if content.repeats_a_claim():
         errors += _repetitions(files)
     if errors:
-        raise DocumentError(errors)
+        raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
     return content
 
 

@@ -8,6 +8,7 @@ endpoint that is equal to the former one.
 from __future__ import annotations
 
 from dataclasses import dataclass, field, fields
+from functools import cache
 from hashlib import blake2b
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules import documents, spelling
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint
+from dnsproxy.rules.lists import LIST_ERROR, ListReader, Lists
 from dnsproxy.rules.statements import Statement, statements
 from dnsproxy.rules.units import source_prefixes
 from dnsproxy.util.yamldoc import Document, flat, parse
@@ -32,7 +34,8 @@ class Content:
     """What one or more documents say.
 
     `titles` name the policies. `warnings` are the errors that release 0.1.0 did not see: they fail `check`,
-    but their documents are read as that release read them.
+    but their documents are read as that release read them. `lists` has the texts of the list files by path,
+    and `listed` counts the entries that they have given.
     """
 
     endpoints: list[Endpoint] = field(default_factory=list)
@@ -42,6 +45,8 @@ class Content:
     notes: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
     errors: list[Problem] = field(default_factory=list)
+    lists: dict[str, str] = field(default_factory=dict, repr=False)
+    listed: int = 0
 
     @classmethod
     def joined(cls, parts: Iterable[Content]) -> Content:
@@ -55,6 +60,8 @@ class Content:
             whole.notes += part.notes
             whole.warnings += part.warnings
             whole.errors += part.errors
+            whole.lists |= part.lists
+            whole.listed += part.listed
         return whole
 
     def claims(self) -> set[object]:
@@ -82,10 +89,18 @@ class ParsedFile:
 class FileParser:
     """Parses the files of one load. `files` are its results by name, and `former` those of the last load.
 
-    `server_names` is passed to `statements`, and has to be the same in both loads.
+    `server_names` is passed to `statements`, and has to be the same in both loads. Without `read_list`,
+    an entry that names a list is an error.
     """
 
-    def __init__(self, former: Mapping[str, ParsedFile] | None = None, *, server_names: bool = False) -> None:
+    def __init__(
+        self,
+        former: Mapping[str, ParsedFile] | None = None,
+        *,
+        server_names: bool = False,
+        read_list: ListReader | None = None,
+    ) -> None:
+        self._read_list = cache(read_list) if read_list else None  # One load sees one version of a list.
         self._server_names = server_names
         self.files: dict[str, ParsedFile] = {}
         self._former = former or {}
@@ -95,8 +110,9 @@ class FileParser:
         results, unchecked = [], []
         for name, text in texts:
             parsed = self.files.get(name) or self._former.get(name)
-            if parsed is not None and parsed.text == text:
-                budget.spend(parsed.size.values, parsed.size.entries, name)
+            if parsed is not None and parsed.text == text and self._has_same_lists(name, parsed.content):
+                listed = parsed.content.listed
+                budget.spend(parsed.size.values + listed, parsed.size.entries + listed, name)
             else:
                 parsed = ParsedFile(name, text)
                 unchecked.append((parsed, _split(parsed, budget)))
@@ -104,7 +120,7 @@ class FileParser:
         # Models are made only now, so that input past the limit takes little memory.
         room = _MAX_ERRORS
         for parsed, new_documents in unchecked:
-            self._check(parsed, new_documents, room)
+            self._check(parsed, new_documents, room, budget)
             room -= len(parsed.content.errors)
             new_documents.clear()
         self.files.update((parsed.name, parsed) for parsed in results)
@@ -113,10 +129,23 @@ class FileParser:
     def of_documents(self, name: str, stored: Iterable[Document]) -> ParsedFile:
         """Return the result for a file whose documents are parsed already."""
         parsed = ParsedFile(name, "")
-        self._check(parsed, stored, _MAX_ERRORS)
+        self._check(parsed, stored, _MAX_ERRORS, Budget())
         return parsed
 
-    def _check(self, parsed: ParsedFile, new_documents: Iterable[Document], room: int) -> None:
+    def _has_same_lists(self, name: str, content: Content) -> bool:
+        """Tell whether the lists that a file's content was made of are unchanged."""
+        if self._read_list is None:
+            return not content.lists
+        if any(error.code == LIST_ERROR for error in content.errors):
+            return False
+        try:
+            return all(self._read_list(name, path) == text for path, text in content.lists.items())
+        except DocumentError:
+            return False
+
+    def _check(
+        self, parsed: ParsedFile, new_documents: Iterable[Document], room: int, budget: Budget
+    ) -> None:
         """Fill in the content of a file. Checking stops when there is no `room` for more errors."""
         former = self._former.get(parsed.name) or ParsedFile(parsed.name, "")
         former_endpoints = {endpoint.key: endpoint for endpoint in former.content.endpoints}
@@ -127,9 +156,12 @@ class FileParser:
                 )
                 break
             fingerprint = blake2b(ascii((document.value, document.node)).encode(), digest_size=16).digest()
-            content = former.parts.get(fingerprint) or _content_of(
-                document, former_endpoints, self._server_names
-            )
+            content = former.parts.get(fingerprint)
+            if content is not None and self._has_same_lists(parsed.name, content):
+                budget.spend(content.listed, content.listed, parsed.name)
+            else:
+                lists = Lists(self._read_list, budget)
+                content = _content_of(document, former_endpoints, self._server_names, lists)
             parsed.parts[fingerprint] = content
             room -= len(content.errors)
         parsed.content = Content.joined([*parsed.parts.values(), parsed.content])
@@ -149,7 +181,9 @@ def _split(parsed: ParsedFile, budget: Budget) -> list[Document]:
         parsed.size = Budget(budget.values - values, budget.entries - entries)
 
 
-def _content_of(document: Document, former_endpoints: Mapping[str, Endpoint], server_names: bool) -> Content:
+def _content_of(
+    document: Document, former_endpoints: Mapping[str, Endpoint], server_names: bool, lists: Lists
+) -> Content:
     content = Content()
     try:
         objects = documents.read(document, content.notes, content.warnings)
@@ -169,7 +203,12 @@ def _content_of(document: Document, former_endpoints: Mapping[str, Endpoint], se
         match part.value:
             case {"kind": kind, "metadata": {"name": name} as metadata} if kind in documents.DYNDNS_KINDS:
                 content.dyndns_titles.append(f"{kind} {metadata.get('namespace') or 'default'}/{name}")
-    content.statements, notes = statements(objects, server_names=server_names)
+    try:
+        content.statements, notes = statements(objects, server_names=server_names, lists=lists)
+    except DocumentError as error:
+        content.errors = error.problems
+        return content
+    content.lists, content.listed = lists.texts, lists.entries
     content.notes += notes
     return content
 

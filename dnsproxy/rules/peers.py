@@ -36,6 +36,7 @@ class Rule:
     cnames: bool
     column: int = 0
     no_cnames: bool = False  # it has an explicit `cnames: false`
+    is_listed: bool = False  # `file` and `line` are those of a list, and `path` is the entry that names it
 
     @property
     def place(self) -> str:

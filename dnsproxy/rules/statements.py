@@ -28,6 +28,7 @@ from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, Check, CheckedPorts, Po
 from dnsproxy.rules.grants import TCP, only_tcp, with_web_checks
 from dnsproxy.rules.grants import Grant as Grant  # noqa: PLC0414 - a released name
 from dnsproxy.rules.grants import OpenPorts as OpenPorts  # noqa: PLC0414 - a released name
+from dnsproxy.rules.lists import Lists, path_of
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import ANYONE, ENTITIES, NOBODY, UNKNOWN, Access, Peers, Rule
 from dnsproxy.rules.ports import port_set
@@ -126,6 +127,7 @@ class Statement:
     only_denies: bool = False  # an EgressPolicy without `allow` and `resolve`
     sets: tuple[str, ...] = ()  # of the whole policy; each grant has them too, beside those of its entry
     only_sets: bool = False  # `mode: sets`: it neither restricts nor allows anything
+    lists: tuple[str, ...] = ()  # the paths of the list files that it names
 
     @property
     def refuses(self) -> bool:
@@ -162,6 +164,11 @@ class Statement:
 
     def _holds(self, labels: Labels) -> bool:
         return all(holds(each, labels) for each in self.requirements)
+
+
+def lists_of(stated: Iterable[Statement]) -> set[str]:
+    """Return the paths of the list files that some statements name."""
+    return set(chain.from_iterable(statement.lists for statement in stated))
 
 
 def labels_of(endpoint: Endpoint) -> Labels:
@@ -215,17 +222,18 @@ def holds(requirement: Requirement | Term, labels: Labels) -> bool:
 
 
 def statements(
-    objects: Iterable[Object], *, server_names: bool = False
+    objects: Iterable[Object], *, server_names: bool = False, lists: Lists | None = None
 ) -> tuple[list[Statement], list[Problem]]:
     """Return the statements of all policies, and notes on the parts that are not enforced here.
 
     With `server_names`, ports with Cilium's `serverNames` are checked. Otherwise they stay closed.
+    DocumentError if a list has an error, or if an entry names one and no `lists` are given.
     """
     notes: list[Problem] = []
     found: list[Statement] = []
     for source in objects:
         if isinstance(source.model, EgressPolicy):
-            statement = native_statement(source, source.model)
+            statement = native_statement(source, source.model, lists)
             if source.model.metadata.check_names:
                 statement.grants = with_web_checks(statement.grants)
             found.append(statement)
@@ -261,7 +269,7 @@ class _PolicyReader:
         self.note(path, f"not enforced here: {message}")
 
 
-def native_statement(source: Object, policy: EgressPolicy) -> Statement:
+def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None = None) -> Statement:
     """Return the statement of an EgressPolicy, without the checks that its annotation adds."""
     spec, reader = policy.spec, _PolicyReader(source, [])
     document = reader.source.document
@@ -272,9 +280,11 @@ def native_statement(source: Object, policy: EgressPolicy) -> Statement:
         place, policy.namespace, node=False, requirements=requirements, audit=audit, allow_line=line
     )
     statement.query_limits = policy.metadata.query_limits
+    statement.lists = tuple(path_of(document.file, name) for name in spec.list_files)
+    lists, checks_names = lists or Lists(), policy.metadata.check_names
     if spec.deny:
         rules = reader.rules(("spec", "deny"), ((denied.text, None) for denied in spec.deny))
-        for denied, rule in zip(spec.deny, rules, strict=True):
+        for denied, rule in lists.expand(spec.deny, rules):
             _close(statement, denied, rule)
     if spec.only_denies:
         # It is no place for further names either: with `allow`, it would deny all others.
@@ -285,7 +295,7 @@ def native_statement(source: Object, policy: EgressPolicy) -> Statement:
         if not entries:
             continue
         rules = reader.rules(("spec", key), ((each.text, each.explicit_cnames) for each in entries))
-        for entry, rule in zip(entries, rules, strict=True):
+        for entry, rule in lists.expand(entries, rules, checks_names=checks_names):
             if isinstance(entry, Allow):
                 _open(statement, entry, rule)
             if entry.names is not None:

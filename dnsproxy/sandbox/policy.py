@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import io
-import re
 from dataclasses import replace
 from ipaddress import ip_network
 from typing import TYPE_CHECKING
@@ -15,9 +13,11 @@ from dnsproxy.rules import documents
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.fields import PING
+from dnsproxy.rules.list_format import entry_lines
+from dnsproxy.rules.lists import Lists
 from dnsproxy.rules.statements import labels_of, statements
 from dnsproxy.sandbox.addresses import COMMAND
-from dnsproxy.sources import folder
+from dnsproxy.sources import folder, list_files
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util import files
 from dnsproxy.util.yamldoc import Document, check
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
 SOURCE = "exec"
 MISSING = "# Does not exist, so --fail-on-refusal ignores it: "
-_COMMENT = re.compile(r"(^|\s)#.*")
-_LIST_ITEM = re.compile(r"""^(?:- +)?(["']?)(.+?)\1,?$""")  # as pasted from YAML or JSON
 
 
 def contribution(options: Options) -> Contribution:
@@ -123,7 +121,7 @@ def _read(
     objects = documents.read_all(selection.texts, problems, selection.notes)
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])
-    policies, notes = statements(objects, server_names=server_names)
+    policies, notes = statements(objects, server_names=server_names, lists=Lists(list_files.read))
     policies = [policy for policy in policies if not policy.only_sets]  # No rules use sets in a sandbox.
     missing = {name for _, text in selection.texts for name in missing_names(text)}
     return policies, distinct([*selection.unread, *selection.notes, *notes]), missing
@@ -160,10 +158,9 @@ def _entries(options: Options) -> Iterator[tuple[str, int, str]]:
         yield *_place(options, "--allow", entry), entry
     budget = Budget()
     for path in options.allow_files:
-        for number, line in enumerate(io.StringIO(files.read_input(path)), 1):
-            if entry := _COMMENT.sub("", line).strip():
-                budget.spend(1, 1, str(path))
-                yield str(path), number, _LIST_ITEM.sub(r"\2", entry)
+        for number, entry in entry_lines(files.read_input(path)):
+            budget.spend(1, 1, str(path))
+            yield str(path), number, entry
 
 
 def _place(options: Options, option: str, entry: str) -> tuple[str, int]:

@@ -10,23 +10,25 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field, replace
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.firewall import capacity
 from dnsproxy.rules.endpoints import built_in_host
+from dnsproxy.rules.lists import LIST_ERROR
 from dnsproxy.rules.loading import assemble, joined, load
 from dnsproxy.rules.parsing import FileParser, ParsedFile
-from dnsproxy.sources import folder
+from dnsproxy.rules.statements import lists_of
+from dnsproxy.sources import folder, list_files
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util.files import Mark, TextReader
 from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.util.yamlparse import Budget
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from pathlib import Path
+    from collections.abc import Iterable, Iterator, Mapping
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -71,7 +73,9 @@ def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
     """
     known = former.inputs if former and former.inputs else _Inputs()
     texts = TextReader(known.texts)
-    parser = FileParser(known.files, server_names=config.policy.server_names == "check")
+    parser = FileParser(
+        known.files, server_names=config.policy.server_names == "check", read_list=list_files.read
+    )
     selection = folder.configured(
         config.policy, optional=config.has_sources, texts=texts, parser=parser, lenient=True
     )
@@ -132,6 +136,13 @@ def contribution(loaded: Loaded) -> Contribution:
 def watched(config: Config) -> list[Path]:
     """Return the paths whose changes start a reload."""
     return [config.policy.directory, *filter(None, [config.policy.saved])]
+
+
+def watched_lists(loaded: Loaded, errors: Iterable[Problem]) -> list[Path]:
+    """Return the lists that are in force, and those whose errors keep newer policies from loading."""
+    paths = lists_of(loaded.policy.statements)
+    paths.update(error.file for error in errors if error.code == LIST_ERROR)
+    return sorted(map(Path, paths))
 
 
 def dropped(before: Loaded, after: Loaded) -> list[Problem]:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules import documents
+from dnsproxy.rules.lists import LIST_ERROR
 from dnsproxy.rules.parsing import FileParser
 from dnsproxy.sources import saved
 from dnsproxy.util import files
@@ -99,6 +100,9 @@ def _add_saved(selection: Selection, folder: Path, texts: files.TextReader) -> N
         selection.notes.append(selection.out_of_reach)
     else:
         selection.texts += found
+    for file, text in selection.texts:  # The folder may also be a part of the policy directory.
+        if file.startswith(f"{folder}/"):
+            saved.refuse_lists(file, text)
 
 
 def named(paths: Iterable[Path], subfolders: Subfolders = "name") -> Selection:
@@ -123,6 +127,7 @@ class _Reader:
         self._required: list[str] = []
         self._repeatable: list[str] = []
         self._optional: list[tuple[str, bool]] = []  # each with whether it may repeat an object
+        self._of_dnsmasq: list[str] = []
 
     def add_file(self, path: Path) -> None:
         if str(path) == "-" or path.is_fifo():
@@ -183,11 +188,7 @@ class _Reader:
                 message += "; rename it, or append .disabled to ignore it"
             self._leave_out(_about(file, message), meant=meant)
         elif not _IS_SET_ASIDE(file) and _HOLDS_DNSMASQ_SETS(text):
-            reason = (
-                "dnsproxy does not read the files of dnsmasq. Write these names into a policy with "
-                '`mode: sets`, as "Coming from dnsmasq" in docs/sets.md shows'
-            )
-            self._skip(file, reason)
+            self._of_dnsmasq.append(file)
 
     def _is_meant_as_policy(self, file: str) -> bool:
         """Tell a policy from a backup of one, and from a script or manual that quotes one."""
@@ -218,6 +219,14 @@ class _Reader:
                     texts.append((file, text))  # loading reports its errors, with those of the others
             for file, may_repeat in self._optional:
                 self._read_optional(file, claims, may_repeat=may_repeat)
+        for file in self._of_dnsmasq:
+            name = Path(file).name
+            if not any(name in text for _, text in texts):
+                reason = (
+                    f"no policy names this file of dnsmasq. Add `{{file: {name}}}` to a policy beside it, "
+                    'as "Coming from dnsmasq" in docs/sets.md shows'
+                )
+                self._skip(file, reason)
         return self._selection
 
     def _read_optional(self, file: str, claims: _Claims, *, may_repeat: bool) -> None:
@@ -301,7 +310,9 @@ class _Claims:
             )
         budget = Budget(self._budget.values, self._budget.entries)  # a file that is left out does not count
         content = self._parser.parse([(file, text)], budget)[0].content
-        if errors := content.errors + content.warnings:
+        # A faulty list refuses the whole folder later. Leaving this file out would free its endpoints.
+        errors = [error for error in content.errors + content.warnings if error.code != LIST_ERROR]
+        if errors:
             raise DocumentError(errors)
         claims = content.claims().union(content.dyndns_titles)
         if repeated := self._owners.keys() & claims:

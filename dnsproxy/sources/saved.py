@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.sources import list_files
 from dnsproxy.util import files
 from dnsproxy.util.yamldoc import parse
 
@@ -54,3 +55,10 @@ def _check_kinds(file: str, text: str) -> None:
         if not (isinstance(document.value, dict) and document.value.get("kind") in KINDS):
             message = "policy.saved may hold only Endpoint and EgressPolicy: move this to policy.directory"
             raise DocumentError([document.problem((), message)])
+
+
+@lru_cache(1_024)
+def refuse_lists(file: str, text: str) -> None:
+    """Raise DocumentError if a saved file names a list, which root's commands would open."""
+    if any(list_files.named_by(file, text)):
+        raise DocumentError.of(file, "a file in policy.saved cannot name a list: move it to policy.directory")

@@ -183,6 +183,27 @@ def test_it_starts_with_the_last_rules_until_the_files_are_mended(daemon, broken
     assert allowed(daemon) == ["www"]
 
 
+def test_a_list_is_followed_and_outlives_its_file(daemon):
+    names = daemon.policy.parent / "lists/names.txt"
+    endpoint, policy = yaml.safe_load_all(POLICY)
+    policy["spec"]["allow"] = [{"file": "lists/names.txt"}]
+    daemon.policy.write_text(yaml.safe_dump_all([endpoint, policy]))
+    wait_for(lambda: "names.txt: does not exist" in str(status(daemon)["faults"]), "the error")
+    names.parent.mkdir()
+    names.write_text("# from https://me:sesame@lists.test\nnew.demo.test\n")
+    wait_for(lambda: allowed(daemon) == ["new"], "the list")
+
+    names.write_text("")
+    wait_for(lambda: "names.txt: is empty" in str(status(daemon)["faults"]), "the error")
+    stop(daemon)
+    daemon.start()
+    assert allowed(daemon) == ["new"]
+    assert "names.txt:2" in run("why", "new.demo.test", "-e", "host", "-c", daemon.config).stdout
+    assert "sesame" not in (daemon.folder / "state/last-rules.jsonl").read_text()
+    names.write_text("www.demo.test")
+    wait_for(lambda: allowed(daemon) == ["www"], "the mended list")
+
+
 def test_status_gives_each_error_a_line_of_its_own(daemon):
     daemon.policy.write_text(POLICY.replace("metadata", "metdata"))
     assert run("reload", "-c", daemon.config).returncode == 3

@@ -41,6 +41,15 @@ def test_the_policy_and_what_git_would_run_cannot_be_changed(project):
     assert not (project.path / ".git/commondir").exists()
 
 
+def test_the_list_of_a_policy_cannot_be_changed(project):
+    project.outside("""
+        echo '{apiVersion: dnsproxy/v1, kind: EgressPolicy, metadata: {name: p},
+               spec: {endpointSelector: {}, allow: [{file: ci/allow}]}}' >policy.yaml
+    """)
+    attempts = ["echo other.test >>ci/allow", "rm ci/allow", "mv ci moved", "touch ci/new"]
+    assert project.succeeded("--write . --policy policy.yaml", attempts) == ["touch ci/new"]
+
+
 def test_hooks_are_protected_wherever_git_would_find_them(project):
     project.outside("""
         touch ci/hook ci/settings; ln -s ../../ci/hook .git/hooks/pre-commit

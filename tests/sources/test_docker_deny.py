@@ -47,10 +47,14 @@ def test_it_closes_a_name_of_etc_hosts():
     assert (container.connects("192.0.2.1"), container.connects("192.0.2.2")) == (False, True)
 
 
-def test_an_error_in_it_denies_everything_even_in_audit_mode():
-    container = Container(deny="ads.example:443", mode="audit")
+@pytest.mark.parametrize(
+    ("entry", "advice"),
+    [("ads.example:443", "write ads.example without a port"), ("{file: names.txt}", "write the names here")],
+)
+def test_an_error_in_it_denies_everything_even_in_audit_mode(entry, advice):
+    container = Container(deny=entry, mode="audit")
     (error,) = container.errors
-    assert "write ads.example without a port" in error
+    assert advice in error
     assert error.endswith("its labels deny everything")
     assert container.verdict("www.example").by_deny
     assert not container.connects("192.0.2.1")

@@ -60,6 +60,9 @@ _Entry:
   pattern: >-
     The entry matches the names that fit this pattern. `*` stands for any characters inside one label, and `**.` in
     front for one or more labels. `*` alone matches every name.
+  file: >-
+    The entry stands for each line of this list, such as `lists/video.txt`. The file must be below the directory of the policy.
+  subdomains: If true, each name in the `file` also matches all names below it.
 Resolve:
   cnames: >-
     If true, a client may ask for the CNAME targets of these names, and the entry also matches a name that is itself

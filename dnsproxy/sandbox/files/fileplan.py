@@ -14,6 +14,7 @@ from dnsproxy.linux import mounts
 from dnsproxy.sandbox.files.caches import Caches, folder_in_variable
 from dnsproxy.sandbox.git import repositories
 from dnsproxy.sandbox.paths import is_closed, is_within, quoted, resolved, steps
+from dnsproxy.util.text import decode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -233,6 +234,20 @@ def _policy_files(options: Options) -> Iterator[Path]:
         *filter(None, [options.learn]),
     ):
         yield from (path, *_links(path, "**/*"))
+    for path in filter(None, (*options.policies, options.learn)):
+        yield from _lists_of(path)
+
+
+def _lists_of(policy: Path) -> Iterator[Path]:
+    """Yield the lists that a single policy file names. A directory contains its lists."""
+    try:
+        text = decode(policy.read_bytes(), "replace") if policy.is_file() else ""
+    except OSError:
+        return  # Loading the policy reports it.
+    if "file" in text:
+        from dnsproxy.sources import list_files  # noqa: PLC0415 - it would make every process 1 large
+
+        yield from map(Path, list_files.named_by(str(policy), text))
 
 
 def _links(folder: Path, pattern: str) -> Iterator[Path]:

@@ -160,7 +160,7 @@ def _entries(text: str, label: str = ALLOW) -> tuple[list[object], list[str]]:
             if label == ALLOW:
                 documents.check_single_entry(document)
             else:
-                check(document, documents.Deny)
+                documents.refuse_list(document, check(document, documents.Deny))
             entries.append(document.value)
         except DocumentError as error:
             message = error.problems[0].message

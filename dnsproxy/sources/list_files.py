@@ -1,0 +1,45 @@
+"""Finds and reads the lists that policy files name."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dnsproxy.errors import DocumentError
+from dnsproxy.rules import documents, lists
+from dnsproxy.util import files
+from dnsproxy.util.yamldoc import parse_all
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+def read(policy_file: str, path: str) -> str:
+    """Return the text of a list. DocumentError if it is not a complete file below the policy's directory."""
+    policy = Path(policy_file)
+    if not policy.is_file():  # A pipe has no directory.
+        raise DocumentError.of(path, documents.NO_LIST_HERE)
+    if not Path(os.path.realpath(path)).is_relative_to(policy.parent.resolve()):
+        raise DocumentError.of(path, "is a link that leads out of the policy's directory: copy it there")
+    if files.is_missing(Path(path)):
+        raise DocumentError.of(path, "does not exist: create it, or remove its entry")
+    text = files.read_text(Path(path))
+    if not text.strip():
+        message = "is empty and may have been truncated: restore it, or write a comment if it has no names"
+        raise DocumentError.of(path, message)
+    return text
+
+
+def named_by(policy_file: str, text: str) -> Iterator[str]:
+    """Yield the paths of the lists that a policy file names, without reading them or reporting its errors."""
+    if "file" not in text and "\\" not in text:  # YAML can spell a key with escapes.
+        return
+    for document in parse_all([(policy_file, text)], []):
+        try:
+            objects = documents.read(document, warnings=[])
+        except DocumentError:
+            continue
+        for _, model in objects:
+            if isinstance(model, documents.EgressPolicy):
+                yield from (lists.path_of(policy_file, name) for name in model.spec.list_files)

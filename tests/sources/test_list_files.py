@@ -1,0 +1,183 @@
+"""Entries that name a list file."""
+
+import json
+import os
+
+import pytest
+
+from dnsproxy import Policies, config
+from dnsproxy.errors import DocumentError
+from dnsproxy.explain.entries.saving import read_entry
+from dnsproxy.sources.files import load_documents
+from dnsproxy.util import yamlparse
+from dnsproxy.wire import names
+
+
+def policy(key="allow", annotations=None, **entry):
+    spec = {"endpointSelector": {"matchLabels": {"reserved:host": ""}}, key: [{"file": "list"} | entry]}
+    metadata = {"name": "p", "annotations": annotations or {}}
+    return json.dumps(
+        {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": metadata, "spec": spec}
+    )
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "policies").mkdir()
+    return tmp_path / "policies"
+
+
+def reload(folder, former=None, saved="saved"):
+    text = f"policy: {{directory: policies, recursive: true, saved: {saved}}}"
+    return load_documents(config.read(text, str(folder.parent / "settings")), former)
+
+
+def load(folder, lines, key="allow", **entry):
+    (folder / "policy.yaml").write_text(policy(key, **entry))
+    (folder / "list").write_bytes(lines if isinstance(lines, bytes) else lines.encode())
+    return reload(folder)
+
+
+def verdict(loaded, name):
+    return loaded.policy.view(loaded.endpoints.host).verdict(names.from_text(name))
+
+
+def allowed(loaded):
+    return [name for name in ("a.test", "x.y.a.test", "b.test", "x.b.test") if verdict(loaded, name).allowed]
+
+
+def grants(loaded):
+    return [grant for _, grant in loaded.policy.statements[0].grants]
+
+
+@pytest.mark.parametrize(
+    ("lines", "key", "subdomains", "expected"),
+    [
+        ("a.test\n*.b.test", "allow", False, ["a.test", "x.b.test"]),
+        ("a.test", "allow", True, ["a.test", "x.y.a.test"]),
+        ("**.a.test", "resolve", True, ["x.y.a.test"]),
+        ("a.test\n192.0.2.0/24", "deny", True, ["b.test", "x.b.test"]),
+        ("*", "deny", True, []),
+        ("ipset=/c.test/.a.test/vpn\nb.test", "allow", False, ["a.test", "x.y.a.test", "b.test"]),
+        ("# none yet", "allow", False, []),
+    ],
+)
+def test_a_list_stands_for_its_lines(folder, lines, key, subdomains, expected):
+    assert allowed(load(folder, lines, key, subdomains=subdomains)) == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_a_list_is_read_as_people_save_it(folder, encoding, end):
+    plain = grants(load(folder, "a.test\n\n\nb.test\nxn--bcher-kva.test", subdomains=True))
+    lines = end.join(["A.Test.", "", " # a comment", '- "b.test",  # pasted', "Bücher.test\t", "", ""])
+    loaded = load(folder, lines.encode(encoding), subdomains=True)
+    assert grants(loaded) == plain
+    assert verdict(loaded, "x.b.test").rule.place == f"{folder}/list:4"
+
+
+def test_only_the_entry_chooses_a_set(folder):
+    loaded = load(folder, "nftset=/a.test/4#inet#fw4#admins", set="4#inet#fw4#vpn")
+    assert {grant.sets for grant in grants(loaded)} == {("4#inet#fw4#vpn",)}
+    assert not loaded.skipped
+
+
+@pytest.mark.parametrize(
+    ("stated", "line", "ports", "check"),
+    [
+        ([443], "a.test", {(6, 443), (17, 443)}, None),
+        (None, "a.test:22/TCP", {(6, 22)}, None),
+        ([80, "443/TCP"], "a.test:400-500", {(6, 443)}, None),
+        (["443/TLS"], "https://a.test", {(6, 443)}, "TLS"),
+        (["443/TLS"], "a.test:443/HTTP", {(6, 443)}, "TLS"),
+        ([443], "a.test:443/TLS", {(6, 443)}, "TLS"),
+    ],
+)
+def test_a_line_only_narrows_the_ports(folder, stated, line, ports, check):
+    (grant,) = grants(load(folder, line, ports=stated))
+    assert (grant.ports, grant.check and grant.check.value) == (ports, check)
+
+
+@pytest.mark.parametrize("key", ["allow", "resolve"])
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        *((line, "every domain") for line in ("*", "**.*", "*.*", "**.*o*", "nftset=/#/vpn", "ipset=//vpn")),
+        *((line, "an address") for line in ("0.0.0.0/0", "ipset=/192.0.2.1/vpn")),
+        *((line, "hosts file") for line in ("0.0.0.0 a.test", "::1\tlocalhost", ":: a.test")),
+        ("<!DOCTYPE html>", "HTML page"),
+        ("||a.test^", "ad blockers"),
+        ("server=/a.test/192.0.2.1", "dnsmasq"),
+        ("{name: a.test, set: admins}", "JSON or YAML"),
+    ],
+)
+def test_an_error_names_the_line_and_the_cause(folder, key, line, cause):
+    with pytest.raises(DocumentError, match=f"/list:2:1: .*{cause}"):
+        load(folder, f"b.test\n{line}", key)
+
+
+@pytest.mark.parametrize(
+    ("lines", "entry", "cause"),
+    [
+        ("a.test:22", {"ports": [443]}, "lacks this port"),
+        ("a.test:22", {"ports": []}, "lacks this port"),
+        ("a.test:443/UDP", {"annotations": {"dnsproxy/check-names": "true"}}, "would bypass"),
+        ("a.test", {"key": "deny", "ports": [22]}, "only some ports"),
+        ("", {}, "is empty"),
+        ("a.test", {"file": "other"}, "does not exist.*policy.yaml:1 names"),
+        ("a.test", {"file": "../outside"}, "below the directory"),
+        ("a.test", {"file": "/list"}, "below the directory"),
+        ("a.test", {"file": "link"}, "leads out"),
+        ("a.test", {"file": "pipe"}, "not a regular file"),
+        ("a.test", {"file": "https://a.test/list"}, "downloads nothing"),
+        ("a.test", {"file": None, "name": "a.test", "subdomains": True}, "only valid with `file`"),
+    ],
+)
+def test_a_list_that_does_not_fit_its_entry_is_refused(folder, lines, entry, cause):
+    (folder.parent / "outside").write_text("a.test")
+    (folder / "link").symlink_to("../outside")
+    os.mkfifo(folder / "pipe")
+    with pytest.raises(DocumentError, match=cause):
+        load(folder, lines, **entry)
+
+
+def test_a_reload_follows_the_list(folder):
+    before = load(folder, "a.test")
+    assert reload(folder, before).policy is before.policy
+    (folder / "list").write_text("b.test")
+    assert allowed(reload(folder, before)) == ["b.test"]
+
+
+def test_a_faulty_list_does_not_leave_a_json_policy_out(folder):
+    load(folder, "a.test")
+    (folder / "other.json").write_text(policy(file="missing").replace('"p"', '"other"'))
+    with pytest.raises(DocumentError, match="missing: does not exist"):
+        reload(folder)
+
+
+def test_lines_count_towards_the_limit_also_if_they_are_unchanged(folder, monkeypatch):
+    monkeypatch.setattr(yamlparse, "MAX_ENTRIES", 30)
+    before = load(folder, "\n".join(f"n{number}.test" for number in range(10)), subdomains=True)
+    (folder / "other.yaml").write_text(policy().replace('"p"', '"other"'))
+    for former in before, None:
+        with pytest.raises(DocumentError, match="too large"):
+            reload(folder, former)
+
+
+@pytest.mark.parametrize("saved", ["saved", "policies/saved"])
+def test_a_saved_file_cannot_name_a_list(folder, saved):
+    load(folder, "a.test")
+    (folder.parent / saved).mkdir()
+    (folder.parent / saved / "list").write_text("b.test")
+    (folder.parent / saved / "rules.yaml").write_text(policy().replace('"p"', '"other"'))
+    with pytest.raises(DocumentError, match="cannot name a list"):
+        reload(folder, saved=saved)
+
+
+def test_a_text_or_a_command_cannot_name_a_list(folder):
+    load(folder, "a.test")
+    assert Policies.from_files(folder).notes == []
+    with pytest.raises(DocumentError, match="only a policy file"):
+        Policies.from_text(policy(), filename=str(folder / "policy.yaml"))
+    with pytest.raises(ValueError, match="only a policy file"):
+        read_entry("{file: list}")
