@@ -16,6 +16,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from zlib import crc32
 
+from dnsproxy.proxy.records.retention import restored_time
 from dnsproxy.proxy.records.seen_entries import Memory, SeenAnswer, SeenConnection, SeenName, Subject
 from dnsproxy.proxy.records.senders import Sender
 from dnsproxy.rules.peers import Rule
@@ -203,7 +204,7 @@ class _Reader:
     def _read_names(self, entries: list[_Fields]) -> None:
         for text, first, last, times, audited, reason, rule in entries:
             name, verdict = _octets(text), _verdict(reason, audited=audited, **(rule or {}))
-            self.memory.names.older[name] = SeenName(name, self._at(first), self._at(last), times, verdict)
+            self.memory.names.older[name] = SeenName(name, *self._period(first, last), times, verdict)
 
     def _read_connections(self, entries: list[_Fields]) -> None:
         for address, protocol, port, first, last, times, audited, holders, *shown in entries:
@@ -212,13 +213,13 @@ class _Reader:
             reason = shown[1] if len(shown) > 1 else ""
             key = target if server_name is None else (*target, server_name)
             self.memory.connections.older[key] = SeenConnection(
-                *target, self._at(first), self._at(last), times, audited, known, server_name, reason
+                *target, *self._period(first, last), times, audited, known, server_name, reason
             )
 
     def _read_answers(self, entries: list[_Fields]) -> None:
         for change, address, text, first, last, times in entries:
             answer = change, bytes.fromhex(address), _octets(text)
-            self.memory.answers.older[answer] = SeenAnswer(*answer, self._at(first), self._at(last), times)
+            self.memory.answers.older[answer] = SeenAnswer(*answer, *self._period(first, last), times)
 
     def _read_senders(self, entries: list[_Fields]) -> None:
         for stored, senders in entries:
@@ -226,8 +227,13 @@ class _Reader:
             self.memory.senders[_read_subject(stored)] = times
 
     def _at(self, stored: float) -> float:
-        """Return a stored time on the monotonic clock, not in the future if the wall clock was set back."""
-        return min(stored - self.offset, self.now)
+        return restored_time(stored, self.offset, self.now)
+
+    def _period(self, first: float, last: float) -> tuple[float, float]:
+        """Return the monotonic times of an entry. If its last time is moved forward, so is its first."""
+        end = self._at(last)
+        offset = min(self.offset, last - end)
+        return min(first - offset, end), end
 
 
 @lru_cache(maxsize=256)  # Nearly all names have the same verdict.

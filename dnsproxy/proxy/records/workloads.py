@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.proxy.records.retention import AUDIT_KEPT, restored_time
 from dnsproxy.rules import containers
 from dnsproxy.util.stored import skipping_unreadable
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from dnsproxy.rules.snapshot import InForce
 
 MEMO: Final = "workload/"  # begins the keys of the rows on disk
-AUDIT_KEPT: Final = 30 * 86_400.0  # seconds; an audit of a week needs its first day for some days longer
 # Workloads without a container that are kept. Jobs with random names must not drive out the services.
 ABSENT_SERVICES: Final = 1_000
 ABSENT_JOBS: Final = 200
@@ -144,7 +144,7 @@ class Workloads:
 def _read_row(row: bytes, offset: float, now: float) -> Workload:
     """Return a stored workload as an absent one."""
     fields = json.loads(row)
-    left_at = now if fields["left_at"] is None else min(fields["left_at"] - offset, now)
+    left_at = now if fields["left_at"] is None else restored_time(fields["left_at"], offset, now)
     labels, inherited = dict(fields["labels"]), dict(fields["inherited"])
     return Workload(fields["endpoint"], labels, inherited, fields["audited"], fields["caveat"], left_at)
 

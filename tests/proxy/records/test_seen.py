@@ -124,3 +124,18 @@ def test_the_endpoint_that_came_first_goes_when_there_are_too_many(seen):
         seen.query(key, A, NO_RULE, 0.0)
     assert seen.names(CI) == []
     assert rows(seen)[MEMO + CI] is None
+
+
+def test_an_audit_outlasts_a_start_with_a_clock_that_is_years_ahead(seen):
+    today, ahead = 1.8e9, 2.1e9
+    seen.query(CI, A, AUDITED, 10.0)
+    seen.connection(CI, TARGET, [A], 10.0, audited=True)
+    seen.answer(CI, "stripped", TARGET[0], A, 10.0)
+    stored = rows(seen, 20.0, today)
+    for at_start, at_stop in (ahead, today), (ahead, ahead), (today, today):
+        seen = Seen()
+        seen.restore(stored, at_start, 30.0)
+        stored = rows(seen, 60.0, at_stop, whole=True)
+        entries = *seen.names(CI), *seen.connections(CI), *seen.answers(CI)
+        assert [entry.last - entry.first for entry in entries] == [0, 0, 0]
+    assert rows(seen, 31 * LOOK, today)[MEMO + CI] is None
