@@ -89,6 +89,7 @@ class Behaviour(Enum):
 
     DYNDNS_ERROR_PAGES = "0.6.0", "a DynDNS record recovers from an error page of its provider"
     LATE_RESOLVER_USERS = "0.6.0", "a missing user in firewall.resolver_users does not stop a start"
+    DNS_BACKEND_PORTS = "0.6.0", "a rule for the port on which the cluster's DNS pods listen covers queries"
     LAST_SERVERS = "0.6.0", "DNS keeps working if resolv.conf is pointed at the proxy"
 
     def __init__(self, version: str, gain: str) -> None:

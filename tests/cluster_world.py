@@ -28,8 +28,8 @@ HOST = built_in_host()
 
 
 class World:
-    def __init__(self, rules, kind="CiliumNetworkPolicy", local_pod="10.244.1.5", **settings):
-        groups = Groups(opens_node_backends=settings.get("node_backends") == "allow")
+    def __init__(self, rules, kind="CiliumNetworkPolicy", local_pod="10.244.1.5", groups=None, **settings):
+        groups = groups or Groups(opens_node_backends=settings.get("node_backends") == "allow")
         self.local_pod = address(local_pod)
         self.cluster = Cluster(
             KubernetesSection(**settings), "n1", lambda *change: self.resolver.changed(*change)

@@ -46,6 +46,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.HOSTS_FILE: firewall.host or firewall.units,
         Behaviour.SUBORDINATE_IDS: firewall.units,
         Behaviour.PODS_AS_IN_CILIUM: is_agent,
+        Behaviour.DNS_BACKEND_PORTS: is_agent,
         Behaviour.RARER_RENEWALS: settings.cache.renew,
         Behaviour.WAITING_START: not is_agent,
     }

@@ -75,6 +75,7 @@ class _Outcome(NamedTuple):
 
     verdicts: set[int]
     accepting: set[tuple[str, int]]
+    final_drops: set[str]
 
 
 class Ruleset:
@@ -98,6 +99,10 @@ class Ruleset:
             _DROP in outcome.verdicts and outcomes[chain].accepting - outcome.accepting
             for chain, outcome in self._outcomes(other).items()
         )
+
+    def final_drops(self, packet: Packet, base_chain: str) -> set[str]:
+        """Return the chains below a base chain whose last rule drops a packet that gets so far."""
+        return self._outcomes(packet)[base_chain].final_drops
 
     def has_chain(self, table: TableId, name: str) -> bool:
         """Tell whether a table has a chain."""
@@ -126,7 +131,7 @@ class Ruleset:
                 if policy == _ACCEPT and _RETURN in ends:
                     run.accepting.add((name, -1))
                 verdicts = {policy if end == _RETURN else end for end in ends}
-                outcomes[" ".join((*table, name))] = _Outcome(verdicts, run.accepting)
+                outcomes[" ".join((*table, name))] = _Outcome(verdicts, run.accepting, run.final_drops)
         return outcomes
 
     def _read_rules(self, table: TableId) -> Mapping[str, list[bytes]]:
@@ -161,6 +166,7 @@ class _Table:
         self._connection, self._table, self._rules, self._packet = connection, table, rules, packet
         self._outcomes: dict[str, set[int]] = {}
         self.accepting: set[tuple[str, int]] = set()  # chain and position of each rule that may accept
+        self.final_drops: set[str] = set()
         is_local = (packet.hook == "input" or packet.redirected) and not packet.diverted
         # A packet that arrives here is behind DNAT only if the caller says so. For others, nobody knows.
         redirected = packet.redirected if is_local or packet.untranslated else None
@@ -176,6 +182,8 @@ class _Table:
                 ends = set(self._rule(rule))
                 if _ACCEPT in ends:
                     self.accepting.add((chain, position))
+                if ends == {_DROP} and position == len(self._rules[chain]) - 1:
+                    self.final_drops.add(chain)
                 outcomes |= ends - {_CONTINUE}
                 if _CONTINUE not in ends:
                     break

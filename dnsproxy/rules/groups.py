@@ -54,6 +54,7 @@ class Group:
     by_own_port: bool = False
     guarded: bool = False
     before_dnat: bool = False
+    dns_ports: frozenset[tuple[int, int]] = frozenset()  # the protocols and ports behind the DNS Service
 
     def has(self, address: bytes, port: tuple[int, int] | None = None) -> bool:
         """Tell whether a packed address, with protocol and port, is in the group."""

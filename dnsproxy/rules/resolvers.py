@@ -110,7 +110,8 @@ def denial_at(
     """Return the denial that closes a port of a server; `local`: the server is on this host."""
     for denial in denials:
         applies = denial.denies_server(None) if server is None else denial.peers.has(server, local=local)
-        if applies and covered(denial.ports, protocol, port):
+        ports = _server_ports(denial.peers, protocol, port, server)
+        if applies and any(covered(denial.ports, protocol, number) for number in ports):
             # Of merged denials, the caller wants the rule that names this server.
             single = denial_at(denial.parts, protocol, port, server, local=local) if denial.parts else denial
             if single is not None:
@@ -132,7 +133,8 @@ def rules_at(
     for dns in _dns_rules(statements, by_address=server is not None):
         if via is Via.CLUSTER_DNS and _has_only_other_pods(dns.peers):
             continue
-        reach = dns.reach(protocol, port)
+        reaches = [dns.reach(protocol, number) for number in _server_ports(dns.peers, protocol, port, server)]
+        reach = max(reaches, key=lambda each: each.value)
         covers = dns.peers.covers(None) if server is None else dns.peers.has(server, local=local)
         if server is None and port == DNS_PORT and _is_behind_service(dns, protocol):
             reach = Reach.EXACT
@@ -144,6 +146,14 @@ def rules_at(
         # Port 53 of another server does not lift a list of names at the proxy.
         return [dns for dns in exact if dns.names or dns.peers in listing or _may_be_proxy(dns.peers)]
     return exact if any(dns.names is not None for dns in exact) else exact + wide
+
+
+def _server_ports(peers: Peers, protocol: int, port: int, server: bytes | None) -> Iterator[int]:
+    """Yield the port of a query, and those to which the cluster's DNS Service leads it among some peers."""
+    yield port
+    if server is None and port == DNS_PORT:
+        for group in peers.groups:
+            yield from (number for transport, number in group.dns_ports if transport == protocol)
 
 
 def _has_only_other_pods(peers: Peers) -> bool:

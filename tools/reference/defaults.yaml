@@ -70,6 +70,9 @@ DYNDNS_ERROR_PAGES: >-
 LATE_RESOLVER_USERS: >-
   The daemon exits with code 3 if such a user does not exist yet, as with `DynamicUser=`. See [a user that comes
   later](operations.md#what-a-start-waits-for).
+DNS_BACKEND_PORTS: >-
+  If CoreDNS listens on a port such as 8053, a rule for that port without `rules.dns` neither allows nor denies a
+  query. See [the port of the DNS pods](kubernetes.md#dns).
 LAST_SERVERS: >-
   A loopback address in resolv.conf becomes the upstream server even if nothing listens there, and a restart forgets
   the previous servers. See [a resolv.conf that names the proxy](dns-servers.md#if-resolvconf-names-the-proxy).

@@ -17,6 +17,13 @@ if TYPE_CHECKING:
 
     from dnsproxy.nftables.foreign import Packet
 
+# Calico moves its own rules back to the top, so only its setting lasts.
+CALICO_TO_HOST: Final = (
+    "kubectl patch felixconfiguration default --type merge "
+    """--patch '{"spec": {"defaultEndpointToHostAction": "Return"}}'"""
+    "   # all pods can then reach their node, unless a policy or its firewall forbids that; "
+    "FELIX_DEFAULTENDPOINTTOHOSTACTION in calico-node overrides this setting"
+)
 _ESTABLISHED: Final = ("-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED")
 
 

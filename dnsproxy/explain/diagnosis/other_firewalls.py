@@ -95,7 +95,10 @@ class OtherFirewalls:
         """
         opening = Opening(packet._replace(incoming=pattern or packet.incoming), ports, scope)
         for chain, certain in self.ruleset.droppers(packet):
-            yield Blocker(chain, certain, self._command(chain, opening))
+            if any(name.endswith("cali-wl-to-host") for name in self.ruleset.final_drops(packet, chain)):
+                yield Blocker(chain, certain, firewall_commands.CALICO_TO_HOST)
+            else:
+                yield Blocker(chain, certain, self._command(chain, opening))
 
     def openings(self, pattern: str, ports: Sequence[int]) -> Iterator[str]:
         """Yield the commands for the interfaces of a pattern, which need not exist yet."""

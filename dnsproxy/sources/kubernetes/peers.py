@@ -38,7 +38,7 @@ from dnsproxy.sources.kubernetes.selectors import (
 from dnsproxy.sources.kubernetes.services import ServiceIndex, address_label
 from dnsproxy.util import spans
 from dnsproxy.wire import names
-from dnsproxy.wire.addresses import Network, inside
+from dnsproxy.wire.addresses import DNS_PORT, Network, inside
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -71,9 +71,13 @@ class Groups:
 
     With `opens_node_backends`, an allowed Service may lead to a node, as it does for `hostNetwork` pods.
     With `as_in_cilium`, policies also get the rules that port53.py and translated.py add since 0.5.0.
+    With `dns_backend_ports`, a rule for the port on which the DNS pods listen covers queries.
     """
 
-    def __init__(self, *, opens_node_backends: bool = True, as_in_cilium: bool = False) -> None:
+    def __init__(
+        self, *, opens_node_backends: bool = True, as_in_cilium: bool = False, dns_backend_ports: bool = False
+    ) -> None:
+        self.dns_backend_ports = dns_backend_ports
         self.as_in_cilium = as_in_cilium
         self.opens_node_backends = opens_node_backends
         self._groups: WeakValueDictionary[Selection, Group] = WeakValueDictionary()
@@ -86,6 +90,7 @@ class Groups:
         return cls(
             opens_node_backends=settings.node_backends == "allow",
             as_in_cilium=Behaviour.PODS_AS_IN_CILIUM.is_in(defaults),
+            dns_backend_ports=Behaviour.DNS_BACKEND_PORTS.is_in(defaults),
         )
 
     def of(self, selection: Selection) -> Group:
@@ -465,9 +470,13 @@ class Resolver:
         """Mark the groups that have the cluster's DNS server; tell whether a mark has changed."""
         services = list(self._cluster.dns_services())
         servers = []
+        ports: set[tuple[int, int]] = set()
         for service in services:
             pods = self._pods.get(service.namespace, {}).values()
-            known = [pod.labels for pod in pods if service.selector.items() <= pod.labels.items()]
+            backends = [pod for pod in pods if service.selector.items() <= pod.labels.items()]
+            if self._groups.dns_backend_ports:
+                ports.update(_ports_behind_53(service, backends))
+            known = [pod.labels for pod in backends]
             # While the pods of other nodes are not watched, the Service's selector stands for their labels.
             servers += [self._labels(service.namespace, labels) for labels in known or [service.selector]]
         changed = False
@@ -479,11 +488,25 @@ class Resolver:
                     has_dns = any(_selects(selection, service) for service in services)
                 case _:
                     has_dns = selection is Part.NETWORKS
-            changed, group.has_dns = changed or has_dns != group.has_dns, has_dns
+            dns_ports = frozenset(ports if has_dns else ())
+            changed |= (has_dns, dns_ports) != (group.has_dns, group.dns_ports)
+            group.has_dns, group.dns_ports = has_dns, dns_ports
         return changed
 
     def _labels(self, namespace: str, own: Mapping[str, str]) -> Labels:
         return _plain(self._cluster.labels(namespace, own) | {NAMESPACE_LABEL: namespace})
+
+
+def _ports_behind_53(service: Service, backends: Collection[Pod]) -> Iterator[tuple[int, int]]:
+    """Yield the protocols and ports to which a Service leads queries."""
+    for (protocol, port), target in service.targets.items():
+        if port != DNS_PORT:
+            continue
+        if isinstance(target, int):
+            yield protocol, target
+        else:
+            for pod in backends:
+                yield from ((protocol, named.number) for named in pod.ports if named.name == target)
 
 
 def _demanded_label(selection: Pods) -> tuple[str, str] | None:

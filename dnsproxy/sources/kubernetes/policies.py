@@ -22,7 +22,7 @@ from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, MODE_ANNOTATION, PortRa
 from dnsproxy.rules.peers import ANYONE, Access, Rule
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.statements import NAMESPACE_LABEL, Statement, labels_of
-from dnsproxy.sources.kubernetes import reader
+from dnsproxy.sources.kubernetes import label_values, reader
 from dnsproxy.sources.kubernetes.selectors import ExposedPorts, Part
 from dnsproxy.util.yamldoc import Document, check
 
@@ -179,7 +179,7 @@ class Policies:
             if not self.is_implied(peer)
         }
         _limit(document, len(accesses), MAX_PAIRS, "pairs of a selector and a port")
-        return found, [*spelling.of_document(source), *notes]
+        return found, [*spelling.of_document(source), *label_values.notes(document), *notes]
 
 
 def title_of(text: PolicyText) -> str:

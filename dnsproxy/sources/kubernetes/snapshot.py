@@ -67,6 +67,7 @@ def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods
         "policies": [_policy_row(policy.in_force) for policy in policies],
         "peers": {group.name: _dumped(group, members) for group, members in contribution.peers.items()},
         "dns_groups": [group.name for group in named if group.has_dns],
+        "dns_ports": {group.name: sorted(group.dns_ports) for group in named if group.dns_ports},
         "dns_servers": [server.hex() for server in contribution.dns_servers],
         "interfaces": [
             (interface.name, interface.hold, interface.between_ports, interface.via)
@@ -102,6 +103,7 @@ def restore(text: bytes, policies: Policies, pods: LocalPods) -> tuple[Contribut
     for group in named:
         group.members = _loaded(group, stored["peers"].get(group.name, []))
         group.has_dns = group.name in stored["dns_groups"]
+        group.dns_ports = frozenset(map(tuple, stored.get("dns_ports", {}).get(group.name, ())))
     contribution = Contribution(
         tuple(endpoint(*fields) for fields in stored["pods"]),
         statements,

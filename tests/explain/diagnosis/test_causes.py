@@ -398,3 +398,10 @@ def test_a_missing_service_is_not_blamed_on_the_upstream_server():
 def test_a_container_that_asks_for_the_name_of_its_host_lacks_an_option(cause):
     finding = explain(Facts(client="docker/app", name="host.docker.internal", home=Home.LABEL, **cause))
     assert finding.advice.startswith("--add-host host.docker.internal:host-gateway   # ")
+
+
+@pytest.mark.parametrize("down", ["", "no answer within 2 s"])
+def test_for_a_pod_a_policy_of_the_plugin_is_suspected_before_the_server(down):
+    facts = Facts(client="shop/web", name="a.test", home=Home.CLUSTER, free="it is audited", down=down)
+    advice = explain(facts).advice
+    assert advice.index("network plugin") < advice.index("nc -vz a.test")

@@ -3,7 +3,9 @@
 import pytest
 from cluster_world import CLIENT, World
 
+from dnsproxy.config import KubernetesSection
 from dnsproxy.rules.resolvers import Via
+from dnsproxy.sources.kubernetes.peers import Groups
 from dnsproxy.wire import names
 
 SERVER = "10.244.2.9"
@@ -39,3 +41,36 @@ def test_the_setting_dns_makes_pods_outside_kube_system_the_clusters_dns(configu
     view = world.force.policy.view(CLIENT, server=Via.CLUSTER_DNS)
     assert view.verdict(names.from_text("a.example")).allowed == resolves
     assert not view.verdict(names.from_text("b.example")).allowed
+
+
+def to_port(port, app="kube-dns", protocol="UDP"):
+    selector = {"matchLabels": {"io.kubernetes.pod.namespace": "kube-system", "k8s-app": app}}
+    return [{"toEndpoints": [selector], "toPorts": [{"ports": [{"port": str(port), "protocol": protocol}]}]}]
+
+
+@pytest.mark.parametrize("target", [8053, "queries"])
+@pytest.mark.parametrize(
+    ("defaults", "rules", "resolves"),
+    [
+        ("0.6.0", f"egress: {to_port(8053)}", True),
+        ("0.5.0", f"egress: {to_port(8053)}", False),
+        ("0.6.0", f"egress: {to_port(9153)}", False),
+        ("0.6.0", f"egress: {to_port(8053, protocol='TCP')}", False),
+        ("0.6.0", f"egress: {to_port(8053, app='other')}", False),
+        ("0.6.0", f"egress: {to_port(53)}, egressDeny: {to_port(8053)}", False),
+        ("0.5.0", f"egress: {to_port(53)}, egressDeny: {to_port(8053)}", True),
+    ],
+)
+def test_the_port_behind_the_dns_service_counts(target, defaults, rules, resolves):
+    world, labels = (
+        World(rules, groups=Groups.configured(KubernetesSection(), defaults)),
+        {"k8s-app": "kube-dns"},
+    )
+    ports = (53, target), (9153, 9153)
+    world.service(
+        "kube-system/kube-dns", "10.96.0.10", ports=ports, protocols=["UDP"], labels=labels, selector=labels
+    )
+    container = {"ports": [{"name": "queries", "containerPort": 8053, "protocol": "UDP"}]}
+    world.pod("kube-system/coredns", SERVER, labels, containers=[container])
+    view = world.force.policy.view(CLIENT, server=Via.CLUSTER_DNS)
+    assert view.verdict(names.from_text("a.example")).allowed == resolves
