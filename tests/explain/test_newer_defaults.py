@@ -43,7 +43,7 @@ def doctor(text):
             "kubernetes: {}",
             (
                 "NetworkPolicy, backend, port 53, serverNames, CNAME, has it, use, audit, by its name, "
-                "first policy, learned, short, DNAME, Cilium"
+                "first policy, learned, short, DNAME, Cilium, DNS pods"
             ),
         ),
     ],

@@ -9,6 +9,7 @@ GRANT: Final = "grant"  # the command that allows the target for a while
 SAVE: Final = "save"  # the command that adds the missing entry to a policy file
 POLICY: Final = "policy"  # a whole document with the missing entry
 ADVICE: Final = "advice"  # the fix for the line above
+MDNS: Final = "mdns"  # says that the name may come from multicast DNS
 
 INDENT: Final = 9
 # `allow --save` of 0.5.0 looks for "for good " in the daemon's JSON, so only the terminal gets the colons.
