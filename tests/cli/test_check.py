@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from pathlib import Path
@@ -352,3 +353,14 @@ def test_a_machine_without_settings_is_pointed_to_init(dnsproxy, tmp_path, monke
     code, _, err = dnsproxy("check", "--config", tmp_path / "dnsproxy.yaml")
     assert code == 3
     assert "does not exist: create it with `dnsproxy init`" in err
+
+
+def test_json_has_the_counts_or_the_errors(dnsproxy, folder, write):
+    code, out, _ = dnsproxy("check", "--config", folder / "dnsproxy.yaml", "-o", "json")
+    counts = {"documents": 2, "endpoints": 2, "policies": 1}
+    assert (code, json.loads(out)) == (0, {"ok": True, "errors": [], "notes": [], **counts})
+
+    write(folder, "dnsproxy.yaml", "upstream:\n  server: [192.0.2.53]\n")
+    code, out, _ = dnsproxy("check", "--config", folder / "dnsproxy.yaml", "-o", "json")
+    (error,) = json.loads(out)["errors"]
+    assert (code, json.loads(out)["ok"], error["line"], error["path"]) == (3, False, 2, "upstream.server")
