@@ -73,6 +73,7 @@ test-networks: $(VENV)/.dev ## a machine with NetworkManager that changes its ne
 	$(BIN)/python -m pytest -q tests/system/test_networks.py
 
 test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
+	@tools/parts deep
 	DNSPROXY_DEEP=1 $(PYTEST) -m deep --timeout=3600
 	@tools/parts system
 	DNSPROXY_DEEP=1 $(BIN)/python -m pytest -q -m deep tests/system/test_mistakes.py
@@ -130,6 +131,7 @@ suite: $(VENV)/.dev ## the tests of test and test-kernel together
 	$(PYTEST)
 
 deep: $(VENV)/.dev ## the tests with 100,000 examples for every property, and full-size attacks
+	@tools/parts deep
 	DNSPROXY_DEEP=1 $(PYTEST) --timeout=0
 
 # It has an environment of its own. The development tools bring packages that structlog loads if it finds them,

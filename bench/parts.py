@@ -26,6 +26,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "units": (),
     "renewal": (),
     "aged": (),
+    "policy_diff": (),
     "dashboard": (),
     "flood": (),
     "reload": (),

@@ -194,12 +194,12 @@ class World(Core):
         """Let an endpoint have an answer."""
         self.observe(name, *map(addresses.from_text, found), who=key, ttl=ttl)
 
-    def ask(self, name: str, source: str = "10.1.0.5") -> None:
+    def ask(self, name: str, source: str = "10.1.0.5", peer=None) -> None:
         """Let a client ask for the addresses (A) of a name."""
         wire = (
             b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00" + names.from_text(name) + b"\x00\x01\x00\x01"
         )
-        self.exchange.query(wire, addresses.from_text(source), self.out, None, self.now, stream=False)
+        self.exchange.query(wire, addresses.from_text(source), self.out, peer, self.now, stream=False)
 
     @asynccontextmanager
     async def writing(self):

@@ -28,6 +28,7 @@ from patience import PATIENCE
 
 from dnsproxy import config
 from dnsproxy.admin.metrics import Reader
+from dnsproxy.cli import diff
 from dnsproxy.cli.root import cli
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.observe import querylog
@@ -99,7 +100,7 @@ def check(block: Block, file: str) -> None:
     if "\nkind:" in block.text:
         load([(file, block.text)])
         assert errors_in(block.text, "documents.json") == []
-    elif block.text.startswith("services:") or "\njobs:" in block.text:  # for compose, or for GitHub
+    elif block.text.startswith(("services:", "- hosts:")) or "\njobs:" in block.text:  # for other programs
         yaml.safe_load(block.text)
     else:
         config.read(block.text, file)
@@ -241,7 +242,7 @@ def test_exit_codes_in_the_manual_are_those_of_the_code():
     manual = (TREE / "docs" / "commands.md").read_text()
     told = {int(code) for code in re.findall(r"^\| (\d) \|", manual, re.MULTILINE)}
     classes = [DnsproxyError, *DnsproxyError.__subclasses__()]
-    assert told == {0, 2} | {each.exit_code for each in classes}
+    assert told == {2, *diff.EXIT_CODES.values()} | {each.exit_code for each in classes}
 
 
 def test_fields_of_events_in_the_manual_are_those_of_the_code():

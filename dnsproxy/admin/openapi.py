@@ -55,6 +55,7 @@ class Operation:
     media: str = JSON
     fails: tuple[int, ...] = ()
     failure: type[Row] = ErrorRow
+    body: type[Parameters] | None = None  # in place of `query`, for parameters that are too large for a URL
 
 
 def document(operations: Iterable[Operation], version: str) -> dict[str, Any]:
@@ -81,6 +82,9 @@ def document(operations: Iterable[Operation], version: str) -> dict[str, Any]:
                 },
             },
         }
+        if operation.body is not None:
+            body = {"required": True, "content": {JSON: {"schema": operation.body.model_json_schema()}}}
+            paths[operation.path][operation.method.lower()]["requestBody"] = body
     return {
         "openapi": "3.1.0",
         "info": {"title": "dnsproxy", "version": version},

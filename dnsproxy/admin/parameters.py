@@ -79,6 +79,13 @@ _Client = Annotated[
 ]
 
 
+class OfFiles(Parameters):
+    """The texts of policy files, and of the lists that they name, by path. The daemon opens no path."""
+
+    files: dict[str, str]
+    lists: dict[str, str] | None = None
+
+
 class OfEndpoint(Parameters):
     """One endpoint, or all of them."""
 

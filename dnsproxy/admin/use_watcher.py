@@ -89,7 +89,7 @@ class UseWatcher:
         async with self._updating:
             self._count_time()
             if (force := state.plan.force) is not self._followed:
-                await _in_turns(self._follow(force))
+                await in_turns(self._follow(force))
             now, date = state.clock(), state.wall()
             for (policy, entry), at in state.exchange.used_entries.take().items():
                 if state.plan.force is not force:  # The entry may be newer than the rules that were followed.
@@ -213,7 +213,8 @@ def _in_pieces(place: Place, ages: Mapping[bytes, float]) -> Iterator[tuple[list
             yield names[first : first + STEP], age
 
 
-async def _in_turns(steps: Iterable[None]) -> None:
+async def in_turns(steps: Iterable[None]) -> None:
+    """Take small steps, with a turn of the loop after every STEP of them."""
     for count, _ in enumerate(steps, 1):
         if count % STEP == 0:
             await asyncio.sleep(0)

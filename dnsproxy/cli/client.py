@@ -74,24 +74,37 @@ class Admin:
     def _value(self, method: str, *parts: str, **query: object) -> Any:  # noqa: ANN401 - any JSON value
         """Return the answer to a request. The parts are escaped; parameters that are None are left out."""
         with self._ask(method, parts, query, ANSWER) as response:
-            try:
-                return json.loads(response.read())
-            except (HTTPException, OSError, ValueError) as error:
-                raise self._broken(error) from None
+            return self._read(response)
+
+    def send(self, path: str, body: object) -> Any:  # noqa: ANN401 - any JSON value
+        """Post a large JSON value, and return the answer."""
+        with self._ask("POST", (path,), {}, 10 * ANSWER, json.dumps(body)) as response:
+            return self._read(response)
+
+    def _read(self, response: HTTPResponse) -> object:
+        try:
+            return json.loads(response.read())
+        except (HTTPException, OSError, ValueError) as error:
+            raise self._broken(error) from None
 
     get, post = partialmethod(_value, "GET"), partialmethod(_value, "POST")
     put, delete = partialmethod(_value, "PUT"), partialmethod(_value, "DELETE")
 
     @contextmanager
     def _ask(
-        self, method: str, parts: tuple[str, ...], query: dict[str, object], silence: float | None
+        self,
+        method: str,
+        parts: tuple[str, ...],
+        query: dict[str, object],
+        silence: float | None,
+        body: str | None = None,
     ) -> Iterator[HTTPResponse]:
         head, *rest = parts
         target = "/".join([head, *(quote(part, safe="") for part in rest)])
         given = {key.replace("_", "-"): value for key, value in query.items() if value is not None}
         with closing(self._connection(silence)) as connection:
             try:
-                connection.request(method, f"{target}?{urlencode(given)}" if given else target)
+                connection.request(method, f"{target}?{urlencode(given)}" if given else target, body)
                 response = connection.getresponse()
             except (HTTPException, OSError) as error:
                 raise self._unreachable(error) from None

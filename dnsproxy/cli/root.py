@@ -40,7 +40,7 @@ Exit codes:
 """
 TASKS = {
     "Get started": ("demo", "exec", "init", "run", "uninstall"),
-    "Change what is allowed": ("check", "reload", "learn", "allow", "audit", "grants", "endpoints"),
+    "Change what is allowed": ("check", "diff", "reload", "learn", "allow", "audit", "grants", "endpoints"),
     "Watch and troubleshoot": ("status", "monitor", "ui", "why", "doctor", "health"),
     "Inspect the internals": ("firewall", "sets", "cache", "names"),
     "DynDNS": ("dyndns", "domains", "controller"),
@@ -52,6 +52,7 @@ _ELSEWHERE = {
     "chart": "chart.chart",
     "check": "check.check",
     "controller": "controller.controller",
+    "diff": "diff.diff",
     "doctor": "doctor.doctor",
     "domains": "domains.domains",
     "dyndns": "domains.dyndns",

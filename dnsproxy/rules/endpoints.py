@@ -344,6 +344,10 @@ class EndpointTable:
         """Return the same endpoints on a host with these addresses and neighbours."""
         return EndpointTable(self.endpoints[1:], self.host, addresses, neighbours)
 
+    def on_host_of(self, other: EndpointTable) -> EndpointTable:
+        """Return the same endpoints on the host of another table, with a copy of its neighbours."""
+        return self.on_host(other._host_addresses, dict(other._neighbours))
+
     def with_host_addresses(self, addresses: Iterable[bytes]) -> EndpointTable:
         """Return the same endpoints with other addresses of the host."""
         return self.on_host(addresses, self._neighbours)

@@ -669,6 +669,11 @@ class Policy:
             self._drop_views(changed)
             self._drop_unused_groups()
 
+    def timed_audits(self) -> dict[str, TimedAudit]:
+        """Return the timed audits, as `audit` takes them."""
+        requested = [selection.requested_audit for selection in list(self._selections.values())]
+        return {audit.endpoint: audit for audit in requested if audit}
+
     def _timed_for(self, endpoint: Endpoint) -> tuple[Timed, ...]:
         return self.timed.get(None, ()) + self.timed.get(endpoint.key, ())
 

@@ -37,8 +37,8 @@ async def asking(world: World, tmp_path):
     port = ("127.0.0.1", free_port())  # opens with a link to the page
     async with server.serve(world.state, path=path, listen=port), _session(path) as session:
 
-        async def call(method: str, target: str, /, **parameters):
-            async with session.request(method, f"http://d{target}", params=parameters) as answer:
+        async def call(method: str, target: str, /, body=None, **parameters):
+            async with session.request(method, f"http://d{target}", params=parameters, json=body) as answer:
                 return answer.status, json.loads(await answer.read())
 
         call.session = session
@@ -91,6 +91,8 @@ async def test_every_answer_has_its_type(operation, tmp_path):
     parameters = {OfClean: {"matchpattern": "*.example.com"}, OfAdded: ADDED, OfGrant: GRANT, OfDraft: DRAFT}
     parameters[OfAudit] = {"endpoint": CI, "seconds": 60}
     given = (parameters | {OfClient: {"address": "10.9.0.1"}}).get(operation.query, {})
+    if operation.body:
+        given = {"body": {"files": {}}}
     world.state.history.append(SampleRow(world.state.time(world.now), 1.0, 0.0, 0.0, None, None, 2))
     world.state.neighbours = lambda: {bytes((10, 9, 0, 1)): Neighbour(b"\2" * 6, 1.0, inside=True)}
     async with world.writing(), asking(world, tmp_path) as call:

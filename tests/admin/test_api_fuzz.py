@@ -24,7 +24,8 @@ pytestmark = pytest.mark.network
 
 TOKEN = b"0123456789abcdef0123456789abcdef"
 LINE = 8_000  # octets; aiohttp itself refuses longer request lines, and not in JSON
-UNCHECKED = {"PUT": [positive_data_acceptance]}  # an endpoint has rules that no schema can tell
+# An endpoint and the text of a policy have rules that no schema can tell.
+UNCHECKED = {"PUT": [positive_data_acceptance], "/v1/policy/diff": [positive_data_acceptance]}
 EXAMPLES = 200 if os.environ.get("DNSPROXY_DEEP") else 8
 
 _address = st.ip_addresses().map(str)
@@ -92,7 +93,8 @@ def test_the_api_is_what_it_says(described, method, path, mode):
     def asked(case) -> None:
         assume(len(case.as_curl_command()) < LINE)
         case.call_and_validate(
-            headers={"Authorization": f"Bearer {TOKEN.decode()}"}, excluded_checks=UNCHECKED.get(method, [])
+            headers={"Authorization": f"Bearer {TOKEN.decode()}"},
+            excluded_checks=UNCHECKED.get(method) or UNCHECKED.get(path, []),
         )
 
     asked()

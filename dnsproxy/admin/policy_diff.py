@@ -1,0 +1,256 @@
+"""The answer of `/v1/policy/diff`. The comparison is in `explain/diff/`.
+
+The records of each endpoint are copied in small steps, and a thread judges the copy by policies of its own.
+The names of the files in a request are only labels: nothing here opens a path.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING
+
+from dnsproxy.admin.http import to_json
+from dnsproxy.admin.seen import CauseRow
+from dnsproxy.admin.state import Row, State, Time
+from dnsproxy.admin.use_watcher import in_turns
+from dnsproxy.dyndns.documents import Documents
+from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.explain.diagnosis.refusals import port_of
+from dnsproxy.explain.diff.comparison import Change, Comparison, EntryUse, Traffic, UsedName
+from dnsproxy.explain.diff.edits import Edits, successions
+from dnsproxy.explain.diff.sides import EndpointRules, Restriction
+from dnsproxy.rules.allowing import entry_key, policy_key
+from dnsproxy.rules.compiled import Destination, Flow
+from dnsproxy.rules.default_sets import with_default_sets
+from dnsproxy.rules.loading import load
+from dnsproxy.rules.policy import Policy
+from dnsproxy.sources.files import Loaded
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.peers import Rule
+    from dnsproxy.rules.policy import Timed
+    from dnsproxy.rules.snapshot import InForce
+
+
+@dataclass
+class ChangeRow(Row):
+    """A name, a pattern or an address; null means any traffic. `entry` has allowed it, or would decide."""
+
+    target: str | None
+    ports: list[str]
+    reason: str
+    last_seen: Time | None
+    entry: CauseRow | None
+
+
+@dataclass
+class EndpointDiffRow(Row):
+    """The clients that have `endpoint-id` now, and would have `new-endpoint-id`; null is no endpoint.
+
+    `history-since` is the time of the oldest use that the caches remember.
+    """
+
+    endpoint_id: str | None
+    new_endpoint_id: str | None
+    before: Restriction
+    after: Restriction
+    loses_policy: bool
+    history_since: Time | None
+    lost: list[ChangeRow] = field(default_factory=list)
+    unknown: list[ChangeRow] = field(default_factory=list)
+    allowed: list[ChangeRow] = field(default_factory=list)
+
+
+@dataclass
+class DiffRow(Row):
+    """All endpoints, the worst first. `unknown` has the used entries of policies that select nobody now."""
+
+    endpoints: list[EndpointDiffRow]
+    unknown: list[ChangeRow]
+
+    def encoded(self) -> bytes:
+        """Return the JSON. It is made endpoint by endpoint, since one long call would hold up all queries."""
+        endpoints = b",".join(to_json(row).encode() for row in self.endpoints)
+        return b'{"endpoints":[%b],"unknown":%b}' % (endpoints, to_json(self.unknown).encode())
+
+
+async def compare(state: State, files: Mapping[str, str], lists: Mapping[str, str]) -> DiffRow:
+    """Compare the texts of policy files and their lists with the rules in force. Raises DocumentError."""
+    loaded = await asyncio.to_thread(_load, state, files, lists)
+    force, grants = state.plan.force, state.grants.for_policy()
+    old = await asyncio.to_thread(_detached, force, grants, force.endpoints, force.policy)
+    new = await asyncio.to_thread(_detached, force, grants, loaded.endpoints, loaded.policy)
+    try:
+        edits = Edits()
+        rows = await _endpoint_rows(state, old, new, edits)
+        return DiffRow(rows, await asyncio.to_thread(_of_absent_endpoints, state, old, new, edits))
+    finally:
+        old.policy.retire()
+        new.policy.retire()
+
+
+def _load(state: State, files: Mapping[str, str], lists: Mapping[str, str]) -> Loaded:
+    def read_list(_policy_file: str, path: str) -> str:
+        if path not in lists:
+            raise DocumentError.of(path, "this list is not in the request: add its text to `lists`")
+        return lists[path]
+
+    endpoints, policy = load(
+        files.items(),
+        enforcement=state.plan.policy.enforcement,
+        lenient=True,
+        server_names=state.settings.policy.server_names == "check",
+        read_list=read_list,
+    )
+    loaded = Loaded(endpoints, policy, Documents(), ())
+    return state.rulebook.beside_others(loaded) if state.rulebook else loaded
+
+
+def _detached(
+    force: InForce, grants: Mapping[str | None, tuple[Timed, ...]], table: EndpointTable, compiled: Policy
+) -> InForce:
+    """Return rules with the present settings, grants and audits, which share no memo with the proxy."""
+    policy = Policy(compiled.statements, table, compiled.enforcement, compiled)
+    policy.audit(table.endpoints, force.policy.timed_audits())
+    policy.grant(with_default_sets(grants, policy, table.endpoints))
+    policy.limit_queries(force.dns.limits)
+    policy.set_own_names(force.own_names)
+    return replace(force, policy=policy, endpoints=table.on_host_of(force.endpoints))
+
+
+async def _endpoint_rows(state: State, old: InForce, new: InForce, edits: Edits) -> list[EndpointDiffRow]:
+    rows = []
+    targets: dict[str, dict[bytes, list[bytes]]] = {}
+    await in_turns(_copy_cname_targets(state, targets))
+    for endpoint, successors in (await asyncio.to_thread(successions, old.endpoints, new.endpoints)).items():
+        traffic = Traffic()
+        if endpoint is not None:
+            traffic = await _traffic_of(state, endpoint)
+            traffic.cname_targets = targets.get(endpoint.key, {})
+        before = EndpointRules(old, endpoint, state.settings.firewall)
+        for successor in successors:
+            after = EndpointRules(new, successor, state.settings.firewall)
+            is_split = len(successors) > 1
+            rows.append(
+                await asyncio.to_thread(_row, state, before, after, traffic, edits, is_split=is_split)
+            )
+    rows.sort(key=lambda row: (row.endpoint_id or "", row.new_endpoint_id or ""))
+    return sorted(rows, key=lambda row: (not row.loses_policy, not row.lost, not row.unknown))
+
+
+def _copy_cname_targets(state: State, targets: dict[str, dict[bytes, list[bytes]]]) -> Iterator[None]:
+    for alias in state.exchange.aliases:
+        targets.setdefault(alias.endpoint, {}).setdefault(alias.owner, []).append(alias.target)
+        yield
+
+
+async def _traffic_of(state: State, endpoint: Endpoint) -> Traffic:
+    has_notes = False
+    with suppress(DnsproxyError, OSError):
+        # A client can connect to an address of the warm-up without any lookup.
+        await state.uses.read_notes(endpoint.key, with_zombies=False)
+        has_notes = True
+    await state.uses.update()
+    traffic = Traffic(
+        partial(_use_of, state, endpoint, has_notes=has_notes),
+        state.exchange.clients.usual_destination(endpoint).server,
+    )
+    await in_turns(_copy_refusals(state, endpoint.key, traffic))
+    await in_turns(_copy_names(state, endpoint.key, traffic))
+    return traffic
+
+
+def _copy_refusals(state: State, key: str, traffic: Traffic) -> Iterator[None]:
+    seen = state.exchange.seen
+    traffic.has_changed_answers = bool(seen.answers(key))
+    for query in seen.names(key):
+        if query.audited:
+            traffic.used[query.name] = UsedName(query.last, traffic.server)
+        else:
+            traffic.refused.append(query)
+        yield
+    for connection in seen.connections(key):
+        original = Destination(connection.address, port_of(state, connection))
+        flow = Flow(original, state.backend(original), state.plan.force.is_local(connection.address))
+        traffic.connections.append((connection, flow))
+        yield
+
+
+def _copy_names(state: State, key: str, traffic: Traffic) -> Iterator[None]:
+    place, servers = state.plan.places.get(key), state.plan.caches.servers.get(key)
+    if place is None or servers is None:
+        return
+    for name in {*place.cache.walk(), *place.zombies.names()}:
+        times = [record.lookup.looked_up for record in place.cache.records_of(name)]
+        zombies = map(place.zombies.of, place.zombies.addresses(name))
+        times += [zombie.alive_at for zombie in zombies if zombie]
+        if times:
+            server, *_ = servers.of(name) or [traffic.server]
+            traffic.used[name] = UsedName(max(times), server, tuple(servers.addresses(name)))
+        yield
+
+
+def _use_of(state: State, endpoint: Endpoint, rule: Rule, *, has_notes: bool = False) -> EntryUse | None:
+    key = policy_key(rule, endpoint, state.exchange.seen.key_of)
+    record, watched = state.uses.record.policies.get(key), state.uses.policies.get(key)
+    if record is None or (use := record.entries.get(entry_key(rule))) is None:
+        return None
+    return EntryUse(
+        since=use.added_date - state.ahead(),
+        last=None if use.used_date is None else use.used_date - state.ahead(),
+        is_shared=watched is None or len(watched.endpoints) > 1,
+        is_complete=has_notes and watched is not None and watched.unobserved is None,
+    )
+
+
+def _row(
+    state: State, old: EndpointRules, new: EndpointRules, traffic: Traffic, edits: Edits, *, is_split: bool
+) -> EndpointDiffRow:
+    comparison = Comparison(old, new, traffic)
+    is_freed = new.restriction == "free" and (old.selection.restricted or not new.selection.deciding)
+    row = EndpointDiffRow(
+        endpoint_id=old.endpoint.key if old.endpoint else None,
+        new_endpoint_id=new.endpoint.key if new.endpoint else None,
+        before=old.restriction,
+        after=new.restriction,
+        loses_policy=is_freed and bool(old.selection.deciding),
+        history_since=state.time(comparison.since),
+    )
+    changes = list(comparison.changes(edits.narrowing(old.selection.statements, new.selection.statements)))
+    if is_split:
+        changes = [change.doubted("it may be from another client of the endpoint") for change in changes]
+    by_kind = {"lost": row.lost, "unknown": row.unknown, "allowed": row.allowed}
+    listed = set()
+    for change in sorted(changes, key=lambda change: -inf if change.last is None else -change.last):
+        subject = change.target or change.rule, change.ports, change.reason
+        if subject not in listed:  # A name has several addresses, and can have several entries.
+            listed.add(subject)
+            by_kind[change.kind].append(_change_row(state, change))
+    return row
+
+
+def _of_absent_endpoints(state: State, old: InForce, new: InForce, edits: Edits) -> list[ChangeRow]:
+    """Return the edited entries that a removed container has used, such as that of a nightly job."""
+    idle = [statement for statement in old.policy.statements if not old.policy.selected_by(statement)]
+    rows = []
+    for statement in idle:
+        alike = [other for other in new.policy.statements if other.requirements == statement.requirements]
+        for rule, _, denies in edits.narrowing([statement], alike):
+            use = _use_of(state, old.endpoints.host, rule)
+            if use is not None and use.last is not None and not denies:
+                change = Change("unknown", "this entry was removed or changed", rule.text, rule, use.last)
+                rows.append(_change_row(state, change))
+    return rows
+
+
+def _change_row(state: State, change: Change) -> ChangeRow:
+    rule = change.rule
+    entry = CauseRow(rule.policy, rule.path, rule.text, rule.place) if rule else None
+    return ChangeRow(change.target or None, list(change.ports), change.reason, state.time(change.last), entry)

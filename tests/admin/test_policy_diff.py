@@ -1,0 +1,154 @@
+"""What `/v1/policy/diff` calls lost, unknown and allowed."""
+
+import pytest
+from admin_world import World, plain
+from home import cilium, dns_rule, document, native
+
+from dnsproxy.admin import grants
+from dnsproxy.admin.policy_diff import compare
+from dnsproxy.config import read as read_settings
+from dnsproxy.errors import DocumentError
+from dnsproxy.sources.files import no_documents
+from dnsproxy.sources.rulebook import Rulebook
+from dnsproxy.sources.source import Contribution, FixedSource
+from dnsproxy.wire import addresses, names
+
+CI = document("Endpoint", "ci", addresses=["10.1.0.5"])
+LAN = document("Endpoint", "lan", addresses=["10.1.0.0/24"])
+PEER = "10.1.0.5", 40_000
+ADDRESS = "93.184.216.34"
+
+
+def policy(**spec):
+    return document("EgressPolicy", "ci", endpointSelector={"matchLabels": {"app": "ci"}}, **spec)
+
+
+async def having_used(documents, name="a.test", address=ADDRESS):
+    world = World(documents)
+    world.state.settings = read_settings("firewall: {inside: [lan]}", "dnsproxy.yaml")
+    await world.state.uses.update()
+    world.ask(name, peer=PEER)
+    world.learn(world.endpoints.find(bytes((10, 1, 0, 5))).key, name, address)
+    return world
+
+
+async def report(world, documents):
+    return plain(await compare(world.state, {"new.yaml": documents}, {}))
+
+
+async def changes(world, documents):
+    rows = (await report(world, documents))["endpoints"]
+    kinds = "lost", "unknown", "allowed"
+    return {f"{kind} {change['target']}" for row in rows for kind in kinds for change in row[kind]}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (["a.test", "192.0.2.1"], ["192.0.2.1", "b.test", "A.test."], set()),
+        (["a.test:443"], ["*.test"], set()),
+        (["*.test:443"], ["**.test"], set()),
+        (["a.test", "unused.test"], ["a.test"], set()),
+        (["a.test:443/TLS"], ["a.test:443"], set()),
+        (["a.test"], [], {"lost a.test"}),
+        (["a.test:443"], ["a.test:80"], {"lost a.test"}),
+        ([{"name": "a.test", "set": "vpn"}], ["a.test"], {"lost a.test"}),
+        (["a.test"], ["a.test:443"], {"unknown a.test"}),
+        (["a.test:443/TCP"], ["a.test:443/TLS"], {"unknown a.test"}),
+        ([{"name": "a.test", "cnames": True}], ["a.test"], {"unknown a.test"}),
+        (["*.test"], ["a.test"], {"unknown *.test"}),
+        (["**.test"], ["*.test"], {"unknown **.test"}),
+        (["a.test", "192.0.2.1"], ["a.test"], {"unknown 192.0.2.1/32"}),
+    ],
+)
+async def test_an_edit_of_entries(old, new, expected):
+    world = await having_used(CI + policy(allow=old))
+    assert await changes(world, CI + policy(allow=new)) == expected
+
+
+async def test_a_private_address_needs_its_cidrs():
+    world = await having_used(
+        CI + native("ci", {"name": "a.test", "cidrs": ["10.9.0.0/16"]}), address="10.9.0.1"
+    )
+    assert await changes(world, CI + native("ci", "a.test")) == {"lost a.test"}
+
+
+async def test_the_record_of_an_entry_outlasts_the_caches():
+    world = await having_used(CI + native("ci", "a.test", "forgotten.test"))
+    world.ask("forgotten.test", peer=PEER)
+    assert await changes(world, CI + native("ci", "a.test")) == {"lost forgotten.test"}
+
+
+async def test_without_history_only_additions_are_safe():
+    world = World(CI + native("ci", "a.test", "c.test"))
+    assert await changes(world, CI + native("ci", "a.test", "b.test", "c.test")) == set()
+    assert await changes(world, CI + native("ci", "b.test")) == {"unknown a.test"}
+    assert await changes(World(CI), CI + native("ci", "a.test")) == {"unknown None"}
+
+
+async def test_a_new_denial_may_also_match_forgotten_names():
+    world = await having_used(CI + native("ci", "*.test"))
+    assert await changes(world, CI + policy(allow=["*.test"], deny=["a.test"])) == {
+        "lost a.test",
+        "unknown None",
+    }
+
+
+async def test_an_audit_knows_the_ports():
+    world = await having_used(CI + policy(allow=[], mode="audit"))
+    target = addresses.from_text(ADDRESS), 6, 443
+    world.exchange.seen.connection("default/ci", target, [names.from_text("a.test")], world.now, audited=True)
+    assert await changes(world, CI + native("ci", "a.test:443")) == set()
+    assert await changes(world, CI + native("ci", "a.test:80")) == {"lost a.test"}
+
+
+async def test_a_grant_does_not_make_a_removal_safe():
+    world = await having_used(CI + native("ci", "a.test:443"))
+    await grants.add(world.state, "default/ci", "a.test", None, 600, "root", None)
+    assert await changes(world, CI + native("ci")) == {"unknown None"}
+
+
+async def test_another_dns_server_is_unknown():
+    world = await having_used(CI + cilium("ci", dns_rule("192.0.2.53")), "a.good.test")
+    assert await changes(world, CI + cilium("ci", dns_rule("192.0.2.53"))) == set()
+    assert await changes(world, CI + cilium("ci", dns_rule("192.0.2.54"))) == {"unknown *.good.test"}
+
+
+async def test_clients_are_followed_to_their_new_endpoint():
+    old = CI + native("ci", "a.test")
+    world = await having_used(LAN + old)
+    assert await changes(world, LAN + old.replace(": ci", ": build")) == set()
+    for new in LAN, LAN + old.replace("10.1.0.5", "10.1.0.6"):
+        first = (await report(world, new))["endpoints"][0]
+        assert (first["endpoint-id"], first["new-endpoint-id"]) == ("default/ci", "default/lan")
+        assert first["loses-policy"]
+    assert await changes(world, native("ci", "a.test")) == {"lost a.test", "unknown None"}
+
+
+async def test_the_history_of_a_network_proves_nothing_about_one_client():
+    old = LAN + native("lan", "a.test")
+    assert await changes(await having_used(old), old + CI + native("ci")) == {"unknown a.test"}
+
+
+async def test_an_endpoint_that_is_gone_may_come_back():
+    world = await having_used(CI + native("ci", "a.test"))
+    await world.state.uses.update()
+    world.swap(native("ci", "a.test"))
+    assert (await report(world, native("ci", "a.test")))["unknown"] == []
+    assert [row["target"] for row in (await report(world, native("ci")))["unknown"]] == ["a.test"]
+
+
+async def test_the_endpoints_of_other_sources_count_on_both_sides():
+    world = await having_used(CI + native("ci", "a.test"))
+    other = FixedSource("other", Contribution((world.endpoint("ci"),)))
+    settings = world.state.settings
+    world.state.rulebook = Rulebook(settings.policy, no_documents(settings), (), [other])
+    world.state.rulebook.restore({})
+    assert await changes(world, native("ci", "a.test")) == set()
+    assert await changes(world, native("ci")) == {"lost a.test"}
+
+
+async def test_the_daemon_opens_no_list(tmp_path):
+    (tmp_path / "names.txt").write_text("a.test\n")
+    with pytest.raises(DocumentError, match="not in the request"):
+        await compare(World().state, {f"{tmp_path}/new.yaml": native("ci", {"file": "names.txt"})}, {})

@@ -1,0 +1,67 @@
+"""The playbook of docs/rollout.md, with the real Ansible and a real daemon."""
+
+import os
+import re
+import shutil
+import sys
+from pathlib import Path
+
+import needs
+import pytest
+import yaml
+from home import BY_UPSTREAM, PROXY, ask, native
+from home import home as make_home
+
+pytestmark = [pytest.mark.kernel, pytest.mark.deep, pytest.mark.timeout(600)]
+
+GUIDE = Path(__file__).parents[2] / "docs/rollout.md"
+
+
+def test_the_playbook_applies_a_change_once_and_stops_at_a_loss(tmp_path):
+    needs.programs("ansible-playbook", "git", "rsync")
+    with make_home() as home:
+        guide = GUIDE.read_text().replace("/etc/dnsproxy", str(home.directory))
+        playbook, paths = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
+        (tmp_path / "playbook.yaml").write_text(playbook)
+        home.configure(native("app", "old.test:443"))
+        home.amend(**yaml.safe_load(paths))
+        repository = shutil.copytree(home.policies, tmp_path / "repository")
+        home.policies.rename(home.directory / "policies.d")
+        settings = tmp_path / "dnsproxy.yaml"
+        settings.write_text(home.config.read_text() + "# from Ansible\n")
+        home.start()
+
+        def commit(*entries):
+            (repository / "policy.yaml").write_text(native("app", *entries))
+            git = "git", "-C", str(repository), "-c", "user.name=Test", "-c", "user.email=test@example.com"
+            for step in ("init",), ("add", "."), ("commit", "-m", "Change the policy"):
+                home.router.run(*git, *step)
+
+        def play(*options):
+            environment = [
+                f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}",
+                f"HOME={tmp_path}",
+                f"ANSIBLE_REMOTE_TEMP={tmp_path}/remote",
+                f"DNSPROXY_CONFIG={home.config}",
+                "LC_ALL=C.UTF-8",
+            ]
+            command = ["ansible-playbook", "-i", "localhost,", "-c", "local", f"{tmp_path}/playbook.yaml"]
+            command += "-e", f"repository={repository} ansible_python_interpreter=/usr/bin/python3", *options
+            done = home.router.run("env", *environment, *command, check=False, timeout=300)
+            return done.stdout + done.stderr
+
+        assert ask(home.app, "old.test", PROXY) == BY_UPSTREAM
+        commit("old.test:443", "new.test:443")
+        assert re.search("changed=4 .* failed=0", output := play()), output
+        assert ask(home.app, "new.test", PROXY) == BY_UPSTREAM
+        assert re.search("changed=0 .* failed=0", output := play()), output
+
+        commit("new.test:443")
+        assert re.search("(?s)lost +old.test.*failed=1", output := play()), output
+        assert ask(home.app, "old.test", PROXY) == BY_UPSTREAM
+        assert "failed=0" in play("-e", "{accept: [0, 7, 8]}")
+        assert ask(home.app, "old.test", PROXY) == "NXDOMAIN"
+
+        settings.write_text("lisen: []\n")
+        assert "did you mean 'listen'" in play()
+        assert "lisen" not in home.config.read_text()
