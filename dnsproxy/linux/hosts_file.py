@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.util import files
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
@@ -16,22 +18,47 @@ if TYPE_CHECKING:
 HOSTS: Final = Path("/etc/hosts")
 MOST_NAMES: Final = 5_000  # that count as answers; each change of a policy judges them all at once
 _BLOCKED: Final = ("0.0.0.0", "::")  # lists of advertisers give these to 100,000 names
+_NOWHERE: Final = "0.0.0.0", ":: ", "::\t"  # how the lines of such lists begin
+_LOOPBACK: Final = "127.", "::1 ", "::1\t"
 
 
 def read() -> Iterator[tuple[bytes, list[str]]]:
     """Yield the packed address and the names of each line. Like the C library, skip bad lines (hosts(5))."""
     parse = cache(addresses.from_text)
-    with suppress(OSError):
-        for line in HOSTS.read_text(errors="replace").lower().splitlines():
-            fields = line.partition("#")[0].split()
+    with suppress(OSError), HOSTS.open(errors="replace") as file:
+        for line in _without_blocklists(file):
+            fields = line.lower().partition("#")[0].split()
             if len(fields) > 1 and fields[0] not in _BLOCKED:
                 with suppress(ValueError):
                     yield parse(fields[0]), fields[1:]
 
 
+def _without_blocklists(lines: Iterable[str]) -> Iterator[str]:
+    """Yield the lines that may matter. Beyond the first ones for the loopback, only the host's name does."""
+    own_name, room = socket.gethostname().lower(), MOST_NAMES
+    for line in lines:
+        if line.startswith(_NOWHERE):
+            continue
+        if line.startswith(_LOOPBACK):
+            room -= 1
+            if room < 0 and own_name not in line.lower():
+                continue
+        yield line
+
+
+def cached_lines() -> list[tuple[bytes, list[str]]]:
+    """Return what `read` yields. The file is read again only after a change."""
+    return _lines_of(files.signature([HOSTS]))
+
+
+@lru_cache(1)
+def _lines_of(_version: files.Signature) -> list[tuple[bytes, list[str]]]:
+    return list(read())
+
+
 def loopback_names() -> set[str]:
     """Return the names that mean the loopback."""
-    return {"localhost"}.union(*(texts for address, texts in read() if is_loopback(address)))
+    return {"localhost"}.union(*(texts for address, texts in cached_lines() if is_loopback(address)))
 
 
 def is_loopback(address: bytes) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.linux.hosts_file import HOSTS, read_table
+from dnsproxy.linux.hosts_file import HOSTS, HostsTable, cached_lines
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.util import files
 
@@ -31,7 +31,7 @@ class Hosts:
 
     async def open(self) -> None:
         """Open the addresses of the names that are allowed now. Call it again when more names are."""
-        table = read_table()
+        table = HostsTable(cached_lines())
         self._record.host_names = {address: aliases[0] for address, aliases in table.names.items()}
         await self._learn(table.addresses)
         self._changed()

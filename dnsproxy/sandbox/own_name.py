@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from io import BytesIO
 from typing import TYPE_CHECKING
 
 from dnsproxy.linux import hosts_file, netns
@@ -26,7 +27,7 @@ class OwnName:
 
     def update(self) -> None:
         """Follow /etc/hosts and the policy. Call it at the start, and when either has changed."""
-        own = [(address, texts) for address, texts in hosts_file.read() if self._name in texts]
+        own = [(address, texts) for address, texts in hosts_file.cached_lines() if self._name in texts]
         is_loopback = bool(own) and all(hosts_file.is_loopback(address) for address, _ in own)
         listed = [text for _, texts in own for text in texts]
         aliases = list(dict.fromkeys([*listed, self._name]))
@@ -53,12 +54,18 @@ class OwnName:
         if not (aliases or self._has_copy):
             return
         try:
-            lines = hosts_file.HOSTS.read_bytes().splitlines()
+            content = hosts_file.HOSTS.read_bytes()
         except OSError:
             return
         if aliases:
             name = self._name.encode(errors="replace")
-            lines = [line for line in lines if name not in line.partition(b"#")[0].lower().split()]
-            lines.append(" ".join(["127.0.0.1", *aliases]).encode(errors="replace"))
-        self._command.set_hosts(b"\n".join([*lines, b""]))
+            if name in content.lower():
+                content = b"".join(line for line in BytesIO(content) if not _has_name(line, name))
+            own_line = " ".join(["127.0.0.1", *aliases]).encode(errors="replace")
+            content = b"%s\n%s\n" % (content.removesuffix(b"\n"), own_line)
+        self._command.set_hosts(content)
         self._has_copy = True
+
+
+def _has_name(line: bytes, name: bytes) -> bool:
+    return name in line.partition(b"#")[0].lower().split()

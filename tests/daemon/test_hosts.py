@@ -34,3 +34,13 @@ async def test_a_line_stays_open_for_a_week_and_only_for_this_host(tmp_path, mon
             await asyncio.sleep(3601)
             opened = {address_of(key) for content in writer.in_kernel().values() for key in content}
             assert opened == {bytes([21, 0, 0, 1])}
+
+
+def test_a_blocklist_hides_neither_later_lines_nor_a_change(tmp_path, monkeypatch):
+    monkeypatch.setattr(hosts_file, "HOSTS", tmp_path / "hosts")
+    monkeypatch.setattr(hosts_file, "MOST_NAMES", 2)
+    monkeypatch.setattr("socket.gethostname", lambda: "Pi")
+    blocklist = "127.0.0.1 ads.test\n0.0.0.0 more.test\n" * 10
+    for name in "db.test", "other.test":
+        hosts_file.HOSTS.write_text(f"{blocklist}127.0.1.1 pi\n21.0.0.1 {name}\n")
+        assert [texts[0] for _, texts in hosts_file.cached_lines()] == ["ads.test", "ads.test", "pi", name]
