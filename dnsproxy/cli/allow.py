@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 import click
@@ -11,9 +12,12 @@ from click.core import ParameterSource
 from dnsproxy.cli import options
 from dnsproxy.cli.output import moment, show
 from dnsproxy.cli.state import UNITS, Duration
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.util.times import rounded
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from dnsproxy.cli.client import Admin
     from dnsproxy.cli.output import Columns, Row
 
@@ -38,14 +42,23 @@ _with_port = re.compile(r"([^:]+):(\d+)").fullmatch
 
 
 @click.command()
-@click.argument("name", metavar="NAME[:PORT]")
+@click.argument("name", metavar="NAME[:PORT]...")
+@click.argument("more", nargs=-1, metavar="")
 @click.option("--for", "lasting", metavar="TIME", type=Duration(), default="10m", show_default=True,
               help="How long to allow it, such as 90s, 10m or 8h. At most 24h.")  # fmt: skip
 @click.option("--save", is_flag=True, help="Allow it for good: add it to the endpoint's policy file.")
 @options.endpoint
 @options.asks_daemon_or_sandbox
-def allow(admin: Admin, name: str, lasting: float, endpoint: str | None, *, save: bool = False) -> None:
-    """Allow a name, temporarily or for good.
+def allow(
+    admin: Admin,
+    name: str,
+    lasting: float,
+    endpoint: str | None,
+    *,
+    save: bool = False,
+    more: Sequence[str] = (),
+) -> None:
+    """Allow names, temporarily or for good.
 
     \b
       dnsproxy allow api.example.com:443 --for 10m --endpoint ci-runner
@@ -65,21 +78,51 @@ def allow(admin: Admin, name: str, lasting: float, endpoint: str | None, *, save
     from dnsproxy.cli.sandboxes import Sandbox
 
     if save:
-        _allow_for_good(admin, name, endpoint)
+        _allow_for_good(admin, name, endpoint, more)
         return
     if isinstance(admin, Sandbox):
+        if more:
+            raise click.UsageError("--exec takes one entry at a time: run the command once for each")
         _allow_in_sandbox(admin, name, lasting, endpoint)
         return
     if lasting > UNITS["d"]:
         message = "must be at most 24h: to allow the name for longer, add it to a policy with --save"
         raise click.BadParameter(message, param_hint="--for")
-    found = _with_port(name)
-    name, port = found.groups() if found else (name, None)
-    row = admin.post("/v1/grants", endpoint=endpoint, name=name, port=port, seconds=int(lasting))
-    _tell(f"grant {row['number']}, ends {moment(row['until'])}", row)
+    former = admin.get("/v1/grants") if more else []
+    rows: list[Row] = []
+    try:
+        for entry in dict.fromkeys((name, *more)):
+            rows.append(_grant(admin, entry, endpoint, lasting))  # noqa: PERF401 - an error needs the earlier rows
+    except DnsproxyError as error:
+        if more:
+            _take_back(admin, rows, former)
+            error.add_note("none of the names was allowed")
+        raise
+    for row in rows:
+        _tell(f"grant {row['number']}, ends {moment(row['until'])}", row)
 
 
-def _allow_for_good(admin: Admin, entry: str, endpoint: str | None) -> None:
+def _grant(admin: Admin, entry: str, endpoint: str | None, seconds: float) -> Row:
+    found = _with_port(entry)
+    name, port = found.groups() if found else (entry, None)
+    row: Row = admin.post("/v1/grants", endpoint=endpoint, name=name, port=port, seconds=int(seconds))
+    return row
+
+
+def _take_back(admin: Admin, rows: Sequence[Row], former: Sequence[Row]) -> None:
+    """Revoke new grants, or give back the former ones that they have replaced."""
+    subject_of = itemgetter("endpoint-id", "name", "port")
+    replaced = {subject_of(row): row for row in former}
+    latest = {subject_of(row): row for row in rows}
+    for subject, row in latest.items():
+        if old := replaced.get(subject):
+            entry = f"{old['name']}:{_port(old)}" if old["port"] else old["name"]
+            _grant(admin, entry, old["endpoint-id"], max(1, old["seconds"]))
+        else:
+            admin.delete("/v1/grants", str(row["number"]))
+
+
+def _allow_for_good(admin: Admin, entry: str, endpoint: str | None, more: Sequence[str]) -> None:
     from dnsproxy.cli.save import save
 
     context = click.get_current_context()
@@ -89,7 +132,7 @@ def _allow_for_good(admin: Admin, entry: str, endpoint: str | None) -> None:
         raise click.UsageError("--save cannot be used with --for: a saved entry does not expire")
     if endpoint is None:
         raise click.UsageError("--save needs --endpoint: see `dnsproxy endpoints list`")
-    save(admin, context.params["config"], entry, endpoint)
+    save(admin, context.params["config"], entry, endpoint, more)
 
 
 def _allow_in_sandbox(sandbox: Admin, entry: str, lasting: float, endpoint: str | None) -> None:

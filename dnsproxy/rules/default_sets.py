@@ -104,8 +104,10 @@ def with_default_sets(
     if not (timed and policy.sets):
         return timed
     result = dict(timed)
+    # The user's rules would open the address without the check, and nobody has asked for these endpoints.
+    for_all = tuple((pattern, grant) for pattern, grant in timed.get(None, ()) if not grant.check)
     for endpoint in endpoints:
-        granted = timed.get(None, ()) + timed.get(endpoint.key, ())
+        granted = for_all + timed.get(endpoint.key, ())
         if granted and (sets := default_sets(policy, endpoint).names):
             result[endpoint.key] = tuple((pattern, replace(grant, sets=sets)) for pattern, grant in granted)
     return result

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import yaml
 
 from dnsproxy.errors import DnsproxyError, DocumentError
-from dnsproxy.util import yamldoc
+from dnsproxy.util import jsonevents, yamldoc
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -92,6 +92,8 @@ def append(text: str, document: int, path: yamldoc.Path, items: Sequence[tuple[s
             node = node.value[part] if isinstance(part, int) else _entries(node, (part,))[0][1]
         key = str(path[-1])
         section[key] = [*(section.get(key) or ()), *(values(item) for item, _ in items)]
+        if jsonevents.may_be_json(text):
+            items = [(json.dumps(values(item)), comment) for item, comment in items]
         edited = _appended(text, node, key, items)
         if [each.value for each in yamldoc.parse(edited, "")] == expected:
             return edited

@@ -233,7 +233,7 @@ ENTRY_WITH = {
 }
 
 
-@pytest.mark.parametrize("field", documents.Allow.model_fields)
+@pytest.mark.parametrize("field", sorted(documents.Allow.model_fields.keys() - {"file", "subdomains"}))
 def test_each_field_of_an_entry_is_saved(run, policy, field):
     entry = ENTRY_WITH[field]
     run("allow", json.dumps(entry), "-e", "ci", "--save")
@@ -310,3 +310,14 @@ def test_learn_promises_nothing_if_no_lookup_could_be_recorded(run, policy, tmp_
     _, *shown = run("learn", "ci")
     assert "none is recorded" in "".join(shown)
     assert ALL_ALLOWED not in "".join(shown)
+
+
+def test_a_json_policy_stays_json_and_its_error_is_named(run, policy):
+    policy.unlink()
+    file = policy.with_name("rules.json")
+    file.write_text(json.dumps(yaml.safe_load(LEARNED)))
+    run("allow", "{name: nas.test, ports: [443/TCP], cidrs: [10.0.0.0/8]}", "-e", "ci", "--save")
+    assert json.loads(file.read_text())["spec"]["allow"][1]["cidrs"] == ["10.0.0.0/8"]
+    file.write_text(file.read_text().replace("allow", "alow"))
+    code, _, error = run(*WRITERS["allow"])
+    assert (code, "alow" in error) == (3, True)

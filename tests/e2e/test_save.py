@@ -99,6 +99,33 @@ def test_a_grant_for_a_guessed_port_opens_no_other(gateway):
     assert reached == [True, False]
 
 
+@pytest.mark.parametrize("how", ["--save", "--for=1h"])
+def test_several_names_are_allowed_together_or_not_at_all(gateway, how):
+    put(gateway, own=OWN)
+    names = "first.test", "second.test"
+    allow = "allow", "-e", "client", how, "earlier.test:443", *(f"{name}:443" for name in names)
+    command(gateway, "allow", "-e", "client", "earlier.test:443", "--for=10m")
+    assert command(gateway, *allow, "bad.test", check=False).returncode
+    assert not any(reaches(gateway.client, name) for name in names)
+    (earlier,) = gateway.admin("GET", "/v1/grants")
+    assert (earlier["name"], earlier["seconds"] < 700) == ("earlier.test", True)
+    command(gateway, *allow)
+    assert all(reaches(gateway.client, name) for name in names)
+    for grant in gateway.admin("GET", "/v1/grants"):
+        command(gateway, "grants", "revoke", str(grant["number"]))
+
+
+def test_a_checked_grant_for_all_leaves_out_a_host_without_the_firewall(gateway):
+    put(gateway, own=OWN.replace("{reserved:endpoint: client}}", '{"reserved:host": ""}}\n    set: mine'))
+    assert "none of your sets for default/host" in command(gateway, "allow", "tls.test:443/TLS").stdout
+    assert look_up(gateway.client, "tls.test") == "198.51.100.2"
+    command(gateway, "why", "tls.test", "-e", "host", check=False)
+    elements = gateway.router.run("nft", "list", "set", "inet", "dnsproxy", "mine4").stdout
+    (grant,) = gateway.admin("GET", "/v1/grants")
+    command(gateway, "grants", "revoke", str(grant["number"]))
+    assert "198.51.100.2" not in elements
+
+
 @pytest.mark.parametrize("has_labels", [True, False])
 def test_a_shared_policy_stays_and_simultaneous_commands_lose_nothing(gateway, has_labels):
     if not has_labels:
