@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 import shlex
 from string import Template
 from typing import TYPE_CHECKING
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 OPTION = "--options-file"
+_BRACES = re.compile(r"\{([^{}]*,[^{}]*)\}")
 
 
 def read(path: Path, context: click.Context) -> Iterator[tuple[int, list[str]]]:
@@ -60,8 +62,19 @@ def _with_hidden_matches(words: list[str]) -> list[str]:
             result.append(word)
             continue
         result.pop()
-        result += (f"--hide={match}" for match in _matches(word))
+        for pattern in dict.fromkeys(_alternatives(word)):
+            result += (f"--hide={match}" for match in _matches(pattern))
     return result
+
+
+def _alternatives(word: str) -> Iterator[str]:
+    """Yield the words that braces such as `.{aws,kube}` stand for in a shell."""
+    braces = _BRACES.search(word)
+    if braces is None or os.path.lexists(word):
+        yield os.path.expanduser(word)  # noqa: PTH111 - it may be a pattern
+    if braces is not None:
+        for choice in braces[1].split(","):
+            yield from _alternatives(word[: braces.start()] + choice + word[braces.end() :])
 
 
 def _matches(pattern: str) -> list[str]:

@@ -60,6 +60,13 @@ def test_only_hide_expands_patterns(parsed):
     assert (options.allow, options.policies) == (("*.test",), (Path("*.test"),))
 
 
+def test_hide_expands_braces_even_if_a_file_has_that_name(parsed):
+    for name in "a.pem", "{x,y}":
+        Path(name).touch()
+    options = parsed("--hide {.{aws,kube},*.pem} --hide {x,y}")
+    assert set(map(str, options.hide)) == {".aws", ".kube", "a.pem", "{x,y}", "x", "y"}
+
+
 def test_a_path_that_exists_is_no_pattern(parsed, capsys):
     for name in "[id]", "i":
         Path(name).touch()

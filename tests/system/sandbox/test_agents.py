@@ -82,6 +82,20 @@ def test_an_agent_gets_an_answer_and_keeps_its_files(host, project, requests, ag
     assert (host.home / kept).exists()
 
 
+def test_an_alias_of_ssh_works_while_the_key_is_hidden(project):
+    options = "~/.config/dnsproxy/alias.options"
+    project.outside(f"""
+        sed 's/git.example.com/git.example.test/; s,~/.ssh ,~/.ssh/id_ed25519 ,' \\
+            ~/.config/dnsproxy/agent.options >{options}
+        echo '--socket "$SSH_AUTH_SOCK" --private 203.0.113.0/24' >>{options}
+        printf 'Host work\\n  HostName git.example.test\\n' >>~/.ssh/config
+        echo 'cat ~/.ssh/id_ed25519; ssh work echo there' >.git/alias
+    """)
+    inside = f"dnsproxy exec --options-file {options} -- sh .git/alias"
+    done = as_in_the_guide(project, f"ssh-agent sh -c 'ssh-add -q; {inside}'")
+    assert (done.stdout, done.stderr) == ("there\n", "")
+
+
 def test_a_days_git_works_with_a_server_and_a_shared_ssh_agent(host, project):
     server, options = f"git.example.test:{project.path.name}", "~/.config/dnsproxy/agent.options"
     project.outside(f"""
