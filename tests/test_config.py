@@ -547,3 +547,10 @@ def test_what_the_daemon_tells_others_is_bounded(text, message):
     with pytest.raises(DocumentError) as caught:
         read(text, "dnsproxy.yaml")
     assert message in str(caught.value)
+
+
+def test_a_list_without_items_counts_as_absent_unless_that_would_open_something():
+    assert read("notices:\n  hook_command:\n  # - logger", "settings").notices.hook_command == []
+    for text in "listen:", "firewall:\n  inside:", "upstream:\n  servers:":
+        with pytest.raises(DocumentError, match="expected a list"):
+            read(text, "settings")

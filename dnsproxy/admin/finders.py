@@ -6,7 +6,7 @@ no I/O: survey.py reads the kernel and the files beforehand.
 
 from __future__ import annotations
 
-from itertools import filterfalse, islice
+from itertools import filterfalse, islice, product
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +17,7 @@ from dnsproxy.explain.findings import FIREWALL, Finding
 from dnsproxy.rules import lint
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.rules.grants import has_user_set
+from dnsproxy.sources.folder import SET_ASIDE
 from dnsproxy.wire.addresses import to_text
 from dnsproxy.wire.names import ROOT
 
@@ -199,7 +200,14 @@ def _sources(state: State) -> Iterator[Finding]:
     left_out = state.left_out()
     errors = state.rulebook.errors() if state.rulebook else []
     file_of = {str(error): error.file for error in errors if error.file in left_out}
+    set_aside = {str(error): error.file for error in errors if error.code == SET_ASIDE}
+    for problem, path in islice(set_aside.items(), _SHOWN):
+        yield Finding(
+            "file-ignored", "note", path, problem, "delete it, or move it out of the policy directory"
+        )
     for problem in state.source_problems():
+        if problem in set_aside:
+            continue
         if file := file_of.get(problem):
             yield Finding("policy-left-out", "critical", file, problem, _AFTER_EDIT)
         else:
@@ -245,6 +253,25 @@ def _units(state: State) -> Iterator[Finding]:
         yield Finding("unit-uncovered", "warning" if is_warning else "note", subject, message, fix)
 
 
+def _shared_ids(state: State) -> Iterator[Finding]:
+    """Yield the enforced users whose subordinate IDs also belong to a user that is not enforced."""
+    enforced: list[tuple[str, range]] = []
+    free: list[tuple[str, range]] = []
+    for endpoint in state.endpoints().local:
+        connections = state.plan.policy.connections(endpoint)
+        owners = enforced if connections.restricted and not connections.audited else free
+        owners += [(endpoint.key, ids) for ids in endpoint.subordinate_ids]
+    for (key, ids), (other, other_ids) in product(enforced, free):
+        if ids.start < other_ids.stop and other_ids.start < ids.stop:
+            message = (
+                f"{key} shares subordinate IDs from {max(ids.start, other_ids.start)} on with {other}, which "
+                "is not enforced, so its rootless containers may be unrestricted"
+            )
+            yield Finding(
+                "ids-shared", "warning", key, message, "give each user its own range in /etc/subuid"
+            )
+
+
 FINDERS: Final = (
     _firewall,
     _outsiders,
@@ -261,4 +288,5 @@ FINDERS: Final = (
     _sets,
     _dyndns,
     _units,
+    _shared_ids,
 )

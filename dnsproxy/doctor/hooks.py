@@ -8,6 +8,7 @@ import re
 import shlex
 import shutil
 from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
 
 from dnsproxy.util.hook_paths import located
 from dnsproxy.util.text import placeholder
@@ -31,7 +32,7 @@ def notes(settings: Config) -> Iterator[Problem]:
     """Yield a note for each mistake in a hook. None quotes a URL, which may hold a token."""
     for section, key in _URLS:
         url = getattr(getattr(settings, section), key)
-        if url and (message := placeholder(url)):
+        if url and (message := placeholder(url) or _about_url(url)):
             yield settings.problem((section, key), message)
     for section in "notices", "dyndns":
         command = located(getattr(settings, section).hook_command, settings.folder)
@@ -40,6 +41,17 @@ def notes(settings: Config) -> Iterator[Problem]:
         for position in range(1, len(command)):
             if message := _about_argument(command, position, settings.folder):
                 yield settings.problem((section, "hook_command", position), message)
+
+
+def _about_url(url: str) -> str | None:
+    try:
+        parts = urlsplit(url)
+        is_valid = bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        is_valid = False
+    return (
+        None if is_valid else "invalid host or port in this URL: expected https://HOST/ or https://HOST:8443/"
+    )
 
 
 def _about_program(command: list[str], folder: Path) -> str | None:

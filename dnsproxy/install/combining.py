@@ -12,12 +12,13 @@ import shlex
 import stat
 from copy import deepcopy
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy import config
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError
-from dnsproxy.install import host_dns, installed, setups
+from dnsproxy.install import host_dns, installed, service, setups
 from dnsproxy.install.setups import (
     DYNDNS_UNIT,
     FIRST_POLICY,
@@ -80,8 +81,9 @@ def combine(setup: Setup, installation: Installation, machine: Machine, program:
         _add_unit(combined, installation, path, text, program)
     unit = "dnsproxy" if has_proxy else "dnsproxy-dyndns"
     retiring = _retire_dyndns_unit(combined, installation, program) if has_proxy else []
-    if setup.use == "unit" and not retiring and _has_settings_and_units(combined, installation):
-        # One more service needs no restart, during which the others would have no DNS.
+    is_unchanged = setup.serves_dns and not retiring and _has_settings_and_units(combined, installation)
+    if is_unchanged and (setup.use == "unit" or _is_in_effect(installation)):
+        # One more service, or the same command again, needs no restart, during which nobody has DNS.
         starting = [
             "systemctl daemon-reload",
             f"systemctl enable {unit}",
@@ -120,6 +122,13 @@ def _has_settings_and_units(combined: Setup, installation: Installation) -> bool
     """Tell whether the settings and the unit of the daemon stay as they are."""
     paths = (path for path in combined.files if path == SETTINGS or path.startswith(PROXY_UNIT))
     return all(installation.read(path) == combined.files[path] for path in paths)
+
+
+def _is_in_effect(installation: Installation) -> bool:
+    """Tell whether the daemon runs with the present settings, units and program."""
+    root = installation.root
+    units = root / PROXY_UNIT, *root.glob(f"{PROXY_UNIT}.d/*")
+    return root == root.parent and service.runs_with([root / SETTINGS, *units, Path(__file__)])
 
 
 def _has_password_and_units(combined: Setup, installation: Installation) -> bool:

@@ -8,6 +8,7 @@ import pwd
 import re
 import shutil
 import subprocess
+import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -41,6 +42,17 @@ def show(name: str) -> Unit:
             )
             return dict(line.partition("=")[::2] for line in text.splitlines())
     return {}
+
+
+def runs_with(files: Iterable[Path]) -> bool:
+    """Tell whether the proxy's service is active, and has started after the last change of some files."""
+    unit = show(SERVICES[0])
+    if unit.get("ActiveState") != "active":
+        return False
+    # After a suspend, this is too early, which costs only a restart.
+    booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+    started = booted + int(unit["ExecMainStartTimestampMonotonic"]) / 1e6
+    return all(file.exists() and file.stat().st_ctime < started for file in files)
 
 
 def version() -> int | None:

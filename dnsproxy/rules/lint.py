@@ -196,6 +196,8 @@ def _selecting_nobody(stated: Sequence[Statement], endpoints: Iterable[Endpoint]
     notes = []
     for statement in stated:
         key, value = statement.one_label() or ("", "")
+        if (key, value) == ("placeholder", "nobody"):  # `init --undo` leaves this policy in an empty folder.
+            continue
         found, namespace = known.get(key, {}), statement.namespace
         required = (each.key for each in statement.requirements if each.operator in ("In", "Exists"))
         unknown = next((label for label in required if label not in known), "")

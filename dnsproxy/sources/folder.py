@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 # "check" reads them too, but an object may stand twice, as it does in the overlays of a repository.
 Subfolders: TypeAlias = Literal["name", "read", "check"]
 
+SET_ASIDE: Final = "set-aside"  # the code of the Problem about a file that is not meant to be read
 _KUSTOMIZE: Final = ("kustomization.yaml", "kustomization.yml")
 _ARCHIVES: Final = ("archive", "backup", "backups", "disabled", "examples", "old")  # names of subfolders
 _KIND = r"""kind["']?\s*:\s*["']?"""
@@ -272,7 +273,7 @@ class _Reader:
         self._leave_out(replace(error, message=f"{error.message}; the file is not read"), meant=True)
 
     def _leave_out(self, problem: Problem, *, meant: bool) -> None:
-        self._selection.unread.append(problem)
+        self._selection.unread.append(problem if meant else replace(problem, code=SET_ASIDE))
         if meant:
             self._selection.missing.append(problem)
 

@@ -8,9 +8,11 @@ from pydantic import BaseModel
 
 # YAML 1.1 has these words for true and false.
 _BOOLEANS: Final = {"yes": True, "y": True, "on": True, "no": False, "n": False, "off": False}
+# Without these lists, clients would be free or use other servers. So a key without a value stays an error.
+_NEEDED_LISTS: Final = ("listen",), ("firewall", "inside"), ("upstream", "servers")
 
 
-def normalized(value: object, expected: Any) -> object:  # noqa: ANN401 - any type annotation
+def normalized(value: object, expected: Any, path: tuple[str, ...] = ()) -> object:  # noqa: ANN401 - any type annotation
     """Return a value with booleans for `yes` and `off`, and with empty mappings for empty sections.
 
     An optional section stays None, because its presence would turn something on.
@@ -29,5 +31,9 @@ def normalized(value: object, expected: Any) -> object:  # noqa: ANN401 - any ty
         if not is_model:
             result[key] = normalized(item, get_args(expected)[1])
         elif key in expected.model_fields:
-            result[key] = normalized(item, expected.model_fields[key].annotation)
+            annotation, inner_path = expected.model_fields[key].annotation, (*path, key)
+            if item is None and get_origin(annotation) is list and inner_path not in _NEEDED_LISTS:
+                del result[key]  # All its items are commented out.
+            else:
+                result[key] = normalized(item, annotation, inner_path)
     return result

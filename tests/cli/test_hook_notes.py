@@ -31,6 +31,8 @@ def check(dnsproxy, tmp_path, section):
     [
         ("hook_command: [logger -t dnsproxy]", 'write ["logger", "-t", "dnsproxy"]'),
         ("hook_command: [curl -u me:SECRET]", 'write ["curl", "-u", "..."]'),
+        ("hook_url: https://chat.example.com:PORT/SECRET", "invalid host or port"),
+        ("hook_url: https://chat.example.com:99999/SECRET", "invalid host or port"),
         ("hook_command: [cat >> /SECRET]", "write [sh, -c, "),
         ('hook_command: [cat, "|", mail]', "no shell reads this command"),
         ("hook_command: [notify.sh]", "write ./notify.sh"),

@@ -204,6 +204,13 @@ def test_a_list_is_followed_and_outlives_its_file(daemon):
     wait_for(lambda: allowed(daemon) == ["www"], "the mended list")
 
 
+def test_a_backup_of_a_policy_is_only_a_note(daemon):
+    daemon.policy.with_name("policy.yaml.812.2026-01-01@10:00:00~").write_text(POLICY)
+    assert run("reload", "-c", daemon.config).returncode == 0
+    assert [row["severity"] for row in status(daemon)["findings"] if "~" in row["message"]] == ["note"]
+    assert "ERROR" not in run("status", "-c", daemon.config).stdout
+
+
 def test_status_gives_each_error_a_line_of_its_own(daemon):
     daemon.policy.write_text(POLICY.replace("metadata", "metdata"))
     assert run("reload", "-c", daemon.config).returncode == 3

@@ -8,6 +8,7 @@ import pytest
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.install import drop_ins, installed, steps, switching
 from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS, Setup
+from dnsproxy.sources import inputs
 
 RELEASED = json.loads((Path(__file__).parents[1] / "releases/59c5214/init.json").read_text())
 
@@ -39,6 +40,8 @@ def test_edits_are_kept_and_a_typo_is_no_obstacle(run, tmp_path):
     assert list(mine.parent.iterdir()) == [mine]
     assert "my: [" in files(tmp_path / "etc/dnsproxy/undone").values()
     assert [path.name for path in files(tmp_path / POLICIES)] == ["placeholder.yaml"]
+    _, policy = inputs.load(inputs.texts([tmp_path / POLICIES]), None)
+    assert policy.notes == []
 
 
 def test_a_shared_endpoint_is_left_to_the_user(run, tmp_path):

@@ -120,6 +120,8 @@ def test_a_running_daemon_opens_all_despite_a_typo(site):
     options = f"--restart always --stop-signal KILL --label dnsproxy.allow={NAMES['nginx']}:80"
     site.sh(f"dnsproxy reload; dnsproxy firewall save; docker run --detach --name job {options} {BUSYBOX}")
     daemon = site.show("MainPID")
+    site.sh("dnsproxy init host --now || true")  # Its last step is `doctor`, which may find fault with ufw.
+    assert site.show("MainPID") == daemon
     site.sh(f"echo 'typo: [' >>{SETTINGS}; rm /etc/resolv.conf; echo nameserver {GATEWAY} >/etc/resolv.conf")
 
     assert "keeps answering" in site.assert_opened_by("Switch everything off")
