@@ -102,6 +102,8 @@ def _unfiltered(state: State) -> Iterator[Finding]:
 def _obstacles(state: State) -> Iterator[Finding]:
     for obstacle in state.survey.obstacles:
         yield Finding("forwarding-blocked", "warning", "forwarding", obstacle.problem, obstacle.fix)
+    for copy in state.survey.saved_copies:
+        yield Finding("saved-ruleset", "warning", copy.subject, copy.problem, copy.fix)
 
 
 def _unused_policies(state: State) -> Iterator[Finding]:

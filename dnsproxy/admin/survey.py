@@ -35,6 +35,7 @@ class Survey:
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
     lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
     obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
+    saved_copies: list[Obstacle] = field(default_factory=list)  # of our tables, in the user's files
     obstacles_at: float = field(default=-inf, compare=False)
 
 
@@ -48,7 +49,10 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
             survey.unused_sets = await _find_unused_sets(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.outsiders = await find_outsiders(state)
-        if former.obstacles or survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD:
+        is_due = survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD
+        if is_due or former.obstacles or former.saved_copies:
+            copies = surroundings.saved_table(state.settings.sets.table)
+            survey.saved_copies = await asyncio.to_thread(lambda: list(copies))
             survey.obstacles, survey.obstacles_at = await _find_obstacles(state), survey.taken_at
     return survey
 

@@ -53,6 +53,7 @@ RELEASED_UNITS: Final = (
     "427d00115bcc0fa3493eb50e1919ba898c16d8547210070cc7b8794a10574883",  # 0.4.0, dnsproxy-boot.service
     "b7e0abf947b8d07cfb8de4ca55e9e160cf0dd03bdd28e8a9bfe05340413ab9e7",  # 0.4.0, dnsproxy-hold.service
     "305309c746cd1a9a32320c9f8ed08bab247ef84e643d24c644c38d5c7a8f3f50",  # 0.4.0, dnsproxy-gate@.service
+    "3eb63a52fc44883c215ce6a37015ea3134519680fbf21bf5d8c00b7ea8656cbc",  # 0.5.0, dnsproxy.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"

@@ -270,7 +270,7 @@ def installed_program() -> list[str]:
 
 def proxy_units(program: Sequence[str]) -> dict[str, str]:
     """Return the units of the proxy by their paths."""
-    names = "dnsproxy.service", "dnsproxy-boot.service", "dnsproxy-hold.service", "dnsproxy-wait.service"
+    names = [f"dnsproxy{end}.service" for end in ("", "-boot", "-hold", "-wait", "-fallback")]
     return {f"{UNITS}/{name}": _unit(name, program) for name in names}
 
 
