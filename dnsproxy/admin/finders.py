@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.admin import domains
-from dnsproxy.explain import user_sets
+from dnsproxy.explain import failover, user_sets
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.findings import FIREWALL, Finding
 from dnsproxy.rules import lint
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 _SHOWN: Final = 5  # findings of a kind of which there can be one for each client
 _RECENT: Final = 600.0  # seconds
+_VRRP_SILENCE: Final = 15.0  # seconds; an active router usually sends a packet every second
 _AFTER_EDIT: Final = "correct the file, and run `dnsproxy reload`"
 
 
@@ -104,6 +105,15 @@ def _obstacles(state: State) -> Iterator[Finding]:
         yield Finding("forwarding-blocked", "warning", "forwarding", obstacle.problem, obstacle.fix)
     for copy in state.survey.saved_copies:
         yield Finding("saved-ruleset", "warning", copy.subject, copy.problem, copy.fix)
+
+
+def _failover(state: State) -> Iterator[Finding]:
+    last = state.last_vrrp()
+    if last is None or not state.survey.runs_vrrp:
+        return
+    packet, refused_at = last
+    if state.clock() - refused_at < _VRRP_SILENCE and (finding := failover.explain_refusal(state, packet)):
+        yield finding
 
 
 def _unused_policies(state: State) -> Iterator[Finding]:
@@ -279,6 +289,7 @@ FINDERS: Final = (
     _outsiders,
     _unfiltered,
     _obstacles,
+    _failover,
     _unused_policies,
     _strangers,
     _upstreams,

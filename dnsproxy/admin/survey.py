@@ -12,6 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain import failover
 from dnsproxy.explain.diagnosis import surroundings
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.outsiders import Outsider, find_outsiders
@@ -36,6 +37,7 @@ class Survey:
     lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
     obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
     saved_copies: list[Obstacle] = field(default_factory=list)  # of our tables, in the user's files
+    runs_vrrp: bool = False  # Otherwise a refused VRRP packet is no loss, whoever has sent it.
     obstacles_at: float = field(default=-inf, compare=False)
 
 
@@ -48,6 +50,7 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
         if survey.rules:
             survey.unused_sets = await _find_unused_sets(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
+        survey.runs_vrrp = failover.runs_vrrp()
         survey.outsiders = await find_outsiders(state)
         is_due = survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD
         if is_due or former.obstacles or former.saved_copies:

@@ -85,7 +85,9 @@ def _is_restricted_device(daemon: Daemon, endpoint: Endpoint) -> bool:
     return selection.restricted and not selection.only_records
 
 
-def _among_neighbours(daemon: Daemon, neighbours: list[rtnetlink.Neighbour]) -> Iterator[tuple[str, bytes]]:
+def _among_neighbours(
+    daemon: Daemon, neighbours: list[rtnetlink.Neighbour]
+) -> Iterator[tuple[str, rtnetlink.Neighbour]]:
     table = daemon.endpoints()
     for neighbour in neighbours:
         endpoint = table.claims.get(neighbour.mac or b"") or table.find(neighbour.address)
@@ -95,7 +97,7 @@ def _among_neighbours(daemon: Daemon, neighbours: list[rtnetlink.Neighbour]) -> 
         is_for_everybody = any(prefix.prefixlen == 0 for prefix in endpoint.prefixes)
         has_asked = any(neighbour.address in known for known in daemon.exchange.clients.known)
         if (has_asked or not is_for_everybody) and not ip_address(neighbour.address).is_link_local:
-            yield endpoint.key, neighbour.address
+            yield endpoint.key, neighbour
 
 
 def _first_addresses(daemon: Daemon) -> Iterator[tuple[str, bytes]]:
@@ -107,19 +109,24 @@ def _first_addresses(daemon: Daemon) -> Iterator[tuple[str, bytes]]:
 
 
 def _confirm_by_routes(
-    unlisted: dict[int, rtnetlink.Link], neighbours: list[tuple[str, bytes]], remote: list[tuple[str, bytes]]
+    unlisted: dict[int, rtnetlink.Link],
+    neighbours: list[tuple[str, rtnetlink.Neighbour]],
+    remote: list[tuple[str, bytes]],
 ) -> dict[str, Outsider]:
     """Keep the addresses whose routes lead to an unlisted interface that forwards packets."""
     found: dict[str, Outsider] = {}
-    present = set(neighbours)
-    for key, address in (*neighbours, *remote):
+    present = {(key, neighbour.address): unlisted[neighbour.link] for key, neighbour in neighbours}
+    for key, address in (*present, *remote):
         if key in found:
             continue
         route = rtnetlink.route_to(address)
-        if (link := unlisted.get(route.link)) is None:
+        link, seen_on = unlisted.get(route.link), present.get((key, address))
+        if seen_on and route.link and seen_on.macvlan_parent == route.link:
+            link = link or seen_on  # Its packets arrive at the macvlan, and the replies leave by the parent.
+        if link is None:
             continue
         # On the link itself, a device that is no neighbour is switched off.
-        may_be_there = (key, address) in present or route.gateway or link.kind in _TUNNELS
+        may_be_there = seen_on or route.gateway or link.kind in _TUNNELS
         if may_be_there and not any(forwarding_off(version_of(address), link.name)):
             found[key] = Outsider(key, address, link.name)
     return found

@@ -105,6 +105,7 @@ def chains(settings: Settings, host_chain: str, local: Sequence[Endpoint] = ()) 
         # have another meaning. Both bits are set only after this rule.
         *_on("iifname", settings, (Mark(BRIDGED | UNROUTABLE, sets=True, on=False),)),
         *_on("iifname", settings, (Match("fib saddr . iif oif", "missing"), Mark(UNROUTABLE, sets=True))),
+        *_same_link(settings),
     )
     # A packet of the client has passed, so the flow is allowed again.
     allowed = (
@@ -141,6 +142,18 @@ def chains(settings: Settings, host_chain: str, local: Sequence[Endpoint] = ()) 
 def _on(field: str, settings: Settings, rule: Rule) -> tuple[Rule, ...]:
     """Return a rule once for each inside interface."""
     return tuple((Match(field, f'"{name}"'), *rule) for name in settings.inside)
+
+
+def _same_link(settings: Settings) -> Iterator[Rule]:
+    """Yield the rules by which a macvlan, such as keepalived's, and its parent count as one way back."""
+    for macvlan, parent in settings.macvlans:
+        for arrival, way_back in (macvlan, parent), (parent, macvlan):
+            yield (
+                Mark(UNROUTABLE),
+                Match("iifname", f'"{arrival}"'),
+                Match("fib saddr oifname", f'"{way_back}"'),
+                Mark(UNROUTABLE, sets=True, on=False),
+            )
 
 
 def _originals() -> tuple[Rule, ...]:

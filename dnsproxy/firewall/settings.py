@@ -60,6 +60,7 @@ class Settings:
     notes_use: bool = False  # the kernel notes new connections to learned addresses (usage.py)
     has_units: bool = False  # an endpoint has units or users
     other_sockets: tuple[tuple[str, int], ...] = ()  # the listeners that are not on port 53
+    macvlans: tuple[tuple[str, str], ...] = ()  # each with its parent, if both are inside
 
     @property
     def judges_programs(self) -> bool:

@@ -67,14 +67,24 @@ def bridges_among(inside: Sequence[str]) -> list[str]:
     return [link.name for link in rtnetlink.links() if link.kind == "bridge" and matches(link.name, inside)]
 
 
+def macvlans(inside: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """Return the name of each macvlan with that of its parent, if both are inside."""
+    if not inside:
+        return ()
+    links = {link.number: link for link in rtnetlink.links() if matches(link.name, inside)}
+    children = [link for link in links.values() if link.macvlan_parent in links]
+    return tuple((child.name, links[child.macvlan_parent].name) for child in children)
+
+
 async def watch(inside: Sequence[str], changed: Callable[[], Awaitable[None]]) -> None:
-    """Call back whenever `problems` has another result, until this is cancelled."""
+    """Call back whenever `problems` or `macvlans` has another result, until this is cancelled."""
     loop = asyncio.get_running_loop()
     with rtnetlink.open_netlink(rtnetlink.LINK_EVENTS) as events:
         events.setblocking(False)
-        known: list[str] = []
+        known: object = [], ()
         while True:
-            if (found := await asyncio.to_thread(problems, inside)) != known:
+            found = await asyncio.to_thread(lambda: (problems(inside), macvlans(inside)))
+            if found != known:
                 known = found
                 await changed()
             with suppress(OSError):  # all events are read, or some were lost

@@ -64,6 +64,11 @@ class Link(NamedTuple):
     peer: int = 0  # the other end of a pair, or the parent of a macvlan or VLAN
     peer_namespace: int | None = None  # the ID of the peer's namespace, if that is another one
 
+    @property
+    def macvlan_parent(self) -> int:
+        """The interface whose link this macvlan shares, if both are in this namespace."""
+        return self.peer if self.kind == "macvlan" and self.peer_namespace is None else 0
+
 
 class Address(NamedTuple):
     """A packed IP address of an interface."""

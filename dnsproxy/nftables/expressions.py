@@ -152,6 +152,7 @@ FIELDS = {
     "ct reply proto-src": Field("ct", {"key": 0x0B, "direction": 1}, 2),
     "fib daddr type": Field("fib", {"result": 3, "flags": 0x02}, 4, values={"local": 2}, little=True),
     "fib daddr . iif type": Field("fib", {"result": 3, "flags": 0x0A}, 4, values={"local": 2}, little=True),
+    "fib saddr oifname": Field("fib", {"result": 2, "flags": 0x01}, 16),
     "fib saddr . iif oif": Field("fib", {"result": 1, "flags": 0x29}, 4, values={"missing": 0}, little=True),
 }
 

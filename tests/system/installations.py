@@ -101,6 +101,7 @@ class Installation:
     def __init__(self, box, name):
         self.box, self.name, self.kind = box, name, KINDS[name]
         self.meant = Traffic(True, False, True, forbidden_connection=name == "DNS only")
+        self.server = "10.1.0.1" if self.kind.client == "10.1.0.5" else ""
         self._numbers = count()
         self._connect()
         self._write_files()
@@ -161,10 +162,9 @@ class Installation:
     def traffic(self):
         """Try new names, which no cache has."""
         self.label = f"n{next(self._numbers)}"
-        server = "10.1.0.1" if self.kind.client == "10.1.0.5" else ""
         attempts = (
-            f"nslookup -type=a {self.label}.good.example. {server} | grep -q {GOOD}",
-            f"nslookup -type=a {self.label}.bad.example. {server} | grep -q {BAD}",
+            f"nslookup -type=a {self.label}.good.example. {self.server} | grep -q {GOOD}",
+            f"nslookup -type=a {self.label}.bad.example. {self.server} | grep -q {BAD}",
             f"wget -qO /dev/null {GOOD}",
             f"wget -qO /dev/null {BAD}",
         )
