@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.admin import domains
 from dnsproxy.explain import failover, user_sets
-from dnsproxy.explain.enforcement import Mode, enforcement
+from dnsproxy.explain.enforcement import Enforcement, Mode, enforcement
 from dnsproxy.explain.findings import FIREWALL, Finding
 from dnsproxy.rules import lint
 from dnsproxy.rules.destinations import is_only_observed
@@ -42,8 +42,7 @@ def _firewall(state: State) -> Iterator[Finding]:
     firewall = enforcement(state)
     if firewall.failure:
         code = "starting" if firewall.mode is Mode.STARTING else "not-enforcing"
-        fix = "dnsproxy firewall on" if state.plan.force.switched_off else ""
-        yield Finding(code, "critical", FIREWALL, firewall.failure, fix)
+        yield Finding(code, "critical", FIREWALL, firewall.failure, _firewall_fix(state, firewall))
     elif firewall.mode is Mode.ONLY_SHOWN:
         fix = "to enforce them, set `sets: {backend: nft}` and give it CAP_NET_ADMIN"
         yield Finding("sets-only-shown", "warning", FIREWALL, "the sets are only printed", fix)
@@ -53,7 +52,18 @@ def _firewall(state: State) -> Iterator[Finding]:
         message = f"no firewall rule uses {' or '.join(names)}, so that policy blocks no connections"
         yield Finding("sets-unused", "warning", names[0], message, "load your own rules that use the sets")
     for sentence in state.awaited_sources():
-        yield Finding("source-awaited", "error", "sources", sentence)
+        fix = "check that the API server answers this node; the daemon keeps trying"
+        yield Finding("source-awaited", "error", "sources", sentence, fix)
+
+
+def _firewall_fix(state: State, firewall: Enforcement) -> str:
+    if state.plan.force.switched_off:
+        return "dnsproxy firewall on"
+    if firewall.mode is Mode.STARTING:
+        return "wait for the start; if it does not end, read the daemon's log"
+    if firewall.gaps:
+        return "close the way around the firewall that the message names"
+    return "remove the cause, and run `dnsproxy sets resync`; a change of `firewall.inside` needs a restart"
 
 
 def _unused_sets(state: State) -> Finding:
@@ -124,8 +134,9 @@ def _unused_policies(state: State) -> Iterator[Finding]:
     # A policy may wait for a container or a label. Beside an Endpoint without a policy, a typo is likelier.
     written = (endpoint for endpoint in endpoints if endpoint.file and not endpoint.is_wide)
     is_suspect = any(not endpoint.managed and not policy.selecting(endpoint) for endpoint in written)
+    fix = "if it should apply now, correct its selector or namespace, or the labels of the endpoint"
     for problem in unused[:_SHOWN]:
-        yield Finding("policy-unused", "warning" if is_suspect else "note", problem.file, str(problem))
+        yield Finding("policy-unused", "warning" if is_suspect else "note", problem.file, str(problem), fix)
 
 
 def _strangers(state: State) -> Iterator[Finding]:
@@ -156,7 +167,7 @@ def upstream_outage(state: State) -> str:
 def _upstreams(state: State) -> Iterator[Finding]:
     fix = "check the network, or correct `upstream.servers` and run `dnsproxy reload`"
     for warning in state.upstream_warnings():
-        yield Finding("upstream-kept", "warning", "upstream", warning)
+        yield Finding("upstream-kept", "warning", "upstream", warning, "set `upstream.servers`")
     if outage := upstream_outage(state):
         yield Finding("no-upstream", "critical", "upstream", outage, fix)
         return
@@ -188,7 +199,9 @@ def _queries(state: State) -> Iterator[Finding]:
     for loss in state.surroundings.arrivals.losses:
         yield Finding("queries-lost", "critical", loss.interface, str(loss), loss.command)
     for flood in state.exchange.floods.recent(state.clock())[:_SHOWN]:
-        yield Finding("flood", "warning", flood.sender, str(flood))
+        client = to_text(flood.address) if flood.address else flood.sender
+        fix = f"stop the program that sends them; `dnsproxy monitor -e {client}` shows what it asks for"
+        yield Finding("flood", "warning", flood.sender, str(flood), fix)
 
 
 def _files(state: State) -> Iterator[Finding]:
@@ -223,29 +236,40 @@ def _sources(state: State) -> Iterator[Finding]:
         if file := file_of.get(problem):
             yield Finding("policy-left-out", "critical", file, problem, _AFTER_EDIT)
         else:
-            yield Finding("source-error", "error", "sources", problem)
+            fix = "correct what the message names; a container gets new labels only when it is recreated"
+            if state.settings.docker is None:
+                fix = "correct what the message names, and run `dnsproxy reload` if that is in a file"
+            yield Finding("source-error", "error", "sources", problem, fix)
 
 
 def _tasks(state: State) -> Iterator[Finding]:
     for part, reason in state.broken().items():
-        yield Finding("task-failed", "critical", part, f"{part} failed; retrying: {reason}")
+        fix = "remove the cause, which the daemon's log has in full; no restart is needed"
+        yield Finding("task-failed", "critical", part, f"{part} failed; retrying: {reason}", fix)
     for setting, reason in state.failed_hooks.items():
-        yield Finding("hook-failed", "warning", setting, f"the last call of {setting} failed: {reason}")
+        fix = f"correct `{setting}` or its receiver; the next successful call clears this warning"
+        yield Finding("hook-failed", "warning", setting, f"the last call of {setting} failed: {reason}", fix)
 
 
 def _sets(state: State) -> Iterator[Finding]:
     manager = state.manager.status()
     for key, reason in manager["closed"].items():
-        yield Finding("endpoint-closed", "error", key, f"{key} is closed because {reason}")
+        fix = "shorten or correct its policies; `dnsproxy sets resync` tries the same rules again"
+        yield Finding("endpoint-closed", "error", key, f"{key} is closed because {reason}", fix)
     for name, reason in manager["failing"].items():
-        yield Finding("set-failing", "error", name, f"set {name}: {reason}")
-    for warning in (*state.follow_warnings(), *user_sets.warnings(state.plan)):
-        yield Finding("set-warning", "warning", "sets", warning)
+        fix = "correct the set, or its name in the policy, and run `dnsproxy sets resync`"
+        yield Finding("set-failing", "error", name, f"set {name}: {reason}", fix)
+    for warning in state.follow_warnings():
+        fix = "make the name resolve for its endpoint, or remove `follow` from its entry"
+        yield Finding("set-warning", "warning", "sets", warning, fix)
+    for warning, command in user_sets.warnings_with_fixes(state.plan):
+        yield Finding("set-warning", "warning", "sets", warning, command)
 
 
 def _dyndns(state: State) -> Iterator[Finding]:
     for problem in domains.summary(state.domains())["problems"]:
-        yield Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}")
+        fix = "remove the cause; a halted record then needs `dnsproxy domains resume` with its name"
+        yield Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}", fix)
 
 
 def _units(state: State) -> Iterator[Finding]:

@@ -23,14 +23,21 @@ class Leftover(NamedTuple):
     address: bytes
     name: str
     text: str
+    command: str  # that removes the address
 
 
 def warnings(plan: Plan) -> list[str]:
     """Return a sentence for each of the first leftovers, and one for the rest."""
-    texts = [leftover.text for leftover in leftovers(plan)]
-    if len(texts) > SHOWN:
-        texts[SHOWN:] = [f"{len(texts)} merged addresses stay in all; remove these to see the next ones"]
-    return texts
+    return [text for text, _ in warnings_with_fixes(plan)]
+
+
+def warnings_with_fixes(plan: Plan) -> list[tuple[str, str]]:
+    """Return each of the `warnings` with its command."""
+    found = [(leftover.text, leftover.command) for leftover in leftovers(plan)]
+    if len(found) > SHOWN:
+        rest = f"{len(found)} merged addresses stay in all; remove these to see the next ones"
+        found[SHOWN:] = [(rest, "dnsproxy status")]
+    return found
 
 
 def leftovers(plan: Plan) -> Iterator[Leftover]:
@@ -49,7 +56,7 @@ def leftovers(plan: Plan) -> Iterator[Leftover]:
                     f"{to_text(address)} ({name.removesuffix('.')}) stays in the set {spec}, because it was "
                     f"merged into the range {around}; to remove it, run `{command}`"
                 )
-                yield Leftover(address, name, text)
+                yield Leftover(address, name, text, command)
 
 
 def _split_command(spec: SetSpec, around: str, ours: list[bytes]) -> str:

@@ -148,8 +148,11 @@ class Installation:
         self.box.stop("dnsproxy")
         self.start()
 
-    def restore_files(self):
+    def correct_files(self):
         self.sh("rm -r policies/*; cp -r /run/correct/* .; dnsproxy reload")
+
+    def restore_files(self):
+        self.correct_files()
         if any(finding["code"] == "restart-needed" for finding in self.status()["findings"]):
             self.restart()
 

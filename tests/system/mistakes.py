@@ -101,6 +101,7 @@ MISTAKES = [
         KINDS[:4],
     ),
     # The kernel
+    Mistake("the ruleset is saved", "nft list ruleset >/etc/nftables.conf", "nftables.conf", FIREWALLS),
     Mistake("the ruleset is flushed", "nft flush ruleset", kinds=(*KINDS[:4], "DNS only")),
     Mistake(
         "another firewall drops the daemon's queries",

@@ -9,10 +9,10 @@ from patience import PATIENCE
 from system.box import Box
 from system.installations import Installation
 from system.internet import BAD
-from system.mistakes import KINDS, MISTAKES
+from system.mistakes import KINDS, MISTAKES, NO_OTHER
 
 SLOW = re.compile("drops|uplink|pattern|interface is misspelt|left out|without a restart")
-COMMANDS = ("nft ", "sysctl ", "iptables ")
+COMMANDS = ("nft ", "sysctl ", "iptables ", "cp ")
 
 
 def cases():
@@ -63,6 +63,7 @@ def assert_all_is_well(site):
 def assert_reports_are_true(site, mistake):
     """Return the findings that name the cause."""
     traffic, status = site.traffic(), site.status()
+    assert all(finding["fix"] for finding in status["findings"]), status["findings"]
     if not mistake.cause:
         assert (traffic, alarms(status)) == (site.meant, [])
     causes = [finding for finding in status["findings"] if re.search(mistake.cause, finding["message"])]
@@ -90,6 +91,19 @@ def follow(site, fix):
     elif added := re.fullmatch(r"add (\S+) to `firewall.inside`, and restart dnsproxy", fix):
         site.sh(f"sed -i 's/inside: ./&{added[1]}, /' dnsproxy.yaml")
         site.restart()
+    elif fix == "set `firewall.host`, and restart dnsproxy":
+        site.sh("sed -i 's/^firewall: {/&host: true, /' dnsproxy.yaml")
+        site.restart()
+    elif fix == "load your own rules that use the sets":
+        site.sh("nft -f own.nft")
+    elif setting := re.search(r"correct `(\w+)\.\w+`,? and run `dnsproxy reload`", fix):
+        if fix.startswith("check the network"):
+            site.sh(f"{NO_OTHER} || true")
+        line = f"/^{setting[1]}:/"
+        site.sh(f"sed -i {line}d dnsproxy.yaml; sed -n {line}p /run/correct/dnsproxy.yaml >>dnsproxy.yaml")
+        site.sh("dnsproxy reload")
+    elif fix == "correct the file, and run `dnsproxy reload`":
+        site.correct_files()
     else:
         return False
     return True
@@ -103,7 +117,10 @@ def test_a_mistake_is_named_and_its_fix_works(installation_of, kind, mistake):
         if mistake.restart:
             site.restart()
         causes = eventually(assert_reports_are_true, site, mistake)
-        if causes and all(follow(site, cause["fix"]) for cause in causes):
+        if [cause["fix"] for cause in causes] == ["systemctl restart dnsproxy"]:
+            site.restart()  # The new settings may restrict less, so the traffic may differ.
+            assert "restart-needed" not in [finding["code"] for finding in site.status()["findings"]]
+        elif causes and all(follow(site, cause["fix"]) for cause in causes):
             eventually(assert_all_is_well, site)
     finally:
         site.sh(f"sysctl -w net.ipv4.ip_forward=1; {mistake.undo}")
