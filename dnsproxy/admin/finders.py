@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _SHOWN: Final = 5  # findings of a kind of which there can be one for each client
 _RECENT: Final = 600.0  # seconds
-_VRRP_SILENCE: Final = 15.0  # seconds; an active router usually sends a packet every second
+_VRRP_SILENCE: Final = 5.0  # seconds; an active router usually sends a packet every second
 _AFTER_EDIT: Final = "correct the file, and run `dnsproxy reload`"
 
 
@@ -122,8 +122,8 @@ def _failover(state: State) -> Iterator[Finding]:
     if last is None or not state.survey.runs_vrrp:
         return
     packet, refused_at = last
-    if state.clock() - refused_at < _VRRP_SILENCE and (finding := failover.explain_refusal(state, packet)):
-        yield finding
+    if state.clock() - refused_at < _VRRP_SILENCE:
+        yield failover.explain_refusal(state, packet)
 
 
 def _unused_policies(state: State) -> Iterator[Finding]:

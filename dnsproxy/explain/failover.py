@@ -8,8 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.explain.enforcement import endpoint_mode
 from dnsproxy.explain.findings import Finding
-from dnsproxy.observe.refused import VRRP
+from dnsproxy.firewall.common import VRRP
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -28,20 +29,20 @@ def runs_vrrp() -> bool:
     return False
 
 
-def explain_refusal(daemon: Daemon, packet: Refused) -> Finding | None:
-    """Return the finding for a refused VRRP packet, unless its sender has got an Endpoint since."""
+def explain_refusal(daemon: Daemon, packet: Refused) -> Finding:
+    """Return the finding for a refused VRRP packet."""
     address = to_text(packet.source)
     message = f"the firewall drops the VRRP packets of {address}, so two routers may be active at once"
-    if packet.sender != "stranger":
+    endpoint = daemon.endpoints().find(packet.source)
+    if endpoint and endpoint_mode(daemon, daemon.settings.firewall, endpoint) == "enforced":
+        message += f"; the policies of {endpoint.key} do not allow VRRP"
         target = to_text(packet.target)
         if ":" in target:
             target = f"[{target}]"
         fix = shlex.join(["dnsproxy", "why", f"{target}:protocol-{VRRP}", "-e", address])
-    elif daemon.endpoints().find(packet.source) is None:
+    else:
         message += "; if that is your other router, give it an Endpoint"
         fix = _endpoint_command(address, daemon.folder())
-    else:
-        return None
     return Finding("vrrp-refused", "warning", address, message, fix)
 
 

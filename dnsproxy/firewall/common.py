@@ -35,6 +35,7 @@ from dnsproxy.firewall.maps import (
 )
 from dnsproxy.firewall.marks import BRIDGED as BRIDGED  # noqa: PLC0414 - a released name
 from dnsproxy.firewall.marks import UNROUTABLE as UNROUTABLE  # noqa: PLC0414 - a released name
+from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -51,6 +52,9 @@ LOGIN = 0x40000000  # a stranger had it open to this host when the daemon starte
 
 # The report of a query whose address may just have changed hands: its prefix, size, and number in a second.
 DOUBTED, DOUBTED_OCTETS, _DOUBTED_RATE = "doubted", 1280, 50
+
+# The protocol by which routers share an address, and the prefix of its report. Other reports skip multicast.
+VRRP, VRRP_REPORT = 112, "vrrp"
 
 COUNTED = {"refused": "dnsproxy/refuse", "forged": "dnsproxy/forged"}  # chains that begin with a counter
 
@@ -117,6 +121,7 @@ def chains(settings: Settings, host_chain: str, local: Sequence[Endpoint] = ()) 
     picked_up = [(Match("iifname", '"lo"', differs=True), *PICKED_UP)] if settings.judges_programs else []
     refuse = (
         (Counter(),),
+        (Match("meta l4proto", str(VRRP)), Limit(EVENTS), Log(VRRP_REPORT, LOG_GROUP)),
         *([units.SHARED_FLOW] if local else []),
         (_ESTABLISHED, Mark(REVOKED, sets=True, of="ct"), *_NOTE_ORIGINAL),
         # The kernel does not translate back the reset of a connection that does not exist yet.

@@ -92,7 +92,7 @@ def test_the_other_router_is_named_and_the_fix_leaves_one_active(site):
     assert is_active(site), "a stranger must not take the address away"
     site.sh(finding["fix"])
     wait_for(lambda: not is_active(site), "the standby", 20)
-    assert findings(site, "vrrp-refused") == []
+    wait_for(lambda: not findings(site, "vrrp-refused"), "the end of the finding", 20)
 
 
 def test_a_policy_that_restricts_the_other_router_is_named(site):
