@@ -763,7 +763,7 @@ async def test_the_text_is_what_nft_lists_and_both_can_be_loaded(net, daemon, gr
     control group, since nft wants to find it.
     """
     everywhere = Settings(("br0", "veth*"), host=True, port=5353, cgroup=f"/{group.name}", rewrites=True)
-    everywhere = replace(everywhere, transparent_ports=(338, 339))
+    everywhere = replace(everywhere, transparent_ports=(338, 339), macvlans=(("veth.51", "br0"),))
     rest = endpoint("rest", "0.0.0.0/0", "::/0")
     networks = ((ip_network("10.0.0.0/8"), (ip_network("10.1.0.1"),)), (ip_network("::/0"), ()))
     peers = Peers(networks=networks, entities=ENTITIES)

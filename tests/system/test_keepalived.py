@@ -99,9 +99,9 @@ def test_a_policy_that_restricts_the_other_router_is_named(site):
     site.sh("sed -i 's/{matchLabels.*/{}/' policies/policy.yaml; dnsproxy reload")
     (finding,) = wait_for(lambda: findings(site, "vrrp-refused"), "the finding", 20)
     explained = site.box.run("sh", "-c", finding["fix"], check=False)
-    print(explained)
     assert "router-10-1-0-2" in explained.stdout, explained.stderr
-    site.sh("cp /run/correct/policies/policy.yaml policies; dnsproxy reload")
+    wait_for(lambda: is_active(site), "two active routers", 20)
+    site.box.sh(explained.stdout.partition("for good: ")[2].splitlines()[0])
     wait_for(lambda: not is_active(site), "the standby", 20)
 
 
