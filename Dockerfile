@@ -1,4 +1,4 @@
-# How to build and run it: docs/install.md#the-container-image
+# How to build and run it: docs/image.md
 # For amd64 and arm64. The dependencies come as wheels, and uvloop has none for 32-bit ARM.
 
 FROM python:3.13-slim-trixie AS launcher

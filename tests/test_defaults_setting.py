@@ -98,7 +98,7 @@ def test_a_malformed_section_gets_the_same_error_with_defaults():
 
 
 def test_the_manual_lists_what_each_version_sets():
-    manual = (Path(__file__).parent.parent / "docs" / "configuration.md").read_text()
+    manual = (Path(__file__).parent.parent / "docs" / "compatibility.md").read_text()
     documented = {version: {} for version in BY_VERSION}
     for version, sets in re.findall(r'^\| `"([0-9.]+)"` \| (.*?) \|', manual, re.MULTILINE):
         values = yaml.safe_load("\n".join(re.findall(r"`([\w.]+: \w+)`", sets))) or {}

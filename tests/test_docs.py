@@ -211,8 +211,7 @@ def test_links_lead_somewhere(page):
 def test_the_map_names_every_page():
     index = (TREE / "docs" / "README.md").read_text()
     for page in (TREE / "docs").glob("*.md"):
-        # Released files name image.md, which only has a link.
-        assert page.name in ("README.md", "image.md") or f"({page.name})" in index, page.name
+        assert page.name == "README.md" or f"({page.name})" in index, page.name
     notes = (TREE / "docs" / "design" / "README.md").read_text()
     for page in (TREE / "docs" / "design").glob("*.md"):
         assert page.name == "README.md" or page.name in notes, page.name
@@ -231,7 +230,7 @@ def test_the_readmes_first_screen_has_both_commands_and_the_guides():
 
 
 def test_the_reference_has_every_command_and_metric():
-    commands, metrics = ((TREE / "docs" / page).read_text() for page in ("commands.md", "metrics.md"))
+    commands, metrics = ((TREE / "docs" / page).read_text() for page in ("options.md", "metrics.md"))
     for name, command in cli.commands.items():
         assert command.hidden or f"`dnsproxy {name}" in commands
     for metric in Reader(World().state, per_endpoint=True).collect():

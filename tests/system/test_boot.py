@@ -222,7 +222,7 @@ def test_without_python_a_boot_is_closed_and_ssh_works(booted):
     request = f"curl -s --max-time 20 {BAD}"
     site.box.sh("ssh-keygen -q -t ed25519 -N '' -f /run/key")
     machine.write("/root/.ssh/authorized_keys", site.box.sh("cat /run/key.pub"))
-    machine.follow("install.md", "Close the firewall at boot")
+    machine.follow("boot.md", "Close the firewall at boot")
     as_service = "nsenter", "-m", "-t", machine.show("MainPID"), "-S", machine.show("UID")
     assert machine.run(*as_service, "find", "/var/lib/dnsproxy-boot", "-writable").stdout == ""
     machine.sh(f"rm {SLOW_START}; mv /opt/dnsproxy/lib /opt/dnsproxy/old")

@@ -21,7 +21,8 @@ def main() -> None:
     files = {
         "dnsproxy/schemas/settings.json": json.dumps(settings.schema(), indent=2) + "\n",
         "dnsproxy/schemas/documents.json": json.dumps(documents.schema(), indent=2) + "\n",
-        "docs/configuration.md": defaults.with_table(settings.with_tables(_read("docs/configuration.md"))),
+        "docs/configuration.md": settings.with_tables(_read("docs/configuration.md")),
+        "docs/compatibility.md": defaults.with_table(_read("docs/compatibility.md")),
         "docs/options.md": options.page(cli),
     }
     stale = [name for name, text in files.items() if _read(name) != text]

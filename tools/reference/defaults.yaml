@@ -26,21 +26,22 @@ SERVERS_BY_NAME: >-
   See [DNS servers in policies](dns-servers.md).
 CONTAINERS_WAIT_AT_BOOT: >-
   Containers are unrestricted until the daemon runs. See [blocked containers during a
-  boot](install.md#close-the-firewall-at-boot).
+  boot](boot.md#close-the-firewall-at-boot).
 FIRST_POLICY_LOOKUPS: >-
   An endpoint's first policy cuts its existing connections, even those to allowed names. See [lookups before a first
   policy](operations.md#reload).
 LEARN_NETWORKS: >-
   `learn` allows only the private addresses that it saw, so a failover to another one is blocked.
 SHORT_CONNECTIONS: >-
-  Unless `cache.renew` is on, only a connection that a scan sees counts.
+  Unless `cache.renew` is on, only a connection that a scan sees counts. The use of entries is unknown.
 firewall.hold_dns_at_boot@0.5.0: >-
-  Early lookups are discarded until the daemon runs.
+  The unit `dnsproxy-hold` discards early lookups until the daemon runs. Set `0` if the network needs DNS to come up.
 EARLY_START: >-
-  The daemon [starts after the network](install.md#lookups-during-a-boot). It does not see early lookups, and a host's
+  The daemon waits up to three minutes for the network. It does not see early lookups, and a host's
   policy does not apply to programs such as cloud-init.
 SET_MARKS: >-
-  An address that your saved rules bring back stays for good. See [marks in your own
+  An address that your saved rules bring back stays for good, and an element of yours with a timeout can be taken for
+  one of ours. See [marks in your own
   sets](sets.md#your-elements-and-ours).
 INSIDE_PREFIXES: >-
   Any allowed name can open the public IPv6 address of a machine in your network. See [private IPv6
@@ -64,12 +65,12 @@ RARER_RENEWALS: >-
 WAITING_START: >-
   The daemon exits with code 3 if a policy has an error at its start. It exits with code 4 if an address of `listen`
   or `metrics.listen` does not exist. It waits only while an interface with clients behind it has yet to get its
-  address. See [a start that waits](operations.md#what-a-start-waits-for).
+  address. See [a start that waits](boot.md#what-a-start-waits-for).
 DYNDNS_ERROR_PAGES: >-
   One page with HTTP 403, 404, 405 or 410 halts a record until you resume it. See [updates](dyndns.md#updates).
 LATE_RESOLVER_USERS: >-
   The daemon exits with code 3 if such a user does not exist yet, as with `DynamicUser=`. See [a user that comes
-  later](operations.md#what-a-start-waits-for).
+  later](boot.md#what-a-start-waits-for).
 DNS_BACKEND_PORTS: >-
   If CoreDNS listens on a port such as 8053, a rule for that port without `rules.dns` neither allows nor denies a
   query. See [the port of the DNS pods](kubernetes.md#dns).

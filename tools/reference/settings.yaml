@@ -143,9 +143,9 @@ firewall.resolver_users: >-
   server on this machine, by name or number.
 firewall.closed_at_boot: >-
   If true, the clients of `inside`, `host` and `docker` are blocked during a boot until the daemon starts. This needs
-  [the unit dnsproxy-boot](install.md#close-the-firewall-at-boot).
+  [the unit dnsproxy-boot](boot.md#close-the-firewall-at-boot).
 firewall.hold_dns_at_boot: >-
-  During a boot, the lookups of restricted and audited clients [wait for the daemon](install.md#lookups-during-a-boot)
+  During a boot, the lookups of restricted and audited clients [wait for the daemon](boot.md#lookups-during-a-boot)
   for at most this many seconds.
 firewall.log_rate: >-
   For each endpoint, this many refused packets per second become events. Further ones are refused without an event.
@@ -249,7 +249,7 @@ events.file: >-
 events.rate: The query log takes at most this many lines per second. Further lines are dropped and counted.
 
 notices: This section says how you hear of a refusal that is new for its endpoint.
-notices.log: If true, the daemon logs each [refusal that is new](operations.md#hear-of-new-refusals) for its endpoint.
+notices.log: If true, the daemon logs each [refusal that is new](operations.md#get-notified-of-new-refusals) for its endpoint.
 notices.hook_command: >-
   The daemon runs this program, given as a list with its arguments, for each notice of a new refusal. The program gets
   the notice as JSON on its standard input.
