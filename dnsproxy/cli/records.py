@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dnsproxy.cli.client import WrongError
+from dnsproxy.explain.learning.from_rows import is_from_audit
 from dnsproxy.rules import containers, units
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.sources import inputs
@@ -33,11 +34,6 @@ class Record:
     def has_audited_rows(self) -> bool:
         """Whether something has passed in audit mode that the policies did not allow."""
         return any(map(is_from_audit, self.rows))
-
-
-def is_from_audit(row: Row) -> bool:
-    """Tell whether `learn` takes a row. One from a timed audit may have been refused then, or since."""
-    return row["verdict"] == "audited" or "in-audit" in row
 
 
 def find(admin: Admin, text: str) -> Record:

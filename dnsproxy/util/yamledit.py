@@ -1,4 +1,4 @@
-"""Adds to a YAML text in place, so that its comments, order and quoting stay exactly as they are.
+"""Edits a YAML text in place, so that its comments, order and quoting stay exactly as they are.
 
 A YAML writer would format the whole file anew. These functions take the positions of values from the parser
 and change only the characters there. Anchors can defeat that, so each result is read back and compared.
@@ -84,12 +84,7 @@ def append(text: str, document: int, path: yamldoc.Path, items: Sequence[tuple[s
     `document` counts the documents that are not empty. A list in brackets has no room for the comments.
     """
     with suppress(yaml.YAMLError, DocumentError, LookupError):
-        expected = [_unshared(each.value) for each in yamldoc.parse(text, "")]
-        roots = [root for root in yaml.compose_all(text, yaml.SafeLoader) if not root.tag.endswith(":null")]
-        section, node = expected[document], roots[document]
-        for part in path[:-1]:
-            section = section[part]
-            node = node.value[part] if isinstance(part, int) else _entries(node, (part,))[0][1]
+        expected, section, node = _section(text, document, path[:-1])
         key = str(path[-1])
         section[key] = [*(section.get(key) or ()), *(values(item) for item, _ in items)]
         if jsonevents.may_be_json(text):
@@ -98,6 +93,55 @@ def append(text: str, document: int, path: yamldoc.Path, items: Sequence[tuple[s
         if [each.value for each in yamldoc.parse(edited, "")] == expected:
             return edited
     raise EditError(f"cannot add to `{path[-1]}` without changing something else")
+
+
+def remove_item(text: str, document: int, path: KeyPath, index: int) -> str:
+    """Return the text without an item of a list, and without its comment. The last item leaves `[]`."""
+    with suppress(yaml.YAMLError, DocumentError, LookupError):
+        expected, section, mapping = _section(text, document, path[:-1])
+        del section[path[-1]][index]
+        key, node = _entries(mapping, path[-1:])[0]
+        item = node.value.pop(index)
+        if isinstance(node, yaml.SequenceNode) and node.flow_style:
+            rest = ", ".join(text[other.start_mark.index : _end(other)] for other in node.value)
+            edited = f"{text[: node.start_mark.index]}[{rest}]{text[node.end_mark.index :]}"
+        else:
+            start = text.rfind("\n", 0, item.start_mark.index) + 1
+            edited = text[:start] + text[_end_of_line(text, _end(item)) :]
+            if not node.value:
+                edited = edited[: key.end_mark.index] + edited[key.end_mark.index :].replace(":", ": []", 1)
+        if [each.value for each in yamldoc.parse(edited, "")] == expected:
+            return edited
+    raise EditError(f"cannot remove from `{path[-1]}` without changing something else: edit the file")
+
+
+def set_word(text: str, document: int, path: KeyPath, word: str) -> str:
+    """Return the text with a word as the value at a path. A missing key becomes the first of its mapping."""
+    with suppress(yaml.YAMLError, DocumentError, LookupError):
+        expected, section, mapping = _section(text, document, path[:-1])
+        section[path[-1]] = word
+        if entries := _entries(mapping, path[-1:]):
+            _, node = entries[0]
+            edited = text[: node.start_mark.index] + word + text[node.end_mark.index :]
+        else:
+            first = mapping.value[0][0].start_mark
+            separator = ", " if mapping.flow_style else "\n" + " " * first.column
+            edited = f"{text[: first.index]}{path[-1]}: {word}{separator}{text[first.index :]}"
+        if [each.value for each in yamldoc.parse(edited, "")] == expected:
+            return edited
+    raise EditError(f"cannot set `{path[-1]}: {word}` without changing something else: edit the file")
+
+
+def _section(text: str, document: int, path: yamldoc.Path) -> tuple[list[Any], Any, yaml.MappingNode]:
+    """Return the values of all documents, and the value and the node of one mapping among them."""
+    documents = [_unshared(each.value) for each in yamldoc.parse(text, "")]
+    roots = [root for root in yaml.compose_all(text, yaml.SafeLoader) if not root.tag.endswith(":null")]
+    section, node = documents[document], roots[document]
+    for part in path:
+        section = section[part]
+        node = node.value[part] if isinstance(part, int) else _entries(node, (part,))[0][1]
+    assert isinstance(node, yaml.MappingNode)
+    return documents, section, node
 
 
 def _unshared(value: Any) -> Any:  # noqa: ANN401 - any value of YAML

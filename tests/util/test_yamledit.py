@@ -81,3 +81,33 @@ def test_append_changes_only_its_list(before, after):
 def test_append_refuses_a_list_that_an_alias_shares(text):
     with pytest.raises(yamledit.EditError):
         yamledit.append(text, 0, ("a",), [("new", "why")])
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("allow:\n- a  # one\n# stays\n- b  # two\n", "allow:\n# stays\n- b  # two\n"),
+        ("allow:  # why\n  - name: a\n    ports: [1]\nmode: audit\n", "allow: []  # why\nmode: audit\n"),
+        ("{allow: [a, {name: b}]}", "{allow: [{name: b}]}"),
+        ("allow: [a]", "allow: []"),
+    ],
+)
+def test_an_item_is_removed(before, after):
+    assert yamledit.remove_item(before, 0, ("allow",), 0) == after
+
+
+def test_an_item_of_a_shared_list_is_not_removed():
+    with pytest.raises(yamledit.EditError):
+        yamledit.remove_item("allow: &both\n- a\n- b\nresolve: *both\n", 0, ("allow",), 0)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("spec:\n  allow: []\n", "spec:\n  mode: audit\n  allow: []\n"),
+        ("spec: {allow: []}", "spec: {mode: audit, allow: []}"),
+        ("a: b\n---\nspec:\n  mode: 'enforce'  # why\n", "a: b\n---\nspec:\n  mode: audit  # why\n"),
+    ],
+)
+def test_a_word_is_set(before, after):
+    assert yamledit.set_word(before, -1, ("spec", "mode"), "audit") == after

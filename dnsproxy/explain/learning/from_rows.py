@@ -1,0 +1,88 @@
+"""From the rows of the admin API to learned rules, for `dnsproxy learn` and for a review in the dashboard."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from dnsproxy.explain.learning.changed_answers import ChangedAnswers
+from dnsproxy.explain.learning.learn import Observation
+from dnsproxy.explain.learning.learned import LearnedRules, learn_rules
+from dnsproxy.explain.learning.senders import SenderRemarks
+from dnsproxy.rules.private_addresses import name_may_open
+from dnsproxy.sources.inside import inside_prefixes
+from dnsproxy.wire.addresses import from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from pathlib import Path
+
+    from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint
+
+Row: TypeAlias = "Mapping[str, Any]"
+
+
+def is_from_audit(row: Row) -> bool:
+    """Tell whether `learn` takes a row. One from a timed audit may have been refused then, or since."""
+    return row["verdict"] == "audited" or "in-audit" in row
+
+
+def learn_from_rows(
+    settings: Config,
+    endpoint: Endpoint,
+    rows: Sequence[Row],
+    changed_answers: Sequence[Row],
+    variants: Mapping[str, str],
+    *,
+    is_audited: bool,
+    is_timed: bool,
+    caveat: str | None,
+    running: Callable[[], Sequence[Endpoint]],
+    wildcards: Sequence[str] = (),
+    whole_record: Sequence[Row] = (),
+    review_path: Path | None = None,
+) -> LearnedRules:
+    """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`."""
+    audited, refused = [], []
+    for row in rows:
+        # The operator may have deleted an entry of an earlier audit mode. It must not come back.
+        is_wanted = "in-audit" in row if is_timed else is_from_audit(row)
+        if is_wanted:
+            audited.append(Observation.from_row(row))
+        else:
+            refused.append(Observation.from_row(row))
+    learned = learn_rules(
+        settings,
+        endpoint,
+        audited,
+        refused,
+        wildcards,
+        variants,
+        is_audited=is_audited,
+        answers=ChangedAnswers.from_rows(changed_answers),
+        senders=SenderRemarks(whole_record or rows),
+        is_timed=is_timed,
+        running=running,
+        review_path=review_path,
+    )
+    if private := _private_in_audit(rows, learned, settings):
+        warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
+        learned = replace(learned, warnings=[*learned.warnings, warning])
+    if caveat:
+        return replace(learned, warnings=[*learned.warnings, caveat], complete=False)
+    return learned
+
+
+def _private_in_audit(rows: Sequence[Row], learned: LearnedRules, settings: Config) -> str:
+    """List the private addresses that a timed audit has refused, and that get an entry."""
+    subjects = {proposal.subject for proposal in learned.proposals}
+    private, inside = tuple(settings.policy.private), inside_prefixes(settings)
+    found = set()
+    for row in rows:
+        if "in-audit" not in row or "denied-by" in row or row["type"] != "connection":
+            continue
+        has_entry = any(text.removesuffix(".") in subjects for text in (row["address"], *row["names"]))
+        if has_entry and not name_may_open(from_text(row["address"]), private, inside=inside):
+            found.add(row["address"])
+    return ", ".join(sorted(found))
