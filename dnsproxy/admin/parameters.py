@@ -105,6 +105,9 @@ class OfSeen(OfEndpoint):
     allowed: Annotated[
         Literal["true", "false"], Field(description="only those that are allowed by now, or only the others")
     ] | None = None  # fmt: skip
+    verdict: (
+        Annotated[Literal["denied", "audited"], Field(description="only with this last verdict")] | None
+    ) = None
 
 
 _Texts = Annotated[str, Field(max_length=4096)]
@@ -136,6 +139,39 @@ class OfDraft(Parameters):
         Literal["true", "false"],
         Field(description="only the entry that /v1/why proposes, and as a label for a labelled container"),
     ] = "false"
+
+
+class OfSearch(Parameters):
+    """What to look for."""
+
+    text: Annotated[str, Field(max_length=255, description="a part of a name, or an address")] = ""
+
+
+class OfReview(Parameters):
+    """The entries to enforce."""
+
+    review: Annotated[str, Field(max_length=64, description="as in the review that was shown")]
+    ticked: Annotated[
+        str, Field(pattern="^([0-9]{1,6}(,[0-9]{1,6})*)?$", description="the numbers of its entries: `0,1,3`")
+    ]
+    confirmed: Annotated[Literal["true", "false"], Field(description="despite its caution")] = "false"
+
+    def numbers(self) -> set[int]:
+        """Return the numbers of the ticked entries."""
+        return set(map(int, _listed(self.ticked)))
+
+
+class OfVersion(Parameters):
+    """The saved policies to change."""
+
+    version: Annotated[str, Field(max_length=64, description="as in the table of entries that was shown")]
+
+
+class OfEntry(OfVersion):
+    """An entry, by the keys of its row in the table."""
+
+    policy: _Texts
+    path: _Texts
 
 
 _DEVICE = "^[a-z0-9]([-a-z0-9]{0,48}[a-z0-9])?$"

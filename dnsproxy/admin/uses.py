@@ -61,19 +61,24 @@ def uses(state: State, endpoint: Endpoint, statement: Statement) -> Iterator[tup
     """Yield each allowing entry of a statement with its row. `endpoint` tells whose labels are meant."""
     unobserved = unobserved_entries(statement)
     for rule in dict.fromkeys(chain(name_entries(statement), other_entries(statement))):
-        row = UseRow(rule.policy, rule.path, rule.text, rule.place, unobserved.get(rule))
-        key = policy_key(rule, endpoint, state.exchange.seen.key_of)
-        policy, record = state.uses.policies.get(key), state.uses.record.policies.get(key)
-        if policy and record and statement in policy.statements:
-            row.unknown = row.unknown or policy.unobserved
-            if use := record.entries.get(entry_key(rule)):
-                if use.used_date is not None:
-                    row.last_used = times.to_text(use.used_date)
-                if row.unknown is None:
-                    row.watched_since = times.to_text(use.added_date)
-                    row.watched_seconds = max(0, int(record.watched - use.added))
-                    row.idle_seconds = int(record.idle_seconds(use))
-        yield rule, row
+        yield rule, use_of(state, endpoint, statement, rule, unobserved.get(rule))
+
+
+def use_of(state: State, endpoint: Endpoint, statement: Statement, rule: Rule, unknown: str | None) -> UseRow:
+    """Return the row of one entry. `unknown` is its reason in `unobserved_entries`."""
+    row = UseRow(rule.policy, rule.path, rule.text, rule.place, unknown)
+    key = policy_key(rule, endpoint, state.exchange.seen.key_of)
+    policy, record = state.uses.policies.get(key), state.uses.record.policies.get(key)
+    if policy and record and statement in policy.statements:
+        row.unknown = row.unknown or policy.unobserved
+        if use := record.entries.get(entry_key(rule)):
+            if use.used_date is not None:
+                row.last_used = times.to_text(use.used_date)
+            if row.unknown is None:
+                row.watched_since = times.to_text(use.added_date)
+                row.watched_seconds = max(0, int(record.watched - use.added))
+                row.idle_seconds = int(record.idle_seconds(use))
+    return row
 
 
 async def unused(state: State, endpoint: Endpoint, seconds: float) -> UnusedRow:

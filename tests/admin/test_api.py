@@ -16,8 +16,10 @@ from pydantic import TypeAdapter
 from structlog.testing import capture_logs
 
 from dnsproxy.admin import api, server
+from dnsproxy.admin.drafts import SavedRow
 from dnsproxy.admin.history import SampleRow
 from dnsproxy.admin.parameters import OfAdded, OfAudit, OfClean, OfClient, OfDraft, OfGrant
+from dnsproxy.admin.reviews import ReviewRow
 from dnsproxy.admin.state import BUDGET, TEXT_COST
 from dnsproxy.errors import Cause, KernelError, SetError
 from dnsproxy.linux.interfaces import Neighbour
@@ -81,7 +83,8 @@ async def test_a_huge_body_gets_a_short_400(tmp_path):
                 assert len(await answer.read()) < 500
 
 
-ANSWERED = [operation for operation in api.OPERATIONS if operation.answer is not str]
+# Reviews and changes of saved policies need files, so tests/e2e/test_review.py has their answers.
+ANSWERED = [operation for operation in api.OPERATIONS if operation.answer not in (str, ReviewRow, SavedRow)]
 
 
 @pytest.mark.parametrize("operation", ANSWERED, ids=lambda each: f"{each.method} {each.path}")

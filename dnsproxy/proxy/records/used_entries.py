@@ -47,6 +47,10 @@ class UsedEntries:
         self._recent = {}
         self._recent_count = 0
 
+    def has_asked(self, endpoint: Endpoint, name: bytes) -> bool:
+        """Tell whether a name is among the recent ones that the endpoint itself has asked for."""
+        return name in self._recent.get(endpoint, ())
+
     def note_lookup(self, query: Query, name: bytes, now: float) -> None:
         """Note the name of a client's query, or one that its answer leads to."""
         view = query.client.view

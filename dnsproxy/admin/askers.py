@@ -1,0 +1,107 @@
+"""Who has asked for a name or an address, and when, as far as the caches and records tell."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from heapq import nlargest
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+
+from dnsproxy.admin.seen import outcome
+from dnsproxy.admin.state import BUDGET, Row, State, Steps, Time
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+MOST: Final = 60
+
+Trace: TypeAlias = Literal["lookup", "kept", "listed", "denied", "audited", "device"]
+
+
+@dataclass
+class AskerRow(Row):
+    """The latest trace of a name or an address at an endpoint, or at a `client` of a wide one.
+
+    `lookup`: an answer from `time` is still valid. `kept`: its address is still open, and was last used or
+    valid at `time`. `denied` and `audited`: it is in the record of `/v1/seen`. `device`: it is among the
+    last queries of the client, of which only the latest has a `time`. `listed`: its policy has this very
+    name, so the lookup may have been one that the daemon makes in advance.
+    """
+
+    endpoint_id: str
+    client: str | None
+    subject: str
+    trace: Trace
+    time: Time | None
+
+
+class _Sighting(NamedTuple):
+    name: bytes  # empty for a connection to a bare address
+    addresses: Collection[bytes]
+    trace: Trace
+    at: float
+    client: bytes = b""
+
+
+def askers(state: State, text: str) -> Steps:
+    """List the latest traces of the names that contain a text, or of a whole address."""
+    text, address = text.strip().lower(), b""
+    with suppress(ValueError):
+        address = addresses.from_text(text)
+    # Looking for one label in the wire name spares most names their conversion to text.
+    label = max(text.split("."), key=len).encode(errors="replace")
+    found: dict[tuple[str, bytes, bytes], _Sighting] = {}
+    for count, (key, sighting) in enumerate(_all_sightings(state), 1):
+        name = sighting.name
+        if address in sighting.addresses or (name and label in name and text in names.to_text(name)):
+            former = found.setdefault((key, sighting.client, name), sighting)
+            # An audited query is followed by its lease at once, and says more than that.
+            if sighting.at > former.at + 1:
+                found[key, sighting.client, name] = sighting
+        if count % BUDGET == 0:
+            found = _latest(found)
+            yield []
+    for (key, client, name), sighting in _latest(found).items():
+        subject = names.to_text(name) if name else text
+        sender = addresses.to_text(client) if client else None
+        yield [AskerRow(key, sender, subject, _trace(state, key, sighting), state.time(sighting.at))]
+    yield []
+
+
+def _trace(state: State, key: str, sighting: _Sighting) -> Trace:
+    place = state.plan.places.get(key)
+    if place is None or sighting.trace not in ("lookup", "kept") or not place.view.spells_out(sighting.name):
+        return sighting.trace
+    has_asked = state.exchange.used_entries.has_asked(place.view.endpoint, sighting.name)
+    return sighting.trace if has_asked else "listed"
+
+
+def _latest(found: dict[tuple[str, bytes, bytes], _Sighting]) -> dict[tuple[str, bytes, bytes], _Sighting]:
+    return dict(nlargest(MOST, found.items(), key=lambda item: item[1].at))
+
+
+def _all_sightings(state: State) -> Iterator[tuple[str, _Sighting]]:
+    for key in state.keys(None):
+        yield from ((key, sighting) for sighting in _sightings(state, key))
+    for client, activity in list(state.exchange.clients.activity.items()):
+        if endpoint := state.endpoints().find(client):
+            for name in activity.names():
+                yield endpoint.key, _Sighting(name, (), "device", activity.last, client)
+
+
+def _sightings(state: State, key: str) -> Iterator[_Sighting]:
+    record, place = state.exchange.seen, state.plan.places.get(key)
+    for query in record.names(key):
+        yield _Sighting(query.name, (), outcome(query), query.last)
+    for connection in record.connections(key):
+        for name in connection.names or (connection.server_name or b"",):
+            yield _Sighting(name, (connection.address,), outcome(connection), connection.last)
+    if place is None:
+        return
+    for name in place.cache.walk():
+        for _, lookup, leased in place.cache.records_of(name):
+            yield _Sighting(name, leased, "lookup", lookup.looked_up)
+    for zombie in place.zombies:
+        for name in list(zombie.names):
+            yield _Sighting(name, (zombie.address,), "kept", zombie.last_sign)

@@ -1,0 +1,200 @@
+"""The entries of an endpoint as the dashboard's table, and the changes that can be made there."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass
+from hashlib import blake2b
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+from dnsproxy.admin import drafts
+from dnsproxy.admin.reviews import is_reviewable
+from dnsproxy.admin.rules import accesses, granted
+from dnsproxy.admin.state import Row, State
+from dnsproxy.admin.uses import UseRow, use_of
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain.entries import homes, left_out, saving
+from dnsproxy.explain.unused import has_open_dns_port, unobserved_entries
+from dnsproxy.rules.allowing import entry_key, name_entries, other_entries
+from dnsproxy.util import yamledit
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.peers import Rule
+    from dnsproxy.rules.statements import Statement
+
+MOST: Final = 1_000  # rows of a table
+MOST_OF_FILE: Final = 200  # so that one long list hides no other file
+_ALLOW: Final = "spec.allow["
+
+Kind: TypeAlias = Literal["resolve", "connect", "deny"]
+
+
+@dataclass
+class EntryRow(UseRow):
+    """An entry with its use. `ports` null: every port. A `shared` one is for other endpoints too."""
+
+    kind: Kind = "connect"
+    ports: list[str] | None = None
+    removable: bool = False
+    shared: bool = False
+
+
+@dataclass
+class TableRow(Row):
+    """The entries of an endpoint; `truncated` if it has more. A change has to name this `version`.
+
+    `enforced-by` is the policy or setting that keeps the dashboard from putting it back into audit mode.
+    """
+
+    entries: list[EntryRow]
+    truncated: bool
+    version: str
+    reviewable: bool
+    enforced_by: str | None
+
+
+async def table(state: State, endpoint: Endpoint, text: str = "") -> TableRow:
+    """Return those entries of an endpoint that contain a text, the saved ones first."""
+    policy, saved = state.plan.policy, _saved_texts(state, endpoint)
+    result = TableRow(
+        [], False, _version(saved), is_reviewable(state, endpoint), _enforced_by(state, endpoint)
+    )
+    statements = sorted(policy.selection(endpoint).deciding, key=lambda each: each.place.file not in saved)
+    shared = {statement for statement in statements if homes.is_shared(policy, statement, endpoint)}
+    rows: dict[Rule, EntryRow] = {}
+    listed: Counter[str] = Counter()
+
+    def is_shown(rule: Rule) -> bool:
+        if text.lower() not in rule.text.lower():
+            return False
+        fits = rule in rows or (len(rows) < MOST and listed[rule.file] < MOST_OF_FILE)
+        result.truncated |= not fits
+        return fits
+
+    def add_rows(statement: Statement) -> None:
+        unobserved = unobserved_entries(statement)
+        for rule, kind, ports in _entries(statement, is_shown):
+            if row := rows.get(rule):  # An entry comes once for each kind of check on its ports.
+                row.ports = None if row.ports is None or ports is None else row.ports + ports
+                continue
+            use = use_of(state, endpoint, statement, rule, unobserved.get(rule))
+            rows[rule] = row = EntryRow(**vars(use), kind=kind, ports=ports, shared=statement in shared)
+            row.removable = rule.file in saved and rule.path.startswith(_ALLOW)
+            listed[rule.file] += 1
+
+    await state.uses.update()
+    for statement in statements:
+        await asyncio.to_thread(add_rows, statement)  # A list can have 100,000 entries.
+    result.entries = list(rows.values())
+    return result
+
+
+def _entries(
+    statement: Statement, is_shown: Callable[[Rule], bool]
+) -> Iterator[tuple[Rule, Kind, list[str] | None]]:
+    for _, grant in statement.grants:
+        if is_shown(grant.rule):
+            yield grant.rule, "connect", granted(grant).ports
+    for access, opening in accesses(statement):
+        if is_shown(access.rule):
+            yield access.rule, opening.kind, opening.ports
+    for dns in statement.dns_rules:
+        yield from ((rule, "resolve", []) for _, rule in dns.names or () if is_shown(rule))
+    yield from ((rule, "deny", None) for _, rule in statement.denied_names if is_shown(rule))
+
+
+def _saved_texts(state: State, endpoint: Endpoint) -> dict[str, str]:
+    """Return the files of an endpoint that the dashboard may change, with the texts that are in force."""
+    files = sorted({statement.place.file for statement in state.plan.policy.selecting(endpoint)})
+    return {file: state.text_in_force(file) for file in files if drafts.is_saved_file(state, Path(file))}
+
+
+def _version(texts: dict[str, str]) -> str:
+    return blake2b(ascii(texts).encode(), digest_size=8).hexdigest()
+
+
+def _texts_to_change(state: State, endpoint: Endpoint, version: str) -> dict[str, str]:
+    texts = _saved_texts(state, endpoint)
+    if version != _version(texts):
+        raise DnsproxyError(f"the policy of {endpoint.key} {drafts.CHANGED}")
+    if not all(texts.values()):  # The daemon has started with its stored rules.
+        raise DnsproxyError("the policy files have errors, so nothing was saved: run `dnsproxy check`")
+    return texts
+
+
+async def remove(
+    state: State, endpoint: Endpoint, policy: str, path: str, version: str, by: str
+) -> drafts.SavedRow:
+    """Remove a saved entry. The last one leaves `allow: []`, so the endpoint stays restricted."""
+    texts = _texts_to_change(state, endpoint, version)
+    statements = state.plan.policy.selection(endpoint).deciding
+    for statement in statements:
+        if statement.place.file not in texts or not path.startswith(_ALLOW):
+            continue
+        for rule in (*name_entries(statement), *other_entries(statement)):
+            if (rule.policy, rule.path) == (policy, path):
+                _keep_last_name(rule, statements)
+                change = await asyncio.to_thread(_without, rule, statement, texts)
+                saved = await drafts.save(state, [change], by)
+                saved.notes += await drafts.still_allowed(state, endpoint.key, [entry_key(rule)])
+                return saved
+    raise DnsproxyError(f"{endpoint.key} has no such entry in policy.saved; edit other files as root")
+
+
+def _keep_last_name(rule: Rule, statements: Sequence[Statement]) -> None:
+    """Raise DnsproxyError if only this entry keeps a rule for an open DNS port from allowing every name."""
+    with_names = [statement for statement in statements if statement.has_names]
+    if has_open_dns_port(statements) and len(with_names) == 1 and set(name_entries(with_names[0])) == {rule}:
+        raise DnsproxyError(
+            f"without {rule.text}, a rule that opens the DNS port would allow every name: "
+            "add another name first"
+        )
+
+
+def _without(rule: Rule, statement: Statement, texts: dict[str, str]) -> saving.Change:
+    document, _ = saving.source_of(statement, texts)
+    index = int(rule.path.removeprefix(_ALLOW).partition("]")[0])
+    text = yamledit.remove_item(texts[rule.file], document, homes.ALLOW_PATH, index)
+    return saving.Change(Path(rule.file), texts[rule.file], left_out.marked(text, [entry_key(rule)]))
+
+
+def _enforcing(state: State, endpoint: Endpoint) -> list[Statement]:
+    """Return the statements that keep an endpoint out of audit mode."""
+    deciding = state.plan.policy.selection(endpoint).deciding
+    return [statement for statement in deciding if statement.refuses and not statement.only_denies]
+
+
+def _enforced_by(state: State, endpoint: Endpoint) -> str | None:
+    policy, statements = state.plan.policy, _enforcing(state, endpoint)
+    for statement in statements:
+        file, line = statement.place.file, statement.place.line
+        if not drafts.is_saved_file(state, Path(file)) or homes.is_shared(policy, statement, endpoint):
+            return f"{file}:{line}" if line else file
+    if not statements and policy.restricts(endpoint) and not policy.selection(endpoint).audited:
+        return "the setting policy.enforcement"
+    return None
+
+
+async def return_to_audit(state: State, endpoint: Endpoint, version: str, by: str) -> drafts.SavedRow:
+    """Put the saved policies of an endpoint into audit mode. They keep their entries."""
+    texts, statements = _texts_to_change(state, endpoint, version), _enforcing(state, endpoint)
+    if place := _enforced_by(state, endpoint):
+        raise DnsproxyError(
+            f"{endpoint.key} is enforced by {place}: change that as root, or use a timed audit"
+        )
+    if not statements:
+        raise DnsproxyError(f"no policy of {endpoint.key} is enforced, so nothing was changed")
+    return await drafts.save(state, await asyncio.to_thread(_in_audit_mode, statements, texts), by)
+
+
+def _in_audit_mode(statements: Sequence[Statement], texts: dict[str, str]) -> list[saving.Change]:
+    edited: dict[str, str] = {}
+    for statement in statements:
+        file, (document, _) = statement.place.file, saving.source_of(statement, texts)
+        edited[file] = yamledit.set_word(edited.get(file, texts[file]), document, homes.MODE_PATH, "audit")
+    return [saving.Change(Path(file), texts[file], text) for file, text in edited.items()]

@@ -1,0 +1,174 @@
+"""Reviews: what `learn` would write for an audited endpoint, and enforcing the entries that were ticked.
+
+The daemon keeps the last reviews that it has shown, and a request only chooses among their entries. So later
+traffic adds nothing that the user has not read, and no request can bring an entry of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from secrets import token_hex
+from typing import TYPE_CHECKING, Any, Final
+
+from dnsproxy.admin import drafts
+from dnsproxy.admin.answers import changed_answers
+from dnsproxy.admin.http import paced, to_json
+from dnsproxy.admin.seen import had_timed_audit, seen
+from dnsproxy.admin.state import Row, State, Steps
+from dnsproxy.admin.variants import needless_variants
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain.diagnosis.case import caveat_of
+from dnsproxy.explain.entries import homes
+from dnsproxy.explain.entries.homes import Home
+from dnsproxy.explain.learning.from_rows import learn_from_rows
+from dnsproxy.rules import containers
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from dnsproxy.explain.learning.reviewed import Review
+    from dnsproxy.rules.endpoints import Endpoint
+
+KEPT: Final = 4  # reviews that can be open at once; each may take some megabytes
+
+
+@dataclass
+class OfferRow(Row):
+    """An entry on offer. `ports` null: every port. It is not `ticked` if the user has left it out before.
+
+    `allowed-at` is the file and line of a rule that allows its name already, as on other ports.
+    """
+
+    subject: str
+    ports: list[str] | None
+    cidrs: list[str]
+    reason: str
+    ticked: bool
+    allowed_at: str | None
+
+
+@dataclass
+class ReviewRow(Row):
+    """The entries and warnings of `learn`. With a `caution`, enforcing them needs a confirmation."""
+
+    review: str
+    entries: list[OfferRow]
+    warnings: list[str]
+    caution: str | None
+    writable: bool
+
+
+def is_reviewable(state: State, endpoint: Endpoint) -> bool:
+    """Tell whether an endpoint is audited, or has the record of a timed audit."""
+    selection = state.plan.policy.selection(endpoint)
+    return selection.restricted and (selection.only_records or had_timed_audit(state, endpoint.key))
+
+
+async def open_review(state: State, endpoint: Endpoint) -> ReviewRow:
+    """Run `learn` for an endpoint, and keep the result. DnsproxyError if there is nothing to review."""
+    if not is_reviewable(state, endpoint):
+        raise DnsproxyError(f"nothing to review for {endpoint.key}: start an audit first")
+    is_audited, caveat = state.plan.policy.selection(endpoint).audited, caveat_of(state, endpoint)
+    path, running = _file_for(state, endpoint), state.endpoints().endpoints
+    variants = {}
+    async for step in needless_variants(state, endpoint.key):
+        variants.update({row.name: row.wanted_name for row in step})
+    learned = await asyncio.to_thread(
+        learn_from_rows,
+        state.present_settings(),
+        endpoint,
+        await _as_json(seen(state, endpoint.key)),
+        await _as_json(changed_answers(state, endpoint.key)),
+        variants,
+        is_audited=is_audited,
+        is_timed=not is_audited,
+        caveat=caveat.answer if caveat else None,
+        running=lambda: running,
+        review_path=path,
+    )
+    assert learned.review is not None
+    offers = []
+    for proposal, reason in learned.review.entries:
+        subject, ports = proposal.subject, None if proposal.ports is None else list(proposal.ports)
+        remarks = "; ".join(filter(None, (reason, proposal.remark)))
+        ticked, allowed_at = subject not in learned.left_out, learned.allowed_at[subject]
+        offers.append(OfferRow(subject, ports, list(proposal.cidrs), remarks, ticked, allowed_at))
+    token = token_hex(8)
+    state.reviews[token] = learned.review
+    if len(state.reviews) > KEPT:
+        del state.reviews[next(iter(state.reviews))]
+    caution = _caution(state, endpoint)
+    return ReviewRow(token, offers, learned.warnings, caution, _is_writable(state, learned.review))
+
+
+async def _as_json(steps: Steps) -> list[dict[str, Any]]:
+    """Return a listing as `learn` gets it from the API."""
+    return [json.loads(to_json(row)) async for step in paced(steps) for row in step]
+
+
+def _file_for(state: State, endpoint: Endpoint) -> Path:
+    """Return the file of an endpoint's reviews, which root may have moved out of `policy.saved`."""
+    name, policy = f"reviewed_{endpoint.namespace}_{endpoint.name}.yaml", state.plan.policy
+    for statement in reversed(policy.statements):
+        file = statement.place.file
+        if file.endswith(f"/{name}"):
+            if statement not in policy.selecting(endpoint) or homes.is_shared(policy, statement, endpoint):
+                raise DnsproxyError(
+                    f"{file} no longer selects {endpoint.key} alone: "
+                    "correct its endpointSelector, or delete it"
+                )
+            return Path(file)
+    return (state.saved_folder() or state.folder()) / name
+
+
+def _is_writable(state: State, review: Review) -> bool:
+    return homes.home_of(review.endpoint) is Home.FILE and drafts.is_saved_file(state, review.path)
+
+
+def _caution(state: State, endpoint: Endpoint) -> str | None:
+    if not state.plan.policy.selection(endpoint).audited:
+        return None
+    if endpoint.is_host:
+        return "This restricts the machine that runs dnsproxy, including its updates and backups."
+    if endpoint.is_wide and not endpoint.is_local:
+        networks = ", ".join(map(str, endpoint.prefixes))
+        return f"This restricts every device in {networks} that has no endpoint of its own."
+    return None
+
+
+async def enforce(
+    state: State, endpoint: Endpoint, token: str, ticked: Collection[int], by: str, *, is_confirmed: bool
+) -> drafts.SavedRow:
+    """Save the ticked entries of a review and end a timed audit, or return the text for the user to save."""
+    review = state.reviews.get(token)
+    if review is None or (review.endpoint.key, review.endpoint.labels) != (endpoint.key, endpoint.labels):
+        raise DnsproxyError("this review is out of date, so nothing was saved: open it again")
+    if max(ticked, default=-1) >= len(review.entries):
+        raise DnsproxyError(f"this review has no entry number {max(ticked)}; the first one is 0")
+    if not _is_writable(state, review):
+        return await asyncio.to_thread(_text_to_copy, review, ticked)
+    if (caution := _caution(state, endpoint)) and not is_confirmed:
+        raise DnsproxyError(f"{caution} To go on, repeat the request with confirmed=true")
+    changes = []
+    if review.entries or state.plan.policy.selection(endpoint).audited:
+        changes.append(await asyncio.to_thread(review.change, ticked))
+    unticked = [entry.subject for number, (entry, _) in enumerate(review.entries) if number not in ticked]
+    saved = await drafts.save(state, changes, by)
+    for grant in list(state.grants):
+        if grant.is_audit and grant.endpoint == endpoint.key:
+            await state.grants.revoke(grant, by)
+    saved.notes += await drafts.still_allowed(state, endpoint.key, unticked)
+    return saved
+
+
+def _text_to_copy(review: Review, ticked: Collection[int]) -> drafts.SavedRow:
+    home = homes.home_of(review.endpoint)
+    if home is Home.LABEL:
+        text = homes.as_label(review.endpoint, [review.entries[number][0] for number in sorted(ticked)])
+        instruction = f"Set this label, remove {containers.MODE} if it is set, and recreate the container."
+        return drafts.SavedRow([], text=f"{text}\n", instruction=instruction)
+    instruction = drafts.APPLY if home is Home.CLUSTER else f"As root, save this text as {review.path}."
+    return drafts.SavedRow([], text=review.change(ticked).after, instruction=instruction)

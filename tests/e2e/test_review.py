@@ -1,0 +1,188 @@
+"""The routes behind the dashboard's review, table and search, and the commands that use their result."""
+
+import json
+from urllib.parse import urlencode
+
+import pytest
+from pydantic import TypeAdapter
+from sites import ask_admin, site
+
+from dnsproxy.admin.drafts import SavedRow
+from dnsproxy.admin.reviews import ReviewRow
+
+pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
+
+ADDRESS = "198.51.100.1"
+TWINS = """
+{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: tv, labels: {a: b}}, spec: {addresses: [10.1.0.5]}}
+---
+{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: pc, labels: {a: b}}, spec: {addresses: [10.2.0.5]}}
+"""
+POLICY = """apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {{name: all}}
+spec:
+  mode: {mode}
+  endpointSelector: {{}}
+  allow: {allow}
+"""
+
+
+class Home:
+    """A router with two audited endpoints that have equal labels."""
+
+    def __init__(self, made):
+        self.site, self.file = made, made.directory / "saved.d/reviewed_default_tv.yaml"
+
+    def write_policy(self, mode, allow):
+        (self.site.policies / "policy.yaml").write_text(POLICY.format(mode=mode, allow=json.dumps(allow)))
+        self.site.admin("POST", "/v1/reload")
+
+    def answered(self, *hosts):
+        dig = "dig", "@10.1.0.1", "+short", "+tries=1", "+time=10"
+        return [host for host in hosts if self.site.client.run(*dig, f"{host}.shut.test").stdout]
+
+    def call(self, method, route, status=200, endpoint="tv", **parameters):
+        path = f"/v1/endpoints/default/{endpoint}/{route}?{urlencode(parameters)}"
+        got, body = ask_admin(self.site.directory / "admin.sock", method, path)
+        assert got == status, body
+        if status == 200 and route == "review":
+            TypeAdapter(ReviewRow if method == "GET" else SavedRow).validate_json(
+                json.dumps(body), strict=True
+            )
+        return body
+
+    def enforce(self, ticked, status=200, review=None):
+        review = review or self.call("GET", "review")
+        return self.call("POST", "review", status, review=review["review"], ticked=ticked)
+
+    def remove_first(self, status=200, table=None):
+        table = table or self.call("GET", "entries")
+        entry = {key: table["entries"][0][key] for key in ("policy", "path")}
+        return self.call("DELETE", "entries", status, version=table["version"], **entry)
+
+    def return_to_audit(self, status=200):
+        return self.call("POST", "audit-mode", status, version=self.call("GET", "entries")["version"])
+
+    def command(self, *words):
+        return self.site.dnsproxy(*words, "--config", str(self.site.config)).stdout
+
+
+@pytest.fixture
+def home():
+    with site() as made:
+        policy = POLICY.format(mode="audit", allow=[])
+        made.write(policy, firewall={"inside": ["client", "other"]})
+        made.amend(policy={"saved": "saved.d"})
+        (made.policies / "endpoints.yaml").write_text(TWINS)
+        made.nsd({"shut.test": f"* A {ADDRESS}"})
+        made.start()
+        home = Home(made)
+        assert home.answered("a", "b") == ["a", "b"]
+        yield home
+
+
+def test_exactly_the_ticked_entries_are_enforced_and_commands_respect_the_others(home):
+    review = home.call("GET", "review")
+    assert home.answered("late") == ["late"]
+    home.enforce("0", review=review)
+    assert home.site.admin("GET", "/v1/endpoints/default/pc")["audited"]
+    assert "late" not in home.file.read_text()
+    assert f"b.shut.test: left out in {home.file}" in home.command("learn", "tv", "--apply")
+    home.command("allow", "c.shut.test:443", "-e", "tv", "--save")
+    assert home.answered("a", "b", "c", "late") == ["a", "c", "late"]
+    assert "allows b.shut.test, which was left out" in home.command(
+        "allow", "*.shut.test", "-e", "tv", "--save"
+    )
+    assert home.answered("b") == ["b"]
+    assert "learned_default_tv.yaml" in home.return_to_audit(409)["error"]
+
+
+def test_the_last_entry_leaves_it_restricted_and_audit_mode_keeps_the_choice(home):
+    home.enforce("0")
+    home.remove_first()
+    home.command("learn", "tv", "--apply")
+    assert home.answered("a", "b") == []
+    home.return_to_audit()
+    assert home.answered("a", "b", "c") == ["a", "b", "c"]
+    assert [entry["ticked"] for entry in home.call("GET", "review")["entries"]] == [False, False, True]
+    home.enforce("1")
+    assert home.answered("a", "b", "c") == ["b"]
+    assert "left out: b" not in home.file.read_text()
+
+
+def test_a_review_ends_a_timed_audit_and_names_the_file_that_still_allows_a_name(home):
+    home.write_policy("enforce", [])
+    home.call("GET", "review", 409)
+    home.site.admin("POST", "/v1/audits?endpoint=tv&seconds=600")
+    home.answered("c", "d", "e")
+    review = home.call("GET", "review")
+    home.write_policy("enforce", ["d.shut.test:22"])
+    notes = home.enforce("0", review=review)["notes"]
+    assert notes == [f"d.shut.test is still allowed by {home.site.policies}/policy.yaml:7."]
+    assert home.site.admin("GET", "/v1/grants") == []
+    assert home.answered("a", "c", "e") == ["c"]
+
+
+def test_a_change_that_fails_leaves_the_file_as_it_is(home):
+    review = home.call("GET", "review")
+    home.enforce("2", 409, review)
+    home.call("POST", "review", 409, "pc", review=review["review"], ticked="")
+    for_host = POLICY.format(mode="audit", allow=[]).replace("{}", '{matchLabels: {"reserved:host": ""}}')
+    (home.site.policies / "host.yaml").write_text(for_host.replace("name: all", "name: host"))
+    home.site.admin("POST", "/v1/reload")
+    of_host = home.call("GET", "review", endpoint="host")
+    assert (
+        "confirmed" in home.call("POST", "review", 409, "host", review=of_host["review"], ticked="")["error"]
+    )
+    (home.site.policies / "broken.yaml").write_text("a: [")
+    home.enforce("0", 422, review)
+    assert not home.file.exists()
+    (home.site.policies / "broken.yaml").unlink()
+
+    home.enforce("0,1")
+    table = home.call("GET", "entries")
+    edited = home.file.read_text().replace("a.shut", "mine.shut")
+    home.file.write_text(edited)
+    for _ in "before the reload", "after it":
+        assert "has changed" in home.enforce("0", 409, review)["error"]
+        assert "has changed" in home.remove_first(409, table)["error"]
+        home.site.admin("POST", "/v1/reload")
+    assert home.file.read_text() == edited
+
+
+def test_roots_files_are_shown_in_part_and_never_written(home):
+    home.write_policy("audit", [f"n{number}.example.com" for number in range(300)])
+    table = home.call("GET", "entries")
+    assert (len(table["entries"]), table["truncated"]) == (200, True)
+    (last,) = home.call("GET", "entries", text="N299")["entries"]
+    assert (last["at"], last["ports"], last["removable"]) == (
+        f"{home.site.policies}/policy.yaml:7",
+        None,
+        False,
+    )
+    home.remove_first(409)
+
+    home.site.amend(policy={"saved": None})
+    home.site.admin("POST", "/v1/reload")
+    offered, file = home.enforce("1"), home.site.policies / home.file.name
+    assert str(file) in offered["instruction"]
+    assert not file.exists()
+    file.write_text(offered["text"])
+    home.site.admin("POST", "/v1/reload")
+    assert home.answered("a", "b") == ["b"]
+
+
+def test_the_search_finds_who_asked(home):
+    def traces(text, endpoint="default/tv"):
+        rows = home.site.admin("GET", f"/v1/askers?text={text}")
+        assert all(row["time"] for row in rows)
+        return {row["subject"][0]: row["trace"] for row in rows if row["endpoint-id"] == endpoint}
+
+    home.write_policy("enforce", ["c.shut.test:443"])
+    home.answered("b", "c")
+    assert traces("HUT.te") == {"a": "audited", "b": "denied", "c": "lookup"}
+    assert traces(ADDRESS)["c"] == "lookup"
+    assert traces("shut", "default/pc") in ({}, {"c": "listed"}), "only the daemon has asked for it"
+    assert traces("x.shut") == {}
+    assert [row["name"] for row in home.site.admin("GET", "/v1/seen?verdict=denied")] == ["b.shut.test."]
