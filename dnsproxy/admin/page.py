@@ -23,7 +23,16 @@ from typing import Final
 
 FILE: Final = Path(__file__).with_name("page.html")
 PARTS: Final = Path(__file__).with_name("dashboard")
-SCRIPTS: Final = "common.js", "overview.js", "lookups.js", "endpoints.js", "actions.js", "stream.js"
+SCRIPTS: Final = (
+    "common.js",
+    "overview.js",
+    "lookups.js",
+    "endpoints.js",
+    "actions.js",
+    "rules.js",
+    "search.js",
+    "stream.js",
+)
 LINK: Final = 600.0  # seconds until a link that nobody used ends
 BROWSERS: Final = 32  # logged in at the same time; one more ends the oldest login
 

@@ -32,6 +32,12 @@ pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 EVERYBODY = (
     "{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: everybody}, spec: {addresses: [10.0.0.0/8]}}"
 )
+AUDIT = """
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {{name: audit}}
+spec: {{mode: audit, endpointSelector: {{matchLabels: {{"reserved:endpoint": {}}}}}, allow: []}}
+"""
 WWW, OTHER = "198.51.100.1", "198.51.100.2"
 PRIVATE = "192.0.2.53"
 MARKUP = "<img/src=x/onerror=alert(1)><b>tv</b>"
@@ -85,6 +91,44 @@ def test_firefox_shows_a_daemon_without_any_traffic(gateway):
         assert ask(gateway.client, "www.shut.test") == []
         browser.click("#refused button", "Allow 10 min")
         browser.wait_for_text("#grants", "www.shut.test")
+        browser.click("#endpoints button", "client")
+        browser.wait_for_text("#rules td", "*.open.test")
+        browser.click("#actions button", "Audit 30 min")
+        browser.wait_for_text("#grants", "audit")
+        ask(gateway.client, "new.shut.test")
+        browser.click("#audited button", "Review")
+        browser.click("#review label", "new.shut.test")
+        browser.click("#act", "Show the text")  # This daemon has no `policy.saved`.
+        browser.wait_for_text("#document", "# left out: new.shut.test")
+
+
+def test_a_whole_network_is_restricted_only_after_a_second_click(gateway):
+    gateway.amend(policy={"saved": "saved.d"})
+    (gateway.policies / "endpoints.yaml").write_text(EVERYBODY)
+    (gateway.policies / "policy.yaml").write_text(AUDIT.format("everybody"))
+    gateway.admin("POST", "/v1/reload")
+    for name in "www.open.test", "www.shut.test", f"{MARKUP}.shut.test":
+        ask(gateway.client, name)
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        page.get_by_label("Find").fill("onerror")
+        page.locator("#askers li").filter(has_text="10.1.0.5").wait_for()
+        page.get_by_label("Find").fill("")
+        page.get_by_role("button", name="Review").click()
+        page.locator("#notes").filter(has_text="onerror").wait_for()
+        assert page.locator("img, b, #refused li").count() == 0
+        page.get_by_label("www.shut.test").uncheck()
+        page.get_by_role("button", name="Enforce").click()
+        page.get_by_text("every device in 10.0.0.0/8").wait_for()
+        assert ask(gateway.other, "www.shut.test") == [OTHER]
+        page.get_by_role("button", name="Restrict it").click()
+        page.get_by_role("cell", name="www.open.test").wait_for()
+        assert ask(gateway.other, "www.shut.test") == []
+        page.get_by_role("button", name="Back to audit mode").click()
+        page.get_by_role("button", name="Start audit mode").click()
+        page.get_by_text("It is audited").wait_for()
+        assert ask(gateway.other, "www.shut.test") == [OTHER]
+        assert page.context.faults == []
 
 
 def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gateway):
@@ -129,10 +173,10 @@ def test_an_endpoint_shows_why_an_address_is_still_open(gateway):
         gateway.look()
         page = log_in(gateway, browser)
         page.evaluate("showEndpoint('default/client')")
-        page.get_by_text(f"keeps www.open.test: {WWW} (in use)").wait_for()
-        # Without `defaults`, the kernel notes no connections, so no time counts as watched.
-        watched = ".*, watched since 20" if gateway.defaults else ""
-        page.get_by_text(re.compile(f"may reach .*open.test.* last used {watched}")).first.wait_for()
+        page.get_by_text("Known addresses").click()
+        page.get_by_text(f"www.open.test: {WWW} (in use)").wait_for()
+        cells = page.get_by_role("row").filter(has_text="*.open.test").get_by_role("cell").all_inner_texts()
+        assert re.fullmatch(r"\*.open.test\|443/TCP\|used .*\|.*/policy.yaml:7\|", "|".join(cells))
 
 
 def test_a_refused_server_name_has_its_own_line_and_is_allowed_with_the_check(gateway):
@@ -255,7 +299,10 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
             "headers": {"Dnsproxy-Warning": "in force, not stored"},
         }
         page.route(re.compile(r"/v1/grants\?"), lambda route: route.fulfill(**full_disk))
-        refusal(page, "audit mode: it passed").get_by_role("button", name="Allow").click()
+        page.locator("#audited li").filter(has_text="www.shut.test").wait_for()
+        assert page.locator("#refused li").count() == 0
+        page.evaluate("events => receive({events})", lookup_events("ads.shut.test", 0))
+        refusal(page, "ads.shut.test").get_by_role("button", name="Allow").click()
         page.get_by_role("status").filter(has_text="Warning: in force, not stored").wait_for()
 
         read_only = {"file": "/etc/a.yaml", "text": "a draft", "writable": False}
@@ -599,8 +646,10 @@ def test_the_keyboard_is_enough_and_the_focus_stays_while_lists_change(gateway):
 @pytest.mark.deep
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", [360, 1600])
-def test_it_is_accessible(gateway, scheme, width):
+def test_it_is_accessible(gateway, scheme, width, tmp_path):
     axe = pytest.importorskip("axe_playwright_python.sync_playwright").Axe()
+    gateway.amend(policy={"saved": "saved.d"})
+    gateway.admin("POST", "/v1/reload")
     assert ask(gateway.client, "www.shut.test") == []
     assert ask(gateway.client, "www.open.test") == [WWW]
     assert ask(gateway.client, "more.shut.test") == []
@@ -611,12 +660,29 @@ def test_it_is_accessible(gateway, scheme, width):
         refusal(page, "www.shut.test").get_by_role("button", name="Allow").click()
         page.locator("#grants li").wait_for()
         page.locator("#top-refused li").first.wait_for()
-        shown = [axe.run(page)]
+
+        def check(view):
+            page.locator(f"#{view}").wait_for()
+            page.screenshot(path=tmp_path / f"{view}.png")
+            result = axe.run(page)
+            assert result.violations_count == 0, result.generate_report()
+            assert page.evaluate("$('dialog').scrollWidth <= $('dialog').clientWidth")
+
+        check("refused")
         refusal(page, "more.shut.test").get_by_role("button", name="Make a rule").click()
-        page.locator("#document").wait_for()
-        shown.append(axe.run(page))
-    for result in shown:
-        assert result.violations_count == 0, result.generate_report()
+        check("porting")
+        page.keyboard.press("Escape")
+        page.evaluate("audit('default/client')")
+        for name in "more.shut.test", "nas.shut.test", "*.shut.test":
+            ask(gateway.client, name)
+        page.get_by_role("button", name="Review").click()
+        page.get_by_role("checkbox", name="more.shut.test").uncheck()
+        check("review")
+        page.get_by_role("button", name="Enforce").click()
+        check("rules")
+        page.keyboard.press("Escape")
+        page.get_by_label("Find").fill("test")
+        check("askers")
 
 
 # -- screenshots: `DNSPROXY_SCREENSHOTS=docs make deep` writes those of the manual -----------------------
@@ -632,6 +698,11 @@ HOME = {  # client: its address, the names that it may reach, and others that it
     "kitchen-tablet": ("10.1.0.8", [], ["recipes.example.org", "radio.example.net"]),
     "camera": ("10.2.0.5", ["time.example.org"], ["cloud.example.net"]),
     "tv": ("10.2.0.6", ["*.video.example.com"], ["ads.example.net", "telemetry.example.org"]),
+    "speaker": (
+        "10.2.0.7",
+        ["time.example.org"],
+        ["music.example.com", "stats.example.net", "updates.example.org"],
+    ),
 }
 RECORD = """
 apiVersion: dyndns.contrib.strato.com/v1alpha1
@@ -660,10 +731,11 @@ class Provider(BaseHTTPRequestHandler):
 def at_home(made, monkeypatch):
     """Give a site the clients, policies, names and the DynDNS provider of a home."""
     made.client.address("router", "10.1.0.6/24", "10.1.0.7/24")
-    made.other.address("router", "10.2.0.6/24")
+    made.other.address("router", "10.2.0.6/24", "10.2.0.7/24")
     made.client.address("router", "10.1.0.8/24")
     (made.directory / "leases").write_text("0 * 10.1.0.7 laptop *\n0 * 10.1.0.8 kitchen-tablet *\n")
     made.write(firewall={"inside": ["client", "other"]}, admin={"leases": ["leases"]})
+    made.amend(policy={"saved": "saved.d"})
     documents = []
     for name, (address, allowed, _) in HOME.items():
         head = {"apiVersion": "dnsproxy/v1", "metadata": {"name": name, "labels": {"app": name}}}
@@ -671,6 +743,7 @@ def at_home(made, monkeypatch):
         spec = {
             "endpointSelector": {"matchLabels": {"app": name}},
             "allow": [f"{each}:443" for each in allowed],
+            "mode": "audit" if name == "speaker" else "enforce",
         }
         documents += [head | {"kind": "EgressPolicy", "spec": spec}] if allowed else []
     (made.policies / "endpoints.yaml").write_text(EVERYBODY)
@@ -740,6 +813,13 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
             page.set_viewport_size({"width": 360, "height": 780})
             page.screenshot(path=folder / "page-phone.png")
             assert page.evaluate("document.documentElement.scrollWidth") == 360
+            for server in "198.51.100.1", "198.51.100.2", "198.51.100.3":
+                made.other.run(
+                    "curl", "--noproxy", "*", "-m1", "--interface", "10.2.0.7", f"{server}:443", check=False
+                )
+            page.locator("#audited").get_by_role("button", name="Review").click()
+            page.get_by_label("stats.example.net").uncheck()
+            page.screenshot(path=folder / "page-review.png")
     for picture in folder.glob("page-*.png"):
         if shutil.which("pngquant"):
             subprocess.run(["pngquant", "--force", "--output", picture, "64", picture], check=True)

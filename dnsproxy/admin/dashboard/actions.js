@@ -13,10 +13,14 @@ function closeDialog() {
   $("dialog").close();
 }
 
-// Run the action of the main button. It returns true if the dialog has new content and stays open.
+function setBusy(isBusy) {
+  for (const control of $("dialog").querySelectorAll("#act, #actions button, #name, #port, #filter")) control.disabled = isBusy;
+}
+
+// Run the action of a button. It returns true if the dialog has new content and stays open.
 async function runAction(action) {
   const isWanted = newTurn();
-  $("act").disabled = $("name").disabled = true;  // a double click must not save twice
+  setBusy(true);  // a double click must not save twice
   try {
     if (!await action(isWanted) && isWanted()) closeDialog();
   } catch (error) {
@@ -24,11 +28,20 @@ async function runAction(action) {
     if (isWanted() && !(error instanceof LoggedOut)) setText($("failure"), error.message);
     else tell(error);
   } finally {
-    if (isWanted()) $("act").disabled = $("name").disabled = false;
+    if (isWanted()) setBusy(false);
   }
 }
 
-function openDialog({about, answer, advice = "", evidence = [], text = "", act = "", done, rename = null}) {
+// The second click of a double click would be for content that nobody has read.
+const onClick = action => ({detail}) => detail > 1 || runAction(action);
+
+const VIEWS = ["naming", "porting", "rules", "review"];
+
+// `act` and `done` are the label and the action of the main button, and `actions` has such pairs for further buttons.
+// `view` is the part of the dialog that the caller has filled. The result is true, so that an action can return it.
+function openDialog({about, answer, lead = "", notes = [], advice = "", evidence = [], text = "", view = "", actions = [], act = "", done}) {
+  setText($("lead"), lead);
+  setText($("notes"), notes.join("\n"));
   setText($("about"), about);
   setText($("answer"), answer);
   setText($("advice"), advice);
@@ -37,13 +50,23 @@ function openDialog({about, answer, advice = "", evidence = [], text = "", act =
   $("evidence").replaceChildren(...evidence.map(line => Object.assign(document.createElement("li"), {textContent: line})));
   $("document").hidden = !text;
   $("act").hidden = !act;
-  $("naming").hidden = !rename;
-  $("name").oninput = rename;
-  $("act").disabled = $("name").disabled = false;
+  $("act").onclick = onClick(done);
+  $("actions").replaceChildren(...actions.map(([textContent, action]) =>
+    Object.assign(document.createElement("button"), {textContent, onclick: onClick(action)})));
+  for (const id of VIEWS) $(id).hidden = id !== view;
+  $("dialog").dataset.view = view;
+  setBusy(false);
   setText($("failure"), "");
-  // The second click of a double click would be for content that nobody has read.
-  $("act").onclick = ({detail}) => detail > 1 || runAction(done);
   if (!$("dialog").open) $("dialog").showModal();
+  // The button that was clicked is gone, or means something else now.
+  if (!document.activeElement.matches("#name, #port")) $("close").focus();
+  $("dialog").scrollTop = 0;
+  return true;
+}
+
+async function copy(text, instruction) {
+  await navigator.clipboard.writeText(text);
+  tell(`Copied. ${instruction}`);
 }
 
 // The name that a rule or a grant can have. A client may ask for "*.com", which would be a pattern there.
@@ -60,7 +83,7 @@ async function allow(key) {
 
 async function audit(endpoint) {
   const answer = await ask("POST", "/v1/audits", {endpoint, seconds: AUDIT}), name = short(endpoint);
-  const next = `Use it now, and then add what was missing: dnsproxy learn ${name} --apply`;
+  const next = "Use it now, and then click Review to add what was missing.";
   tell([`For 30 minutes, the traffic of ${name} passes and is recorded.`, next, ...warnings(answer)].join("\n"));
   share(await getLists());
 }
@@ -118,12 +141,8 @@ function offer(path, asked, {file, text, writable, instruction}, dialog) {
     getLists().then(share, tell);  // not awaited: the open dialog would block the page meanwhile
     return !found.fine;
   };
-  const copy = async () => {
-    await navigator.clipboard.writeText(text);
-    tell(`Copied. ${instruction || `Save it as ${file}.`}`);
-  };
   const action = writable ? {act: "Save", done: write}
-    : {act: "Copy", done: copy, advice: instruction || "The daemon cannot write this file, so save it as root. To save from here, set policy.saved to a directory that the daemon can write, such as /var/lib/dnsproxy/saved.d."};
+    : {act: "Copy", done: () => copy(text, instruction || `Save it as ${file}.`), advice: instruction || "The daemon cannot write this file, so save it as root. To save from here, set policy.saved to a directory that the daemon can write, such as /var/lib/dnsproxy/saved.d."};
   openDialog({about: file, text, ...action, ...dialog});
 }
 
@@ -132,15 +151,33 @@ const draft = async key => draftFor(question(shownRefusals.get(key)), newTurn())
 async function draftFor(asked, isWanted) {
   const made = await get("/v1/policy/draft", {...asked, advised: true});
   if (!isWanted()) return false;
-  offer("/v1/policy/draft", {...asked, advised: true, entry: made.entry}, made, {answer: `Let ${made.endpoints.map(short).join(", ")} reach ${plain(asked.target)}`});
+  $("port").value = "443";
+  $("port").oninput = () => correctPort(asked);
+  offerRule(asked, made, made["guessed-port"] ? "porting" : "");
   return true;  // the dialog stays open
+}
+
+function offerRule(asked, made, view) {
+  const answer = `Let ${made.endpoints.map(short).join(", ")} reach ${plain(asked.target)}`;
+  offer("/v1/policy/draft", {...asked, advised: true, entry: made.entry}, made, {answer, view});
+}
+
+async function correctPort({endpoint, target}) {
+  const isWanted = newTurn(), asked = {endpoint, target: `${target}:${$("port").value}`};
+  $("act").hidden = true;
+  const isValid = $("port").validity.valid && parseInt($("port").value) <= 65535;
+  const made = isValid ? await get("/v1/policy/draft", {...asked, advised: true}).catch(error => error)
+    : new Error("A port is a number up to 65535, such as 8883 or 123/UDP.");
+  if (!isWanted()) return;
+  if (made instanceof Error) setText($("failure"), made.message);
+  else offerRule(asked, made, "porting");
 }
 
 async function draftClient(address) {
   const hostname = hostnames.get(address) ?? "";
   const update = async () => {
     const isWanted = newTurn(), name = $("name").value, asked = name ? {address, name} : {address};
-    const dialog = {answer: `Watch ${hostname ? `${hostname} (${address})` : address} in audit mode`, rename: update};
+    const dialog = {answer: `Watch ${hostname ? `${hostname} (${address})` : address} in audit mode`, view: "naming"};
     $("act").hidden = true;
     const made = $("name").validity.valid ? await get("/v1/clients/draft", asked).catch(error => error)
       : new Error("A name has lower-case letters, digits, and hyphens between them.");
@@ -149,6 +186,7 @@ async function draftClient(address) {
     else offer("/v1/clients/draft", asked, made, dialog);
   };
   $("name").value = hostname.toLowerCase().replace(/[^a-z0-9]+/g, "-").slice(0, 50).replace(/^-|-$/g, "");
+  $("name").oninput = update;
   await update();
 }
 

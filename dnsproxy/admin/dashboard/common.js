@@ -13,6 +13,7 @@ const TOP = 5;           // names in a top list that is not expanded
 const RETRIES = 10_000;  // a refused lookup that comes again so soon is the same one
 const TYPES = 1_000;     // the same for an answered one: A, AAAA and HTTPS
 const CALM = 60_000;     // a refusal that comes again sooner keeps its place
+const TYPING = 250;      // after the last key, before the daemon is asked
 
 const $ = id => document.getElementById(id);
 const pause = ms => new Promise(resolve => setTimeout(resolve, ms));
@@ -51,16 +52,18 @@ async function logIn(code) {
 
 // Show rows in a list. The element of a key stays the same, so that focus and selection stay too.
 function show(section, rows) {
-  const list = $(section).querySelector("ul, ol"), template = $(`${section}-row`).content.firstElementChild;
+  const list = $(section).querySelector("ul, ol, tbody"), template = $(`${section}-row`).content.firstElementChild;
   const known = new Map([...list.children].map(element => [element.dataset.key, element]));
   // Rows are removed first, since the others would have to move around them, and a move loses the focus.
   const keys = new Set(rows.map(row => String(row.key)));
   for (const [key, element] of known) if (!keys.has(key)) element.remove();
-  rows.forEach((row, at) => {
+  let next = list.firstElementChild;
+  for (const row of rows) {
     const element = known.get(String(row.key)) ?? template.cloneNode(true);
     fill(element, row);
-    if (list.children[at] !== element) list.insertBefore(element, list.children[at] ?? null);
-  });
+    if (element === next) next = next.nextElementSibling;
+    else list.insertBefore(element, next);
+  }
   const empty = $(section).querySelector(".empty");
   if (empty) empty.hidden = rows.length > 0;
 }
@@ -80,7 +83,7 @@ function fill(element, row) {
 function onButtons(section, actions) {
   $(section).addEventListener("click", ({target}) => {
     const button = target.closest("[data-do]");
-    if (button) actions[button.dataset.do](button.closest("li").dataset.key).catch(tell);
+    if (button) actions[button.dataset.do](button.closest("li, tr").dataset.key).catch(tell);
   });
 }
 
@@ -91,6 +94,7 @@ const isStill = section => $("pause").ariaPressed === "true" || isPointedAt(sect
 
 const clock = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23"});
 const hours = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", hourCycle: "h23"});
+const dates = new Intl.DateTimeFormat([], {month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23"});
 const plain = name => name.length > 1 ? name.replace(/\.(?=$|:[-\w/]+$)/, "") : name;
 const short = endpoint => endpoint.replace(/^default\//, "") || "unknown client";
 const round = number => number >= 100 || Number.isInteger(number) ? Math.round(number).toLocaleString() : number.toFixed(1);

@@ -31,8 +31,22 @@ function showClients({force} = {}) {
   })));
 }
 
+const isAudited = endpoint => endpoint.restricted && (endpoint.audited || endpoint["timed-audit"]);
+
+// What passes in audit mode is no refusal, and needs no decision of its own. So an endpoint has one line for all of it.
+function showAudited({force} = {}) {
+  if (isStill("audited") && !force) return;
+  const keys = endpoints.filter(isAudited).map(each => each["endpoint-id"]).filter(key => wanted(key));
+  $("audited").hidden = !keys.length;
+  show("audited", keys.slice(0, LINES).map(key => {
+    const lines = passing.filter(line => line.endpoint === key && line.verdict === "audited" && line.lookup);
+    const latest = [...new Set(lines.map(line => line.lookup))].slice(0, 2).join(", ");
+    return {key, name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "what its rules lack passes, and is recorded"};
+  }));
+}
+
 function tagOf(endpoint) {
-  if (endpoint["timed-audit"]) return "audited";
+  if (isAudited(endpoint)) return "audited";
   if (endpoint.restricted) return "";
   return endpoint.caveat ? "not restricted" : "no policy";
 }
@@ -53,41 +67,4 @@ function showRecords(records) {
     key: spec.fqdn, name: spec.fqdn, state: [status.phase, status.ipv4, status.ipv6].filter(Boolean).join(" · "),
     data: {well: status.lastResult !== false},
   })));
-}
-
-function describeLookup({fqdn, ips, stage}) {
-  const lookup = `${plain(fqdn)}: ${ips.join(", ")}`;
-  return stage === "leased" ? `uses ${lookup}` : `keeps ${lookup} (${stage})`;
-}
-
-function describeUse(use) {
-  if (!use) return "";
-  const last = use["last-used"] && `last used ${ago(use["last-used"])}`;
-  if (use.unknown) return ` · ${last ? `${last}, other ` : ""}use unknown: ${use.unknown}`;
-  const since = use["watched-since"] ? `, watched since ${use["watched-since"].slice(0, 10)}` : "";
-  return ` · ${last || "never used"}${since}`;
-}
-
-async function showEndpoint(key) {
-  const isWanted = newTurn();
-  const [found, names] = await Promise.all([get(`/v1/endpoints/${key}`), get("/v1/lookups", {endpoint: key})]);
-  if (!isWanted()) return;
-  const unrestricted = found.rules.some(each => each.kind === "deny") ? "reaches everything that its rules do not deny" : "no policy restricts it";
-  const auditing = found["timed-audit"] && "is audited for a time: what its rules lack passes, and is recorded";
-  const policy = found.caveat || auditing || (found.restricted ? "reaches nothing but the names that its rules allow" : unrestricted);
-  const entryOf = ({policy, path}) => `${policy} ${path}`;
-  const uses = new Map(found.uses.map(use => [entryOf(use), use]));
-  // Only the entries of lists of names get a line for their lookups, and only if they open nothing.
-  const onlyResolves = rule => /\.(resolve|dns)\[\d+\]$/.test(rule.path);
-  const rules = found.rules.filter(rule => rule.kind !== "resolve" || onlyResolves(rule)).map(rule => {
-    const verb = {connect: "may reach", resolve: "may look up", deny: "deny"}[rule.kind];
-    const ports = rule.ports ? ` on ${rule.ports.join(", ") || "no port"}` : "";
-    return `${verb} ${rule.text}${ports} (${rule.policy})${describeUse(uses.get(entryOf(rule)))}`;
-  });
-  const isEnforced = found.restricted && !found.audited && !found.caveat;
-  openDialog({
-    act: isEnforced ? "Audit 30 min" : "", done: () => audit(key),
-    about: [...found.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...found.units, ...found.users].join(", "), answer: short(key),
-    evidence: [policy, ...rules.slice(0, 10 * LINES), ...names.slice(0, LINES).map(describeLookup)],
-  });
 }

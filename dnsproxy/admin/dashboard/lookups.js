@@ -122,7 +122,7 @@ function refusedLines() {
 }
 
 function showRefusals({force} = {}) {
-  setText($("refused-note"), isStill("refused") ? "paused" : "");
+  setText($("refused-note"), isStill("refused") ? "frozen" : "last 7 days");
   if (isStill("refused") && !force) return;
   const found = refusedLines().filter(([each, variants]) =>
     wanted(each.endpoint, whoIs(each), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
@@ -131,7 +131,7 @@ function showRefusals({force} = {}) {
   show("refused", found.slice(0, LINES).map(([each, variants]) => ({
     key: each.key, target: plain(question(each).target), about: each.target,
     count: `${each.count > 1 ? `${each.count.toLocaleString()} ${each.name ? "queries" : "attempts"} · ` : ""}${ago(each.last)}`,
-    reason: [askerOf(each), sentBy(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", each.verdict === "audited" && "audit mode: it passed", alsoAsked(variants)].filter(Boolean).join(" · "),
+    reason: [askerOf(each), sentBy(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", alsoAsked(variants)].filter(Boolean).join(" · "),
     data: {stranger: !each.endpoint, nameless: !nameOf(each), denied: isDenied(each)},
   })));
 }
@@ -159,8 +159,9 @@ function take(events) {
     if (type === "response" && !event.cause) waits.push(event.upstream_ms + event.hold_ms);
     const refused = verdict === "denied" || verdict === "audited";
     if (refused) {
-      const names = event.names?.map(each => each.name);
-      remember({...event, names}, endpoint, event.name ? plain(event.name) : type === "connection" ? targetOf(event) : "?", null, event.ts);
+      const names = event.names?.map(each => each.name), target = event.name || type === "connection" ? subjectOf(event) : "?";
+      if (verdict === "audited") refusals.delete(`${endpoint} ${target}`);
+      else remember({...event, names}, endpoint, target, null, event.ts);
     }
     // The policy has allowed this query, so only its response tells of the refusal.
     if (event.cause === "budget") remember({...event, reason: "the endpoint has used up its DNS budget"}, endpoint, plain(event.name), null, event.ts);
@@ -182,7 +183,7 @@ function addLine(event, refused) {
 }
 
 function showPassing({force} = {}) {
-  setText($("passing-note"), isStill("passing") ? "paused" : missed ? "showing a sample" : "");
+  setText($("passing-note"), isStill("passing") ? "frozen" : missed ? "showing a sample" : "");
   missed = 0;
   if (isStill("passing") && !force) return;
   const found = [...groupVariants(passing)].map(group => leadOf(...group)).filter(([line, variants]) =>

@@ -40,6 +40,7 @@ function receive({events, status, lists, past, refused}) {
     sample(status);
   }
   if (events || status || lists) showPassing();
+  showAudited();
   showRefusals();
 }
 
@@ -73,11 +74,11 @@ async function getLists({routine} = {}) {
 
 let reloadedAt = 0, lastSearch = {};
 
-// For this the daemon judges each refusal again, and a long audit has many thousands. So the search is repeated after
+// For this the daemon judges each refusal again, and there can be many thousands. So the search is repeated after
 // a reload or a grant. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 % of the time.
 async function findAllowedRefusals(rules) {
   const began = performance.now();
-  const rows = await get("/v1/seen", {allowed: true, most: 10 * LINES});
+  const rows = await get("/v1/seen", {verdict: "denied", allowed: true, most: 10 * LINES});
   lastSearch = {rules, validUntil: began + 100 * (performance.now() - began)};
   return rows;
 }
@@ -100,7 +101,7 @@ async function followLists(signal) {
   }
 }
 
-const getRefused = async () => ({refused: await get("/v1/seen", {most: LINES, allowed: false})});
+const getRefused = async () => ({refused: await get("/v1/seen", {verdict: "denied", most: LINES, allowed: false})});
 
 // The events are followed before the earlier refusals are read, so that none is missing between the two.
 async function lead(signal) {
@@ -144,14 +145,17 @@ function showLogin() {
 onButtons("refused", {why: explain, allow, rule: draft});
 onButtons("grants", {revoke});
 onButtons("endpoints", {show: showEndpoint});
+onButtons("audited", {review: beginReview});
+onButtons("rules", {remove: confirmRemoval});
 onButtons("clients", {draft: draftClient});
 $("ranges").onclick = chooseRange;
 $("close").onclick = closeDialog;
 $("dialog").oncancel = () => void newTurn();
 for (const button of document.querySelectorAll(".top button")) button.onclick = toggleTop;
 $("pause").onclick = () => $("pause").ariaPressed = $("pause").ariaPressed !== "true";
-// A search also changes the lists that stand still.
-$("find").oninput = () => [showRefusals, showPassing, showEndpoints, showClients, showTotals].forEach(showList => showList({force: true}));
+$("find").oninput = () => search().catch(tell);
+$("filter").oninput = () => filterTable().catch(error => setText($("failure"), error.message));
+$("review").onchange = countTicks;
 document.addEventListener("visibilitychange", begin);
 addEventListener("hashchange", () => location.reload());
 

@@ -1,0 +1,143 @@
+// The dialogs of one endpoint: the table of its rules, and the review that ends an audit.
+
+const portsText = ports => ports === null ? "all ports" : ports.join(", ").toUpperCase().replace("PING", "ping") || "lookup only";
+
+// -- the table ----------------------------------------------------------------------------------------------
+
+let table = null;  // the one that is shown, with the `key` of its endpoint
+
+function describeMode(endpoint) {
+  if (endpoint.caveat) return endpoint.caveat;
+  if (!endpoint.restricted) return "No policy limits it to a list of names.";
+  if (isAudited(endpoint)) return "It is audited: traffic that its rules do not allow yet passes, and is recorded.";
+  return "Its policy allows only the entries below.";
+}
+
+// An entry that was just learned has had no use of its own, although its name has. So "never" would be wrong.
+function describeUse(entry) {
+  if (entry.kind === "deny") return "";
+  if (entry["last-used"]) return `used ${ago(entry["last-used"])}`;
+  return entry["watched-since"] ? `no use seen since ${dates.format(Date.parse(entry["watched-since"]))}` : "use unknown";
+}
+
+function describeLookup({fqdn, ips, stage}) {
+  return `${plain(fqdn)}: ${ips.join(", ")}${stage === "leased" ? "" : ` (${stage})`}`;
+}
+
+function showTable(key, found) {
+  table = {...found, key};
+  $("truncated").hidden = !found.truncated;
+  $("rules").querySelector("table").hidden = !found.entries.length;
+  show("rules", found.entries.map((entry, number) => ({
+    key: number, entry: entry.text, about: entry.text, tag: entry.kind === "deny" ? "deny" : "",
+    ports: portsText(entry.ports), use: describeUse(entry), tooltip: [entry.at, entry.unknown].filter(Boolean).join("\n"),
+    origin: `${entry.removable ? "saved here" : entry.at}${entry.shared ? " (shared)" : ""}`, data: {removable: entry.removable},
+  })));
+}
+
+async function filterTable() {
+  const isWanted = newTurn(), {key} = table;
+  await pause(TYPING);
+  if (!isWanted()) return;
+  const found = await get(`/v1/endpoints/${key}/entries`, {text: $("filter").value.trim()});
+  if (isWanted()) showTable(key, found);
+}
+
+async function showEndpoint(key, isWanted = newTurn(), notes = []) {
+  const [[endpoint], found, lookups] = await Promise.all(
+    [get("/v1/endpoints", {endpoint: key}), get(`/v1/endpoints/${key}/entries`), get("/v1/lookups", {endpoint: key})]);
+  if (!isWanted()) return false;
+  const actions = [], lead = [describeMode(endpoint)];
+  if (endpoint.restricted && !isAudited(endpoint) && !endpoint.caveat) {
+    if (found["enforced-by"]) lead.push(`For more than a timed audit, change ${found["enforced-by"]}.`);
+    else actions.push(["Back to audit mode", () => confirmAuditMode(key, found.version)]);
+    actions.push(["Audit 30 min", () => audit(key)]);
+  }
+  const review = isWanted => showReview(key, isWanted);
+  if (found.reviewable && !isAudited(endpoint)) actions.push(["Review the last audit", review]);
+  $("filter").value = "";
+  $("filter").hidden = found.entries.length < LINES;
+  showTable(key, found);
+  $("lookups").hidden = !lookups.length;
+  show("lookups", lookups.slice(0, LINES).map((lookup, number) => ({key: number, text: describeLookup(lookup)})));
+  return openDialog({
+    about: [...endpoint.addresses.map(each => each.replace(/\/(32|128)$/, "")), ...endpoint.units, ...endpoint.users].join(", ") || key,
+    answer: short(key), lead: lead.join(" "), notes, view: "rules", actions, act: isAudited(endpoint) ? "Review" : "", done: review,
+  });
+}
+
+// Send a change, and show the rules that result from it, or the text that the daemon could not save.
+async function changeRules(key, method, route, parameters, isWanted) {
+  const answer = await ask(method, `/v1/endpoints/${key}/${route}`, {}, {body: JSON.stringify(parameters)});
+  const {notes, text, instruction} = await answer.json();
+  getLists().then(share, tell);
+  if (!instruction) return showEndpoint(key, isWanted, notes.concat(warnings(answer)));
+  const dialog = {about: short(key), answer: "The dashboard cannot save these rules", lead: instruction, text};
+  return isWanted() && openDialog({...dialog, act: "Copy", done: () => copy(text, instruction)});
+}
+
+async function confirmRemoval(number) {
+  newTurn();
+  const {key, version} = table, {policy, path, text, ports, shared, at} = table.entries[number];
+  openDialog({
+    about: at, answer: `Remove ${text} (${portsText(ports)})?`,
+    lead: shared ? "Other endpoints have this policy too, and also lose the entry." : `The other rules of ${short(key)} stay as they are.`,
+    actions: [["Back", isWanted => showEndpoint(key, isWanted)]],
+    act: "Remove", done: isWanted => changeRules(key, "DELETE", "entries", {policy, path, version}, isWanted),
+  });
+}
+
+function confirmAuditMode(key, version) {
+  return openDialog({
+    about: short(key), answer: `Stop restricting ${short(key)}?`,
+    lead: "Its traffic passes and is recorded until you review it again. Its entries are kept.",
+    actions: [["Back", isWanted => showEndpoint(key, isWanted)]],
+    act: "Start audit mode", done: isWanted => changeRules(key, "POST", "audit-mode", {version}, isWanted),
+  });
+}
+
+// -- the review ---------------------------------------------------------------------------------------------
+
+const ticks = () => [...$("review").querySelectorAll("li input")];
+
+function countTicks({target} = {}) {
+  const boxes = ticks(), all = $("tick-all");
+  if (target === all) for (const box of boxes) box.checked = all.checked;
+  const ticked = boxes.filter(box => box.checked).length;
+  all.checked = ticked === boxes.length;
+  all.indeterminate = ticked > 0 && !all.checked;
+  all.parentElement.hidden = !boxes.length;
+  setText($("ticked"), `${ticked.toLocaleString()} of ${count(boxes.length, "entry", "entries")}`);
+}
+
+// A long record takes some seconds, and no dialog is open yet whose buttons could show that.
+async function beginReview(key) {
+  tell(`Reading the record of ${short(key)} …`);
+  await showReview(key, newTurn());
+  tell("");
+}
+
+async function showReview(key, isWanted) {
+  const {review, entries, warnings: notes, caution, writable} = await get(`/v1/endpoints/${key}/review`);
+  if (!isWanted()) return false;
+  show("review", entries.map(({subject, ports, cidrs, reason, "allowed-at": allowedAt}, number) => ({
+    key: number, subject, ports: portsText(ports), reason: cidrs.length ? `${reason} · may lead to ${cidrs.join(", ")}` : reason,
+    still: allowedAt ? `This name is still allowed by ${allowedAt}.` : "",
+  })));
+  ticks().forEach((box, number) => box.checked = entries[number].ticked);
+  countTicks();
+
+  const enforce = isWanted => {
+    const ticked = ticks().flatMap((box, number) => box.checked ? [number] : []).join(",");
+    return changeRules(key, "POST", "review", {review, ticked, confirmed: String(Boolean(caution))}, isWanted);
+  };
+  const confirm = () => openDialog({
+    about: short(key), answer: `Restrict all of ${short(key)}?`, lead: caution, actions: [["Back", showList]], act: "Restrict it", done: enforce,
+  });
+  const showList = () => openDialog({
+    about: "Review", answer: `What may ${short(key)} reach?`, notes, view: "review",
+    lead: "The ticked entries are added to its rules. Once these are enforced, everything else is refused.",
+    act: writable ? "Enforce" : "Show the text", done: caution && writable ? confirm : enforce,
+  });
+  return showList();
+}
