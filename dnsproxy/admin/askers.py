@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
 MOST: Final = 60
+_CACHED: Final = "lookup", "kept"
 
 Trace: TypeAlias = Literal["lookup", "kept", "listed", "denied", "audited", "device"]
 
@@ -56,8 +57,7 @@ def askers(state: State, text: str) -> Steps:
         name = sighting.name
         if address in sighting.addresses or (name and label in name and text in names.to_text(name)):
             former = found.setdefault((key, sighting.client, name), sighting)
-            # An audited query is followed by its lease at once, and says more than that.
-            if sighting.at > former.at + 1:
+            if _replaces(state, key, sighting, former):
                 found[key, sighting.client, name] = sighting
         if count % BUDGET == 0:
             found = _latest(found)
@@ -69,9 +69,16 @@ def askers(state: State, text: str) -> Steps:
     yield []
 
 
+def _replaces(state: State, key: str, sighting: _Sighting, former: _Sighting) -> bool:
+    if sighting.trace in _CACHED and former.trace not in _CACHED:
+        # The record says more than the lease that follows an audited query, or than a lookup of the daemon.
+        return sighting.at > former.at + 1 and _trace(state, key, sighting) != "listed"
+    return sighting.at > former.at
+
+
 def _trace(state: State, key: str, sighting: _Sighting) -> Trace:
     place = state.plan.places.get(key)
-    if place is None or sighting.trace not in ("lookup", "kept") or not place.view.spells_out(sighting.name):
+    if place is None or sighting.trace not in _CACHED or not place.view.spells_out(sighting.name):
         return sighting.trace
     has_asked = state.exchange.used_entries.has_asked(place.view.endpoint, sighting.name)
     return sighting.trace if has_asked else "listed"

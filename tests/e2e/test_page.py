@@ -111,6 +111,14 @@ def test_a_whole_network_is_restricted_only_after_a_second_click(gateway):
         ask(gateway.client, name)
     with chromium(gateway) as browser:
         page = log_in(gateway, browser)
+        without_key = "([method, url]) => fetch(url, {method}).then(answer => answer.status)"
+        for method, route in (
+            ("GET", "review"),
+            ("POST", "review"),
+            ("DELETE", "entries"),
+            ("POST", "audit-mode"),
+        ):
+            assert page.evaluate(without_key, [method, f"/v1/endpoints/default/everybody/{route}"]) == 401
         page.get_by_label("Find").fill("onerror")
         page.locator("#askers li").filter(has_text="10.1.0.5").wait_for()
         page.get_by_label("Find").fill("")

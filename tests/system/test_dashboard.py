@@ -74,7 +74,7 @@ def test_a_device_is_restricted_by_clicks_alone(tmp_path):
             assert router.reached(VIDEO, ADS, MQTT, "93.184.216.2") == [VIDEO]
 
             click(page.locator("#refused li").filter(has_text="mqtt.example.com"), "Make a rule")
-            page.get_by_label("The port is a guess").fill("8883")
+            page.get_by_label("443 is a guess").fill("8883")
             click(page, "Save")
             page.get_by_role("dialog").wait_for(state="hidden")
             assert router.reached(MQTT, "mqtt.example.com:80") == [MQTT]

@@ -41,7 +41,7 @@ const VIEWS = ["naming", "porting", "rules", "review"];
 // `view` is the part of the dialog that the caller has filled. The result is true, so that an action can return it.
 function openDialog({about, answer, lead = "", notes = [], advice = "", evidence = [], text = "", view = "", actions = [], act = "", done}) {
   setText($("lead"), lead);
-  setText($("notes"), notes.join("\n"));
+  show("notes", notes.map((text, key) => ({key, text, data: {indented: text.startsWith(" ")}})));
   setText($("about"), about);
   setText($("answer"), answer);
   setText($("advice"), advice);

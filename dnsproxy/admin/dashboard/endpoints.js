@@ -41,7 +41,7 @@ function showAudited({force} = {}) {
   show("audited", keys.slice(0, LINES).map(key => {
     const lines = passing.filter(line => line.endpoint === key && line.verdict === "audited" && line.lookup);
     const latest = [...new Set(lines.map(line => line.lookup))].slice(0, 2).join(", ");
-    return {key, name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "what its rules lack passes, and is recorded"};
+    return {key, name: short(key), about: short(key), facts: latest ? `passed last: ${latest}` : "its traffic passes, and is recorded"};
   }));
 }
 

@@ -49,7 +49,7 @@ async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   if (!isWanted()) return false;
   const actions = [], lead = [describeMode(endpoint)];
   if (endpoint.restricted && !isAudited(endpoint) && !endpoint.caveat) {
-    if (found["enforced-by"]) lead.push(`For more than a timed audit, change ${found["enforced-by"]}.`);
+    if (found["enforced-by"]) lead.push(`To go back to audit mode, change ${found["enforced-by"]}.`);
     else actions.push(["Back to audit mode", () => confirmAuditMode(key, found.version)]);
     actions.push(["Audit 30 min", () => audit(key)]);
   }

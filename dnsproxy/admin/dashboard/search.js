@@ -2,11 +2,11 @@
 
 const TRACES = {
   lookup: "looked up",
-  kept: "address valid or in use until",
-  listed: "in its rules, so dnsproxy may have asked for it;",
+  kept: "address last valid or in use",
+  listed: "in its rules: it or dnsproxy asked",
   denied: "refused",
   audited: "passed in audit mode",
-  device: "among its last queries; active",
+  device: "among its last queries; last active",
 };
 
 async function search() {
@@ -22,6 +22,6 @@ async function search() {
   setText($("askers-count"), found.length < LINES ? found.length || "" : `the latest ${LINES}`);
   show("askers", found.map(({"endpoint-id": endpoint, client, subject, trace, time}, number) => ({
     key: number, name: plain(subject), who: askerOf({endpoint, client}), data: {trace},
-    when: `${TRACES[trace]} ${time ? dates.format(Date.parse(time)) : "at an unknown time"}`,
+    when: `${TRACES[trace]} · ${time ? dates.format(Date.parse(time)) : "at an unknown time"}`,
   })));
 }
