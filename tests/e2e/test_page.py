@@ -184,7 +184,7 @@ def test_an_endpoint_shows_why_an_address_is_still_open(gateway):
         page.get_by_text("Known addresses").click()
         page.get_by_text(f"www.open.test: {WWW} (in use)").wait_for()
         cells = page.get_by_role("row").filter(has_text="*.open.test").get_by_role("cell").all_inner_texts()
-        assert re.fullmatch(r"\*.open.test\|443/TCP\|used .*\|.*/policy.yaml:7\|", "|".join(cells))
+        assert re.fullmatch(r"\*.open.test\|443/TCP\|used .*\|.*/policy.yaml:7 \(shared\)\|", "|".join(cells))
 
 
 def test_a_refused_server_name_has_its_own_line_and_is_allowed_with_the_check(gateway):
@@ -709,7 +709,7 @@ HOME = {  # client: its address, the names that it may reach, and others that it
     "speaker": (
         "10.2.0.7",
         ["time.example.org"],
-        ["music.example.com", "stats.example.net", "updates.example.org"],
+        ["music.example.com", "stats.example.net", "firmware.example.com"],
     ),
 }
 RECORD = """
@@ -801,6 +801,24 @@ def live_at_home(made, seconds, sleep):
         sock.close()
 
 
+def review_speaker(made, page, picture):
+    """End the audit of the speaker on a phone, with a picture of the review."""
+    curl = "curl", "--noproxy", "*", "--max-time", "1", "--interface", "10.2.0.7"
+    for server in WWW, OTHER:
+        made.other.run(*curl, f"{server}:443", check=False)
+    wait_for(lambda: OTHER in str(made.admin("GET", "/v1/seen?endpoint=speaker")), "the connections")
+    size = page.viewport_size
+    page.set_viewport_size({"width": 360, "height": 780})
+    page.emulate_media(color_scheme="dark")
+    page.locator("#audited").get_by_role("button", name="Review").click()
+    page.get_by_label("stats.example.net").uncheck()
+    page.screenshot(path=picture)
+    page.get_by_role("button", name="Enforce").click()
+    page.get_by_role("table").wait_for()
+    page.get_by_role("button", name="Close").click()
+    page.set_viewport_size(size)
+
+
 @pytest.mark.deep
 def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
     folder = Path(os.environ.get("DNSPROXY_SCREENSHOTS", tmp_path))
@@ -810,6 +828,7 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
             made.start()
             page = log_in(made, browser, viewport={"width": 1440, "height": 900}, device_scale_factor=1)
             live_at_home(made, 40, page.wait_for_timeout)
+            review_speaker(made, page, folder / "page-review.png")
             refusal(page, "telemetry.example.org").get_by_role("button", name="Allow").click()
             page.locator("#grants li").wait_for()
             page.locator("#records li").filter(has_text="home.example.net").wait_for()
@@ -821,13 +840,6 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
             page.set_viewport_size({"width": 360, "height": 780})
             page.screenshot(path=folder / "page-phone.png")
             assert page.evaluate("document.documentElement.scrollWidth") == 360
-            for server in "198.51.100.1", "198.51.100.2", "198.51.100.3":
-                made.other.run(
-                    "curl", "--noproxy", "*", "-m1", "--interface", "10.2.0.7", f"{server}:443", check=False
-                )
-            page.locator("#audited").get_by_role("button", name="Review").click()
-            page.get_by_label("stats.example.net").uncheck()
-            page.screenshot(path=folder / "page-review.png")
     for picture in folder.glob("page-*.png"):
         if shutil.which("pngquant"):
             subprocess.run(["pngquant", "--force", "--output", picture, "64", picture], check=True)
