@@ -218,7 +218,9 @@ def _files(state: State) -> Iterator[Finding]:
         yield Finding("folder-missing", "warning", "policy.directory", message, fix)
     if waiting := ", ".join(state.needs_restart()):
         message = f"these changed settings wait for a restart: {waiting}"
-        yield Finding("restart-needed", "warning", "settings", message, "systemctl restart dnsproxy")
+        # The reload has checked the policies only against the running settings.
+        fix = "dnsproxy check && systemctl restart dnsproxy"
+        yield Finding("restart-needed", "warning", "settings", message, fix)
 
 
 def _sources(state: State) -> Iterator[Finding]:

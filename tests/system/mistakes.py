@@ -46,7 +46,7 @@ def other_firewall(hook, rule):
     return f"nft 'table inet other {{ chain {hook} {{ type filter hook {hook} priority 0; {rule}; }}; }}'"
 
 
-NO_OTHER = "nft delete table inet other"
+NO_OTHER = "nft add table inet other; nft delete table inet other"
 LABELLED = "docker rm -f app; run-app"
 
 MISTAKES = [

@@ -98,7 +98,7 @@ def follow(site, fix):
         site.sh("nft -f own.nft")
     elif setting := re.search(r"correct `(\w+)\.\w+`,? and run `dnsproxy reload`", fix):
         if fix.startswith("check the network"):
-            site.sh(f"{NO_OTHER} || true")
+            site.sh(NO_OTHER)
         line = f"/^{setting[1]}:/"
         site.sh(f"sed -i {line}d dnsproxy.yaml; sed -n {line}p /run/correct/dnsproxy.yaml >>dnsproxy.yaml")
         site.sh("dnsproxy reload")
@@ -109,6 +109,16 @@ def follow(site, fix):
     return True
 
 
+def check_and_restart(site):
+    """The new settings may restrict less, so the traffic is not compared afterwards."""
+    checked = site.box.run("dnsproxy", "check", check=False)
+    if checked.returncode:
+        assert "firewall: {units: true}" in checked.stderr
+        return
+    site.restart()
+    assert "restart-needed" not in [finding["code"] for finding in site.status()["findings"]]
+
+
 @pytest.mark.parametrize(("kind", "mistake"), list(cases()))
 def test_a_mistake_is_named_and_its_fix_works(installation_of, kind, mistake):
     site = installation_of(kind)
@@ -117,9 +127,8 @@ def test_a_mistake_is_named_and_its_fix_works(installation_of, kind, mistake):
         if mistake.restart:
             site.restart()
         causes = eventually(assert_reports_are_true, site, mistake)
-        if [cause["fix"] for cause in causes] == ["systemctl restart dnsproxy"]:
-            site.restart()  # The new settings may restrict less, so the traffic may differ.
-            assert "restart-needed" not in [finding["code"] for finding in site.status()["findings"]]
+        if [cause["fix"] for cause in causes] == ["dnsproxy check && systemctl restart dnsproxy"]:
+            check_and_restart(site)
         elif causes and all(follow(site, cause["fix"]) for cause in causes):
             eventually(assert_all_is_well, site)
     finally:
