@@ -172,7 +172,8 @@ def audit(admin: Admin, endpoint: str, lasting: float) -> None:
 
 def _tell(done: str, row: Row) -> None:
     port = f" port {_port(row)}" if row["port"] else ""
-    print(f"{done}: {_name(row)}{port} for {row['endpoint-id'] or 'all endpoints'}")
+    what = "the audit of" if row.get("audit") else f"{row['name']}{port} for"
+    print(f"{done}: {what} {row['endpoint-id'] or 'all endpoints'}")
     for note in row["notes"]:
         print(f"note: {note}")
 

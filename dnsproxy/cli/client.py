@@ -28,6 +28,10 @@ _WORD = re.compile(r"\bsocket\b").search
 ANSWER = 60.0  # seconds without a sign from the daemon; a repair of large sets takes some
 
 
+class NotSetUpError(NetworkError):
+    """No daemon runs, and `dnsproxy init` has not set one up."""
+
+
 class WrongError(DnsproxyError):
     """The daemon does not know an endpoint, an address or a parameter of the request."""
 
@@ -119,6 +123,11 @@ class Admin:
 
     def _unreachable(self, error: Exception) -> DnsproxyError:
         match error:
+            case FileNotFoundError() if self.path == DEFAULT_SOCKET and not os.path.lexists(DEFAULT_CONFIG):
+                return NotSetUpError(
+                    f"no daemon is listening at {self.path}, and there is no {DEFAULT_CONFIG}: set up the "
+                    "service with `dnsproxy init`, or name another daemon with --socket or --config"
+                )
             case FileNotFoundError() | ConnectionRefusedError() | NotADirectoryError():
                 return NetworkError(
                     f"no daemon is listening at {self.path}: start it (`systemctl start dnsproxy`, or "

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.output import show, show_value, text
+from dnsproxy.cli.output import moment, show, show_value, text
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.sources import inputs
 
@@ -68,16 +68,41 @@ def domains_list(admin: Admin, output: str) -> None:
 @options.output
 @options.asks_daemon
 def domains_show(admin: Admin, fqdn: str, output: str) -> None:
-    """Show one record with its status and its last events."""
+    """Show one record with its status and its last events.
+
+    JSON and YAML have all its fields.
+    """
     found = admin.get("/v1/domains", fqdn)
     if output != "table":
         show_value(found, output)
         return
-    lines = {**found["metadata"], **found["spec"], **found["status"]}
+    lines = _summary(found["spec"]["fqdn"], found["status"])
     width = max(map(len, lines))
     print(*(f"{key.ljust(width)}  {text(value)}" for key, value in lines.items()), sep="\n")
     for event in found["events"]:
         print(f"{event['at']}  {event['type']}  {event['reason']}: {text(event['message'])}")
+
+
+def _summary(fqdn: str, status: Row) -> dict[str, object]:
+    lines: dict[str, object] = {
+        "record": fqdn,
+        "address": _joined(status, ("ipAddress", "ipv6"), ", "),
+        "state": _joined(status, ("phase", "message"), ": "),
+        "last update": moment(status.get("lastSuccess")) or "never",
+        "last check": moment(status.get("lastLoop")) or "never",
+    }
+    if status.get("heldUntil"):
+        lines["hold ends"] = moment(status["heldUntil"])
+    if status.get("phase") == "halted":
+        lines["next step"] = f"fix the cause, and run `dnsproxy domains resume {fqdn}`"
+    else:
+        lines["next check"] = moment(status.get("nextRun"))
+    return lines
+
+
+def _joined(status: Row, keys: tuple[str, ...], separator: str) -> str:
+    """Join the different values that these keys have."""
+    return separator.join(dict.fromkeys(status[key] for key in keys if status.get(key)))
 
 
 @domains.command("force")

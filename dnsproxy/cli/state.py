@@ -111,8 +111,9 @@ class Duration(click.ParamType[float]):
 def reload(admin: Admin) -> None:
     """Reload the settings and policies.
 
-    Waits until they are in effect. If a file has an error, it keeps the previous configuration and exits
-    with 3. It exits with 1 if the kernel rejects the new rules.
+    Waits until they are in effect. If one of them has an error, it keeps the previous configuration and exits
+    with 3. It exits with 1 if the kernel rejects the new rules. An error in a DynDNS document does not fail
+    the proxy's reload; `dnsproxy check` finds it.
     """
     if settings := admin.post("/v1/reload").get("needs-restart"):
         print(

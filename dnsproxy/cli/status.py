@@ -10,6 +10,7 @@ from dnsproxy.cli import options
 from dnsproxy.cli.output import counted, moment, paint, printable, show_value, wrapped
 from dnsproxy.doctor.reported import findings_in, headline_in
 from dnsproxy.explain.findings import FAILURES, FIREWALL, Finding
+from dnsproxy.util.times import relative
 
 if TYPE_CHECKING:
     from dnsproxy.cli.client import Admin
@@ -20,32 +21,38 @@ TROUBLES = ("queued", "waiting", "timeouts", "refused", "failures", "drift", "cu
 AUDITED_SHOWN = 10
 FINE = ("enforcing", "auditing", "sets only", SHOWN)  # a released name
 _COLOURS = {"good": "green", "calm": "green", "warn": "yellow", "bad": "red"}
+_SINGULARS = {
+    "queries": "query", "strangers": "stranger", "answers": "answer", "strays": "stray", "retries": "retry",
+    "timeouts": "timeout", "failures": "failure", "hits": "hit", "misses": "miss", "refreshes": "refresh",
+}  # fmt: skip
 _RELEASED_WORDS = {"hook-failed": "hook", "flood": "flood"}
 
 
 @click.command()
+@click.option("--brief", is_flag=True, hidden=True, help="Leave out the counters, for `init --now`.")
 @options.output
 @options.asks_daemon
-def status(admin: Admin, output: str) -> int:
+def status(admin: Admin, output: str, *, brief: bool = False) -> int:
     """Show the state of the daemon.
 
     The first line says whether it is enforcing, and the second counts the enforced, audited and free
     endpoints. JSON and YAML include all counters.
 
     Exits with 0 if it works as configured. Exits with 1 if it fails to enforce, no upstream server responds,
-    queries do not reach it, a file has errors or is left out, or a background task has failed.
+    queries do not reach it, the settings or a policy have errors, a policy is left out, or a background task
+    has failed. A problem with DynDNS does not change the exit code.
     """
     found = admin.get("/v1/status")
     headline = headline_in(found)
     if output == "table":
         _line("state", f"{headline.word.upper()}: {headline.meaning}", _COLOURS[headline.tone])
-        _details(found)
+        _details(found, brief=brief)
     else:
         show_value(found, output)
     return int(headline.tone == "bad")
 
 
-def _details(found: Row) -> None:
+def _details(found: Row, *, brief: bool) -> None:
     if "modes" in found:  # An older daemon lacks that key.
         _line("endpoints", _modes(found))
     findings = [finding for finding in findings_in(found) if finding.subject != FIREWALL]
@@ -54,9 +61,12 @@ def _details(found: Row) -> None:
     for audit in found.get("audits", []):
         ending = f"ends {moment(audit['until'])}, or with `dnsproxy grants revoke {audit['number']}`"
         _line("audit", f"{audit['endpoint-id']} (by {audit['by']}) {ending}", "yellow")
+    if brief:
+        return
     for word, told in _facts(found).items():
         _line(word, told)
-    _findings(findings, ("note",), "note")
+    # Most services have such a note for good, so only `init` and `doctor` print it.
+    _findings([finding for finding in findings if finding.code != "unit-uncovered"], ("note",), "note")
 
 
 def _findings(findings: list[Finding], severities: tuple[str, ...], word: str, colour: str = "") -> None:
@@ -153,7 +163,7 @@ def _store(found: Row | None) -> str:
     if found["problem"]:
         unstored = "changes are in force, not stored: " if found.get("unstored") else ""
         return f"FAILING: {unstored}{found['problem']}"
-    return "not written yet" if found["age"] is None else f"written {found['age']:.0f} s ago"
+    return "not written yet" if found["age"] is None else f"written {relative(found['age'])}"
 
 
 def _learned(found: Row) -> str:
@@ -177,4 +187,4 @@ def _sets(found: Row) -> str:
 def _nonzero(found: Row, *first: str) -> str:
     """Return numbers as words: the first ones always, the others if they are not zero."""
     rest = (key for key in found if key not in first and found[key])
-    return ", ".join(f"{found[key]} {key}" for key in (*first, *rest))
+    return ", ".join(counted(found[key], _SINGULARS.get(key, key), key) for key in (*first, *rest))

@@ -26,7 +26,7 @@ def watched(use: Row) -> str | None:
     """Return for how long an entry has been watched, and since when."""
     if not use.get("watched-since"):
         return None
-    return f"{_duration(use['watched-seconds'])} since {use['watched-since'].partition('T')[0]}"
+    return f"{_duration(use['watched-seconds'])}, starting on {use['watched-since'].partition('T')[0]}"
 
 
 def _duration(seconds: float) -> str:

@@ -67,9 +67,9 @@ def headline(
             word = "nothing restricted"
             meaning = "the firewall is in place, but no policy restricts an endpoint"
     if modes and state == "auditing" and modes["enforced"]:
-        audited = counted(modes["audited"], "endpoint", "endpoints")
-        enforced = counted(modes["enforced"], "other is", "others are")
-        meaning = f"only {audited}; {enforced} enforced"
+        audited = counted(modes["audited"], "endpoint is", "endpoints are")
+        enforced = counted(modes["enforced"], "is", "are")
+        meaning = f"{audited} audited, and {enforced} enforced"
     if modes and state == "sets only" and modes["audited"]:
         meaning += f"; {counted(modes['audited'], 'endpoint is', 'endpoints are')} in audit mode"
 

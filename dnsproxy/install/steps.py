@@ -23,10 +23,12 @@ def run(setup: Setup, program: Sequence[str]) -> bool:
             print(f"\nStopped, because the next step {reason}. Run the rest yourself.")
             print("\nNext:", *rest, sep="\n  ")
             return False
-        print(f"\n+ {step}", flush=True)
+        print(f"+ {step}", flush=True)
         command = step
         if step.startswith("dnsproxy "):  # The search path may have another program of this name, or none.
             command = shlex.join(program) + step.removeprefix("dnsproxy")
+        if step == "dnsproxy status":
+            command += " --brief"
         if code := subprocess.run(["/bin/sh", "-c", command], check=False).returncode:
             print("\nNext:", *rest, sep="\n  ", flush=True)
             raise DnsproxyError(

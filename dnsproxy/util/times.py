@@ -29,5 +29,7 @@ def rounded(seconds: float) -> str:
 
 def relative(seconds: float) -> str:
     """Return a time that has passed, or a negative one that is to come, as `3 min ago` or `in 28 s`."""
+    if 0 <= seconds < 1:
+        return "just now"
     text = rounded(abs(seconds))
     return f"{text} ago" if seconds >= 0 else f"in {text}"

@@ -56,3 +56,8 @@ def test_a_grant_is_listed_and_revoked_with_its_notes(dnsproxy, daemon, grant):
     assert row.split() == ["3", "default/ci", "api.example.com", "443", "in", "60", "min", "root"]
     said = "revoked: api.example.com for all endpoints\nnote: still open\n"
     assert dnsproxy("grants", "revoke", "3") == (0, said, "")
+
+
+def test_a_revoked_audit_is_called_an_audit(dnsproxy, daemon, grant):
+    daemon.says("DELETE /v1/grants/3", grant | {"audit": True, "port": None, "notes": []})
+    assert dnsproxy("grants", "revoke", "3")[1] == "revoked: the audit of default/ci\n"

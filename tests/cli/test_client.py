@@ -158,3 +158,13 @@ def test_settings_without_a_socket_are_told(tmp_path, text, kind, message):
 def test_the_fake_ends_with_its_test(tmp_path):
     with FakeDaemon(tmp_path / "a.sock") as fake:
         assert fake.find("GET", "/v1/none")[0] == 404
+
+
+def test_init_is_advised_until_there_are_settings(tmp_path, monkeypatch):
+    monkeypatch.setattr(client, "DEFAULT_SOCKET", tmp_path / "admin.sock")
+    monkeypatch.setattr(client, "DEFAULT_CONFIG", tmp_path / "dnsproxy.yaml")
+    with pytest.raises(NetworkError, match="`dnsproxy init`"):
+        Admin(client.DEFAULT_SOCKET).get("/v1/status")
+    client.DEFAULT_CONFIG.touch()
+    with pytest.raises(NetworkError, match="`systemctl start dnsproxy`"):
+        Admin(client.DEFAULT_SOCKET).get("/v1/status")

@@ -44,7 +44,10 @@ def test_one_is_shown_with_its_events(dnsproxy, daemon):
     daemon.says("GET /v1/domains/www.example.de", ROW | {"events": [EVENT]})
     code, out, _ = dnsproxy("domains", "show", "www.example.de")
     assert code == 0
-    assert "phase" in out
+    said = " ".join(out.split())
+    assert said.startswith("record www.example.de address 192.0.2.1 state halted: badauth: the password")
+    assert "next step fix the cause, and run `dnsproxy domains resume www.example.de`" in said
+    assert "lastResult" not in said
     assert "DynDnsUpdateHalted: badauth" in out.splitlines()[-1]
 
 

@@ -103,7 +103,7 @@ ROUTER, STRANGERS = "inside: [br0]", "; clients without an Endpoint are blocked"
             ONE_AUDITED,
             ROUTER,
             "auditing",
-            "AUDITING: only 1 endpoint; 1 other is enforced",
+            "AUDITING: 1 endpoint is audited, and 1 is enforced",
             f"1 enforced, 1 audited, 1 free{STRANGERS}",
         ),
         (EVERYBODY, ROUTER, "enforcing", "NOTHING RESTRICTED: ", "0 enforced, 0 audited, 2 free"),
@@ -126,3 +126,25 @@ def test_the_top_counts_the_endpoints(dnsproxy, daemon, documents, firewall, sta
     assert (code, list(lines)[:2]) == (0, ["state", "endpoints"])
     assert lines["state"].strip().startswith(first)
     assert lines["endpoints"].strip() == second
+
+
+def test_a_count_of_one_has_the_singular(dnsproxy, daemon):
+    queries = FINE["queries"] | {"queries": 1, "denied": 1, "misses": 1}
+    _, lines = told(dnsproxy, daemon, queries=queries, sets=FINE["sets"] | {"timeouts": 1})
+    assert lines["queries"].strip() == "1 query, 1 denied, 1 miss, 0 in flight"
+    assert lines["sets"].endswith("1 timeout")
+
+
+def test_only_the_json_repeats_a_note_on_a_unit(dnsproxy, daemon):
+    _, lines = told(dnsproxy, daemon, **{"unit-notes": ["runs as root"], "unit-warnings": ["uses su"]})
+    assert "note" not in lines
+    assert "uses su" in lines["warning"]
+    assert "runs as root" in dnsproxy("status", "-o", "json")[1]
+
+
+def test_the_brief_form_for_init_keeps_the_problems(dnsproxy, daemon):
+    daemon.says("GET /v1/status", FINE)
+    out = dnsproxy("status", "--brief")[1]
+    assert "ENFORCING" in out
+    assert "halted" in out
+    assert "in flight" not in out

@@ -39,7 +39,7 @@ def test_lookups_and_connections_count_but_not_the_warm_up():
         home.stop()
         home.start()
         table = show(home).stdout
-        assert [table.count(word) for word in (" never ", " unknown ", " since 20")] == [1, 1, 3]
+        assert [table.count(word) for word in (" never ", " unknown ", ", starting on 20")] == [1, 1, 3]
         done = show(home, "--unused", "1s")
         _, row = done.stdout.splitlines()
         file, line = row.split()[0].split(":")

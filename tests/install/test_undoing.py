@@ -145,3 +145,8 @@ def test_a_freed_service_is_told_of_the_policy_of_the_host(run):
     run("host")
     run("unit nginx")
     assert "follows the host's policy" in run("unit nginx --undo")
+
+
+def test_now_prints_a_brief_status(capfd):
+    assert steps.run(Setup({}, ["dnsproxy status"]), ["echo"])
+    assert capfd.readouterr().out == "+ dnsproxy status\nstatus --brief\n"

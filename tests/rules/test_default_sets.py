@@ -87,3 +87,12 @@ def test_a_generated_policy_with_other_sets_gets_no_further_names(before, now, e
     path.write_text(homes.as_learned_policy(table.named("ci"), ENTRY, path, sets=before))
     with pytest.raises(DocumentError, match=error):
         homes.as_learned_policy(table.named("ci"), ENTRY, path, sets=now)
+
+
+def test_a_list_that_an_anchor_shares_gets_a_separate_file_with_the_reason(tmp_path):
+    shared = ["a.test"]
+    texts = files([{"allow": shared, "resolve": shared}])
+    table, policy = load(list(texts.items()))
+    change = saving.change_for(ENTRY, texts, policy, table.named("ci"), tmp_path)
+    assert change.before is None
+    assert "YAML anchor" in change.note

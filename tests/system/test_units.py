@@ -268,8 +268,8 @@ def test_a_service_that_is_a_container_is_not_called_restricted(server):
 
 @on_debian13_only
 def test_su_is_named_as_a_way_around(server):
-    assert "each of default/backup, default/nginx can use root's rights" in unwrapped(
-        server.sh("dnsproxy status")
+    assert "each of default/backup, default/nginx can use root's rights" in server.sh(
+        "dnsproxy status -o json"
     )
     visit = f"visit {ADDRESSES['host']}"
     assert server.run_as("backup", f"su alice -c '{visit}'; runuser -u alice -- {visit}") == "ok\nrefused\n"

@@ -298,3 +298,16 @@ def test_a_folder_within_a_folder_is_no_policy_whatever_its_name(tmp_path):
     before = signature([tmp_path])
     (tmp_path / "folder.yaml" / "file").write_text("")
     assert signature([tmp_path]) == before
+
+
+def test_a_link_into_a_closed_directory_names_that_directory(public_path):
+    home, link = public_path / "home", public_path / "a.yaml"
+    home.mkdir(mode=0)
+    link.symlink_to(home / "alice/a.yaml")
+
+    def read():
+        with pytest.raises(DocumentError, match=f"cannot access the directory {home}: move"):
+            read_text(link)
+
+    as_ordinary_user(read)
+    home.rmdir()

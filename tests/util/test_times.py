@@ -15,7 +15,7 @@ def test_a_time_is_rfc_3339_in_utc_with_six_digits_always():
 @pytest.mark.parametrize(
     ("seconds", "text"),
     [
-        (0, "0 s ago"),
+        (0, "just now"),
         (-28, "in 28 s"),
         (119, "119 s ago"),
         (120, "2 min ago"),
