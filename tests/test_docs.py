@@ -232,7 +232,7 @@ def test_the_readmes_first_screen_has_both_commands_and_the_guides():
 def test_the_reference_has_every_command_and_metric():
     commands, metrics = ((TREE / "docs" / page).read_text() for page in ("options.md", "metrics.md"))
     for name, command in cli.commands.items():
-        assert command.hidden or f"`dnsproxy {name}" in commands
+        assert command.hidden or f"## dnsproxy {name}\n" in commands
     for metric in Reader(World().state, per_endpoint=True).collect():
         assert re.search(f"`{metric.name.removeprefix('dnsproxy_')}(_total)?[`{{]", metrics), metric.name
 

@@ -22,6 +22,7 @@ INTRODUCTION = """\
 This page has the same text as `dnsproxy COMMAND --help` and the package's `man dnsproxy`.
 [Commands in scripts](commands.md) has the exit codes, the signals and the admin API."""
 COMMON = 5  # An option that this many commands share is explained only once.
+_PLAIN_USAGES = "[OPTIONS]", "[OPTIONS] COMMAND [ARGS]..."  # These would only repeat the heading.
 
 
 def page(root: click.Group) -> str:
@@ -43,7 +44,8 @@ def page(root: click.Group) -> str:
 def _section(command: command_help.Help, common: list[tuple[str, str]]) -> Iterator[str]:
     level = max(2, len(command.path.split()))
     yield f"{'#' * level} {command.path}"
-    yield f"`{command.path} {command.arguments}`"
+    if command.arguments.strip() not in _PLAIN_USAGES:
+        yield f"`{command.path} {command.arguments}`"
     yield from map(_paragraph, command.description)
     if own := [option for option in command.options if option not in common]:
         yield _table(own)

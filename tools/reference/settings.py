@@ -34,7 +34,7 @@ def schema() -> Schema:
     for key, node in nodes.items():
         text = DESCRIPTIONS[key]
         if "properties" not in node:
-            text += f"\n\nDefault: {_defaults_text(key)}."
+            text += f"\n\nDefault: {_defaults_text(key, history=True)}."
         node.update(described(text))
         _accept_lenient_forms(node)
     nodes["defaults"]["enum"] = [*reversed(BY_VERSION), None]
@@ -67,7 +67,7 @@ def with_tables(page: str) -> str:
             if any(fnmatchcase(key, pattern) for pattern in marks[1].split()):
                 unlisted.remove(key)
                 meaning = DESCRIPTIONS[key].replace("(configuration.md#", "(#").replace("|", r"\|")
-                lines.append(f"| `{key}` | {_defaults_text(key)} | {meaning} |")
+                lines.append(f"| `{key}` | {_defaults_text(key, history=False)} | {meaning} |")
         return "\n".join([*lines, "", "<!-- end -->"])
 
     page = _TABLE.sub(table, page)
@@ -77,14 +77,19 @@ def with_tables(page: str) -> str:
     return page
 
 
-def _defaults_text(key: str) -> str:
-    """Return the recommended value of a setting, followed by its values under older `defaults`."""
+def _defaults_text(key: str, *, history: bool) -> str:
+    """Return the recommended value of a setting, and with `history` its values under older `defaults`."""
     if key == "defaults":
         return f'`"{LATEST}"` in a new installation; `null` if it is left out'
-    text = _history(key, cluster=False)
-    if "." in key and (in_cluster := _history(key, cluster=True)) != text:
+    describe = _history if history else _latest
+    text = describe(key, cluster=False)
+    if "." in key and (in_cluster := describe(key, cluster=True)) != text:
         text += f"; in a cluster {in_cluster}"
     return text
+
+
+def _latest(key: str, *, cluster: bool) -> str:
+    return _as_code(_default(key, LATEST, cluster=cluster))
 
 
 def _history(key: str, *, cluster: bool) -> str:
