@@ -1,0 +1,27 @@
+"""The warning about users whose ranges in /etc/subuid overlap."""
+
+from dataclasses import replace
+
+import pytest
+from admin_world import World
+from home import document, native
+
+from dnsproxy.admin.finders import findings
+from dnsproxy.rules.endpoints import EndpointTable
+
+
+@pytest.mark.parametrize(
+    ("mode", "first_id", "expected"),
+    [("audit", 100_999, ["default/alice"]), ("audit", 101_000, []), ("enforce", 100_999, [])],
+)
+async def test_an_enforced_user_shares_ids_with_an_audited_one(mode, first_id, expected):
+    world = World(
+        document("Endpoint", "alice", users=[54321])
+        + document("Endpoint", "bob", users=[54322])
+        + native("alice")
+        + document("EgressPolicy", "all", endpointSelector={}, allow=[], mode=mode)
+    )
+    alice = replace(world.endpoint("alice"), subordinate_ids=(range(100_000, 101_000),))
+    bob = replace(world.endpoint("bob"), subordinate_ids=(range(first_id, 200_000),))
+    world.state.endpoints = lambda: EndpointTable([alice, bob], world.endpoints.host)
+    assert [each.subject for each in findings(world.state) if each.code == "ids-shared"] == expected
