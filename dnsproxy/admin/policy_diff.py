@@ -22,7 +22,7 @@ from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain.diagnosis.refusals import port_of
 from dnsproxy.explain.diff.comparison import Change, Comparison, EntryUse, Traffic, UsedName
 from dnsproxy.explain.diff.edits import Edits, successions
-from dnsproxy.explain.diff.sides import EndpointRules, Restriction
+from dnsproxy.explain.diff.sides import EndpointRules, Restriction, loses_policy
 from dnsproxy.rules.allowing import entry_key, policy_key
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.default_sets import with_default_sets
@@ -70,7 +70,7 @@ class EndpointDiffRow(Row):
 
 @dataclass
 class DiffRow(Row):
-    """All endpoints, the worst first. `unknown` has the used entries of policies that select nobody now."""
+    """All endpoints, the worst first. `unknown` has the edited policies that select nobody now."""
 
     endpoints: list[EndpointDiffRow]
     unknown: list[ChangeRow]
@@ -214,13 +214,12 @@ def _row(
     state: State, old: EndpointRules, new: EndpointRules, traffic: Traffic, edits: Edits, *, is_split: bool
 ) -> EndpointDiffRow:
     comparison = Comparison(old, new, traffic)
-    is_freed = new.restriction == "free" and (old.selection.restricted or not new.selection.deciding)
     row = EndpointDiffRow(
         endpoint_id=old.endpoint.key if old.endpoint else None,
         new_endpoint_id=new.endpoint.key if new.endpoint else None,
         before=old.restriction,
         after=new.restriction,
-        loses_policy=is_freed and bool(old.selection.deciding),
+        loses_policy=loses_policy(old, new),
         history_since=state.time(comparison.since),
     )
     changes = list(comparison.changes(edits.narrowing(old.selection.statements, new.selection.statements)))
@@ -237,16 +236,17 @@ def _row(
 
 
 def _of_absent_endpoints(state: State, old: InForce, new: InForce, edits: Edits) -> list[ChangeRow]:
-    """Return the edited entries that a removed container has used, such as that of a nightly job."""
-    idle = [statement for statement in old.policy.statements if not old.policy.selected_by(statement)]
+    """Return the first risky edit for each kind of endpoint that may come back, such as a nightly job."""
     rows = []
-    for statement in idle:
-        alike = [other for other in new.policy.statements if other.requirements == statement.requirements]
-        for rule, _, denies in edits.narrowing([statement], alike):
+    for rules in edits.of_idle_selectors(old.policy, new.policy):
+        for rule in rules:
             use = _use_of(state, old.endpoints.host, rule)
-            if use is not None and use.last is not None and not denies:
-                change = Change("unknown", "this entry was removed or changed", rule.text, rule, use.last)
-                rows.append(_change_row(state, change))
+            last = use.last if use else None
+            # A container that runs for a few seconds leaves no record.
+            if last is not None or state.settings.has_sources:
+                reason = "its policy selects no endpoint now, so this edit and others there cannot be judged"
+                rows.append(_change_row(state, Change("unknown", reason, rule.text, rule, last)))
+                break
     return rows
 
 

@@ -102,7 +102,7 @@ def _show(report: Row) -> None:
             _show_changes(kind, row[kind])
         print()
     if report["unknown"]:
-        print("Endpoints that are gone, and may come back:")
+        print("Endpoints that may appear later, such as containers:")
         _show_changes("unknown", report["unknown"])
         print()
     oldest = min(filter(None, (row["history-since"] for row in report["endpoints"])), default=None)
@@ -118,7 +118,7 @@ def _heading(row: Row) -> str:
     if new is None:
         subject = f"Clients that leave {old}"
     if row["loses-policy"]:
-        return f"{subject} would be left without a restricting policy, and become free ({history})"
+        return f"{subject} would be left without a restricting policy, and become {row['after']} ({history})"
     verb = "stay" if row["before"] == row["after"] else "become"
     return f"{subject} would {verb} {row['after']} ({history})"
 

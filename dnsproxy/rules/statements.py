@@ -128,6 +128,12 @@ class Statement:
     sets: tuple[str, ...] = ()  # of the whole policy; each grant has them too, beside those of its entry
     only_sets: bool = False  # `mode: sets`: it neither restricts nor allows anything
     lists: tuple[str, ...] = ()  # the paths of the list files that it names
+    title: str = ""  # of its policy, as in `Rule.policy`
+
+    @property
+    def enforces(self) -> bool:
+        """Whether it refuses all that no entry allows."""
+        return self.default_deny and not self.audit
 
     @property
     def refuses(self) -> bool:
@@ -280,6 +286,7 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
         place, policy.namespace, node=False, requirements=requirements, audit=audit, allow_line=line
     )
     statement.query_limits = policy.metadata.query_limits
+    statement.title = source.title
     statement.lists = tuple(path_of(document.file, name) for name in spec.list_files)
     lists, checks_names = lists or Lists(), policy.metadata.check_names
     if spec.deny:
@@ -431,6 +438,7 @@ class CiliumReader(_PolicyReader):
         audit = policy.metadata.audit
         statement = Statement(spot, namespace, node, requirements, switch is not False, audit)
         statement.query_limits = policy.metadata.query_limits
+        statement.title = self.source.title
         statement.sets = policy.metadata.sets
         for place, allow in enumerate(rule.egress or ()):
             self._allow((*path, "egress", place), allow, statement)

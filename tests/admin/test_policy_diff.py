@@ -19,8 +19,8 @@ PEER = "10.1.0.5", 40_000
 ADDRESS = "93.184.216.34"
 
 
-def policy(**spec):
-    return document("EgressPolicy", "ci", endpointSelector={"matchLabels": {"app": "ci"}}, **spec)
+def policy(name="ci", **spec):
+    return document("EgressPolicy", name, endpointSelector={"matchLabels": {"app": "ci"}}, **spec)
 
 
 async def having_used(documents, name="a.test", address=ADDRESS):
@@ -59,6 +59,8 @@ async def changes(world, documents):
         (["*.test"], ["a.test"], {"unknown *.test"}),
         (["**.test"], ["*.test"], {"unknown **.test"}),
         (["a.test", "192.0.2.1"], ["a.test"], {"unknown 192.0.2.1/32"}),
+        (["a.test"], [{"name": "a.test", "set": "4#inet#own#typo"}], {"unknown None"}),
+        (["a.test"], [{"name": "a.test", "set": "made_by_us"}], set()),
     ],
 )
 async def test_an_edit_of_entries(old, new, expected):
@@ -125,6 +127,14 @@ async def test_clients_are_followed_to_their_new_endpoint():
     assert await changes(world, native("ci", "a.test")) == {"lost a.test", "unknown None"}
 
 
+async def test_falling_back_to_the_audit_of_init_is_the_loss_of_a_policy():
+    audit = policy("audit", allow=[], mode="audit")
+    world = await having_used(CI + audit + policy(allow=["a.test"]))
+    for rest, expected in ("", True), (policy(allow=["a.test"], mode="audit"), False):
+        rows = (await report(world, CI + audit + rest))["endpoints"]
+        assert rows[0]["loses-policy"] is expected
+
+
 async def test_the_history_of_a_network_proves_nothing_about_one_client():
     old = LAN + native("lan", "a.test")
     assert await changes(await having_used(old), old + CI + native("ci")) == {"unknown a.test"}
@@ -136,6 +146,28 @@ async def test_an_endpoint_that_is_gone_may_come_back():
     world.swap(native("ci", "a.test"))
     assert (await report(world, native("ci", "a.test")))["unknown"] == []
     assert [row["target"] for row in (await report(world, native("ci")))["unknown"]] == ["a.test"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_unknown"),
+    [
+        (policy(allow=["a.test"]), policy(allow=[]), True),
+        (policy(allow=["192.0.2.1"]), policy(allow=[]), True),
+        (policy(allow=["*.test"]), policy(allow=["*.test"], deny=["a.test"]), True),
+        (policy(allow=[], mode="audit"), policy(allow=[]), True),
+        (policy(allow=[]), "", True),
+        ("", policy(allow=["a.test"]), True),
+        (policy(allow=["a.test"]), policy(allow=["a.test"]).replace("name: ci", "name: renamed"), False),
+        (policy(allow=["a.test"]), policy(allow=["a.test", "b.test"], mode="audit"), False),
+        (policy(allow=[]) + policy("no", deny=["a.test"]), policy(allow=[], deny=["a.test"]), False),
+    ],
+    ids=["name", "address", "denial", "enforced", "deleted", "added", "renamed", "audited", "merged"],
+)
+async def test_a_short_job_in_a_container_leaves_no_record(old, new, is_unknown):
+    world = World(LAN + old)
+    assert not (await report(world, LAN + new))["unknown"], "without an engine, no endpoint can appear"
+    world.state.settings = read_settings("docker: {}", "dnsproxy.yaml")
+    assert bool((await report(world, LAN + new))["unknown"]) is is_unknown
 
 
 async def test_the_endpoints_of_other_sources_count_on_both_sides():

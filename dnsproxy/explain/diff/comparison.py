@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from dnsproxy.explain.diff.sides import grants_in, is_answered, uniform_ranges
 from dnsproxy.explain.judge import ANY_PUBLIC
 from dnsproxy.firewall.elements import port_text
+from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.ports import by_protocol
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.rules.query_limits import QueryLimits
@@ -276,6 +277,9 @@ class Comparison:
     def _blind_spots(self, narrowing: Sequence[Entry]) -> Iterator[str]:
         """Yield the reasons why any traffic of the endpoint may be lost."""
         old, new = self._old, self._new
+        for name in sorted(new.selection.sets.difference(old.force.policy.sets)):
+            if has_user_set([name]):
+                yield f"no policy has filled the set {name} so far: if it is missing, its names may fail"
         if old.endpoint is None or new.restriction in ("free", "audited"):
             return
         if new.endpoint is None:

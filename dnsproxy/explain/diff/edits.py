@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.allowing import name_entries
 from dnsproxy.rules.grants import port_ranges
+from dnsproxy.rules.peers import Rule
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Iterator
 
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.rules.peers import Access, Rule
+    from dnsproxy.rules.peers import Access
+    from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.statements import Statement
     from dnsproxy.wire.addresses import Network
 
@@ -78,6 +80,33 @@ class Edits:
     def narrowing(self, old: Iterable[Statement], new: Iterable[Statement]) -> list[Entry]:
         """Return the allowing entries that were removed or changed, and the denying ones that were added."""
         return list(dict.fromkeys(chain(self._allowing.only_in(old, new), self._denying.only_in(new, old))))
+
+    def of_idle_selectors(self, old: Policy, new: Policy) -> Iterator[list[Rule]]:
+        """Yield, for each selector without endpoints, the edits that a later endpoint could suffer from."""
+        old_groups, new_groups = _by_selector(old), _by_selector(new)
+        for selector in old_groups | new_groups:
+            before, after = old_groups.get(selector, []), new_groups.get(selector, [])
+            policy, first = (old, before[0]) if before else (new, after[0])
+            if policy.selected_by(first):
+                continue
+            rules = [entry.rule for entry in self.narrowing(before, after)]
+            is_freed = _enforces(before) and not after
+            if is_freed or (_enforces(after) and not _enforces(before)):
+                place = first.place
+                rules.append(Rule(first.title, place.path, "", place.file, place.line, cnames=False))
+            yield rules
+
+
+def _by_selector(policy: Policy) -> dict[Hashable, list[Statement]]:
+    groups: dict[Hashable, list[Statement]] = {}
+    for statement in policy.statements:
+        terms = frozenset((term.key, term.operator, *(term.values or ())) for term in statement.requirements)
+        groups.setdefault((statement.source, statement.namespace, terms), []).append(statement)
+    return groups
+
+
+def _enforces(statements: Iterable[Statement]) -> bool:
+    return any(statement.enforces for statement in statements)
 
 
 class _Entries:

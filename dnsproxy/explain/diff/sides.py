@@ -133,6 +133,18 @@ class EndpointRules:
         return decide(connections, flow, lambda _: grants)
 
 
+def loses_policy(old: EndpointRules, new: EndpointRules) -> bool:
+    """Tell whether clients would be left without the policies that restrict them now."""
+    before, after = old.selection.deciding, new.selection.deciding
+    if new.restriction == "free":
+        return bool(before) and (old.selection.restricted or not after)
+    if (old.restriction, new.restriction) != ("restricted", "audited"):
+        return False
+    # A policy may change to audit mode. But one that is deleted often uncovers the audit that `init` wrote.
+    enforcing = {statement.title for statement in before if statement.enforces}
+    return bool(enforcing) and enforcing.isdisjoint(statement.title for statement in after)
+
+
 def uniform_ranges(address: bytes, grants: Iterable[Grant], *sides: EndpointRules) -> list[PortRange]:
     """Cut all ports into ranges that no rule divides, so that the first port can stand for its range."""
     protocol, ping = icmp.PINGS[version_of(address) == 6]
