@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 HOSTS: Final = Path("/etc/hosts")
 MOST_NAMES: Final = 5_000  # that count as answers; each change of a policy judges them all at once
-_BLOCKED: Final = ("0.0.0.0", "::")  # lists of advertisers give these to 100,000 names
-_NOWHERE: Final = "0.0.0.0", ":: ", "::\t"  # how the lines of such lists begin
+_BLOCKED: Final = ("0.0.0.0", "::", "::0", "0")  # lists of advertisers give these to 100,000 names
+_NOWHERE: Final = tuple(address + blank for address in _BLOCKED for blank in " \t")  # how their lines begin
 _LOOPBACK: Final = "127.", "::1 ", "::1\t"
 
 

@@ -40,7 +40,7 @@ def test_a_blocklist_hides_neither_later_lines_nor_a_change(tmp_path, monkeypatc
     monkeypatch.setattr(hosts_file, "HOSTS", tmp_path / "hosts")
     monkeypatch.setattr(hosts_file, "MOST_NAMES", 2)
     monkeypatch.setattr("socket.gethostname", lambda: "Pi")
-    blocklist = "127.0.0.1 ads.test\n0.0.0.0 more.test\n" * 10
+    blocklist = "127.0.0.1 ads.test\n0.0.0.0 more.test\n::0\tmore.test\n0 more.test\n" * 10
     for name in "db.test", "other.test":
         hosts_file.HOSTS.write_text(f"{blocklist}127.0.1.1 pi\n21.0.0.1 {name}\n")
         assert [texts[0] for _, texts in hosts_file.cached_lines()] == ["ads.test", "ads.test", "pi", name]
