@@ -111,7 +111,8 @@ def _entries(
 def _saved_texts(state: State, endpoint: Endpoint) -> dict[str, str]:
     """Return the files of an endpoint that the dashboard may change, with the texts that are in force."""
     files = sorted({statement.place.file for statement in state.plan.policy.selecting(endpoint)})
-    return {file: state.text_in_force(file) for file in files if drafts.is_saved_file(state, Path(file))}
+    texts = {file: parsed.text for file, parsed in state.parsed_files().items()}
+    return {file: texts.get(file, "") for file in files if drafts.is_saved_file(state, Path(file))}
 
 
 def _version(texts: dict[str, str]) -> str:

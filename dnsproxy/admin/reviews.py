@@ -88,6 +88,7 @@ async def open_review(state: State, endpoint: Endpoint) -> ReviewRow:
         caveat=caveat.answer if caveat else None,
         running=lambda: running,
         review_path=path,
+        parsed=state.parsed_files(),
     )
     assert learned.review is not None
     offers = []

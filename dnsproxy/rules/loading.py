@@ -57,14 +57,16 @@ def load(
     lenient: bool = False,
     server_names: bool = False,
     read_list: ListReader | None = None,
+    parsed: Mapping[str, ParsedFile] | None = None,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
     `inside` and `host` tell whether our own firewall sees the packets of clients and of this host. Where it
     does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
     release 0.1.0 did not see, as the daemon does. `server_names` opens the ports that have `serverNames`.
+    Files that an earlier load has `parsed` are not parsed again, unless they have changed.
     """
-    parser = FileParser(server_names=server_names, read_list=read_list)
+    parser = FileParser(parsed, server_names=server_names, read_list=read_list)
     content = joined(parser.parse(texts, Budget()), lenient=lenient)
     return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
 

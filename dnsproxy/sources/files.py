@@ -116,12 +116,6 @@ def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
     )
 
 
-def text_of(loaded: Loaded, file: str) -> str:
-    """Return the text that a policy file had when it was loaded, or "" if that is not known."""
-    parsed = loaded.inputs.files.get(file) if loaded.inputs else None
-    return parsed.text if parsed else ""
-
-
 def load_domains(config: Config) -> documents.Documents:
     """Read and check the documents of DynDNS alone."""
     return documents.load(folder.configured(config.policy, lenient=True).texts)

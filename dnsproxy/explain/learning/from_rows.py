@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.parsing import ParsedFile
 
 Row: TypeAlias = "Mapping[str, Any]"
 
@@ -42,6 +43,7 @@ def learn_from_rows(
     wildcards: Sequence[str] = (),
     whole_record: Sequence[Row] = (),
     review_path: Path | None = None,
+    parsed: Mapping[str, ParsedFile] | None = None,
 ) -> LearnedRules:
     """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`."""
     audited, refused = [], []
@@ -65,6 +67,7 @@ def learn_from_rows(
         is_timed=is_timed,
         running=running,
         review_path=review_path,
+        parsed=parsed,
     )
     if private := _private_in_audit(rows, learned, settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
