@@ -5,10 +5,11 @@ policy.server_names@0.3.0: >-
 firewall.transparent@0.3.0: >-
   A NetworkPolicy sees queries as packets for the node, and may drop them.
 kubernetes.port_53@0.3.0: >-
-  No restricted pod can choose its DNS server, even if its policies list only addresses. Any rule for port 53 also
+  With `proxy`, no restricted pod can choose its DNS server,
+  even if its policies list only addresses. Any rule for port 53 also
   allows queries to the cluster's DNS, whichever peer it names.
 kubernetes.node_backends@0.3.0: >-
-  Allowing a Service also allows those of its backends that have a node's address, such as `hostNetwork` pods.
+  With `allow`, an allowed Service also opens those of its backends that have a node's address, such as `hostNetwork` pods.
   Allowing a name never allows a node's address, even if a LoadBalancer uses that address.
 policy.follow_cnames@0.4.0: >-
   A client may ask for the target of a CNAME only under `cnames: true`.
@@ -26,7 +27,7 @@ SERVERS_BY_NAME: >-
   See [DNS servers in policies](dns-servers.md).
 CONTAINERS_WAIT_AT_BOOT: >-
   Containers are unrestricted until the daemon runs. See [blocked containers during a
-  boot](boot.md#close-the-firewall-at-boot).
+  boot](boot.md).
 FIRST_POLICY_LOOKUPS: >-
   An endpoint's first policy cuts its existing connections, even those to allowed names. See [lookups before a first
   policy](operations.md#reload).

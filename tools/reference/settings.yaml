@@ -145,8 +145,9 @@ firewall.closed_at_boot: >-
   If true, the clients of `inside`, `host` and `docker` are blocked during a boot until the daemon starts. This needs
   [the unit dnsproxy-boot](boot.md#close-the-firewall-at-boot).
 firewall.hold_dns_at_boot: >-
-  During a boot, the lookups of restricted and audited clients [wait for the daemon](boot.md#lookups-during-a-boot)
-  for at most this many seconds.
+  During a boot, the lookups of restricted and audited clients wait for the daemon for at most this many seconds. This
+  is for [older defaults](compatibility.md#older-defaults), and needs the same [kernel
+  options](install.md#kernel-options) as name checks.
 firewall.log_rate: >-
   For each endpoint, this many refused packets per second become events. Further ones are refused without an event.
 firewall.transparent: >-
