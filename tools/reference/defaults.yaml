@@ -21,16 +21,17 @@ firewall.hold_dns_at_boot@0.4.0: >-
   Lookups during a boot miss the daemon, so their addresses are closed when it starts.
 AUDIT_ONLY_OBSERVES: >-
   In audit mode, the proxy already chooses the DNS server and removes private addresses from answers, as it does when
-  it enforces. See [unchanged answers in audit mode](learn.md#what-enforcing-changes).
+  it enforces
+  ([more](learn.md#what-enforcing-changes)).
 SERVERS_BY_NAME: >-
-  A policy can allow a DNS server only by its address, not by its name. The proxy caches the answers of such a server.
-  See [DNS servers in policies](dns-servers.md).
+  A policy can allow a DNS server only by its address, not by its name. The proxy caches the answers of such a server
+  ([more](dns-servers.md)).
 CONTAINERS_WAIT_AT_BOOT: >-
-  Containers are unrestricted until the daemon runs. See [blocked containers during a
-  boot](boot.md).
+  Containers are unrestricted until the daemon runs
+  ([more](boot.md)).
 FIRST_POLICY_LOOKUPS: >-
-  An endpoint's first policy cuts its existing connections, even those to allowed names. See [lookups before a first
-  policy](operations.md#reload).
+  An endpoint's first policy cuts its existing connections, even those to allowed names
+  ([more](operations.md#reload)).
 LEARN_NETWORKS: >-
   `learn` allows only the private addresses that it saw, so a failover to another one is blocked.
 SHORT_CONNECTIONS: >-
@@ -42,39 +43,45 @@ EARLY_START: >-
   policy does not apply to programs such as cloud-init.
 SET_MARKS: >-
   An address that your saved rules bring back stays for good, and an element of yours with a timeout can be taken for
-  one of ours. See [marks in your own
-  sets](sets.md#your-elements-and-ours).
+  one of ours
+  ([more](sets.md#your-elements-and-ours)).
 INSIDE_PREFIXES: >-
-  Any allowed name can open the public IPv6 address of a machine in your network. See [private IPv6
-  prefixes](sets.md#a-changing-ipv6-prefix).
+  Any allowed name can open the public IPv6 address of a machine in your network
+  ([more](sets.md#a-changing-ipv6-prefix)).
 HOSTS_FILE: >-
-  The host, its services and its users reach such a name only if its address is allowed. See [names from
-  /etc/hosts](learn.md#names-from-etchosts).
+  The host, its services and its users reach such a name only if its address is allowed
+  ([more](learn.md#names-from-etchosts)).
 SUBORDINATE_IDS: >-
-  A restricted user's program is outside its policy with an ID from `/etc/subuid`, as in a rootless container. See
-  [subordinate user IDs](host.md#one-user).
+  A restricted user's program is outside its policy with an ID from `/etc/subuid`, as in a rootless container
+  ([more](host.md#one-user)).
 FOLLOW_DNAMES: >-
-  Behind systemd-resolved, only the first name below a DNAME resolves. See [DNAMEs as aliases](policy.md#aliases).
+  Behind systemd-resolved, only the first name below a DNAME resolves
+  ([more](policy.md#aliases)).
 PODS_AS_IN_CILIUM: >-
   The node's resolver answers all outside queries of a pod with `toFQDNs`. A public name loses the node's own address.
   `toCIDR` neither opens nor denies an address that the node translates to itself. A policy's condition does not warn
   of `egress: []` or `dns: []`. `dns.strict` and `dns.budget` do not apply at a server that a DNS rule for `*` names
-  by its address. See [Cilium's results for pods](kubernetes.md#dns).
+  by its address
+  ([more](kubernetes.md#dns)).
 RARER_RENEWALS: >-
-  An idle name is asked for every two hours, for a whole week. The end of an audit sends up to 4,000 queries at once.
-  See [rarer renewals](operations.md#how-long-an-address-stays).
+  An idle name is asked for every two hours, for a whole week. The end of an audit sends up to 4,000 queries at once
+  ([more](operations.md#how-long-an-address-stays)).
 WAITING_START: >-
   The daemon exits with code 3 if a policy has an error at its start. It exits with code 4 if an address of `listen`
   or `metrics.listen` does not exist. It waits only while an interface with clients behind it has yet to get its
-  address. See [a start that waits](boot.md#what-a-start-waits-for).
+  address
+  ([more](boot.md#what-a-start-waits-for)).
 DYNDNS_ERROR_PAGES: >-
-  One page with HTTP 403, 404, 405 or 410 halts a record until you resume it. See [updates](dyndns.md#updates).
+  One page with HTTP 403, 404, 405 or 410 halts a record until you resume it
+  ([more](dyndns.md#updates)).
 LATE_RESOLVER_USERS: >-
-  The daemon exits with code 3 if such a user does not exist yet, as with `DynamicUser=`. See [a user that comes
-  later](boot.md#what-a-start-waits-for).
+  The daemon exits with code 3 if such a user does not exist yet, as with `DynamicUser=`
+  ([more](boot.md#what-a-start-waits-for)).
 DNS_BACKEND_PORTS: >-
   If CoreDNS listens on a port such as 8053, a rule for that port without `rules.dns` neither allows nor denies a
-  query. See [the port of the DNS pods](kubernetes.md#dns).
+  query
+  ([more](kubernetes.md#dns)).
 LAST_SERVERS: >-
   A loopback address in resolv.conf becomes the upstream server even if nothing listens there, and a restart forgets
-  the previous servers. See [a resolv.conf that names the proxy](dns-servers.md#if-resolvconf-names-the-proxy).
+  the previous servers
+  ([more](dns-servers.md#if-resolvconf-names-the-proxy)).
