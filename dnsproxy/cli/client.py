@@ -8,7 +8,7 @@ import re
 import socket
 import sys
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partialmethod
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
@@ -63,6 +63,7 @@ class Admin:
     """The daemon, as seen through its socket."""
 
     path: Path
+    has_other_settings: bool = field(default=False, kw_only=True, compare=False)  # as with --config
 
     def lines(self, *parts: str, **query: object) -> Iterator[Any]:
         """Yield the values of a stream of JSON lines as they come, for as long as it lasts."""
@@ -121,9 +122,13 @@ class Admin:
     def _connection(self, timeout: float | None) -> HTTPConnection:
         return UnixConnection(self.path, timeout)
 
+    def _needs_init(self) -> bool:
+        is_the_service = self.path == DEFAULT_SOCKET and not self.has_other_settings
+        return is_the_service and not os.path.lexists(DEFAULT_CONFIG)
+
     def _unreachable(self, error: Exception) -> DnsproxyError:
         match error:
-            case FileNotFoundError() if self.path == DEFAULT_SOCKET and not os.path.lexists(DEFAULT_CONFIG):
+            case FileNotFoundError() if self._needs_init():
                 return NotSetUpError(
                     f"no daemon is listening at {self.path}, and there is no {DEFAULT_CONFIG}: set up the "
                     "service with `dnsproxy init`, or name another daemon with --socket or --config"
@@ -175,7 +180,7 @@ def _refusal(response: HTTPResponse) -> DnsproxyError:
 
 def connect(path: Path | None, config: Path) -> Admin:
     """Return the daemon at a socket, or where the settings say that it listens; nothing is sent yet."""
-    return Admin(path or _configured(config))
+    return Admin(path or _configured(config), has_other_settings=config != DEFAULT_CONFIG)
 
 
 def _configured(config: Path) -> Path:

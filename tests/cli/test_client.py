@@ -160,6 +160,14 @@ def test_the_fake_ends_with_its_test(tmp_path):
         assert fake.find("GET", "/v1/none")[0] == 404
 
 
+def test_init_is_not_advised_beside_settings_in_another_place(tmp_path, monkeypatch):
+    monkeypatch.setattr(client, "DEFAULT_SOCKET", tmp_path / "admin.sock")
+    monkeypatch.setattr(client, "DEFAULT_CONFIG", tmp_path / "dnsproxy.yaml")
+    (tmp_path / "mine.yaml").touch()
+    with pytest.raises(NetworkError, match="`dnsproxy run`"):
+        client.connect(None, tmp_path / "mine.yaml").get("/v1/status")
+
+
 def test_init_is_advised_until_there_are_settings(tmp_path, monkeypatch):
     monkeypatch.setattr(client, "DEFAULT_SOCKET", tmp_path / "admin.sock")
     monkeypatch.setattr(client, "DEFAULT_CONFIG", tmp_path / "dnsproxy.yaml")
