@@ -100,7 +100,9 @@ def test_firewall_on_says_that_removed_rules_are_gone(router):
     assert "were not switched off" in said(router, "firewall", "on")[1]
     router.stop()
     command(router, "firewall", "off")
-    assert "rules are gone" in said(router, "firewall", "on")[1]
+    code, text = said(router, "firewall", "on")
+    assert "rules are gone" in text
+    assert code == 0, "`dnsproxy firewall on && systemctl start dnsproxy` has to go on, as in 0.5.0"
 
 
 def test_without_a_policy_the_headline_is_not_green(router):

@@ -5,7 +5,11 @@ from cluster_world import CLIENT, World
 
 from dnsproxy.config import KubernetesSection
 from dnsproxy.rules.resolvers import Via
+from dnsproxy.sources.kubernetes import snapshot
+from dnsproxy.sources.kubernetes.node import LocalPods
 from dnsproxy.sources.kubernetes.peers import Groups
+from dnsproxy.sources.kubernetes.policies import Policies
+from dnsproxy.sources.source import Contribution
 from dnsproxy.wire import names
 
 SERVER = "10.244.2.9"
@@ -74,3 +78,10 @@ def test_the_port_behind_the_dns_service_counts(target, defaults, rules, resolve
     world.pod("kube-system/coredns", SERVER, labels, containers=[container])
     view = world.force.policy.view(CLIENT, server=Via.CLUSTER_DNS)
     assert view.verdict(names.from_text("a.example")).allowed == resolves
+
+    contribution = Contribution((CLIENT,), world.read.statements, peers=world.force.peers)
+    stored = snapshot.dump(contribution, [world.read], LocalPods())
+    policies = Policies(Groups.configured(KubernetesSection(), defaults), "cluster.local")
+    _, (world.restored,) = snapshot.restore(stored, policies, LocalPods())
+    view = world.force.policy.view(CLIENT, server=Via.CLUSTER_DNS)
+    assert view.verdict(names.from_text("a.example")).allowed == resolves, "after a restart without the API"
