@@ -140,7 +140,7 @@ def test_an_address_that_is_only_looked_up_stays_in_the_answer_and_stays_closed(
     home.start()
     said = learn(home, "--apply")
     assert f'{{name: "photos.home.example", ports: [], cidrs: ["{OWN_LAN}"]}}' in said
-    assert ALL_ALLOWED in said
+    assert (ALL_ALLOWED if allowed else "no port is allowed") in said
     assert dig(home.app, PROXY, "photos.home.example") == OWN_LAN
     assert ask(home.app, "music.home.example", PROXY) == "NXDOMAIN"
     with home.router.call(lambda: socket.create_server((OWN_LAN, 443))):
@@ -233,11 +233,12 @@ def test_a_resolver_of_the_clients_choice_answers_and_learn_says_that_it_will_no
     (note,) = (block for block in blocks if BY_RED in block)
     assert "set dnsproxy/audited-flows4 " in note  # That set opens nothing.
     assert "while it is in audit mode" in why(home, f"{RED}:53")
+    start(home, audit("allowed.good.test:443", "www.good.test:443"))  # so that no host lacks a port
     said = learn(home)
     assert f"DNS servers that you have not named: {RED}." in said
     assert ALL_ALLOWED not in said
 
-    start(home, audit("allowed.good.test:443"), dns={"servers": [RED]})
+    start(home, audit("allowed.good.test:443", "www.good.test:443"), dns={"servers": [RED]})
     assert ALL_ALLOWED in learn(home)
 
 
