@@ -9,7 +9,9 @@ from typing import Final
 
 _OUR_CHAIN: Final = re.compile(rb"\n[ \t]+chain dnsproxy/")
 # nft indents all lines of a table, and may put a comment with the owner behind the opening brace.
-_TABLE: Final = re.compile(rb"(?m)^table \w+ (?P<name>[\w.-]+) \{(?: #.*)?\n(?:[ \t].*\n|\n)*+\}$")
+_TABLE: Final = re.compile(
+    rb"(?m)^table (?:inet|bridge) (?P<name>[\w.-]+) \{(?: #.*)?\n(?:[ \t].*\n|\n)*+\}$"
+)
 _INCLUDE: Final = re.compile(rb'(?m)^[ \t]*include[ \t]+"(?P<pattern>[^"\n]+)"')
 
 

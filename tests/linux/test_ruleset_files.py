@@ -27,6 +27,7 @@ table inet egress-gate-7 {
     "theirs",
     [
         b"table inet mine { chain input { }; }\n",
+        b"table ip egress {\n\tchain nat {\n\t}\n}\n",
         b"table inet mine {\nchain input {\n}\n}\n",
         b"table inet mine {\n  chain input {\n  } }\n",
         b"table inet egress-mine {\n\t# caf\xe9\n}\n",

@@ -53,7 +53,9 @@ def test_they_load_when_nftables_restarts_beside_the_daemon(host):
 
 def test_status_names_the_file_and_its_fix_works(host):
     (fix,) = fixes(host)
-    host.sh(f"{fix}\nsystemctl restart nftables")
+    host.sh("nft delete table inet mine")  # as after a boot with the units of 0.5.0
+    host.sh(fix)
+    host.sh(fix.partition("then run: ")[2])
     assert fixes(host) == []
     assert is_protected(host)
 
