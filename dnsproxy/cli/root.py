@@ -185,6 +185,7 @@ def _failed(errors: Sequence[DnsproxyError]) -> int:
     ]
     lines += [f"dnsproxy: {note}" for error in errors for note in getattr(error, "__notes__", ())]
     text = "\n".join(dict.fromkeys(lines))
+    sys.stdout.flush()  # In a pipe, the error would otherwise come before the output that led to it.
     print(journal.with_level("error", text) if journal.is_stderr() else text, file=sys.stderr)
     return errors[0].exit_code
 

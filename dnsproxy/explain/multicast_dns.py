@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
+import shlex
 from socket import IPPROTO_UDP
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.explain import judge
-from dnsproxy.explain.entries.proposal import Proposal
 from dnsproxy.linux import avahi
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.wire.addresses import from_text
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
 
-GROUPS: Final = "224.0.0.251", "ff02::fb"  # RFC 6762
+GROUP4: Final = "224.0.0.251"  # RFC 6762
+GROUP6: Final = "ff02::fb"
 PORT: Final = 5353
 BLOCKED: Final = (
     "the policy blocks Avahi, so this host and its neighbours cannot find each other's .local names"
@@ -40,8 +41,8 @@ def opening_command(policy: Policy, table: EndpointTable, governs: Callable[[End
     sender = table.of_unit(avahi.UNIT) or table.host
     connections = judge.enforced(policy.connections(sender), governed=True)
     # IPv4 is enough, and a host without IPv6 learns no entry for the second group.
-    decision = decide(connections, Flow(Destination(from_text(GROUPS[0]), (IPPROTO_UDP, PORT))))
+    decision = decide(connections, Flow(Destination(from_text(GROUP4), (IPPROTO_UDP, PORT))))
     if decision.allowed or decision.rule or not governs(sender):
         return ""
-    entries = [Proposal(subject=group, is_address=True, ports=(f"{PORT}/UDP",)) for group in GROUPS]
-    return " && ".join(entry.as_saving_command(sender.key) for entry in entries)
+    entries = f"{GROUP4}:{PORT}/UDP", f"[{GROUP6}]:{PORT}/UDP"
+    return shlex.join(["dnsproxy", "allow", *entries, "-e", sender.key, "--save"])

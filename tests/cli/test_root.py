@@ -143,6 +143,20 @@ def test_a_reader_that_has_gone_changes_neither_code_nor_words(arguments, code):
     assert (done.returncode, done.stderr if code < 2 else "") == (code, "")
 
 
+def test_in_a_pipe_an_error_comes_after_the_output_before_it():
+    program = """if True:
+        from dnsproxy.cli import root
+        def cli(**options):
+            print("saved")
+            raise root.DnsproxyError("that is not enough")
+        root.cli = cli
+        root.main()
+    """
+    command = [sys.executable, "-E", "-c", program]  # without PYTHONUNBUFFERED
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    assert done.stdout == "saved\ndnsproxy: that is not enough\n"
+
+
 def test_a_request_to_the_daemon_loads_neither_documents_nor_loops():
     assert not loaded_by("status", "--socket", "/nowhere") & {*HEAVY, "aiohttp"}
 

@@ -51,8 +51,7 @@ def host(tmp_path):
 
 
 def paste(host, line):
-    for part in line.split("&&"):
-        command(host, *shlex.split(part, comments=True)[1:])
+    command(host, *shlex.split(line, comments=True)[1:])
 
 
 def test_the_advice_opens_multicast_dns_and_then_one_port_of_the_device(host):
@@ -69,6 +68,7 @@ def test_the_advice_opens_multicast_dns_and_then_one_port_of_the_device(host):
     assert not finds_host(host.world, 0.5)
     for_avahi = why("printer.local:80")["advice"]
     assert advice_of_allow() == for_avahi
+    assert command(host, "why", "printer.local:80", "-e", "host", check=False).stdout.count(for_avahi) == 1
     assert for_avahi.partition("   #")[0] in command(host, "doctor", "-o", "json", check=False).stdout
     paste(host, for_avahi)
     wait_for(lambda: finds_host(host.world, PATIENCE), "the answer of the host")
