@@ -76,6 +76,12 @@ class DocumentError(DnsproxyError):
         return cls([Problem(str(file), 0, 0, "", message)])
 
 
+class WrongError(DnsproxyError):
+    """The daemon does not know an endpoint, an address or a parameter of the request."""
+
+    exit_code = 2
+
+
 class NetworkError(DnsproxyError):
     """An address cannot be bound, or another instance does not answer."""
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.admin import domains
 from dnsproxy.explain import failover, user_sets
 from dnsproxy.explain.enforcement import Enforcement, Mode, enforcement
-from dnsproxy.explain.findings import FIREWALL, Finding
+from dnsproxy.explain.findings import FIREWALL, Finding, failing_record
 from dnsproxy.rules import lint
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.rules.grants import has_user_set
@@ -270,8 +270,7 @@ def _sets(state: State) -> Iterator[Finding]:
 
 def _dyndns(state: State) -> Iterator[Finding]:
     for problem in domains.summary(state.domains())["problems"]:
-        fix = "remove the cause; a halted record then needs `dnsproxy domains resume` with its name"
-        yield Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}", fix)
+        yield failing_record(problem)
 
 
 def _units(state: State) -> Iterator[Finding]:

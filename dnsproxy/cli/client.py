@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError, RightsError
+from dnsproxy.errors import WrongError as WrongError  # noqa: PLC0414 - a released name
 from dnsproxy.sources import pod_settings
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 from dnsproxy.util.text import decode
@@ -30,12 +31,6 @@ ANSWER = 60.0  # seconds without a sign from the daemon; a repair of large sets 
 
 class NotSetUpError(NetworkError):
     """No daemon runs, and `dnsproxy init` has not set one up."""
-
-
-class WrongError(DnsproxyError):
-    """The daemon does not know an endpoint, an address or a parameter of the request."""
-
-    exit_code = 2
 
 
 class FaultsError(DnsproxyError):

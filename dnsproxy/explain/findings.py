@@ -43,6 +43,12 @@ class Finding:
     fix: str = ""
 
 
+def failing_record(problem: str) -> Finding:
+    """Return the finding for a DynDNS record. Without a proxy, `doctor` makes it itself."""
+    fix = "remove the cause; a halted record then needs `dnsproxy domains resume` with its name"
+    return Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}", fix)
+
+
 @dataclass(frozen=True)
 class Headline:
     """The state in a word and in a sentence. The `tone` is `bad` exactly if a finding is critical."""

@@ -17,6 +17,9 @@ from patience import PATIENCE, wait_for
 from sites import ask_admin
 from web_server import authority, reply, serving
 
+from dnsproxy.cli.client import Admin
+from dnsproxy.doctor import checks
+
 pytestmark = pytest.mark.network
 
 SECRET = "geheim:Pa55/w@rd#?"
@@ -249,3 +252,17 @@ async def test_no_fault_of_dyndns_changes_a_dns_answer_or_delays_a_policy(daemon
             assert daemon.ask("www") == right
             await daemon.tells(words)
             assert daemon.ask("www") == right
+
+
+@pytest.mark.parametrize("password", [SECRET, "wrong"])
+async def test_without_the_proxy_doctor_checks_the_records(daemon, ca, password):
+    daemon.write("www.ipv4", IPV4)
+    daemon.write("password", password)
+    case = checks.Case(daemon.folder / "dnsproxy.yaml", lambda: Admin(daemon.folder / "admin.sock"))
+    async with serving(strato, ca.context) as web:
+        daemon.record(web.port)
+        async with daemon.running("dyndns"):
+            await (daemon.published() if password == SECRET else daemon.tells("badauth"))
+            found = await asyncio.to_thread(list, checks.examine(case))
+    problems = [finding.in_common_form(check).code for check, finding in found if finding.result != "ok"]
+    assert problems == ([] if password == SECRET else ["dyndns-failing"])
