@@ -1,7 +1,9 @@
 """A real Docker engine in a box."""
 
 import json
+from functools import partial
 
+from guide_end import assert_ends_well
 from system.box import require, wait_for
 
 
@@ -26,6 +28,11 @@ class Docker:
     def load(self, *archives):
         for archive in archives:
             self("load", "--input", archive, timeout=600)
+
+    def assert_ends_well(self, page, *mentioned):
+        """Check the end of a guide that runs the daemon in the container `dnsproxy`."""
+        dnsproxy = partial(self, "exec", "dnsproxy", "dnsproxy", check=False)
+        assert_ends_well(page, dnsproxy, self.box.sh("docker logs dnsproxy 2>&1"), mentioned)
 
 
 class Podman:

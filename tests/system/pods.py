@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import yaml
+from guide_end import assert_ends_well
 from system.box import wait_for
 from system.cluster import BUSYBOX, SITES, Cluster
 from system.image import project_image
@@ -151,6 +152,12 @@ def ask_agent(cluster, *arguments):
     done = cluster.box.run(TREE / "config/kubernetes/kubectl-dnsproxy", *arguments, check=False)
     print(done.stdout, done.stderr)
     return done
+
+
+def assert_guide_ends_well(cluster, page, *log_options):
+    log = cluster.kubectl("logs", *AGENTS, "--tail=-1", *log_options)
+    in_agent = "-n", "kube-system", "exec", "ds/dnsproxy-agent", "--", "dnsproxy"
+    assert_ends_well(page, lambda *words: cluster.kubectl(*in_agent, *words, check=False), log)
 
 
 def to(peers, port=None):

@@ -5,6 +5,7 @@ import sys
 import tomllib
 from pathlib import Path
 
+from guide_end import assert_ends_well
 from system.box import require, run, wait_for
 from system.cache import INSTALL, WITH_MIRROR, cached, debian
 from system.image import busybox_image
@@ -175,6 +176,17 @@ class Machine:
         for word, value in placeholders.items():
             script = script.replace(word, value)
         return self.sh(script)
+
+    def assert_ends_well(self, page, *mentioned, unit="dnsproxy"):
+        """Check the end of a guide, with the log of the daemon that runs now."""
+        invocation = self.show("InvocationID", unit)
+        log = self.sh(f"journalctl --sync; journalctl --output=cat _SYSTEMD_INVOCATION_ID={invocation}")
+        assert "[info" in log
+
+        def dnsproxy(*words):
+            return self.program("dnsproxy", *words).stdout
+
+        assert_ends_well(page, dnsproxy, log, mentioned, has_proxy=unit == "dnsproxy")
 
     def init(self, arguments):
         """Run `init`, and then the steps that it prints."""

@@ -14,6 +14,7 @@ from system.pods import (
     SETTINGS,
     TREE,
     Traffic,
+    assert_guide_ends_well,
     cluster_with_pods,
     expect,
     pod,
@@ -283,6 +284,7 @@ def test_rendered_manifests_install_and_only_the_guides_removal_frees_the_pods(c
     cluster.apply(ONE_SITE)
     wait_for_agents(cluster)
     expect(cluster, *RESTRICTED)
+    assert_guide_ends_well(cluster, "helm.md")
 
     cluster.kubectl(*SYSTEM, "delete", "daemonset/dnsproxy-agent", "--cascade=foreground")
     expect(cluster, "good:80", "bad:80")

@@ -64,6 +64,7 @@ def test_the_service_reaches_its_names_and_nothing_else(box):
 
     assert reached() == ["ok", "denied", "ok", "refused"]
     assert "add it to the label dnsproxy.allow" in in_clone(box, why, check=False)
+    docker.assert_ends_well("containers.md")
     in_clone(box, REMOVE[0], up)
     assert reached() == ["ok", "denied", "ok", "refused"]
     in_clone(box, "sed -i s/good.example/bad.example/ $COMPOSE_FILE", up)

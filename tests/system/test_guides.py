@@ -20,6 +20,7 @@ NAMES = {
 VIDEO, UPDATE, ADS = NAMES
 SETTINGS, POLICIES = "/etc/dnsproxy/dnsproxy.yaml", "/etc/dnsproxy/policies.d"
 TYPO = "firewal: [\n"
+BEFORE_THE_NETWORK = "cannot listen on an address", "cannot be reached yet", "names cannot be resolved yet"
 TRACES = """
     find /etc /opt /usr/local /var/lib /var/log -path /var/log/journal -prune \
         -o ! -type d -print -o -name '*dnsproxy*' -print | sort
@@ -117,10 +118,12 @@ def test_the_router_guide(home):
     assert "enforcing" in home.follow("router.md", "3. Restrict it")
     home.assert_restricted("tv")
     paste_proposal(home, "tv")
+    home.assert_ends_well("router.md")
     home.follow("boot.md", "Close the firewall at boot")
     home.reboot()
     home.assert_restricted("tv")
     home.wait_until_all_is_well()
+    home.assert_ends_well("boot.md", *BEFORE_THE_NETWORK)
 
 
 def test_a_reload_reports_its_result_and_the_journal_has_levels(home):
@@ -207,6 +210,7 @@ def test_the_router_guide_beside_dnsmasq(home):
     home.use("tv")
     home.sh("dnsproxy learn tv --apply")
     home.assert_restricted("tv")
+    home.assert_ends_well("dns-servers.md")
 
 
 def test_doctor_and_why_open_another_firewall_for_redirected_dns(home):
@@ -228,10 +232,12 @@ def test_the_host_guide(home):
     assert "enforcing" in home.follow("host.md", "3. Restrict it")
     home.assert_restricted("host")
     paste_proposal(home, "host")
+    home.assert_ends_well("host.md")
     home.follow("boot.md", "Close the firewall at boot")
     home.reboot()
     assert "closed for this host" in home.journal("dnsproxy-boot")
     home.assert_restricted("host")
+    home.assert_ends_well("boot.md", *BEFORE_THE_NETWORK)
 
 
 def test_with_a_typing_error_the_host_boots_closed(home):

@@ -63,6 +63,7 @@ def test_an_allowed_name_passes_and_all_else_is_refused(docker):
     assert "bad address" in fetch(docker, "bad.example")
     assert "refused" in fetch(docker, internet.BAD)
     assert json.loads(docker("exec", "dnsproxy", "dnsproxy", "status", "-o", "json"))["state"] == "enforcing"
+    docker.assert_ends_well("image.md")
 
 
 def test_the_page_is_served(docker):

@@ -149,7 +149,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host.save_policy("names", NATIVE)
     host.step("5. Load your rules", **{"systemctl enable --now dnsproxy-rules": SESSION})
     host.assert_restricted(LISTED, MATCHED, USUAL)
-    host.sh("dnsproxy doctor; dnsproxy status")
+    host.assert_ends_well("sets.md")
     readme = (TREE / "README.md").read_text()
     assert NATIVE in readme
     assert host.sh(f"getent hosts {LISTED}") in readme
@@ -185,6 +185,18 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host.sh("dnsproxy uninstall --yes")
     assert host.sh(RESOLVER_FILES) == before
     assert host.sh("find /etc -name '*dnsproxy*' -not -path '*apparmor*'") == "/etc/dnsproxy-rules.nft\n"
+    follow_the_dyndns_guide(host)
+
+
+def follow_the_dyndns_guide(host):
+    """This machine has a provider, so it serves for that guide too."""
+    host.write("/root/password", "secret\n")
+    tried = host.follow("dyndns.md", "In three minutes", FILE="/root/password && echo exit 0 || echo exit $?")
+    assert re.findall(r"exit \d|warning|error", tried) == ["exit 1", "exit 0"]
+    steps = host.sh("dnsproxy init dyndns --fqdn www.example.de")
+    host.take_steps(steps.replace("editor", "echo secret >"))
+    wait_for(lambda: WAN in host.sh("dnsproxy domains list"), "the update", 60)
+    host.assert_ends_well("dyndns.md", unit="dnsproxy-dyndns")
 
 
 @pytest.mark.release

@@ -97,6 +97,7 @@ def test_two_commands_restrict_nginx(server):
     server.assert_restricted("nginx")
     server.assert_free("backup", "worker", "alice", "host")
     assert "default/nginx" in server.sh("dnsproxy why nginx", code=1)
+    server.assert_ends_well("host.md", "ready for DNS, but not enforcing")
 
 
 @on_debian13_only

@@ -97,6 +97,7 @@ def test_the_life_of_a_service(site):
     wait_for(lambda: f"{audited}:80" in site.sh("dnsproxy learn nginx"), "the record", 30)
     site.sh("dnsproxy learn nginx --apply; dnsproxy grants revoke 1")
     assert site.visit("nginx", saved, audited, NAME) == ["ok", "ok", "failed"]
+    site.assert_ends_well("host.md", "ready for DNS, but not enforcing")
 
     site.sh(f"echo 'typo: [' >>{SETTINGS}")
     assert "in force" in site.follow("host.md", "Free the service")

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from datetime import UTC, datetime
 
 import pytest
 from system.api_proxy import ApiProxy
@@ -16,6 +17,7 @@ from system.pods import (
     TREE,
     Traffic,
     ask_agent,
+    assert_guide_ends_well,
     expect,
     install,
     kill_agents,
@@ -124,6 +126,7 @@ def test_a_kind_of_peer(cluster, kind):
 
 
 def test_the_guide_restricts_a_pod_explains_it_and_leaves_others_alone(cluster):
+    start = datetime.now(UTC).isoformat()
     example = re.search(r"<<EOF\n(.*?)EOF", (TREE / "docs/kubernetes.md").read_text(), re.DOTALL)[1]
     cluster.apply(example.replace("github.com:443", "good.example:80").replace(":5432", ":8080"))
     expect(cluster, "good.example:80 db.shop:8080", "bad.example:80 db.shop:8081 web.shop:8080 db:81")
@@ -137,6 +140,7 @@ def test_the_guide_restricts_a_pod_explains_it_and_leaves_others_alone(cluster):
     )
     assert "bad.example" in described[0]
     assert "example.svc" not in str(described)
+    assert_guide_ends_well(cluster, "kubernetes.md", f"--since-time={start}")
 
 
 def test_the_admin_of_a_namespace_writes_its_policies_and_an_editor_reads_them(cluster):
