@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
 _LABEL = "[-A-Za-z0-9_*]+"
+_NUMBERS = "^([0-9]{1,6}(,[0-9]{1,6})*)?$"
 LONGEST = 86_400  # seconds of a grant; a name that is needed for longer belongs in a policy, for all to see
 
 
@@ -147,12 +148,20 @@ class OfSearch(Parameters):
     text: Annotated[str, Field(max_length=255, description="a part of a name, or an address")] = ""
 
 
+def _numbers(text: object) -> object:
+    if not re.fullmatch(_NUMBERS, str(text)):
+        raise ValueError("expected the numbers of entries, separated by commas, such as 0,1,3")
+    return text
+
+
 class OfReview(Parameters):
     """The entries to enforce."""
 
     review: Annotated[str, Field(max_length=64, description="as in the review that was shown")]
     ticked: Annotated[
-        str, Field(pattern="^([0-9]{1,6}(,[0-9]{1,6})*)?$", description="the numbers of its entries: `0,1,3`")
+        str,
+        BeforeValidator(_numbers),
+        Field(description="the numbers of its entries: `0,1,3`", json_schema_extra={"pattern": _NUMBERS}),
     ]
     confirmed: Annotated[Literal["true", "false"], Field(description="despite its caution")] = "false"
 

@@ -128,6 +128,7 @@ def test_a_change_that_fails_leaves_the_file_as_it_is(home):
     review = home.call("GET", "review")
     home.enforce("2", 409, review)
     home.call("POST", "review", 409, "pc", review=review["review"], ticked="")
+    assert "such as 0,1,3" in home.enforce("all", 400, review)["error"]
     for_host = POLICY.format(mode="audit", allow=[]).replace("{}", '{matchLabels: {"reserved:host": ""}}')
     (home.site.policies / "host.yaml").write_text(for_host.replace("name: all", "name: host"))
     home.site.admin("POST", "/v1/reload")
