@@ -118,7 +118,7 @@ def test_undoing_a_router_frees_its_devices_and_no_service(run, tmp_path):
     write_policy(tmp_path, "learned_default_nginx.yaml", "{unit: nginx}")
     write_policy(tmp_path, "mine.yaml", "{device: tv}")
     staying = files(tmp_path / POLICIES)
-    for prefix in "learned", "allowed":
+    for prefix in "learned", "allowed", "reviewed":
         write_policy(tmp_path, f"{prefix}_default_tv.yaml", "{device: tv}")
     assert "moved" not in run("router --inside port --undo")
     assert "mine.yaml" in run("router --undo")
