@@ -161,7 +161,9 @@ def _without(rule: Rule, statement: Statement, texts: dict[str, str]) -> saving.
     document, _ = saving.source_of(statement, texts)
     index = int(rule.path.removeprefix(_ALLOW).partition("]")[0])
     text = yamledit.remove_item(texts[rule.file], document, homes.ALLOW_PATH, index)
-    return saving.Change(Path(rule.file), texts[rule.file], left_out.marked(text, [entry_key(rule)]))
+    # `learn` knows a single address without its prefix length.
+    subject = entry_key(rule).removesuffix("/128" if ":" in rule.text else "/32")
+    return saving.Change(Path(rule.file), texts[rule.file], left_out.marked(text, [subject]))
 
 
 def _enforcing(state: State, endpoint: Endpoint) -> list[Statement]:
@@ -174,7 +176,9 @@ def _enforced_by(state: State, endpoint: Endpoint) -> str | None:
     policy, statements = state.plan.policy, _enforcing(state, endpoint)
     for statement in statements:
         file, line = statement.place.file, statement.place.line
-        if not drafts.is_saved_file(state, Path(file)) or homes.is_shared(policy, statement, endpoint):
+        is_own = drafts.is_saved_file(state, Path(file)) and not homes.is_shared(policy, statement, endpoint)
+        # Only root writes `deny`. Audit mode would lift it, and a review might not enforce it again.
+        if not is_own or statement.denials or statement.denied_names:
             return f"{file}:{line}" if line else file
     if not statements and policy.restricts(endpoint) and not policy.selection(endpoint).audited:
         return "the setting policy.enforcement"

@@ -95,7 +95,7 @@ async def open_review(state: State, endpoint: Endpoint) -> ReviewRow:
     for proposal, reason in learned.review.entries:
         subject, ports = proposal.subject, None if proposal.ports is None else list(proposal.ports)
         remarks = "; ".join(filter(None, (reason, proposal.remark)))
-        ticked, allowed_at = subject not in learned.left_out, learned.allowed_at[subject]
+        ticked, allowed_at = subject not in learned.review.omitted, learned.review.allowed_at[subject]
         offers.append(OfferRow(subject, ports, list(proposal.cidrs), remarks, ticked, allowed_at))
     token = token_hex(8)
     state.reviews[token] = learned.review

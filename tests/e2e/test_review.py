@@ -4,6 +4,7 @@ import json
 from urllib.parse import urlencode
 
 import pytest
+from patience import wait_for
 from pydantic import TypeAdapter
 from sites import ask_admin, site
 
@@ -25,6 +26,13 @@ spec:
   mode: {mode}
   endpointSelector: {{}}
   allow: {allow}
+"""
+OPEN_DNS_PORT = """apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: dns}
+spec:
+  endpointSelector: {}
+  egress: [{toCIDR: [192.0.2.53/32], toPorts: [{ports: [{port: "53"}]}]}]
 """
 
 
@@ -109,6 +117,47 @@ def test_the_last_entry_leaves_it_restricted_and_audit_mode_keeps_the_choice(hom
     home.enforce("1")
     assert home.answered("a", "b", "c") == ["b"]
     assert "left out: b" not in home.file.read_text()
+
+
+def test_a_removed_address_is_not_learned_again(home):
+    home.site.client.run("bash", "-c", "echo >/dev/udp/198.51.100.9/123")
+    wait_for(lambda: len(home.call("GET", "review")["entries"]) == 3, "the kernel's report")
+    home.enforce("2")
+    home.remove_first()
+    home.command("learn", "tv", "--apply")
+    assert home.call("GET", "entries")["entries"] == []
+
+
+def test_a_review_says_that_a_refused_name_was_left_out(home):
+    home.enforce("0")
+    assert home.answered("b") == []
+    home.return_to_audit()
+    assert f"  b.shut.test: left out in {home.file}" in home.call("GET", "review")["warnings"]
+
+
+def test_audit_mode_is_not_offered_where_it_would_lift_a_denial(home):
+    home.enforce("0")
+    home.file.write_text(home.file.read_text() + "  deny: [c.shut.test]\n")
+    home.site.admin("POST", "/v1/reload")
+    assert str(home.file) in home.return_to_audit(409)["error"]
+
+
+def test_the_last_name_stays_beside_an_open_dns_port(home):
+    home.enforce("0,1")
+    (home.site.policies / "dns.yaml").write_text(OPEN_DNS_PORT)
+    home.site.admin("POST", "/v1/reload")
+    home.remove_first()
+    assert "would allow every name" in home.remove_first(409)["error"]
+    assert home.answered("a", "b", "c") == ["b"]
+
+
+def test_a_new_name_gets_the_port_that_an_allowed_name_has_opened_at_its_address(home):
+    home.write_policy("audit", ["a.shut.test:443/TCP"])
+    home.answered("a", "c")
+    ports = {entry["subject"]: entry["ports"] for entry in home.call("GET", "review")["entries"]}
+    assert ports["c.shut.test"] == ["443/TCP"]
+    assert "c.shut.test:443/TCP" in home.command("learn", "tv", "--apply")
+    assert not home.call("GET", "entries")["reviewable"], "there was no timed audit"
 
 
 def test_a_review_ends_a_timed_audit_and_names_the_file_that_still_allows_a_name(home):

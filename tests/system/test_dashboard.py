@@ -74,6 +74,8 @@ def test_a_device_is_restricted_by_clicks_alone(tmp_path):
             assert router.reached(VIDEO, ADS, MQTT, "93.184.216.2") == [VIDEO]
 
             click(page.locator("#refused li").filter(has_text="mqtt.example.com"), "Make a rule")
+            page.get_by_label("443 is a guess").fill("8883/mqtt")
+            page.get_by_text("A port is a number").wait_for()
             page.get_by_label("443 is a guess").fill("8883")
             click(page, "Save")
             page.get_by_role("dialog").wait_for(state="hidden")
@@ -98,3 +100,6 @@ def test_a_device_is_restricted_by_clicks_alone(tmp_path):
 
         router.sh("dnsproxy learn tv --apply; systemctl restart dnsproxy")
         assert router.reached(VIDEO, ADS, MQTT) == [VIDEO]
+
+        assert "still denies" not in router.sh("dnsproxy init router --undo")
+        assert router.reached(VIDEO, ADS, MQTT) == [VIDEO, ADS, MQTT]

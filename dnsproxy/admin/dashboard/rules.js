@@ -1,6 +1,6 @@
 // The dialogs of one endpoint: the table of its rules, and the review that ends an audit.
 
-const portsText = ports => ports === null ? "all ports" : ports.join(", ").toUpperCase().replace("PING", "ping") || "lookup only";
+const portsText = ports => ports === null ? "all ports" : ports.join(", ").replace(/\/\w+/g, protocol => protocol.toUpperCase()) || "lookup only";
 
 // -- the table ----------------------------------------------------------------------------------------------
 

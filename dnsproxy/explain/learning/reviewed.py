@@ -10,7 +10,7 @@ from dnsproxy.explain.entries.saving import Change
 from dnsproxy.util import yamledit
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Sequence
+    from collections.abc import Container, Mapping, Sequence
     from pathlib import Path
 
     from dnsproxy.explain.entries.proposal import Proposal
@@ -26,6 +26,8 @@ class Review:
     sets: Sequence[str]
     path: Path
     before: str | None
+    omitted: Container[str]  # the names and addresses that the user has unticked or removed earlier
+    allowed_at: Mapping[str, str | None]  # for each subject, the rule that allows its name already
 
     def change(self, ticked: Container[int]) -> Change:
         """Return the change that enforces the entries with these numbers. The others become comments."""
