@@ -18,6 +18,7 @@ from dnsproxy.rules import lint
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.sources.folder import SET_ASIDE
+from dnsproxy.sources.inputs import firewall_setting
 from dnsproxy.wire.addresses import to_text
 from dnsproxy.wire.names import ROOT
 
@@ -26,10 +27,12 @@ if TYPE_CHECKING:
 
     from dnsproxy.admin.state import State
     from dnsproxy.proxy.servers import Server
+    from dnsproxy.rules.endpoints import Endpoint
 
 _SHOWN: Final = 5  # findings of a kind of which there can be one for each client
 _RECENT: Final = 600.0  # seconds
 _VRRP_SILENCE: Final = 5.0  # seconds; an active router usually sends a packet every second
+_VALUES: Final = {"firewall.host": "`true`", "firewall.inside": "the interfaces of the clients"}
 _AFTER_EDIT: Final = "correct the file, and run `dnsproxy reload`"
 
 
@@ -46,7 +49,7 @@ def _firewall(state: State) -> Iterator[Finding]:
     elif firewall.mode is Mode.ONLY_SHOWN:
         fix = "to enforce them, set `sets: {backend: nft}` and give it CAP_NET_ADMIN"
         yield Finding("sets-only-shown", "warning", FIREWALL, "the sets are only printed", fix)
-    elif state.survey.rules == 0 and _fills_sets(state):
+    elif state.survey.rules == 0 and any(_endpoints_with_sets(state)):
         yield _unused_sets(state)
     for names in state.survey.unused_sets[:_SHOWN]:
         message = f"no firewall rule uses {' or '.join(names)}, so that policy blocks no connections"
@@ -63,7 +66,8 @@ def _firewall_fix(state: State, firewall: Enforcement) -> str:
         return "wait for the start; if it does not end, read the daemon's log"
     if firewall.gaps:
         return "close the way around the firewall that the message names"
-    return "remove the cause, and run `dnsproxy sets resync`; a change of `firewall.inside` needs a restart"
+    fix = "remove the cause, and run `dnsproxy sets resync`"
+    return f"{fix}; a change of `firewall.inside` needs a restart" if state.settings.firewall.inside else fix
 
 
 def _unused_sets(state: State) -> Finding:
@@ -72,7 +76,9 @@ def _unused_sets(state: State) -> Finding:
     selections = map(state.plan.policy.selection, state.endpoints().endpoints)
     with_own_sets = [each for each in selections if has_user_set(each.sets)]
     if not with_own_sets:
-        fix = "set `firewall.inside` to the interfaces of the clients, or load rules of your own"
+        settings = sorted(set(map(firewall_setting, _endpoints_with_sets(state))))
+        changes = " and ".join(f"`{setting}` to {_VALUES[setting]}" for setting in settings)
+        fix = f"set {changes}, and restart dnsproxy; or load rules of your own"
         return Finding("sets-unused", "error", FIREWALL, message, fix)
     if all(selection.audited for selection in with_own_sets):
         return Finding(
@@ -81,10 +87,12 @@ def _unused_sets(state: State) -> Finding:
     return Finding("sets-unused", "error", FIREWALL, message, "load your own rules that use the sets")
 
 
-def _fills_sets(state: State) -> bool:
-    """Tell whether a policy allows connections. With only `resolve` and `deny`, it is meant to filter DNS."""
-    selections = map(state.plan.policy.selection, state.endpoints().endpoints)
-    return any(selection.sets or any(selection.kinds.values()) for selection in selections)
+def _endpoints_with_sets(state: State) -> Iterator[Endpoint]:
+    """Yield those whose policies allow connections. With only `resolve` and `deny`, a policy filters DNS."""
+    for endpoint in state.endpoints().endpoints:
+        selection = state.plan.policy.selection(endpoint)
+        if selection.sets or any(selection.kinds.values()):
+            yield endpoint
 
 
 def _outsiders(state: State) -> Iterator[Finding]:
@@ -100,8 +108,7 @@ def _unfiltered(state: State) -> Iterator[Finding]:
     for endpoint in filterfalse(state.plan.governs, state.endpoints().endpoints):
         selection = state.plan.policy.selection(endpoint)
         if any(selection.kinds.values()) and not (selection.sets or selection.only_records):
-            setting = "firewall.host" if endpoint.is_host else "firewall.inside"
-            keys_by_setting.setdefault(setting, []).append(endpoint.key)
+            keys_by_setting.setdefault(firewall_setting(endpoint), []).append(endpoint.key)
     for setting, keys in keys_by_setting.items():
         who = keys[0] if len(keys) == 1 else f"{keys[0]} and {len(keys) - 1} more"
         message = f"without `{setting}`, dnsproxy filters only the queries of {who}, and no connections"

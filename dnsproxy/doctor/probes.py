@@ -44,6 +44,14 @@ class ClientNetwork(NamedTuple):
     net: Path
     resolv_conf: Path
 
+    @property
+    def is_host(self) -> bool:
+        """Whether it shares the network of this host, as a container with `--network host` does."""
+        try:
+            return self.net.samefile("/proc/self/ns/net")
+        except OSError:  # The process has ended meanwhile.
+            return False
+
 
 def client(netns: str | None, pid: int | None) -> ClientNetwork | None:
     """Return the client that options name; DnsproxyError if it is not there."""

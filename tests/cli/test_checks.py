@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from functools import partial
 
 import pytest
@@ -214,6 +215,17 @@ def test_the_hint_about_the_clock_comes_with_new_and_old_daemons(case, fields):
     case.status = STATUS | {"upstreams": [{"server": "one", "failures": 3, "usable": False, **fields}]}
     (finding,) = checks.upstream(case)
     assert checks._SET_CLOCK in finding
+
+
+def test_a_process_in_the_network_of_the_host_needs_the_firewall_of_the_host(case):
+    case.client = probes.client(None, os.getpid())
+    assert checks._advice(case) == "set `firewall.host: true`"
+
+
+def test_the_advice_for_an_older_daemon_covers_the_host_too(case):
+    case.status = STATUS | {"state": "sets only", "meaning": "", "rules": 0}
+    (found,) = checks.firewall(case)
+    assert "`firewall.host` for this host" in found.hint
 
 
 def test_nobody_is_told_to_set_what_is_set(case, tmp_path):

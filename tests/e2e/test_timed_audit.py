@@ -226,7 +226,7 @@ def test_an_audit_that_cannot_work_is_refused():
         made.write()
         made.start()
         for words, code, message in (
-            (["client"], 1, "needs the firewall of dnsproxy"),
+            (["client"], 1, "needs the firewall of dnsproxy: set `firewall.inside`, and restart"),
             (["host"], 1, "no policy restricts"),
             (["nobody"], 2, "unknown endpoint"),
             (["client", "--for", "25h"], 2, "at most 24h"),

@@ -94,6 +94,9 @@ def follow(site, fix):
     elif fix == "set `firewall.host`, and restart dnsproxy":
         site.sh("sed -i 's/^firewall: {/&host: true, /' dnsproxy.yaml")
         site.restart()
+    elif fix.startswith("set `firewall.host` to `true`, and restart dnsproxy"):
+        site.sh("echo 'firewall: {host: true}' >>dnsproxy.yaml")
+        site.restart()
     elif fix == "load your own rules that use the sets":
         site.sh("nft -f own.nft")
     elif setting := re.search(r"correct `(\w+)\.\w+`,? and run `dnsproxy reload`", fix):
