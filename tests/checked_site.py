@@ -15,7 +15,7 @@ import needs
 import pytest
 from firewall_world import control_group
 from patience import PATIENCE, wait_for
-from sites import open_connection, site
+from sites import ROOT_ZONE, open_connection, site
 from two_sites import (
     GOOD,
     RETRYING,
@@ -180,7 +180,7 @@ def fresh():
     """A site of its own, without a daemon yet."""
     needs.programs("nginx", "curl", "openssl")
     with site() as made:
-        made.nsd({"open.test": f"good A {SERVER}\nelse A {SERVER}"})
+        made.nsd({"open.test": f"good A {SERVER}\nelse A {SERVER}"} | ROOT_ZONE)
         start_nginx(made.world, made.directory / "nginx")
         made.write(documents(), firewall={"inside": ["client", "other"]})
         yield made

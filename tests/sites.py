@@ -21,6 +21,7 @@ from pathlib import Path
 
 import program
 import yaml
+from guide_end import assert_ends_well
 from patience import PATIENCE, wait_for
 
 from dnsproxy.defaults import LATEST
@@ -71,6 +72,7 @@ remote-control:
   control-enable: no
 {zones}
 """
+ROOT_ZONE = {".": ""}  # Without it, NSD refuses the query of `doctor`, which a real resolver answers.
 
 
 class Site:
@@ -144,6 +146,14 @@ class Site:
         done = program.run(*arguments, namespace=self.router.pid)
         assert not check or done.returncode == 0, done.stderr
         return done
+
+    def assert_ends_well(self, page, *mentioned):
+        """Check the end of a guide, with the log of the proxy that runs now."""
+
+        def dnsproxy(*words):
+            return self.dnsproxy(*words, "--config", self.config, check=False).stdout
+
+        assert_ends_well(page, dnsproxy, self.log.read_text(), mentioned)
 
     def start(self, group=None, *options, patch=""):
         """Start the proxy, in a control group if one is given, and wait until it serves.
@@ -281,9 +291,10 @@ class Site:
         directory.mkdir(exist_ok=True)
         text = ""
         for name, records in zones.items():
-            head = f"$ORIGIN {name}.\n$TTL 60\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\n"
-            (directory / name).write_text(f"{head}ns A 192.0.2.53\n{records}\n")
-            text += f'zone:\n  name: {name}\n  zonefile: "{directory / name}"\n'
+            head = f"$ORIGIN {name.rstrip('.')}.\n$TTL 60\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\n"
+            file = directory / f"{name}.zone"
+            file.write_text(f"{head}ns A 192.0.2.53\n{records}\n")
+            text += f'zone:\n  name: {name}\n  zonefile: "{file}"\n'
         listed = "\n".join(f"  ip-address: {address}" for address in addresses)
         (directory / "nsd.conf").write_text(
             NSD.format(directory=directory, zones=text, addresses=listed, nsid=addresses[0])

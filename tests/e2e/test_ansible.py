@@ -65,3 +65,4 @@ def test_the_playbook_applies_a_change_once_and_stops_at_a_loss(tmp_path):
         settings.write_text("lisen: []\n")
         assert "did you mean 'listen'" in play()
         assert "lisen" not in home.config.read_text()
+        home.assert_ends_well("rollout.md")

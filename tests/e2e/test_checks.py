@@ -33,6 +33,7 @@ from checked_site import (
 from checked_site import changing as changing  # noqa: PLC0414 - a fixture
 from checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
 from checked_site import place as place  # noqa: PLC0414 - a fixture
+from guide_end import DOCS
 from patience import PATIENCE, wait_for
 from sites import ENDPOINTS
 from tls_hello import server_hello
@@ -83,6 +84,24 @@ def test_curl_loads_the_allowed_site_and_the_other_is_refused_and_named(place, w
     assert curl(namespace, GOOD, address, *options, scheme=scheme)
     with reported(place, endpoint=endpoint, address=address, server_name=f"{BAD}.", verdict="denied"):
         assert not curl(namespace, BAD, address, *options, scheme=scheme)
+
+
+def test_the_guide_to_tightening_a_policy(fresh):
+    guide = (DOCS / "tighten.md").read_text()
+    guide = guide.replace("example.com", "open.test").replace("app: build", "app: test")
+    loose, tight = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
+    policy = fresh.policies / "policy.yaml"
+    policy.write_text(loose)
+    fresh.start()
+    dig(fresh.client, GOOD)
+    assert curl(fresh.client, BAD, SERVER)
+
+    policy.write_text(tight)
+    fresh.admin("POST", "/v1/reload")
+    await_queues(fresh)
+    assert curl(fresh.client, GOOD, SERVER)
+    assert not curl(fresh.client, BAD, SERVER)
+    fresh.assert_ends_well("tighten.md")
 
 
 def test_chromium_loads_only_the_allowed_site(place, tmp_path):

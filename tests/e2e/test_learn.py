@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from patience import wait_for
-from sites import open_connection, site
+from sites import ROOT_ZONE, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -29,7 +29,7 @@ WITHOUT_NAME, FOREIGN, NEXT_RUN = "198.51.100.99", "198.51.100.98", "cdn-19.exam
 def gateway():
     with site() as made:
         made.write(AUDIT, firewall={"inside": ["client", "other"]})
-        made.nsd(ZONES)
+        made.nsd(ZONES | ROOT_ZONE)
         with made.serve(), made.serve(22):
             yield made
 
@@ -72,6 +72,7 @@ def test_a_job_in_audit_mode_gets_a_policy_under_which_it_passes_and_nothing_els
     for found, port in ((FOREIGN, 443), (address(gateway, "git.example.com"), 80)):
         with pytest.raises(OSError):
             open_connection(gateway.client, found, port)
+    gateway.assert_ends_well("learn.md")
 
 
 def test_the_variants_of_a_search_list_are_learned_where_their_refusal_would_end_the_search(gateway):

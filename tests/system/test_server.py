@@ -254,6 +254,10 @@ def test_podman_is_followed_also_after_a_restart_of_its_socket(site):
     site.sh("podman network create apps")
     site.follow("install.md", "Docker and Podman", eth0="wan")
     site.init("docker --engine podman")
+    site.start_container("podman", "job", "--network apps", f"-l dnsproxy.allow={OF_JOB}:80")
+    site.assert_restricted("podman/job", OF_JOB, OF_TV)
+    site.assert_ends_well("containers.md")
+
     site.sh("systemctl stop podman.service; systemctl restart podman.socket")
     site.start_container("podman", "first", "--network apps", f"-l dnsproxy.allow={OF_JOB}:80")
     site.assert_restricted("podman/first", OF_JOB, OF_TV)

@@ -323,7 +323,7 @@ def test_a_user(server):
     hosts = NAMES["alice"], NAMES["host"], ADDRESSES["host"]
     assert server.visit_with_subordinate_id("alice", *hosts) == ["ok", "denied", "refused"]
     assert server.run_as("backup", f"su alice -c 'visit {' '.join(hosts)}'") == "ok\ndenied\nrefused\n"
-    assert_is_sound(server)
+    server.assert_ends_well("host.md")
 
 
 @on_debian13_only
