@@ -29,12 +29,15 @@ class Year:
         self.task = None
         self.number = 0
         self.behind_carrier = []  # (from, to): IPv6 goes alone
+        self.requests_at_loss = None  # how many had been sent when the stored state was last lost
+        self.family_unknown = []  # (from, to): the address of a family is neither found nor remembered
 
     def document(self):
         return domain(password=self.password, **self.spec)
 
     def start(self):
         if self.world.disk.broken:  # what was accepted is not known any more
+            self.requests_at_loss = len(self.world.times())
             self.world.provider.unsure.add("www.example.de")
         self.task = self.world.start(self.document(), chance=self.chance.random)
 
@@ -129,8 +132,11 @@ class Year:
     async def echo_fails(self):
         home, before = self.world.home, (self.world.home.ipv4, self.world.home.ipv6)
         home.ipv4, home.ipv6 = self.chance.choice(((None, None), (None, before[1]), (before[0], None)))
+        begin, remembers_nothing = self.world.now(), self.requests_at_loss == len(self.world.times())
         await minutes(self.chance.choice((1, 30, 600)))
         home.ipv4, home.ipv6 = before
+        if remembers_nothing:
+            self.family_unknown.append((begin, self.world.now()))
 
     async def provider_fails(self):
         self.world.provider.out = self.chance.choice(
@@ -215,4 +221,5 @@ def live(seed, days):
     assert min(gaps([at for at, *_ in requests])) >= 300
     assert year.world.provider.useless == []
     halves = [at for at, _, myip in requests if myip.count(",") != 1]
-    assert all(any(begin <= at <= end for begin, end in year.behind_carrier) for at in halves)
+    with_one_family = year.behind_carrier + year.family_unknown
+    assert [at for at in halves if not any(begin <= at <= end for begin, end in with_one_family)] == []
