@@ -45,10 +45,6 @@ def find(admin: Admin, text: str) -> Record:
         if names.count(text) > 1:  # The error lists the endpoints to choose from.
             raise
         return _of_workload(admin, _named(_optional(admin, "/v1/workloads"), text, error))
-    record = Record(rows[0]["endpoint-id"] if rows else text, rows)
-    may_be_container = record.key.startswith(f"{containers.SOURCE}/")
-    if record.has_audited_rows and not may_be_container:
-        return record
     workloads = _optional(admin, "/v1/workloads")
     by_id = {workload["workload-id"]: workload for workload in workloads}
     if text in by_id:
@@ -57,7 +53,7 @@ def find(admin: Admin, text: str) -> Record:
         if row["workload-id"] in by_id:
             return _of_workload(admin, by_id[row["workload-id"]], rows)
         return Record(row["endpoint-id"], rows, row["audited"] and row["restricted"], row["caveat"])
-    return record
+    return Record(rows[0]["endpoint-id"] if rows else text, rows)
 
 
 def of_project(admin: Admin, project: str) -> list[Record]:

@@ -119,6 +119,20 @@ def test_the_last_entry_leaves_it_restricted_and_audit_mode_keeps_the_choice(hom
     assert "left out: b" not in home.file.read_text()
 
 
+@pytest.mark.parametrize("timed_audit", [False, True])
+@pytest.mark.parametrize("new", [[], ["c"]])
+def test_learn_enforces_again_after_the_return_to_audit_mode(home, timed_audit, new):
+    home.enforce("0")
+    if timed_audit:
+        home.command("audit", "tv")
+        assert home.answered("timed") == ["timed"]
+        home.enforce("0")
+    home.return_to_audit()
+    assert home.answered(*new) == new
+    home.command("learn", "tv", "--apply")
+    assert home.answered("a", "b", "c") == ["a", *new]
+
+
 def test_a_removed_address_is_not_learned_again(home):
     home.site.client.run("bash", "-c", "echo >/dev/udp/198.51.100.9/123")
     wait_for(lambda: len(home.call("GET", "review")["entries"]) == 3, "the kernel's report")
