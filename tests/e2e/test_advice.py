@@ -688,7 +688,9 @@ def test_a_server_name_is_learned_with_its_check(who, shows):
     # In audit mode, nothing waits for the daemon to open its queue.
     wait_for(lambda: shows(TWIN.host) and has_seen_twin(who, "audited"), "the report of the check")
     (line,) = (line for line in who.command("learn", who.key).splitlines() if TWIN.host in line)
-    assert f"{TWIN.target}/TLS" in line
+    # If an earlier test has opened port 443 at the shared address, the name may have used that unseen.
+    unquoted = line.replace('"', "").replace("'", "")
+    assert f"{TWIN.target}/TLS" in unquoted or f"{TWIN.host}, ports: [443/TCP, 8443/TLS]" in unquoted
 
 
 # -- programs that resolve through the C library, with a search list
@@ -747,7 +749,8 @@ def test_under_its_learned_policy_a_program_with_a_search_list_finds_the_same(wh
     who.reset("audit")
     assert {name: resolves(who, name, ndots) for name in expected} == expected
     printed = who.command("learn", who.key)
-    assert (printed.count(existing), printed.count(missing)) == (1, 1), printed
+    policy = "\n".join(line for line in printed.splitlines() if not line.startswith("#"))
+    assert (policy.count(existing), policy.count(missing)) == (1, 1), printed
     who.learn()
     assert {name: resolves(who, name, ndots) for name in expected} == expected
     assert not resolves(who, "forbidden.search.test", ndots)
