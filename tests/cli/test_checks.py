@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from dnsproxy.cli import client
+from dnsproxy.config import DockerSection, KubernetesSection
 from dnsproxy.doctor import checks, probes
 from dnsproxy.doctor.checks import FAIL, OK, WARN, Case
 from dnsproxy.sources import inputs
@@ -220,6 +221,22 @@ def test_the_hint_about_the_clock_comes_with_new_and_old_daemons(case, fields):
 def test_a_process_in_the_network_of_the_host_needs_the_firewall_of_the_host(case):
     case.client = probes.client(None, os.getpid())
     assert checks._advice(case) == "set `firewall.host: true`"
+
+
+@pytest.mark.parametrize("source", [{"docker": DockerSection()}, {"kubernetes": KubernetesSection()}])
+def test_a_container_that_bypasses_the_proxy_needs_a_policy(case, monkeypatch, tmp_path, source):
+    monkeypatch.setattr(probes, "ask", lambda *_, **__: probes.DnsReply("NXDOMAIN", False, 0.1))
+    case.settings = case.settings.model_copy(update=source)
+    case.client = probes.ClientNetwork("process 7", tmp_path, tmp_path)
+    assert {finding.hint for finding in checks.bypass(case)} == {
+        (
+            "check with `dnsproxy endpoints list` that the container or pod has a policy; "
+            "for any other client, set `firewall.inside`"
+        )
+    }
+
+    case.client = probes.client(None, os.getpid())
+    assert {finding.hint for finding in checks.bypass(case)} == {"set `firewall.host: true`"}
 
 
 def test_the_advice_for_an_older_daemon_covers_the_host_too(case):
