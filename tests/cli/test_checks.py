@@ -230,7 +230,7 @@ def test_a_container_that_bypasses_the_proxy_needs_a_policy(case, monkeypatch, t
     case.client = probes.ClientNetwork("process 7", tmp_path, tmp_path)
     assert {finding.hint for finding in checks.bypass(case)} == {
         (
-            "check with `dnsproxy endpoints list` that the container or pod has a policy; "
+            "a container or pod needs a policy, and `dnsproxy endpoints list` must show it as restricted; "
             "for any other client, set `firewall.inside`"
         )
     }
