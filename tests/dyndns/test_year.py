@@ -29,15 +29,14 @@ class Year:
         self.task = None
         self.number = 0
         self.behind_carrier = []  # (from, to): IPv6 goes alone
-        self.requests_at_loss = None  # how many had been sent when the stored state was last lost
-        self.family_unknown = []  # (from, to): the address of a family is neither found nor remembered
+        self.only_known = []  # (from, to, address): the other family is neither found nor remembered
 
     def document(self):
         return domain(password=self.password, **self.spec)
 
     def start(self):
         if self.world.disk.broken:  # what was accepted is not known any more
-            self.requests_at_loss = len(self.world.times())
+            self.world.provider.told.clear()
             self.world.provider.unsure.add("www.example.de")
         self.task = self.world.start(self.document(), chance=self.chance.random)
 
@@ -74,6 +73,11 @@ class Year:
     def right(self) -> bool:
         wanted = (self.world.home.ipv4, self.world.home.ipv6)
         return self.world.provider.records.get("www.example.de") == wanted
+
+    def may_go_alone(self, at: float, address: str) -> bool:
+        if any(begin <= at <= end for begin, end in self.behind_carrier):
+            return True
+        return any(begin <= at <= end and address == known for begin, end, known in self.only_known)
 
     async def new_address(self):
         self.number += 1
@@ -132,11 +136,11 @@ class Year:
     async def echo_fails(self):
         home, before = self.world.home, (self.world.home.ipv4, self.world.home.ipv6)
         home.ipv4, home.ipv6 = self.chance.choice(((None, None), (None, before[1]), (before[0], None)))
-        begin, remembers_nothing = self.world.now(), self.requests_at_loss == len(self.world.times())
+        begin, remembers_nothing = self.world.now(), not self.world.provider.told
         await minutes(self.chance.choice((1, 30, 600)))
-        home.ipv4, home.ipv6 = before
         if remembers_nothing:
-            self.family_unknown.append((begin, self.world.now()))
+            self.only_known.append((begin, self.world.now(), home.ipv4 or home.ipv6))
+        home.ipv4, home.ipv6 = before
 
     async def provider_fails(self):
         self.world.provider.out = self.chance.choice(
@@ -220,6 +224,5 @@ def live(seed, days):
     assert len(requests) > days
     assert min(gaps([at for at, *_ in requests])) >= 300
     assert year.world.provider.useless == []
-    halves = [at for at, _, myip in requests if myip.count(",") != 1]
-    with_one_family = year.behind_carrier + year.family_unknown
-    assert [at for at in halves if not any(begin <= at <= end for begin, end in with_one_family)] == []
+    halves = [(at, myip) for at, _, myip in requests if myip.count(",") != 1]
+    assert [half for half in halves if not year.may_go_alone(*half)] == []
