@@ -9,10 +9,20 @@ import pytest
 import sites
 from patience import wait_for
 
+from dnsproxy.defaults import LATEST
+
 pytestmark = pytest.mark.kernel
 
 OLD, NEW, BRIEF, PAGE, PROVIDER = (f"198.51.100.{number}" for number in range(10, 15))
-ZONE = f"old A {OLD}\nnew A {NEW}\nbrief A {BRIEF}\npage A {PAGE}\nprovider A {PROVIDER}\nlan A 10.2.0.5"
+ZONE = f"""
+old A {OLD}
+new A {NEW}
+brief A {BRIEF}
+page A {PAGE}
+provider A {PROVIDER}
+lan A 10.2.0.5
+link A 169.254.1.1
+"""
 SET = "4#inet#mine#allowed4"
 RULES = """
 table inet mine {
@@ -32,6 +42,7 @@ spec:
   endpointSelector: {matchLabels: {"reserved:host": ""}}
 """
 NATIVE = f'{HEAD}  set: "{SET}"\n  mode: MODE\n  allow: []\n'
+BLOCK_LIST = f"---{HEAD.replace('name: host', 'name: blocked')}  deny: [ads.example.com]\n"
 CILIUM = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
@@ -116,6 +127,22 @@ def test_a_learned_policy_fills_the_sets(site, policy):
     assert "10.2.0.5" in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
     run(site, proposed(why(site, "new.example.com"), "save"))
     assert works(site, "new")
+
+
+@pytest.mark.parametrize(
+    ("defaults", "other"), [(None, ""), (LATEST, BLOCK_LIST)], ids=["older defaults", "a block list"]
+)
+def test_an_audit_that_changes_answers_learns_the_private_addresses_that_it_passed(site, defaults, other):
+    site.defaults = defaults
+    start(site, NATIVE.replace("MODE", "audit") + other)
+    assert resolve(site, "lan") == ["10.2.0.5"]
+    assert resolve(site, "link") == []
+
+    run(site, "dnsproxy learn host --apply")
+
+    resolve(site, "lan")
+    assert "10.2.0.5" in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
+    assert resolve(site, "link") == []
 
 
 @both_kinds
