@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 class SeenAnswerRow(Row):
     """An answer that an endpoint got in audit mode, and would not get in this form if it was enforced.
 
-    `stripped`: the address would be removed from the answers for the name. `redirected`: the upstream servers
-    would answer in place of the server at the address. Then `name` is that of the server, if the endpoint has
-    asked it only as the server of a zone.
+    `stripped`: the address would be removed from the answers for the name, or stay out of the user's sets.
+    `redirected`: the upstream servers would answer in place of the server at the address. Then `name` is that
+    of the server, if the endpoint has asked it only as the server of a zone.
     """
 
     change: Literal["stripped", "redirected"]

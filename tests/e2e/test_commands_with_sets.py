@@ -42,7 +42,7 @@ spec:
   endpointSelector: {matchLabels: {"reserved:host": ""}}
 """
 NATIVE = f'{HEAD}  set: "{SET}"\n  mode: MODE\n  allow: []\n'
-BLOCK_LIST = f"---{HEAD.replace('name: host', 'name: blocked')}  deny: [ads.example.com]\n"
+BLOCK_LIST = f"---{HEAD.replace('name: host', 'name: blocked')}  deny: [ads.example.com, '10.2.0.0/24:22']\n"
 CILIUM = """
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
@@ -70,7 +70,7 @@ both_kinds = pytest.mark.parametrize("policy", [NATIVE, CILIUM], ids=["native", 
 @pytest.fixture
 def site():
     with sites.site() as made, made.serve():
-        made.nsd({"example.com": ZONE})
+        made.nsd({"example.com": ZONE, "corp.lan": "blocked A 0.0.0.0"})
         yield made
 
 
@@ -95,8 +95,8 @@ def proposed(found, kind):
     return next(row["text"] for row in found["details"] if row["kind"] == kind)
 
 
-def resolve(site, name):
-    return site.router.run("dig", "+short", "@127.0.0.1", f"{name}.example.com").stdout.split()
+def resolve(site, name, zone="example.com"):
+    return site.router.run("dig", "+short", "@127.0.0.1", f"{name}.{zone}").stdout.split()
 
 
 def reaches(site, address):
@@ -129,20 +129,42 @@ def test_a_learned_policy_fills_the_sets(site, policy):
     assert works(site, "new")
 
 
+@pytest.mark.parametrize("allowed", ["[]", "[lan.example.com]"])
 @pytest.mark.parametrize(
     ("defaults", "other"), [(None, ""), (LATEST, BLOCK_LIST)], ids=["older defaults", "a block list"]
 )
-def test_an_audit_that_changes_answers_learns_the_private_addresses_that_it_passed(site, defaults, other):
+def test_an_audit_that_changes_answers_learns_only_usable_private_addresses(site, defaults, other, allowed):
     site.defaults = defaults
-    start(site, NATIVE.replace("MODE", "audit") + other)
+    start(site, NATIVE.replace("MODE", "audit").replace("[]", allowed) + other)
     assert resolve(site, "lan") == ["10.2.0.5"]
     assert resolve(site, "link") == []
+    assert resolve(site, "blocked", "corp.lan") == ["0.0.0.0"]
 
-    run(site, "dnsproxy learn host --apply")
+    said = run(site, "dnsproxy learn host --apply")
 
+    assert "0.0.0.0" not in said
+    assert "another port" not in said
     resolve(site, "lan")
     assert "10.2.0.5" in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
     assert resolve(site, "link") == []
+
+
+def test_a_private_address_in_a_denied_network_is_not_learned(site):
+    start(site, NATIVE.replace("MODE", "audit") + BLOCK_LIST.replace(":22", ""))
+    assert resolve(site, "lan") == ["10.2.0.5"]
+
+    said = run(site, "dnsproxy learn host --apply")
+
+    assert "denies it" in said
+    resolve(site, "lan")
+    assert "10.2.0.5" not in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
+
+
+@pytest.mark.parametrize("mode", ["enforce", "sets"])
+def test_a_private_address_is_not_recorded_without_an_audit(site, mode):
+    start(site, NATIVE.replace("MODE", mode).replace("[]", "[lan.example.com]"))
+    assert resolve(site, "lan") == ["10.2.0.5"]
+    assert site.admin("GET", "/v1/seen/answers?endpoint=host") == []
 
 
 @both_kinds

@@ -120,6 +120,7 @@ def without_denied(
             if denial := overrides.of_name(policy, endpoint, names.from_text(name)):
                 denied_names[name] = denial
     connections, denials, kept = policy.connections(endpoint), dict(denied_names), []
+    with_denied_address: dict[str, str] = {}  # These names keep their entry for their other addresses.
     for seen in observations:
         other_names = tuple(name for name in seen.names if name not in denied_names)
         if seen.names and not other_names:
@@ -129,6 +130,8 @@ def without_denied(
             denial := seen.denial or judge.denial(connections, [from_text(seen.address)], seen.port)
         ):
             denials |= dict.fromkeys(rest.subjects, denial)
+        elif denial := judge.denial(connections, map(from_text, seen.stripped), None):
+            with_denied_address |= dict.fromkeys(rest.subjects, denial)
         else:
             kept.append(rest)
     # Of a name whose connections are all denied, the query alone would be of no use.
@@ -136,6 +139,7 @@ def without_denied(
     kept = [
         seen for seen in kept if seen.address or seen.names[0] in connected or seen.names[0] not in denials
     ]
+    denials = with_denied_address | denials
     return kept, {subject: f"{denial} denies it" for subject, denial in denials.items()}
 
 
@@ -381,7 +385,7 @@ def _reason(subject: str, behind: Sequence[Need]) -> str:
         return "a Service, reached without a new lookup"
     if need.ports == DNS_SERVER:
         return "asked directly, as the server of a zone"
-    if not need.times and need.ports == ():
+    if not need.times and not need.ports:
         return "an allowed name that has private addresses"
     asked = f"asked {_times(need.times)}" if need.times else "another port of an allowed name"
     if need.private:
