@@ -44,10 +44,15 @@ def show(name: str) -> Unit:
     return {}
 
 
+def is_active(unit: Unit) -> bool:
+    """Tell whether a unit is up, as `systemctl is-active` does. The daemon reloads after each policy edit."""
+    return unit.get("ActiveState") in ("active", "reloading", "refreshing")
+
+
 def runs_with(files: Iterable[Path]) -> bool:
     """Tell whether the proxy's service is active, and has started after the last change of some files."""
     unit = show(SERVICES[0])
-    if unit.get("ActiveState") != "active":
+    if not is_active(unit):
         return False
     # After a suspend, this is too early, which costs only a restart.
     booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)

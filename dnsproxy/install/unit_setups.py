@@ -250,7 +250,7 @@ def _commands_to_restart(unit: Service) -> list[str]:
     sockets = [name for name in unit.sockets() if service.show(name).get("ActiveState") == "active"]
     if sockets and not unit.is_template:
         # A socket refuses to start while its service runs.
-        was_running = unit.properties.get("ActiveState") == "active"
+        was_running = service.is_active(unit.properties)
         commands.append(f"systemctl stop {pattern} {shlex.join(sockets)}")
         commands.append(f"systemctl start {shlex.join(sockets)}{f' {pattern}' if was_running else ''}")
         return commands

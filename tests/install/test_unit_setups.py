@@ -92,6 +92,20 @@ def test_aliases_timers_and_templates_lead_to_their_services(run, tmp_path, syst
     assert "Slice=system-dnsproxy-job.slice" in (tmp_path / drop_ins.path_of("job.socket")).read_text()
 
 
+@pytest.mark.parametrize(
+    ("state", "started"),
+    [
+        ("active", "web.socket web.service"),
+        ("reloading", "web.socket web.service"),
+        ("inactive", "web.socket"),
+    ],
+)
+def test_a_service_with_a_socket_starts_again_if_it_ran(run, systemd, state, started):
+    systemd.add("web.service", ActiveState=state, TriggeredBy="web.socket")
+    systemd.add("web.socket", ActiveState="active")
+    assert f"systemctl start {started}" in steps(run("unit web"))
+
+
 def test_a_missing_service_is_refused():
     facts = machine.Machine({}, frozenset(), ("10.0.0.1",))
     with pytest.raises(setups.ChoiceError, match=r"there is no unit missing\.service"):

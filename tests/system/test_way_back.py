@@ -196,6 +196,30 @@ def test_a_user_is_freed_after_a_failed_boot(site):
     site.sh(f"sed -i '$d' {SETTINGS}; mv /etc/dnsproxy/undone/user-* {POLICIES}; systemctl start dnsproxy")
 
 
+@pytest.fixture
+def reloading(site):
+    """Hold the service in the state that it passes through after each edit of a policy."""
+    drop_in = "/run/systemd/system/dnsproxy.service.d/slow.conf"
+    site.sh(f"""
+        mkdir -p $(dirname {drop_in})
+        printf '[Service]\\nExecReload=\\nExecReload=-/bin/sleep infinity\\n' >{drop_in}
+        systemctl daemon-reload; systemctl reload --no-block dnsproxy
+    """)
+    wait_for(lambda: site.show("SubState") == "reload", "the reload", 20)
+    yield site
+    site.sh(f"systemctl kill --kill-whom=control dnsproxy; rm {drop_in}; systemctl daemon-reload")
+    wait_for(lambda: site.show("ActiveState") == "active", "the end of the reload", 20)
+
+
+def test_a_repeated_init_does_not_restart_a_daemon_that_reloads(reloading):
+    assert "systemctl reload-or-restart dnsproxy" in reloading.sh("dnsproxy init host")
+
+
+def test_undo_reaches_a_daemon_that_reloads(reloading):
+    reloading.sh("useradd bob; dnsproxy init user bob")
+    assert "The change is in force." in reloading.sh("dnsproxy init user bob --undo")
+
+
 def test_each_init_is_undone_alone(site):
     uses = "host", "unit nginx", "user alice", "docker", "router"
     for number, use in enumerate(uses, 1):
