@@ -134,6 +134,8 @@ def _failover(state: State) -> Iterator[Finding]:
 
 
 def _unused_policies(state: State) -> Iterator[Finding]:
+    if state.plan.force.switched_off:
+        return  # Only copies of the files' policies are in force, so each original would look unused.
     policy, endpoints = state.plan.policy, state.endpoints().endpoints
     unused = lint.without_endpoint(policy, state.file_statements(), endpoints)
     if not unused:

@@ -132,7 +132,9 @@ def test_a_running_daemon_opens_all_despite_a_typo(site):
     assert site.box.sh(f"ip netns exec tv curl -s --max-time 9 --interface 192.168.1.99 {ADDRESS}") == "ok\n"
     site.sh("dnsproxy firewall on", code=3)
     assert "NOT ENFORCING" in site.sh(f"sed -i '$d' {SETTINGS}; dnsproxy status", code=1)
-    assert "0 enforced" in site.sh("dnsproxy status", code=1)
+    status = site.sh("dnsproxy status", code=1)
+    assert "0 enforced" in status
+    assert "selects no endpoint" not in status
     assert "switched off" in site.show("StatusText")
     site.sh("systemctl stop system-dnsproxy-nginx.slice; systemctl start nginx")  # without its gate
     site.sh("dnsproxy firewall on; dnsproxy status")
