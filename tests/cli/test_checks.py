@@ -230,7 +230,7 @@ def test_a_container_that_bypasses_the_proxy_needs_a_policy(case, monkeypatch, t
     case.client = probes.ClientNetwork("process 7", tmp_path, tmp_path)
     assert {finding.hint for finding in checks.bypass(case)} == {
         (
-            "a container or pod needs a policy, and `dnsproxy endpoints list` must show it as restricted; "
+            "give the container or pod a policy, so that `dnsproxy endpoints list` shows it as restricted; "
             "for any other client, set `firewall.inside`"
         )
     }
