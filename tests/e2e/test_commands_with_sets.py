@@ -21,6 +21,8 @@ brief A {BRIEF}
 page A {PAGE}
 provider A {PROVIDER}
 lan A 10.2.0.5
+mixed A 10.2.0.6
+mixed A {NEW}
 link A 169.254.1.1
 """
 SET = "4#inet#mine#allowed4"
@@ -158,6 +160,18 @@ def test_a_private_address_in_a_denied_network_is_not_learned(site):
     assert "denies it" in said
     resolve(site, "lan")
     assert "10.2.0.5" not in site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
+
+
+def test_a_name_with_a_denied_address_is_learned_for_its_other_one(site):
+    start(site, NATIVE.replace("MODE", "audit") + BLOCK_LIST.replace(":22", ""))
+    resolve(site, "mixed")
+
+    assert "denies its address 10.2.0.6" in run(site, "dnsproxy learn host --apply")
+
+    resolve(site, "mixed")
+    elements = site.router.run("nft", "list", "set", "inet", "mine", "allowed4").stdout
+    assert NEW in elements
+    assert "10.2.0.6" not in elements
 
 
 @pytest.mark.parametrize("mode", ["enforce", "sets"])

@@ -131,7 +131,8 @@ def without_denied(
         ):
             denials |= dict.fromkeys(rest.subjects, denial)
         elif denial := judge.denial(connections, map(from_text, seen.stripped), None):
-            with_denied_address |= dict.fromkeys(rest.subjects, denial)
+            reason = f"{denial} denies its address {', '.join(seen.stripped)}"
+            with_denied_address |= dict.fromkeys(rest.subjects, reason)
         else:
             kept.append(rest)
     # Of a name whose connections are all denied, the query alone would be of no use.
@@ -139,8 +140,7 @@ def without_denied(
     kept = [
         seen for seen in kept if seen.address or seen.names[0] in connected or seen.names[0] not in denials
     ]
-    denials = with_denied_address | denials
-    return kept, {subject: f"{denial} denies it" for subject, denial in denials.items()}
+    return kept, with_denied_address | {subject: f"{denial} denies it" for subject, denial in denials.items()}
 
 
 def needs(
