@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 Unit: TypeAlias = dict[str, str]  # the properties of `systemctl show`
 
 SERVICES: Final = "dnsproxy.service", "dnsproxy-dyndns.service"
+ACTIVE: Final = "active", "reloading", "refreshing"
 DYNAMIC_USER: Final = 61184  # the first ID that systemd gives to one; it owns no file of the operator
 SYSTEMD_FOR_UNITS: Final = 238  # the first with TemporaryFileSystem=
 UNIT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"  # as systemd sets it
@@ -46,7 +47,7 @@ def show(name: str) -> Unit:
 
 def is_active(unit: Unit) -> bool:
     """Tell whether a unit is up, as `systemctl is-active` does. The daemon reloads after each policy edit."""
-    return unit.get("ActiveState") in ("active", "reloading", "refreshing")
+    return unit.get("ActiveState") in ACTIVE
 
 
 def runs_with(files: Iterable[Path]) -> bool:

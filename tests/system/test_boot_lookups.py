@@ -239,7 +239,8 @@ def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
     router.power_on(listen="93.184.215.2:53", inside=[], delay="true")
     router.offline("rm", late)
     router.start_daemon()
-    assert (router.show("ActiveState"), router.show("NRestarts")) == ("active", "0")
+    assert router.succeeds("systemctl", "is-active", "dnsproxy")
+    assert router.show("NRestarts") == "0"
     router.await_lookups("early")
     assert router.reach_the_address()[0]
 
