@@ -200,7 +200,8 @@ def _unencrypted_audits(state: State) -> Iterator[Finding]:
                 f"{endpoint.key} is in audit mode, so its queries go unencrypted to the server that it asks; "
                 f"only those that it sends to the proxy itself go to {encrypted}"
             )
-            fix = "test the server with `dnsproxy doctor`, and then enforce the policy"
+            last_step = "run `dnsproxy firewall on`" if force.switched_off else "enforce the policy"
+            fix = f"test the server with `dnsproxy doctor`, and then {last_step}"
             yield Finding("audit-unencrypted", "warning", endpoint.key, message, fix)
 
 

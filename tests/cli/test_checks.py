@@ -239,6 +239,22 @@ def test_a_container_that_bypasses_the_proxy_needs_a_policy(case, monkeypatch, t
     assert {finding.hint for finding in checks.bypass(case)} == {"set `firewall.host: true`"}
 
 
+def test_restrictions_that_are_switched_off_are_named_as_the_cause(case, monkeypatch):
+    monkeypatch.setattr(probes, "ask", lambda *_, **__: probes.DnsReply("NXDOMAIN", False, 0.1))
+    monkeypatch.setattr(checks.switch, "is_off", lambda: True)
+    case.status, case.client = None, probes.client(None, os.getpid())
+    assert [finding.message for finding in checks.firewall(case)] == ["all restrictions are switched off"]
+    assert {finding.hint for finding in checks.bypass(case)} == {"run `dnsproxy firewall on`"}
+
+
+@pytest.mark.parametrize(("is_off", "expected"), [(False, [WARN]), (True, [])])
+def test_avahi_is_blocked_only_while_the_restrictions_are_on(case, monkeypatch, is_off, expected):
+    monkeypatch.setattr(checks.avahi, "is_running", lambda: True)
+    monkeypatch.setattr(checks.multicast_dns, "opening_command", lambda *_: "dnsproxy allow")
+    monkeypatch.setattr(checks.switch, "is_off", lambda: is_off)
+    assert results(checks.multicast(case)) == expected
+
+
 def test_the_advice_for_an_older_daemon_covers_the_host_too(case):
     case.status = STATUS | {"state": "sets only", "meaning": "", "rules": 0}
     (found,) = checks.firewall(case)

@@ -181,6 +181,9 @@ def test_a_daemon_that_hangs_is_replaced(site):
 def test_a_stop_and_a_failed_start_leave_everything_off(site):
     site.sh("systemctl stop dnsproxy")
     wait_for(lambda: site.reaching(NAME) == FIVE, "answers without the daemon", 20)
+    diagnosis = site.sh("dnsproxy doctor", code=1)
+    assert "all restrictions are switched off" in diagnosis
+    assert "no known way around" not in diagnosis
     site.sh(f"chmod 600 {SETTINGS}")
     assert "stay off" in site.sh("dnsproxy firewall on", code=1)
     site.sh(f"chmod 644 {SETTINGS}; systemctl restart dnsproxy-boot dnsproxy-gate@nginx")
@@ -198,30 +201,6 @@ def test_a_user_is_freed_after_a_failed_boot(site):
     site.sh(f"sed -i '$d' {SETTINGS}; mv /etc/dnsproxy/undone/user-* {POLICIES}; systemctl start dnsproxy")
 
 
-@pytest.fixture
-def reloading(site):
-    """Hold the service in the state that it passes through after each edit of a policy."""
-    drop_in = "/run/systemd/system/dnsproxy.service.d/slow.conf"
-    site.sh(f"""
-        mkdir -p $(dirname {drop_in})
-        printf '[Service]\\nExecReload=\\nExecReload=-/bin/sleep infinity\\n' >{drop_in}
-        systemctl daemon-reload; systemctl reload --no-block dnsproxy
-    """)
-    wait_for(lambda: site.show("SubState") == "reload", "the reload", 20)
-    yield site
-    site.sh(f"systemctl kill --kill-whom=control dnsproxy; rm {drop_in}; systemctl daemon-reload")
-    wait_for(lambda: site.show("ActiveState") == "active", "the end of the reload", 20)
-
-
-def test_a_repeated_init_does_not_restart_a_daemon_that_reloads(reloading):
-    assert "systemctl reload-or-restart dnsproxy" in reloading.sh("dnsproxy init host")
-
-
-def test_undo_reaches_a_daemon_that_reloads(reloading):
-    reloading.sh("useradd bob; dnsproxy init user bob")
-    assert "The change is in force." in reloading.sh("dnsproxy init user bob --undo")
-
-
 def test_each_init_is_undone_alone(site):
     uses = "host", "unit nginx", "user alice", "docker", "router"
     for number, use in enumerate(uses, 1):
@@ -237,3 +216,22 @@ def test_a_daemon_without_a_firewall_denies_no_name(site):
     assert ADDRESS in site.sh(ask)
     site.sh("dnsproxy firewall on")
     assert ADDRESS not in site.sh(ask)
+
+
+def test_a_daemon_that_reloads_counts_as_running(site):
+    site.sh(f"rm {POLICIES}/mine.yaml")
+    site.init("host")
+    # This holds the service in the state that it passes through after each edit of a policy.
+    site.sh(r"""
+        folder=/run/systemd/system/dnsproxy.service.d; mkdir -p $folder
+        printf '[Service]\nExecReload=\nExecReload=sleep infinity\n' >$folder/slow.conf
+        systemctl daemon-reload; systemctl reload --no-block dnsproxy
+    """)
+    wait_for(lambda: site.show("SubState") == "reload", "the reload", 20)
+
+    repeated = site.sh("dnsproxy init host")
+    assert site.show("ActiveState") == "reloading"
+    undone = site.sh("dnsproxy init host --undo")
+
+    assert "systemctl reload-or-restart dnsproxy" in repeated
+    assert "The change is in force." in undone
