@@ -47,6 +47,7 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
         Recommendation("firewall", "hold_dns_at_boot", 0.0),  # The daemon is ready before the network.
     ),
     "0.6.0": (),
+    "0.7.0": (),
 }
 LATEST: Final = list(BY_VERSION)[-1]
 # What the latest recommended value of each setting brings.

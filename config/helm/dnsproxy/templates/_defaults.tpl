@@ -16,6 +16,8 @@
 0.4.0
 {{- else if regexMatch "^v?0\\.5\\." (toString .Values.image.tag) -}}
 0.5.0
+{{- else if regexMatch "^v?0\\.6\\." (toString .Values.image.tag) -}}
+0.6.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
