@@ -42,7 +42,7 @@ def findings(state: State) -> list[Finding]:
 
 
 def _firewall(state: State) -> Iterator[Finding]:
-    firewall = enforcement(state)
+    firewall = enforcement(state, outsiders=False)  # Each of those has a finding of its own.
     if firewall.failure:
         code = "starting" if firewall.mode is Mode.STARTING else "not-enforcing"
         yield Finding(code, "critical", FIREWALL, firewall.failure, _firewall_fix(state, firewall))

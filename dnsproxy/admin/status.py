@@ -222,17 +222,16 @@ def status(state: State, rules: int | None = None) -> StatusRow:
     succeeded, ended_at = state.reloaded()
     found = domains.summary(state.domains())
     losses = state.surroundings.arrivals.losses
-    verdict = _with_outsiders(state, manager)
     listed, modes = findings(state), _modes(state)
-    meaning = _meaning(verdict, rules, modes.unfiltered)
-    counts = None if verdict["problem"] else modes.as_json()  # The problem matters more than the numbers.
+    meaning = _meaning(manager, rules, modes.unfiltered)
+    counts = None if manager["problem"] else modes.as_json()  # The problem matters more than the numbers.
     return StatusRow(
         version=__version__,
         pid=os.getpid(),
-        state=verdict["state"],
+        state=manager["state"],
         meaning=meaning,
         problems=[each.message for each in listed if each.severity in FAILURES and each.subject != FIREWALL],
-        problem=verdict["problem"],
+        problem=manager["problem"],
         rules=rules,
         started_at=state.time(state.started_at),
         listen=list(state.listening()),
@@ -275,17 +274,9 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         set_warnings=_messages(listed, "set-warning", "warning"),
         unit_warnings=_messages(listed, "unit-uncovered", "warning"),
         unit_notes=_messages(listed, "unit-uncovered", "note"),
-        headline=headline(verdict["state"], meaning, counts, listed),
+        headline=headline(manager["state"], meaning, counts, listed),
         findings=listed,
     )
-
-
-def _with_outsiders(state: State, manager: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the state and the problem. Readiness ignores outsiders, since a device must not decide it."""
-    if not state.survey.outsiders or manager["state"] not in SOUND:
-        return manager
-    outsiders = counted(len(state.survey.outsiders), "restricted endpoint is", "restricted endpoints are")
-    return {"state": Mode.NOT_ENFORCING.value, "problem": f"{outsiders} outside the firewall"}
 
 
 def _messages(listed: list[Finding], code: str, severity: str) -> list[str]:
@@ -294,10 +285,7 @@ def _messages(listed: list[Finding], code: str, severity: str) -> list[str]:
 
 def _modes(state: State) -> ModesRow:
     firewall, endpoints = state.settings.firewall, state.endpoints().endpoints
-    outsiders = state.survey.outsiders
-    counts = Counter(
-        endpoint_mode(state, firewall, endpoint) for endpoint in endpoints if endpoint.key not in outsiders
-    )
+    counts = Counter(endpoint_mode(state, firewall, endpoint) for endpoint in endpoints)
     covered_families: set[int] = set()
     for endpoint in endpoints:
         covered_families.update(prefix.version for prefix in endpoint.prefixes if prefix.prefixlen == 0)
@@ -305,7 +293,7 @@ def _modes(state: State) -> ModesRow:
         enforced=counts["enforced"],
         audited=counts["audited"],
         free=counts["free"],
-        unfiltered=counts["unfiltered"] + len(outsiders),
+        unfiltered=counts["unfiltered"],
         strangers_blocked=bool(firewall.inside) and covered_families != {4, 6},
     )
 
@@ -344,7 +332,7 @@ def ready(state: State) -> ReadyRow:
 
     A single set that fails does not count: a misspelt set must not take DNS away from everybody.
     """
-    firewall = enforcement(state)
+    firewall = enforcement(state, outsiders=False)  # A device must not decide whether the daemon is ready.
     # The policy of one tenant can drop the queries of a pod, and that must not hold up an upgrade. Many
     # firewalls leave out TCP or IPv6 while DNS works, and any client could send such a query.
     losses = state.surroundings.arrivals.losses

@@ -81,10 +81,18 @@ def _line(word: str, told: str, colour: str = "") -> None:
     print(paint(wrapped(printable(f"{word:11}   {told}"), indent=14), colour))
 
 
+def _is_firewall_in_place(found: Row) -> bool:
+    """Tell whether the firewall restricts its clients, even if some other devices are outside of it."""
+    codes = {finding.code for finding in findings_in(found)}
+    if "outside-firewall" in codes:
+        return codes.isdisjoint(("starting", "not-enforcing"))
+    return found["state"] in ("enforcing", "auditing")
+
+
 def _modes(found: Row) -> str:
     modes = found["modes"]
     others = f"{modes['audited']} audited, {modes['free']} free"
-    if {found["state"], found["sets"]["state"]}.isdisjoint(("enforcing", "auditing")):
+    if not _is_firewall_in_place(found):
         if wanted := modes["enforced"] + modes["unfiltered"]:
             return f"{wanted} with a policy to enforce, {others}"
         return f"0 enforced, {others}"  # Policies that are switched off count as audits.

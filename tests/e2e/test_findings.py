@@ -43,7 +43,10 @@ def test_a_device_behind_an_unlisted_interface_is_outside_until_the_restart(rout
     _, text = said(router, "status")
     assert text.startswith("state NOT ENFORCING: ")
     assert "1 enforced, 0 audited, 1 free, 1 with a policy but outside the firewall" in text
-    assert 'findings{code="outside-firewall",severity="critical"} 1' in router.admin("GET", "/metrics")
+    metrics = router.admin("GET", "/metrics")
+    assert 'findings{code="outside-firewall",severity="critical"} 1' in metrics
+    assert 'sets_state{state="not enforcing"} 1' in metrics
+    assert router.admin("GET", "/v1/status")["sets"]["state"] == "not enforcing"
     assert router.admin("GET", "/readyz")["status"] == "ok"
 
     router.amend(firewall={"inside": ["client", "other"]})

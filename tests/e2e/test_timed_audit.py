@@ -120,6 +120,20 @@ def test_it_opens_public_addresses_for_one_endpoint_and_nothing_else(gateway):
     assert [each["by"] for each in gateway.events_of_log() if each["event"] == "audit"] == ["root"] * 2
 
 
+def test_why_says_that_the_address_of_a_denied_name_passes(gateway):
+    assert look_up(gateway.client, "old.test") == OLD
+    (gateway.policies / "policy.yaml").write_text(POLICY.replace("ads.test", "old.test"))
+    gateway.admin("POST", "/v1/reload")
+
+    def is_fine(target):
+        return gateway.admin("GET", f"/v1/why?endpoint=client&target={target}")["fine"]
+
+    assert (connects(gateway.client, OLD), is_fine(f"{OLD}:443")) == (False, False)
+    command(gateway, "audit", "client")
+    assert (connects(gateway.client, OLD), is_fine(f"{OLD}:443")) == (True, True)
+    assert not is_fine("old.test:443")
+
+
 def test_learn_adds_what_was_missing_even_after_later_refusals_and_a_restart(gateway):
     client = gateway.client
     look_up(client, "before.test")

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from embedded_router import API, TENANT, WWW, policy_text
-from patience import soon
+from patience import soon, until
 
 from dnsproxy import DnsproxyError, Endpoint, Policies, serve
 from dnsproxy.nftables import messages
@@ -76,6 +76,24 @@ def test_a_proxy_that_governs_nobody_starts_and_says_so(router):
         assert "there is no interface missing" in proxy.problem
 
     run(router, scenario, firewall={"inside": ["missing"]})
+
+
+def test_a_restricted_device_outside_the_firewall_is_not_enforcing(router, monkeypatch):
+    monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_PERIOD", 0.05)
+
+    async def scenario(proxy):
+        assert router.reaches(API), "the interface of the job is not listed"
+        await until(lambda: not proxy.enforcing)
+        assert (proxy.state, proxy.problem) == (
+            "not enforcing",
+            "1 restricted endpoint is outside the firewall",
+        )
+        await proxy.set_endpoints([])
+        assert (proxy.enforcing, proxy.problem) == (True, None)
+        await proxy.set_endpoints([JOB])
+        assert not proxy.enforcing
+
+    run(router, scenario, firewall={"inside": ["server"]})
 
 
 def test_a_change_that_the_kernel_refuses_is_an_error(router, monkeypatch):

@@ -67,6 +67,30 @@ table inet own {
 """
 
 
+# A program with the Python API in place of the daemon. It tells its verdict to whoever connects.
+EMBEDDING = """
+import asyncio, json, dnsproxy
+
+async def main():
+    async with dnsproxy.serve("/etc/dnsproxy/dnsproxy.yaml") as proxy:
+        def tell(_, writer):
+            writer.write(json.dumps([proxy.state, proxy.problem, proxy.enforcing]).encode())
+            writer.close()
+
+        server = await asyncio.start_unix_server(tell, "/run/verdict.sock")
+        print('"ready"', flush=True)
+        await server.serve_forever()
+
+asyncio.run(main())
+"""
+ASKING = """
+import socket
+with socket.socket(socket.AF_UNIX) as connection:
+    connection.connect("/run/verdict.sock")
+    print(connection.makefile().read())
+"""
+
+
 class Kind(NamedTuple):
     """The defaults are those of a device behind a router. `client` is its name for `why`."""
 
@@ -85,6 +109,7 @@ KINDS = {
     "containers": Kind("docker: {}", "app", "", "docker exec app"),
     "own sets": Kind(entries='allow: [{matchPattern: "*.good.example", set: ["4#inet#own#allowed"]}]'),
     "DNS only": Kind(entries='resolve: ["*.good.example"]'),
+    "Python API": Kind("firewall: {inside: [client, other]}"),
 }
 
 
@@ -140,7 +165,8 @@ class Installation:
         return self.box.sh(FUNCTIONS + script)
 
     def start(self):
-        daemon = self.box.start("dnsproxy", "sh", "-ec", f"{OWN_CGROUP}; exec dnsproxy run")
+        command = ("python", "-c", EMBEDDING) if self.name == "Python API" else ("dnsproxy", "run")
+        daemon = self.box.start("dnsproxy", "sh", "-ec", f'{OWN_CGROUP}; exec "$@"', "sh", *command)
         wait_for(lambda: daemon.poll() is not None or '"ready' in self.box.log("dnsproxy"), "the daemon", 60)
         assert daemon.poll() is None, self.box.log("dnsproxy")
 
@@ -158,6 +184,18 @@ class Installation:
 
     def status(self):
         return json.loads(self.sh(f"{ADMIN} localhost/v1/status"))
+
+    def metrics(self):
+        return self.sh(f"{ADMIN} localhost/metrics")
+
+    def doctor(self):
+        """Return its rows and its exit code. With that variable, it leaves out the slow check of `exec`."""
+        done = self.box.run("env", "DNSPROXY_IMAGE=1", "dnsproxy", "doctor", "-o", "json", check=False)
+        return json.loads(done.stdout), done.returncode
+
+    def python_api(self):
+        """Return `state`, `problem` and `enforcing`."""
+        return json.loads(self.box.run("python", "-c", ASKING).stdout)
 
     def why(self, target):
         return json.loads(self.sh(f"{ADMIN} 'localhost/v1/why?target={target}&endpoint={self.kind.client}'"))

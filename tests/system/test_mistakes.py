@@ -17,9 +17,10 @@ COMMANDS = ("nft ", "sysctl ", "iptables ", "cp ")
 
 def cases():
     """The gate makes each quick mistake on the first kind that it fits."""
-    for kind in KINDS:
+    for kind in (*KINDS, "Python API"):
         for mistake in MISTAKES:
-            if kind in mistake.kinds:
+            # The program with the Python API is a router.
+            if kind.replace("Python API", "router") in mistake.kinds:
                 marks = () if kind == mistake.kinds[0] and not SLOW.search(mistake.name) else pytest.mark.deep
                 yield pytest.param(kind, mistake, id=f"{kind}: {mistake.name}", marks=marks)
 
@@ -84,6 +85,28 @@ def assert_reports_are_true(site, mistake):
     return causes
 
 
+def assert_readers_agree(site):
+    """The metrics, `doctor` and the Python API give the verdict of `status`."""
+    status, metrics = site.status(), site.metrics()
+    state, findings = status["state"], alarms(status)
+    assert (status["sets"]["state"], status["sets"]["problem"]) == (state, status["problem"])
+    assert re.findall(r'sets_state{state="(.*)"} 1', metrics) == [state]
+    counted = set(re.findall(r'findings{code="(.*)",severity="(?!note)(.*)"} [1-9]', metrics))
+    assert counted == {(finding["code"], finding["severity"]) for finding in findings}
+    if site.name == "Python API":
+        assert site.python_api() == [state, status["problem"], state == "enforcing"]
+
+    rows, code = site.doctor()
+    complaints = [row for row in rows if row["result"] != "ok"]
+    for finding in findings:
+        # A probe of `doctor` has the name of its check as its code, and the same message.
+        assert any(
+            row["code"] == finding["code"] or row["message"] in finding["message"] for row in complaints
+        )
+    if any(finding["severity"] != "warning" for finding in findings):
+        assert code == 1
+
+
 def follow(site, fix):
     """Paste a command, or follow an instruction word for word. False if it needs the operator's judgement."""
     if fix.startswith(COMMANDS):
@@ -130,6 +153,7 @@ def test_a_mistake_is_named_and_its_fix_works(installation_of, kind, mistake):
         if mistake.restart:
             site.restart()
         causes = eventually(assert_reports_are_true, site, mistake)
+        eventually(assert_readers_agree, site)
         if [cause["fix"] for cause in causes] == ["dnsproxy check && systemctl restart dnsproxy"]:
             check_and_restart(site)
         elif causes and all(follow(site, cause["fix"]) for cause in causes):
