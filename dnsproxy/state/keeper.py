@@ -21,6 +21,7 @@ import structlog
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import memory
 from dnsproxy.state.journal import Batch
+from dnsproxy.state.packing import pack_early
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -60,6 +61,7 @@ class Keeper:
     """The task that writes the state. `written_at` is when the last written batch was gathered, None before.
 
     `clock` returns monotonic seconds, `wall` seconds since 1970. `lost` says that the file was unreadable.
+    With `packs_early`, whole batches take less memory, but only a `Store` can write them.
     """
 
     def __init__(
@@ -69,6 +71,7 @@ class Keeper:
         *,
         clock: Callable[[], float] = time.monotonic,
         wall: Callable[[], float] = time.time,
+        packs_early: bool = False,
     ) -> None:
         self.written_at: float | None = None
         self.batches = 0
@@ -78,6 +81,7 @@ class Keeper:
         self._store = store
         self._clock = clock
         self._wall = wall
+        self._packs_early = packs_early
         self._released = False
         self._is_closing = False
         self._remembered: dict[str, bytes] = {}  # goes into each whole batch, since the file may be a new one
@@ -191,6 +195,8 @@ class Keeper:
         done = False
         try:
             for _ in self._journal.take(batch, self._wall() - self._clock()):
+                if batch.whole and self._packs_early:
+                    pack_early(batch)
                 await asyncio.sleep(0)
             if batch:
                 await self._in_thread(self._store.write, batch)

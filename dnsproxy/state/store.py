@@ -11,7 +11,7 @@ makes a new file. SQLite checks its own structure and its WAL, but not the value
 seal, a checksum over its content and its number. A row is then read as it was written, or the file is
 damaged; a flipped bit opens no foreign address.
 
-*Writing* appends. A row has up to PIECE changed names, packed by `marshal`, and later rows count. So a name
+*Writing* appends. A row has up to PIECE changed names, packed (packing.py), and later rows count. So a name
 costs a tenth of what it would cost as a row of its own, which SQLite has to find a place for. When outdated
 content prevails, the next batch has to be a whole one, and the file begins anew. The rows are small enough
 that packing one does not hold up the event loop.
@@ -25,34 +25,31 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import marshal
 import os
 import sqlite3
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
-from itertools import chain, islice
-from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
-from dnsproxy.state import formats, version1
-from dnsproxy.state.journal import KEY_COLUMNS, Stored
+from dnsproxy.state import formats, packing, version1
+from dnsproxy.state.journal import Stored
+from dnsproxy.state.packing import FLAT_FORMAT as FLAT_FORMAT  # noqa: PLC0414 - a released name
+from dnsproxy.state.packing import FORMAT as FORMAT  # noqa: PLC0414 - a released name
+from dnsproxy.state.packing import PIECE as PIECE  # noqa: PLC0414 - a released name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from dnsproxy.state.journal import Batch, Row
+    from dnsproxy.state.journal import Batch
 
 FILE: Final = "state.db"
 APPLICATION: Final = 0x646E7370  # "dnsp": marks the file as ours, also for the command `file`
 SCHEMA: Final = 2
-PIECE: Final = 1_000  # changed names or addresses in one row, packed in a quarter of a millisecond
 OUTDATED: Final = 4  # octets of changes after a whole batch for each octet in it, before all is written anew
 SPARE: Final = 2_000_000  # octets of changes that may come on top of that
-FORMAT: Final = 4  # of `marshal`; every Python from 3.4 on reads it
-FLAT_FORMAT: Final = 2  # does not look for repeated objects, which holds the GIL long for 160,000 names
 WAL_KEPT: Final = 4 * 1024 * 1024  # octets to which the WAL is cut back after it had to grow
 BUSY: Final = 5.0  # seconds to wait for another program that holds the file
 
@@ -94,11 +91,14 @@ class Store:
 
     `whole_due`: the next batch has to be a whole one, since the file does not hold the batches before it, or
     has grown too much.
+
+    With `streams`, `load` leaves the tables packed. They can be iterated then, but they are no lists.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, streams: bool = False) -> None:
         self.path = directory / FILE
         self.whole_due = True
+        self._streams = streams
         self._lock: int | None = None
         self._connection: sqlite3.Connection | None = None
         self._inode = 0
@@ -142,7 +142,8 @@ class Store:
                         f"{self.path}: is empty, so any earlier state is lost; starting with an empty state"
                     ]
                 )
-            return self._load()
+            stored = self._load()
+            return stored if self._streams else _unpacked(stored)
         except OSError as error:
             return Stored(notes=[self._unread(error.strerror or str(error))])
         except (*_FAULTS, MemoryError, TypeError) as error:  # a value may have another type
@@ -354,35 +355,26 @@ def _read(connection: sqlite3.Connection) -> Stored:
     if not version:
         return Stored()
     if version == 1:
-        tables = {table: changes.rows for table, changes in version1.read(connection).tables.items()}
+        tables = packing.replay(packing.pack(version1.read(connection)))
     else:
-        tables = _replay(connection)
+        tables = packing.replay(_checked_pieces(connection))
     memo = connection.execute("SELECT key, value, seal FROM memo").fetchall()
     if any(seal != _seal(key, value) for key, value, seal in memo):
         raise _UnfitError("damaged", "is damaged (checksum mismatch in the table memo)")
-    by_endpoint = itemgetter(0)
-    return Stored(
-        {
-            table: sorted(chain.from_iterable(known.values()), key=by_endpoint)
-            for table, known in tables.items()
-        },
-        {key: value for key, value, _ in memo},
-    )
+    return Stored(tables, {key: value for key, value, _ in memo})
 
 
-def _replay(connection: sqlite3.Connection) -> dict[str, dict[Row, list[Row]]]:
-    """Return the rows of each table by key, after all changes."""
-    tables: dict[str, dict[Row, list[Row]]] = {table: {} for table in KEY_COLUMNS}
+def _unpacked(stored: Stored) -> Stored:
+    return Stored({table: list(rows) for table, rows in stored.tables.items()}, stored.memo)
+
+
+def _checked_pieces(connection: sqlite3.Connection) -> Iterator[bytes]:
+    """Yield the content of the table `changes`, the oldest first."""
     rows = connection.execute("SELECT number, content, seal FROM changes ORDER BY number")
     for expected, (number, content, seal) in enumerate(rows, 1):
         if number != expected or seal != crc32(content, number):
             raise _UnfitError("damaged", "is damaged (checksum mismatch or missing row in the table changes)")
-        table, cleared, changed = marshal.loads(content)
-        known = tables[table]
-        for key in [key for key in known if key[0] in cleared] if cleared else ():
-            del known[key]
-        known.update(changed)
-    return tables
+        yield content
 
 
 def _version(connection: sqlite3.Connection) -> int:
@@ -416,19 +408,10 @@ def _append(connection: sqlite3.Connection, batch: Batch) -> int:
     """Append the changes of a batch. Return their size in octets: a name may have thousands of addresses."""
     (last,) = connection.execute("SELECT max(number) FROM changes").fetchone()
     size = 0
-    for number, content in enumerate(_packed(batch), (last or 0) + 1):
+    for number, content in enumerate(packing.pack(batch), (last or 0) + 1):
         connection.execute("INSERT INTO changes VALUES (?, ?, ?)", (number, content, crc32(content, number)))
         size += len(content)
     return size
-
-
-def _packed(batch: Batch) -> Iterator[bytes]:
-    """Yield the content of rows: the name of a table, endpoints that lose everything there, and changes."""
-    for table, changes in batch.tables.items():
-        cleared, left = changes.cleared, iter(changes.rows.items())
-        while (piece := dict(islice(left, PIECE))) or cleared:
-            yield marshal.dumps((table, cleared, piece), FLAT_FORMAT if table == "zombies" else FORMAT)
-            cleared = []
 
 
 def _prepare(connection: sqlite3.Connection) -> None:

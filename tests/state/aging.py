@@ -15,6 +15,11 @@ from dnsproxy.state import journal
 from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text
 
+try:
+    from dnsproxy.state.packing import pack_early
+except ImportError:  # 0.4.0 packs all rows when it writes them.
+    pack_early = None
+
 KEY, STORAGE = "default/ci", from_text("storage.test")
 HOUR, WEEK = 3600.0, 7 * 24
 
@@ -47,7 +52,9 @@ def age(store):
         while not collector.step(now).done:
             pass
         batch = journal.Batch(whole=store.whole_due, started=now)
-        list(changes.take(batch, 0.0))
+        for _ in changes.take(batch, 0.0):
+            if batch.whole and pack_early:
+                pack_early(batch)
         if hour >= WEEK:
             batch.memo["checksum"] = checksum()
         if hour == WEEK + 1:
