@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.cache.leases import Lookup, records
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.name_servers import NameServers
-from dnsproxy.cache.renewals import Renewals
 from dnsproxy.cache.zombies import CHUNK, Passes, Zombies
 
 ADDRESSES: Final = 42_000  # of one endpoint, zombies included; a set has room for 8,000 that are leaving
@@ -69,7 +68,7 @@ class Caches:
             self.zombies[key] = Zombies(*self._lives)
             self.servers[key] = NameServers(cache, self.zombies[key])
             if self._renew:
-                self.zombies[key].renewals = Renewals()
+                self.zombies[key].enable_renewals()
         return cache
 
     def has(self, key: str, name: bytes, address: bytes) -> bool:

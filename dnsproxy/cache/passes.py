@@ -14,8 +14,8 @@ class Zombie:
     """One address, with the names that it was put up with, the oldest first."""
 
     __slots__ = (
-        "address", "alive_at", "fqdns", "has_live_sibling", "is_alive", "marked", "note_read", "pending_at",
-        "since", "turn", "wakes_at",
+        "address", "alive_at", "due_at", "fqdns", "has_live_sibling", "is_alive", "marked", "note_read",
+        "pending_at", "since", "turn", "wakes_at",
     )  # fmt: skip
 
     def __init__(self, address: bytes) -> None:
@@ -28,6 +28,7 @@ class Zombie:
         self.marked = 0  # the last pass that saw it, 0 none
         self.note_read = 0  # the last pass that read its note of use
         self.wakes_at = inf  # belongs to SleepSchedule
+        self.due_at = inf  # belongs to Renewals: when the name that `has_due_time_of` is asked for again
         self.is_alive = False  # whether it counts in `Zombies.alive`
         self.has_live_sibling = False
 
@@ -43,6 +44,10 @@ class Zombie:
         """The time of its last known use, or the end of its lease if that is later."""
         return max(self.alive_at, self.pending_at)
 
+    def has_due_time_of(self, name: bytes) -> bool:
+        """Tell whether `due_at` is about a name. It is about the oldest one, as long as the names are few."""
+        return isinstance(self.fqdns, tuple) and self.fqdns[:1] == (name,)
+
     def add_name(self, name: bytes) -> None:
         """Add a name that it does not have yet."""
         if isinstance(self.fqdns, dict):
@@ -51,9 +56,12 @@ class Zombie:
             self.fqdns = (*self.fqdns, name)
         else:
             self.fqdns = dict.fromkeys((*self.fqdns, name))
+            self.due_at = inf  # The oldest name is merely asked for once more.
 
     def remove_name(self, name: bytes) -> None:
         """Remove one of its names."""
+        if self.has_due_time_of(name):
+            self.due_at = inf  # The next name must not inherit the time.
         if isinstance(self.fqdns, dict):
             del self.fqdns[name]
         else:

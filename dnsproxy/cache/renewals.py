@@ -15,7 +15,9 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Iterable
+    from collections.abc import Collection, Container, Iterable, Mapping
+
+    from dnsproxy.cache.passes import Zombie
 
 LIFE: Final = 7 * 86_400.0
 PATIENCE: Final = 86_400.0  # seconds for which a pair stays while no server tells whether it is still right
@@ -42,9 +44,14 @@ class Renewals:
     """The renewals of one endpoint. `due` has the questions to ask, the oldest first.
 
     `changed` has the addresses with a new result. Their zombies may be asleep, so `Zombies` wakes them.
+
+    For nearly all pairs, the last answer had the address, so only the time of the next question has to be
+    kept. Each of the `zombies` has room for that time for one of its names. All other pairs get an entry in
+    `_known`, which takes 200 octets, and which counts if a pair has both.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, zombies: Mapping[bytes, Zombie]) -> None:
+        self._zombies = zombies
         self.due: dict[Question, None] = {}
         self.changed: set[bytes] = set()
         self._known: dict[tuple[bytes, bytes], _Knowledge] = {}
@@ -59,13 +66,17 @@ class Renewals:
     def due_at(self, name: bytes, address: bytes) -> float:
         """Return when a pair is asked for again, or infinity if it has had no renewal yet."""
         known = self._known.get((name, address))
-        return inf if known is None else known.due_at
+        if known is not None:
+            return known.due_at
+        zombie = self._zombie_with_due_time(name, address)
+        return inf if zombie is None else zombie.due_at
 
     def schedule(self, name: bytes, address: bytes, now: float) -> float:
         """Make the name of a renewed pair due if it is time to ask. Return when to call this again."""
-        known = self._known.get((name, address))
-        if known is not None and now < known.due_at:
-            return known.due_at
+        due_at = self.due_at(name, address)
+        has_had_renewal = due_at != inf
+        if has_had_renewal and now < due_at:
+            return due_at
         self.due[Question(name, len(address))] = None
         return now + REMINDER
 
@@ -74,8 +85,14 @@ class Renewals:
     ) -> None:
         """Note which of the idle `addresses` of a name an answer has, and when to ask for these again."""
         for address in addresses:
-            known = _Knowledge(due_at=due_at) if address in answer else _Knowledge(lost_at=now)
-            self._known[name, address] = known
+            zombie = self._zombie_with_due_time(name, address)
+            if address not in answer:
+                self._known[name, address] = _Knowledge(lost_at=now)
+            elif zombie is None:
+                self._known[name, address] = _Knowledge(due_at=due_at)
+            else:
+                self._known.pop((name, address), None)
+                zombie.due_at = due_at
             self.changed.add(address)
 
     def unanswered(self, name: bytes, addresses: Iterable[bytes], now: float, due_at: float) -> None:
@@ -100,8 +117,22 @@ class Renewals:
     def forget(self, name: bytes, address: bytes) -> None:
         """Drop all that is known about a pair, which has a new lease or is gone."""
         self._known.pop((name, address), None)
+        if (zombie := self._zombie_with_due_time(name, address)) is not None:
+            zombie.due_at = inf
         if (ended := self.ends.get(address)) is not None:
             ended.discard(name)
             self.ends_have_changed = True
             if not ended:
                 del self.ends[address]
+
+    def compact(self) -> None:
+        """Free the memory that `due` has kept from a time when it was large, such as after a start."""
+        if not self.due:
+            self.due.clear()  # Deleting single keys does not shrink a dict.
+
+    def _zombie_with_due_time(self, name: bytes, address: bytes) -> Zombie | None:
+        """Return the zombie of an address, if its `due_at` is about this name."""
+        zombie = self._zombies.get(address)
+        if zombie is not None and zombie.has_due_time_of(name):
+            return zombie
+        return None

@@ -63,6 +63,7 @@ from dnsproxy.cache.lookups import Journaled, Reverse
 from dnsproxy.cache.passes import Passes as Passes  # noqa: PLC0414 - a released name
 from dnsproxy.cache.passes import Seen as Seen  # noqa: PLC0414 - a released name
 from dnsproxy.cache.passes import Zombie as Zombie  # noqa: PLC0414 - a released name
+from dnsproxy.cache.renewals import Renewals
 from dnsproxy.cache.sleep import SleepSchedule
 from dnsproxy.cache.stages import AWAITING_SCAN, SIBLING_IN_USE, stay_for_use, stay_of
 from dnsproxy.cache.stages import Reason as Reason  # noqa: PLC0414 - a released name
@@ -71,7 +72,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Generator, Iterable, Iterator
 
     from dnsproxy.cache.lookups import LookupCache
-    from dnsproxy.cache.renewals import Renewals
     from dnsproxy.cache.stages import Stay
 
 CHUNK: Final = 250  # names or addresses that are handled without a pause, in well under a millisecond
@@ -173,6 +173,11 @@ class Zombies(Journaled):
         self._zombies: dict[bytes, Zombie] = {}
         self._by_name = Reverse()  # name -> addresses
         self._forced: list[Gone] = []  # reported by the next round; no more than there were zombies
+        self._last_added: tuple[bytes, ...] = ()  # the name that was put up last
+
+    def enable_renewals(self) -> None:
+        """Keep idle zombies for as long as their names have their addresses."""
+        self.renewals = Renewals(self._zombies)
 
     # Putting up
 
@@ -181,7 +186,10 @@ class Zombies(Journaled):
 
         One that was `forced` out of the cache is not renewed.
         """
-        self._put_up(address, (name,), now, now)
+        # The addresses of a name are put up one after the other, and their zombies can share one tuple.
+        if self._last_added != (name,):
+            self._last_added = (name,)
+        self._put_up(address, self._last_added, now, now)
         if self.renewals is not None:
             self.renewals.forget(name, address)
             if forced:
@@ -189,21 +197,28 @@ class Zombies(Journaled):
 
     def load(self, records: Iterable[ZombieRecord]) -> None:
         """Put stored zombies up with their times. Two passes from now on decide about them."""
-        for record in records:
-            self._put_up(record.address, record.names, record.alive_at, record.pending_at)
+        for address, names, alive_at, pending_at in records:
+            self._put_up(address, tuple(names), alive_at, pending_at)
 
-    def _put_up(self, address: bytes, names: Collection[bytes], alive_at: float, pending_at: float) -> None:
+    def _put_up(self, address: bytes, names: tuple[bytes, ...], alive_at: float, pending_at: float) -> None:
         if not names:
             return
         zombie = self._zombies.get(address)
         if zombie is None:
             zombie = self._zombies[address] = Zombie(address)
             self.families[len(address)] += 1
-        for name in names:
-            if name not in zombie.fqdns:
-                zombie.add_name(name)
-                self._by_name.link((name,), zombie.address)
-                self.pairs += 1
+        if len(names) == 1 and not zombie.fqdns:
+            # Nearly all zombies begin like this. They share the caller's tuple, which saves memory, and a
+            # start with 100,000 of them is faster without the loop.
+            zombie.fqdns = names
+            self._by_name.link(names, zombie.address)
+            self.pairs += 1
+        else:
+            for name in names:
+                if name not in zombie.fqdns:
+                    zombie.add_name(name)
+                    self._by_name.link((name,), zombie.address)
+                    self.pairs += 1
         zombie.alive_at = max(zombie.alive_at, alive_at)
         zombie.pending_at = max(zombie.pending_at, pending_at)
         zombie.since = self.passes.begun
@@ -340,6 +355,8 @@ class Zombies(Journaled):
             if zombie.turn <= turn:  # One that was put up since `_look` began waits for the next round.
                 yield from self._bury(zombie, now)
         self._schedule.compact()
+        if self.renewals is not None:
+            self.renewals.compact()
         yield from self._apply_limits(now, cache, waits=waits)
 
     def drain(self, now: float) -> Work:
