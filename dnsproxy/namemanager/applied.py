@@ -34,11 +34,11 @@ from __future__ import annotations
 from contextlib import contextmanager
 from itertools import groupby
 from operator import itemgetter
-from sys import intern
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.firewall.elements import Element, SetSpec, address_of
 from dnsproxy.firewall.user_sets import UserContent
+from dnsproxy.util.sharing import share
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
@@ -276,7 +276,7 @@ class Kernel:
             live = {} if certain else self.applied.get(spec, {})
             for key in keys[at : at + KEYS]:
                 if key in content:
-                    content[key] = intern(content[key])  # Many elements have the same name.
+                    content[key] = share(content[key])  # Many elements have the same name.
                 if key in live:
                     content.pop(key, None)
                 elif not any(key in each for each in before):

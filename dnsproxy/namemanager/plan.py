@@ -26,7 +26,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from itertools import accumulate, chain, islice
 from operator import attrgetter
-from sys import intern
 from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakKeyDictionary
 
@@ -51,6 +50,7 @@ from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import EVERY_KIND, TIMED, SetKind
 from dnsproxy.rules.ports import all_ports, ranges_of
 from dnsproxy.rules.private_addresses import name_may_open
+from dnsproxy.util.sharing import share
 from dnsproxy.wire import addresses as ip
 
 if TYPE_CHECKING:
@@ -721,7 +721,7 @@ def _inert_groups(grants: Grants, address: bytes) -> list[Group]:
 
 def _elements(name: bytes, permitted: Mapping[bytes, Slots]) -> list[Element]:
     """Return the elements that addresses of a name open."""
-    text = intern(comment_of(name))  # Many endpoints have elements with the same name.
+    text = share(comment_of(name))  # Many endpoints have elements with the same name.
     return [
         _new_tuple(Element, (spec, address + port, text))  # half the time of Element(...)
         for address, slots in permitted.items()

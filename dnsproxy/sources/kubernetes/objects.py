@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from sys import intern
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.kube.events import Reference
 from dnsproxy.rules import spelling
 from dnsproxy.rules.fields import PROTOCOLS
+from dnsproxy.util.sharing import share
 from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import addresses
 
@@ -108,7 +108,7 @@ class PolicyText(NamedTuple):
 
 def labels(item: Json) -> dict[str, str]:
     """Return the labels of an object. Thousands of pods share the same texts."""
-    return {intern(key): intern(value) for key, value in (item["metadata"].get("labels") or {}).items()}
+    return {share(key): share(value) for key, value in (item["metadata"].get("labels") or {}).items()}
 
 
 def pod(item: Json) -> Pod | None:
@@ -124,11 +124,11 @@ def pod(item: Json) -> Pod | None:
     )
     states = [*status.get("containerStatuses", ()), *status.get("initContainerStatuses", ())]
     return Pod(
-        intern(metadata["namespace"]),
+        share(metadata["namespace"]),
         metadata["name"],
         metadata["uid"],
         metadata.get("annotations", {}).get("kubernetes.io/config.mirror", metadata["uid"]),
-        own | {SERVICE_ACCOUNT_LABEL: intern(spec.get("serviceAccountName", ""))},
+        own | {SERVICE_ACCOUNT_LABEL: share(spec.get("serviceAccountName", ""))},
         packed(entry["ip"] for entry in status.get("podIPs", ())),
         _ports(named_ports, "containerPort"),
         metadata["creationTimestamp"],
@@ -252,7 +252,7 @@ def _networks(texts: Iterable[str]) -> tuple[Network, ...]:
 
 def _ports(ports: Iterable[Json], key: str) -> tuple[NamedPort, ...]:
     return tuple(
-        NamedPort(intern(port.get("name", "")), PROTOCOLS[port.get("protocol", "TCP")], port[key])
+        NamedPort(share(port.get("name", "")), PROTOCOLS[port.get("protocol", "TCP")], port[key])
         for port in ports
         if 0 < port.get(key, 0) < 1 << 16
     )

@@ -1,0 +1,83 @@
+"""What comes and goes leaves no memory behind. `make test-pythons` checks this on each supported Python."""
+
+import gc
+import json
+import struct
+import sys
+from itertools import count, islice
+
+import pytest
+from core import Sent
+from exchange_world import CI, DOCUMENTS, World
+
+from dnsproxy.sources.kubernetes import objects
+from dnsproxy.util.sharing import RECENT, share
+from dnsproxy.wire.names import from_text
+
+MEASURED = 3_000
+
+
+def blocks_left_by(come_and_go):
+    """Return how many blocks of memory MEASURED calls leave behind, once all bounded tables are full."""
+    numbers = count()
+    for number in islice(numbers, RECENT + 1_000):
+        come_and_go(number)
+    gc.collect()
+    before = sys.getallocatedblocks()
+    for number in islice(numbers, MEASURED):
+        come_and_go(number)
+    gc.collect()
+    return sys.getallocatedblocks() - before
+
+
+def test_names_that_have_expired_leave_nothing_behind():
+    world = World(1, DOCUMENTS.replace("{name: www.example.com,", '{pattern: "*.example.com",'))
+    upstream = Sent()
+    for channel in world.servers[0].udp:
+        channel.sink.send = lambda wire, _, channel=channel: upstream.send(wire, channel)
+
+    def look_up(number):
+        # The messages are put together here, because dnspython would take most of the time.
+        world.now += 60
+        query = struct.pack("!6H", 1, 0x0100, 1, 0, 0, 0) + from_text(f"n{number}.example.com") + b"\0\1\0\1"
+        world.act(world.exchange.query(query, CI, world.client, "peer", world.now, stream=False))
+        forwarded, channel = upstream.pop()
+        header = forwarded[:2] + struct.pack("!5H", 0x8180, 1, 1, 0, 0)
+        record = b"\xc0\x0c" + struct.pack("!HHIHB", 1, 1, 60, 4, 23) + number.to_bytes(3)
+        world.act(world.exchange.answer(channel, header + forwarded[12:] + record, world.now))
+        [(_, hold)] = world.waiting
+        world.acknowledge()
+        world.plan.kernel.acknowledged(hold.elements, ())
+        world.client.clear()
+        world.events.clear()
+        world.tick(world.now)
+        world.collect()
+        if number % 1_000 == 999:
+            # These two are bounded, but would take long to fill. The daemon empties them from time to time.
+            list(world.policy.memo.drop_large())
+            world.exchange.used_entries.forget_recent()
+
+    assert blocks_left_by(look_up) < MEASURED / 10
+
+
+def test_pods_that_are_gone_leave_nothing_behind():
+    def read_pod(number):
+        metadata = {"name": "job", "namespace": f"ns-{number}", "uid": "1", "creationTimestamp": ""}
+        metadata["labels"] = {f"key-{number}": f"value-{number}"}
+        container = {"ports": [{"name": f"port-{number}", "containerPort": 80}]}
+        spec = {"containers": [container], "serviceAccountName": f"account-{number}"}
+        assert objects.pod({"metadata": metadata, "spec": spec}).namespace == f"ns-{number}"
+
+    assert blocks_left_by(read_pod) < MEASURED / 10
+
+
+def test_equal_texts_share_one_object():
+    first, second = json.loads('["shop.example.com", "shop.example.com"]')
+    assert first is not second
+    assert share(first) is share(second)
+
+
+@pytest.mark.parametrize("value", [None, 1, ["text"]])
+def test_only_texts_can_be_shared(value):
+    with pytest.raises(TypeError):
+        share(value)
