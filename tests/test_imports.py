@@ -1,10 +1,11 @@
-"""Moved modules keep importing, and no modules import each other in a cycle."""
+"""Moved modules keep importing, no modules import each other in a cycle, and the daemon loads few."""
 
 from graphlib import TopologicalSorter
 from importlib import import_module
 
 import grimp
 import pytest
+from releases.scenario import Daemon
 
 
 def test_a_moved_module_is_one_object_under_both_paths():
@@ -22,3 +23,34 @@ def test_no_import_cycle():
     edges = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
     edges["dnsproxy"] = {"dnsproxy._moved"}  # it imports the names of the API only when a program uses them
     assert set(TopologicalSorter(edges).static_order()) == graph.modules  # CycleError names the cycle
+
+
+# Only DynDNS, or a request to the admin API, needs these.
+NOT_NEEDED = (
+    "aiohttp",
+    "dnsproxy.dyndns.models",
+    "dnsproxy.dyndns.outcomes",
+    "dnsproxy.dyndns.sync",
+    "dnsproxy.explain.diagnosis.causes",
+    "dnsproxy.explain.entries",
+    "dnsproxy.explain.learning",
+    "dnsproxy.sources.docker",
+    "dnsproxy.sources.kubernetes",
+    "prometheus_client",
+)
+
+
+@pytest.mark.network
+@pytest.mark.parametrize(
+    "comment", ["", "# The Domain of the Secret Service"], ids=["plain", "words of DynDNS"]
+)
+def test_a_daemon_that_only_answers_loads_no_module_of_other_features(tmp_path, comment):
+    daemon = Daemon(tmp_path)
+    (tmp_path / "policies/domain.yaml").unlink()
+    with (tmp_path / "policies/policy.yaml").open("a") as policy:
+        policy.write(comment)
+    with daemon.running(prelude="import atexit, sys; atexit.register(lambda: print(*sys.modules))"):
+        assert daemon.ask("www").answer
+    loaded = set((tmp_path / "out").read_text().split())
+    assert "dnsproxy.proxy.exchange" in loaded
+    assert not loaded.intersection(NOT_NEEDED)
