@@ -15,6 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
 .PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults
+.PHONY: test-pythons test-main
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -31,7 +32,7 @@ quick: lint ## lint, and the tests that need no kernel, no network and no random
 test: ## lint, the tests that need no root, and as root the main ones with real nftables
 	@tools/parts test
 	@$(MAKE) --no-print-directory lint
-	$(PYTEST) -m "not kernel or smoke"
+	@$(MAKE) --no-print-directory test-main
 
 test-kernel: parts $(VENV)/.dev ## all other tests with real nftables, as root
 	$(PYTEST) -m "kernel and not smoke"
@@ -47,7 +48,7 @@ test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as D
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m "not (packaging or long or release)"
 
-RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults test-ipvs test-old-kernel soak
+RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults test-pythons test-ipvs test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -80,6 +81,17 @@ test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
 
 test-old-defaults: parts $(VENV)/.dev ## the end-to-end tests without the setting `defaults`, as root
 	DNSPROXY_OLD_DEFAULTS=1 $(PYTEST) tests/e2e --ignore-glob='*/test_exec*'
+
+# Ubuntu 24.04 has 3.12.3, which never frees an interned string. Later releases of 3.12 would hide that.
+PYTHONS := 3.12.3 3.13 3.14
+test-pythons: $(PYTHONS:%=test-python-%) ## the tests of `make test` on other Pythons, from conda-forge (PYTHONS="3.12.3 3.13 3.14")
+
+test-python-%:
+	@tools/parts test
+	python=$$(tools/conda-python $*) && $(MAKE) test-main VENV=$(VENV)/python-$* PYTHON="$$python"
+
+test-main: $(VENV)/.dev
+	$(PYTEST) -m "not kernel or smoke"
 
 # The workflow runs in a container, where Docker and the kubelet cannot rely on their control groups.
 HOSTED := alerts boot_lookups box chart_objects chart_releases controller firewalld generated guides install isolation kube_watch \

@@ -56,7 +56,8 @@ def test_a_reply_that_has_waited_is_freed_at_once():
     world.answer(WWW)
     [(_, hold)] = world.waiting
     world.acknowledge()
-    assert sys.getrefcount(hold) == 2  # `hold` and the argument
+    unshared = object()  # Whether the argument counts as a reference depends on the version of Python.
+    assert sys.getrefcount(hold) == sys.getrefcount(unshared)
 
 
 def test_a_known_address_is_released_at_once():
