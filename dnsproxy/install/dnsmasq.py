@@ -1,4 +1,4 @@
-"""Finds out whom a running dnsmasq asks, from its command line and its files as dnsmasq(8) describes them."""
+"""Finds out whom a running dnsmasq asks and serves, from its options as dnsmasq(8) describes them."""
 
 from __future__ import annotations
 
@@ -7,15 +7,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.linux import interfaces
 from dnsproxy.util import resolver_file
 from dnsproxy.wire.addresses import RESOLVED_STUBS, to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator, Mapping
 
 SETTINGS: Final = "/etc/dnsmasq.conf"
 RESOLV_CONF: Final = "/etc/resolv.conf"
-LONG_NAMES: Final = {"C": "conf-file", "7": "conf-dir", "r": "resolv-file", "S": "server"}
+LONG_NAMES: Final = {
+    "C": "conf-file",
+    "7": "conf-dir",
+    "r": "resolv-file",
+    "S": "server",
+    "a": "listen-address",
+    "i": "interface",
+    "I": "except-interface",
+}
 SWITCHES: Final = "bdDEfhkKLnNoqRyzZ"  # short options without a value, which can share one dash
 
 
@@ -30,11 +39,30 @@ def asks_resolved(pid: int) -> bool:
     return any(to_text(stub) in servers for stub in RESOLVED_STUBS)
 
 
-def shared_addresses(pids: Iterable[int]) -> Iterator[str]:
-    """Yield the addresses at which these processes serve a connection that NetworkManager shares."""
-    for options in map(_options, pids):
-        if any(name == "conf-dir" and value.endswith("/dnsmasq-shared.d") for name, value in options):
-            yield from (value for name, value in options if name == "listen-address")
+def guest_addresses(pid: int, addresses: Mapping[str, list[str]]) -> list[str]:
+    """Return the addresses of a dnsmasq that runs only as long as a network of guests does.
+
+    A manager of such networks, such as libvirt or NetworkManager, starts one dnsmasq for each of them. That
+    must not disturb the host's own DNS server, so it stays off the loopback and ignores the system's
+    settings. `addresses` are those of this host, by interface.
+    """
+    options = _options(pid)
+    if "lo" not in _values(options, "except-interface") or SETTINGS in _values(options, "conf-file"):
+        return []
+    found = _values(options, "listen-address")
+    for interface, its_addresses in addresses.items():
+        if interfaces.matches(interface, _values(options, "interface")):
+            found += its_addresses
+    return found
+
+
+def _values(options: list[tuple[str, str]], wanted: str) -> list[str]:
+    """Return all values of an option that can be repeated, and can have a list with commas."""
+    found = []
+    for name, value in options:
+        if name == wanted:
+            found += value.split(",")
+    return found
 
 
 def _options(pid: int) -> list[tuple[str, str]]:

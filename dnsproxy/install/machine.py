@@ -43,7 +43,7 @@ class Machine:
     has_root_resolver: bool = False  # root runs one of this host's other DNS servers
     resolver_users: tuple[str | int, ...] = ()  # those who run this host's other DNS servers
     dnsmasq_asks_resolved: bool = False
-    hotspot_servers: tuple[str, ...] = ()  # They run only while NetworkManager shares a connection.
+    guest_servers: tuple[str, ...] = ()  # Each runs only as long as a hotspot or a virtual network does.
     lookup_helpers: nss.Helpers = field(default_factory=nss.Helpers)
     # The choices of a proxy that is set up already:
     has_endpoints: bool = False

@@ -87,13 +87,13 @@ def router(machine: Machine, program: Sequence[str], inside: Sequence[str], upst
     addresses = [address for name in added for address in machine.addresses[name]]
     taken = list(filter(machine.serves_dns, addresses))
     listen = [f"{address}:53" for address in addresses if address not in taken]
-    hotspots = [address for address in taken if address in machine.hotspot_servers]
+    for_guests = [address for address in taken if address in machine.guest_servers]
     if not (upstream or machine.has_upstream or machine.inside):
         # The server that the clients use today knows their local names and block lists.
-        upstream = [address for address in taken if address not in hotspots][:1]
+        upstream = [address for address in taken if address not in for_guests][:1]
     setup = proxy("router", machine, program, listen or [ASIDE], upstream, inside=json.dumps(inside))
     setup.required += [("firewall", "inside"), *([("listen",)] if listen else [])]
-    _keep_servers(setup, hotspots)
+    _keep_servers(setup, for_guests)
     setup.client_interfaces = inside
     setup.notes.insert(0, f"the clients are behind {', '.join(inside)}")
     setup.examples += [
