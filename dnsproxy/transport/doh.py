@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
 MEDIA_TYPE: Final = b"application/dns-message"
 STREAMS: Final = 256  # open at once, unless the server allows fewer
+LONGEST_PAUSE: Final = (
+    5  # seconds; a longer one would leave clients without DNS after the server has recovered
+)
 _BROKEN: Final = "it does not follow the protocol HTTP/2"
 _FRAME_HEADER, _GOAWAY = 9, 7  # RFC 9113 sections 4.1 and 6.8
 
@@ -56,6 +59,7 @@ class Results:
 
     answers: list[bytes] = field(default_factory=list)
     failures: list[tuple[bytes, str]] = field(default_factory=list)
+    pause: int | None = None  # If the server wants fewer requests: the seconds for which it wants none.
 
 
 class DohSession:
@@ -198,6 +202,8 @@ class DohSession:
             self._enqueue(_Request(request.query, was_refused=True))
         elif problem := _read(event, request):
             results.failures.append((request.query[:2], problem))
+            if isinstance(event, events.ResponseReceived) and (pause := _pause_in(event)) is not None:
+                results.pause = pause
         elif isinstance(event, events.StreamEnded):
             answer = request.query[:2] + request.body[2:]  # The stream tells whose it is.
             results.answers.append(older_by(answer, request.age))
@@ -229,6 +235,17 @@ def _age_in(headers: Mapping[bytes, bytes]) -> int:
     if not digits.isdigit():
         return 0
     return int(digits) if len(digits) <= 10 else MAX_TTL
+
+
+def _pause_in(failure: events.ResponseReceived) -> int | None:
+    """Return the seconds for which to send nothing, or None unless the server wants fewer requests."""
+    headers = dict(failure.headers)
+    retry_after = headers.get(b"retry-after", b"").strip()
+    if not retry_after:
+        return 0 if headers.get(b":status") == b"429" else None
+    if retry_after.isdigit() and len(retry_after) <= 10:
+        return min(int(retry_after), LONGEST_PAUSE)
+    return LONGEST_PAUSE  # It is a date, and our clock may differ from the server's.
 
 
 def _is_answer(body: bytearray) -> bool:

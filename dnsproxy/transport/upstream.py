@@ -50,8 +50,11 @@ FIRST_REST: Final = 1.0  # seconds between two tries to open a socket
 LONGEST_REST: Final = 30.0
 CONNECT: Final = 2.0  # seconds for a TCP handshake
 TLS_HANDSHAKE: Final = 4.0  # further seconds; TLS 1.2 takes two round trips
-IDLE: Final = 120.0  # seconds until we close the last unused stream to a server
+IDLE: Final = 120.0  # seconds until we close the last unused encrypted stream to a server
 SPARE_IDLE: Final = 10.0  # the same for its other streams, since servers limit their connections
+# The same for a plain stream, which is cheap to open again (RFC 7766 section 6.2.3). While one is open,
+# `dnsmasq --no-daemon` answers nobody else, not even over UDP.
+PLAIN_IDLE: Final = 0.1
 SILENT: Final = 3  # looks, one a second, at a stream that owes answers and gives none
 UNACKNOWLEDGED: Final = 5_000  # milliseconds until the kernel gives up a stream that nobody acknowledges
 STREAMS: Final = 8  # for each server; most of them are closed most of the time
@@ -241,19 +244,28 @@ class UpstreamStream(asyncio.Protocol):
             self._transport.abort()  # `close` would wait half a minute for a TLS server that has gone
 
     def _has_expired(self, now: float) -> bool:
-        if self.channel.pending or now - self._used < SPARE_IDLE:
+        if self.channel.pending:
+            return False
+        if not self._server.certificate:
+            # Our test question is not among the pending ones.
+            return not self._awaits_answer and now - max(self._used, self.channel.heard_at) >= PLAIN_IDLE
+        if now - self._used < SPARE_IDLE:
             return False
         is_spare = any(other.heard_at > self.channel.heard_at for other in self._server.tcp)
         return is_spare or now - self._used >= IDLE
 
     def _take(self, answers: Iterable[bytes]) -> None:
         """Note that the connection works, and give its answers to the exchange."""
-        self.channel.heard_at = now = self._loop.time()
+        now = self._loop.time()
+        self._note_life(now)
+        self._server.problem = ""
+        self._answers.take(answers, now)
+
+    def _note_life(self, now: float) -> None:
+        self.channel.heard_at = now
         self._awaits_answer = False
         self._silent = 0
         self._failed_at = 0.0
-        self._server.problem = ""
-        self._answers.take(answers, now)
 
     def _note_failure(self) -> None:
         """Rest after the second failure in a row, so that a lasting one costs no handshake for each query."""
@@ -358,9 +370,13 @@ class HttpsStream(UpstreamStream):
         self.channel.capacity = self._session.capacity
         if results.answers:
             self._take(results.answers)
+        now = self._loop.time()
+        if results.pause is not None:
+            self._note_life(now)  # The connection is well, and a new one would only add to the server's load.
+            self._server.declined(now, results.pause)
         for ident, problem in results.failures:
             self._server.problem = problem
-            self._answers.lose_one(ident, self._loop.time())
+            self._answers.lose_one(ident, now)
         self._flush()
 
     def look(self, now: float) -> None:

@@ -476,3 +476,15 @@ def test_answers_overtake_each_other_on_a_pipelined_connection_and_each_finds_it
     # This process is the server. If it stands still for a whole attempt, the proxy has to ask again.
     early = [seconds for seconds in whimsical.accepted_after[1:] if seconds < ATTEMPT]
     assert early == [], "all of it over one connection of the proxy's"
+
+
+def test_a_query_over_tcp_does_not_occupy_a_dnsmasq_that_serves_one_client_at_a_time():
+    with site() as made:
+        options = "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--local=/test/"
+        made.world.popen("dnsmasq", *options, "--address=/open.test/198.51.100.1")
+        made.await_server(FIRST, "open.test")
+        made.write()
+        made.start()
+        for name, transport in ("a.open.test", "+tcp"), ("b.open.test", "+notcp"):
+            asked = made.client.run("dig", "@10.1.0.1", "+short", "+tries=1", "+time=8", transport, name)
+            assert asked.stdout.split() == ["198.51.100.1"]

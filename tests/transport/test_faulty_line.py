@@ -26,7 +26,8 @@ from exchange_world import DOCUMENTS
 from hyperframe.frame import DataFrame, GoAwayFrame
 from patience import PATIENCE, wait_for
 
-from dnsproxy.proxy.servers import Server
+from dnsproxy.cache.answers import Answers
+from dnsproxy.proxy.servers import Routes, Server
 from dnsproxy.transport.upstream import Upstreams
 from dnsproxy.util import tls
 
@@ -114,7 +115,7 @@ class Home:
         path = "/dns-query" if self.kind == "https" else ""
         self.server = Server("127.0.0.1", port, "127.0.0.1" if as_client else "", path=path)
         core = Core(DOCUMENTS + "".join(DEVICE.replace("N", str(number)) for number in range(8)))
-        self.exchange = core.make_exchange([self.server], Held())
+        self.exchange = core.make_exchange([self.server], Held(), answers=Answers(100))
         self.upstreams = Upstreams([self.server], self.exchange, asyncio.get_running_loop(), mark=0)
 
     async def skip(self, seconds, step=0.25):
@@ -205,7 +206,15 @@ async def test_connections_that_a_nat_forgot_cost_no_lookup(home, devices, pause
     await expect_answers(home.ask())
 
 
-async def test_one_connection_stays_for_two_minutes(home):
+@pytest.mark.parametrize("home", ["tcp"], indirect=True)
+async def test_a_plain_connection_ends_soon_after_its_last_answer(home):
+    await expect_answers(*home.ask_all(8))
+    await home.skip(1.25)
+    await until(lambda: all(each.is_closing() for each in home.line.connections))
+
+
+@pytest.mark.parametrize("home", ["tls", "https"], indirect=True)
+async def test_one_encrypted_connection_stays_for_two_minutes(home):
     await expect_answers(*home.ask_all(8))
     connections = 1 if home.kind == "https" else 8
     for device, pause in enumerate([15, 60, 115]):
@@ -283,6 +292,77 @@ async def test_no_query_waits_for_the_last_request_of_a_connection_that_ends(hom
     home.ask(0)
     await until(lambda: not home.server.tcp[0].capacity)
     await expect_answers(home.ask(1))
+
+
+def declining(requests, fields):
+    """Return a fault that responds with these headers, and notes the name of each query."""
+
+    def decline(stream, query):
+        requests.append(dns.message.from_wire(query).question[0].name.to_text())
+        return [faults.headers(stream, fields), DataFrame(stream, flags=["END_STREAM"])]
+
+    return faults.responding(decline)
+
+
+@only_https
+@pytest.mark.parametrize("fields", [{}, {"retry-after": "2"}, {"retry-after": "3600"}], ids=str)
+async def test_a_server_with_a_rate_limit_gets_no_second_try_and_no_new_connection(home, fields):
+    requests = []
+    home.front.faults += [declining(requests, {":status": "429"} | fields)] * 1000
+    for _ in range(20):
+        assert (await reply_in(home.ask())).rcode() == dns.rcode.SERVFAIL
+        await home.skip(1)
+    lookups = [name for name in requests if name != "."]
+    assert len(lookups) == len(set(lookups))
+    assert len(home.line.connections) == 1
+    assert (home.server.health, "429" in home.server.problem) == ("failing", True)
+    home.front.faults.clear()
+    await home.skip(5)
+    await expect_answers(home.ask())
+
+
+@only_https
+@pytest.mark.parametrize(
+    ("status", "retry_after", "pause"),
+    [
+        ("429", "2", 2),
+        ("503", "2", 2),
+        ("429", "3600", 5),
+        ("429", "9" * 99, 5),
+        ("429", "Fri, 01 Jan 2100 00:00:00 GMT", 5),
+    ],
+)
+async def test_retry_after_counts_up_to_a_short_limit(home, status, retry_after, pause):
+    home.front.faults.append(declining([], {":status": status, "retry-after": retry_after}))
+    assert (await reply_in(home.ask())).rcode() == dns.rcode.SERVFAIL
+    await home.skip(pause - 0.25)
+    # The server would answer now, so only a query that is not sent can fail.
+    assert (await reply_in(home.ask())).rcode() == dns.rcode.SERVFAIL
+    await home.skip(0.5)
+    await expect_answers(home.ask())
+
+
+@only_https
+async def test_another_server_answers_while_one_asks_for_a_pause(home, unbound):
+    other = Server("127.0.0.1", unbound[1]["tls"], "127.0.0.1")
+    home.exchange.flights.set_routes(Routes([home.server, other], {}))
+    home.upstreams.update([home.server, other])
+    requests = []
+    home.front.faults += [declining(requests, {":status": "429", "retry-after": "5"})] * 100
+    for _ in range(4):
+        await expect_answers(home.ask())
+        await home.skip(1)
+    assert len(requests) == 1
+
+
+@only_https
+async def test_a_stale_answer_helps_while_the_only_server_asks_for_a_pause(home):
+    query = dns.message.make_query("known.lookup.test", "A")
+    await expect_answers(home.ask(query=query))
+    await home.skip(601, step=1)
+    home.front.faults += [declining([], {":status": "429", "retry-after": "5"})] * 100
+    assert (await reply_in(home.ask())).rcode() == dns.rcode.SERVFAIL
+    await expect_answers(home.ask(query=query))
 
 
 @only_https

@@ -633,9 +633,7 @@ async def test_an_idle_stream_ends_in_silence():
             if turn == 0:
                 far.writers[0].close()
             else:
-                upstreams.maintain(asyncio.get_running_loop().time() + IDLE - 1)
-                assert not exchange.server.tcp[0].sink._transport.is_closing()
-                upstreams.maintain(asyncio.get_running_loop().time() + IDLE)
+                upstreams.maintain(asyncio.get_running_loop().time() + 1)
             await until(lambda: exchange.server.tcp[0].sink._transport is None)
         assert exchange.losses == []
         assert len(far.writers) == 2
