@@ -15,7 +15,7 @@ from dnsproxy.cli import init
 from dnsproxy.install import machine, service, setups
 from dnsproxy.linux import cgroups, nss
 
-USES = "router", "host", "docker", "dyndns --fqdn home.example.org", "unit nginx", "user nobody"
+USES = "router", "host", "docker", "dyndns --fqdn home.example.org", "unit nginx", "user nobody", "sets"
 ADDRESSES = {"wan": ["10.0.0.2"], "br-lan": ["192.168.1.1"], "docker0": ["172.17.0.1"], "port": []}
 ROUTER = machine.Machine(ADDRESSES, frozenset({"wan"}), ("10.0.0.1",), engine_group=998)
 SERVICES = {"nginx.service": {"Id": "nginx.service", "LoadState": "loaded", "Slice": "system.slice"}}
@@ -41,8 +41,12 @@ def written_by(use, facts=ROUTER):
         return {str(file.relative_to(root)): file.read_text() for file in files}
 
 
-if __name__ == "__main__":
+def all_uses():
     recording = {use.split()[0]: written_by(use) for use in USES}
     with_resolved = replace(ROUTER, lookup_helpers=nss.Helpers(resolve=True))
     recording["resolved"] = written_by("unit nginx", with_resolved)
-    print(json.dumps(recording, indent=1))
+    return recording
+
+
+if __name__ == "__main__":
+    print(json.dumps(all_uses(), indent=1))

@@ -22,6 +22,7 @@ RECORDINGS = {
     "records.py": "records.json",
     "later_state.py": "state-formats.json",
     "later_files.py": "file-formats.json",
+    "formats_of_0_6.py": "0.6-formats.json",
 }
 
 

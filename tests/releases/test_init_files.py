@@ -2,7 +2,6 @@
 
 import json
 import re
-from importlib import resources
 from pathlib import Path
 
 import pytest
@@ -16,16 +15,23 @@ RECORDED = {path.parent.name: json.loads(path.read_text()) for path in sorted(HE
 WITH_RESOLVED = [release for release, uses in RECORDED.items() if "resolved" in uses]
 
 
+@pytest.fixture(scope="module")
+def todays_files():
+    files = {}
+    for written in init_files.all_uses().values():
+        files |= written
+    return files
+
+
 @pytest.mark.parametrize("release", RECORDED)
-def test_each_unit_is_unchanged_or_known_as_released(release):
+def test_each_unit_is_unchanged_or_known_as_released(release, todays_files):
     units = set()
     for files in RECORDED[release].values():
         units.update((path, text) for path, text in files.items() if Path(path).parent == Path(setups.UNITS))
     assert units
     for path, text in sorted(units):
         if not combining.is_released(text, [setups.PROGRAM]):
-            today = resources.files("dnsproxy.install") / "files" / Path(path).name
-            assert today.read_text() == text, f"add the hash of the released {today.name} to RELEASED_UNITS"
+            assert todays_files[path] == text, f"add the hash of the released {path} to RELEASED_UNITS"
 
 
 @pytest.mark.parametrize("release", WITH_RESOLVED)

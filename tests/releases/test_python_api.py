@@ -13,10 +13,11 @@ def test_released_names_take_the_released_arguments(recording):
     assert list(breaks(recording.read_text())) == []
 
 
-def test_every_module_path_of_0_5_0_imports():
-    with tarfile.open(HERE / "6fbe045a/source.tar.xz") as archive:
+@pytest.mark.parametrize("release", ["6fbe045a", "8ebb1947"])
+def test_every_module_path_of_a_release_imports(release):
+    with tarfile.open(HERE / release / "source.tar.xz") as archive:
         files = [name for name in archive.getnames() if name.endswith(".py") and "/__" not in name]
-    assert "dnsproxy/explain/case.py" in files
+    assert "dnsproxy/proxy/exchange.py" in files
     for file in files:
         import_module(file.removesuffix(".py").replace("/", "."))
 
