@@ -341,7 +341,10 @@ def test_a_resolver_is_not_blamed_and_the_connection_tells_who_asked(audited):
     learned = audited.learn()
     assert "resolved" not in learned
     assert comments(learned)["n25.closed.test:81/TCP"] == "asked once; by backup.service (root)"
-    shared = "asked once; by an unknown sender; its shared address was used by backup.service (root)"
+    shared = (
+        "asked once; port 81 is a guess, since another name has the same address; "
+        "by an unknown sender; its shared address was used by backup.service (root)"
+    )
     assert comments(learned)["twin.closed.test:81/TCP"] == shared
     of_unit = audited.learn("--unit", "backup.service")
     assert "have no known unit, and get no line: n24.closed.test, n26.closed.test\n" in of_unit

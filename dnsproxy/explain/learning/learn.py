@@ -316,12 +316,13 @@ def entries(
     site_networks: bool = False,
     remark: Callable[[list[str]], str] = lambda _: "",
     in_hosts: Collection[str] = (),
+    guesses: Callable[[list[str], Ports], str] = lambda *_: "",
 ) -> list[tuple[Proposal, str]]:
     """Return the proposal of each line with its reason, sorted by domain.
 
     With `site_networks`, a name with private addresses may move within their networks, as a database does
     when it fails over. `remark` continues the reason, given the names or addresses behind the line.
-    `in_hosts` are the names that the endpoint finds in /etc/hosts.
+    `in_hosts` are the names that the endpoint finds in /etc/hosts. `guesses` continues the reason too.
     """
     found = []
     for (subject, ports), behind in sorted(lines.items(), key=_by_domain):
@@ -332,7 +333,8 @@ def entries(
         if isinstance(proposal, NoProposal):
             raise DnsproxyError(f"cannot write a rule for {subject}: {proposal.reason}")
         reason = "listed in /etc/hosts" if subject in in_hosts else _reason(subject, behind)
-        reason += remark([need.subject for need in behind])
+        subjects = [need.subject for need in behind]
+        reason += guesses(subjects, ports) + remark(subjects)
         found.append((replace(proposal, subject=_written(subject)), reason))
     return found
 

@@ -12,12 +12,15 @@ from hypothesis import strategies as st
 
 from dnsproxy.admin.seen import seen
 from dnsproxy.errors import DocumentError
+from dnsproxy.explain.learning.guesses import PortGuesses
 from dnsproxy.explain.learning.learn import (
     ASKED,
     MANY,
     Need,
+    Observation,
     allows,
     document,
+    entries,
     fold,
     lines_for,
     needs,
@@ -243,6 +246,27 @@ def test_names_that_are_only_asked_for_become_no_pattern_and_many_of_them_get_no
     assert list(lines) == [("www.example.com.", ("443/TCP",))]
     assert set(doubts.values()) == {
         f"{ASKED + 1} names of example.com, never connected to: they may carry data out"
+    }
+
+
+def test_a_port_that_was_only_seen_at_a_shared_address_is_marked_as_a_guess():
+    git, web, ci = "git.example.com.", "www.example.com.", "ci.example.com."
+    record = [
+        *(Observation((name,), 1) for name in (git, web)),
+        Observation((ci,), 1, open_ports=("22/TCP", "80/TCP")),
+        Observation((git, web), 1, "93.184.216.34", (6, 22)),
+        Observation((git,), 1, "93.184.216.35", (6, 22)),
+        Observation((web,), 1, "93.184.216.36", (6, 443)),
+    ]
+    files = tuple(f"{host}.files.example.org." for host in "abc")
+    record.append(Observation(files, 1, "93.184.216.37", (6, 443)))
+    learned = entries(fold(needs(record)), guesses=PortGuesses(record).about)
+    reasons = {proposal.subject: reason for proposal, reason in learned}
+    assert reasons == {
+        "*.files.example.org": "3 names, such as a.files.example.org",
+        "git.example.com": "asked once",
+        "www.example.com": "asked once; port 22 is a guess, since another name has the same address",
+        "ci.example.com": "asked once; ports 22 and 80 are guesses, since another name has the same address",
     }
 
 
