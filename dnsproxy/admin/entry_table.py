@@ -180,7 +180,9 @@ def _enforced_by(state: State, endpoint: Endpoint) -> str | None:
         # Only root writes `deny`. Audit mode would lift it, and a review might not enforce it again.
         if not is_own or statement.denials or statement.denied_names:
             return f"{file}:{line}" if line else file
-    if not statements and policy.restricts(endpoint) and not policy.selection(endpoint).audited:
+    # That setting restricts an endpoint unless a policy audits it. Without the saved ones, none might.
+    has_audit_policy = any(statement.audit for statement in policy.selection(endpoint).deciding)
+    if policy.enforcement == "always" and policy.restricts(endpoint) and not has_audit_policy:
         return "the setting policy.enforcement"
     return None
 

@@ -29,6 +29,7 @@ from dnsproxy.rules import containers
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from dnsproxy.explain.learning.learned import LearnedRules
     from dnsproxy.explain.learning.reviewed import Review
     from dnsproxy.rules.endpoints import Endpoint
 
@@ -71,25 +72,7 @@ async def open_review(state: State, endpoint: Endpoint) -> ReviewRow:
     """Run `learn` for an endpoint, and keep the result. DnsproxyError if there is nothing to review."""
     if not is_reviewable(state, endpoint):
         raise DnsproxyError(f"nothing to review for {endpoint.key}: start an audit first")
-    is_audited, caveat = state.plan.policy.selection(endpoint).audited, caveat_of(state, endpoint)
-    path, running = _file_for(state, endpoint), state.endpoints().endpoints
-    variants = {}
-    async for step in needless_variants(state, endpoint.key):
-        variants.update({row.name: row.wanted_name for row in step})
-    learned = await asyncio.to_thread(
-        learn_from_rows,
-        state.present_settings(),
-        endpoint,
-        await _as_json(seen(state, endpoint.key)),
-        await _as_json(changed_answers(state, endpoint.key)),
-        variants,
-        is_audited=is_audited,
-        is_timed=not is_audited,
-        caveat=caveat.answer if caveat else None,
-        running=lambda: running,
-        review_path=path,
-        parsed=state.parsed_files(),
-    )
+    learned = await _learn(state, endpoint)
     assert learned.review is not None
     offers = []
     for proposal, reason in learned.review.entries:
@@ -103,6 +86,28 @@ async def open_review(state: State, endpoint: Endpoint) -> ReviewRow:
         del state.reviews[next(iter(state.reviews))]
     caution = _caution(state, endpoint)
     return ReviewRow(token, offers, learned.warnings, caution, _is_writable(state, learned.review))
+
+
+async def _learn(state: State, endpoint: Endpoint) -> LearnedRules:
+    is_audited, caveat = state.plan.policy.selection(endpoint).audited, caveat_of(state, endpoint)
+    path, running = _file_for(state, endpoint), state.endpoints().endpoints
+    variants = {}
+    async for step in needless_variants(state, endpoint.key):
+        variants.update({row.name: row.wanted_name for row in step})
+    return await asyncio.to_thread(
+        learn_from_rows,
+        state.present_settings(),
+        endpoint,
+        await _as_json(seen(state, endpoint.key)),
+        await _as_json(changed_answers(state, endpoint.key)),
+        variants,
+        is_audited=is_audited,
+        is_timed=not is_audited,
+        caveat=caveat.answer if caveat else None,
+        running=lambda: running,
+        review_path=path,
+        parsed=state.parsed_files(),
+    )
 
 
 async def _as_json(steps: Steps) -> list[dict[str, Any]]:
@@ -151,6 +156,11 @@ async def enforce(
         raise DnsproxyError(f"this review has no entry number {max(ticked)}; the first one is 0")
     if not _is_writable(state, review):
         return await asyncio.to_thread(_text_to_copy, review, ticked)
+    if not await _would_be_offered_again(state, endpoint, review, ticked):
+        raise DnsproxyError(
+            f"this review is out of date, because the policy of {endpoint.key} or its record has changed. "
+            "Nothing was saved: open it again"
+        )
     if (caution := _caution(state, endpoint)) and not is_confirmed:
         raise DnsproxyError(f"{caution} To go on, repeat the request with confirmed=true")
     changes = []
@@ -163,6 +173,21 @@ async def enforce(
             await state.grants.revoke(grant, by)
     saved.notes += await drafts.still_allowed(state, endpoint.key, unticked)
     return saved
+
+
+async def _would_be_offered_again(
+    state: State, endpoint: Endpoint, review: Review, ticked: Collection[int]
+) -> bool:
+    """Tell whether a new review would be of the same audit, and would have all the ticked subjects."""
+    if not is_reviewable(state, endpoint):
+        return False
+    new = (await _learn(state, endpoint)).review
+    assert new is not None
+    if (new.path, new.sets, new.is_timed) != (review.path, review.sets, review.is_timed):
+        return False
+    # Later traffic can add ports and entries. Those do not count, since the user has not seen them.
+    offered = {proposal.subject for proposal, _ in new.entries}
+    return all(review.entries[number][0].subject in offered for number in ticked)
 
 
 def _text_to_copy(review: Review, ticked: Collection[int]) -> drafts.SavedRow:

@@ -9,11 +9,13 @@ import pytest
 import yaml
 from admin_world import CI, POLICY, World
 
+from dnsproxy import config
 from dnsproxy.admin import drafts
+from dnsproxy.cli import policy_files
 from dnsproxy.cli.client import Admin
 from dnsproxy.cli.learn import ALL_ALLOWED
 from dnsproxy.doctor import checks
-from dnsproxy.errors import DocumentError
+from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain.diagnosis.causes import read_target
 from dnsproxy.explain.entries import saving
 from dnsproxy.rules import containers, documents
@@ -322,3 +324,11 @@ def test_a_json_policy_stays_json_and_its_error_is_named(run, policy):
     file.write_text(file.read_text().replace("allow", "alow"))
     code, _, error = run(*WRITERS["allow"])
     assert (code, "alow" in error) == (3, True)
+
+
+def test_a_command_does_not_overwrite_a_file_that_was_edited_meanwhile(tmp_path):
+    settings, file = config.read(SETTINGS, str(tmp_path / "dnsproxy.yaml")), tmp_path / "policy.yaml"
+    file.write_text("# edited\n")
+    with pytest.raises(DnsproxyError, match="has changed meanwhile"):
+        policy_files.apply(None, settings, saving.Change(file, "# as it was read\n", "# with an entry\n"))
+    assert file.read_text() == "# edited\n"

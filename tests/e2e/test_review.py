@@ -10,6 +10,7 @@ from sites import ask_admin, site
 
 from dnsproxy.admin.drafts import SavedRow
 from dnsproxy.admin.reviews import ReviewRow
+from dnsproxy.explain.entries import exclusive
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -168,9 +169,12 @@ def test_the_last_name_stays_beside_an_open_dns_port(home):
 def test_a_new_name_gets_the_port_that_an_allowed_name_has_opened_at_its_address(home):
     home.write_policy("audit", ["a.shut.test:443/TCP"])
     home.answered("a", "c")
-    ports = {entry["subject"]: entry["ports"] for entry in home.call("GET", "review")["entries"]}
-    assert ports["c.shut.test"] == ["443/TCP"]
-    assert "c.shut.test:443/TCP" in home.command("learn", "tv", "--apply")
+    offers = {entry["subject"]: entry for entry in home.call("GET", "review")["entries"]}
+    guess = "port 443 is a guess, since another name has the same address"
+    assert (offers["c.shut.test"]["ports"], guess in offers["c.shut.test"]["reason"]) == (["443/TCP"], True)
+    home.command("learn", "tv", "--apply")
+    lines = (home.site.policies / "learned_default_tv.yaml").read_text().splitlines()
+    assert any("c.shut.test:443/TCP" in line and guess in line for line in lines)
     assert not home.call("GET", "entries")["reviewable"], "there was no timed audit"
 
 
@@ -185,6 +189,43 @@ def test_a_review_ends_a_timed_audit_and_names_the_file_that_still_allows_a_name
     assert notes == [f"d.shut.test is still allowed by {home.site.policies}/policy.yaml:7."]
     assert home.site.admin("GET", "/v1/grants") == []
     assert home.answered("a", "c", "e") == ["c"]
+
+
+def test_the_dashboard_changes_nothing_while_a_command_works_on_the_policies(home):
+    home.enforce("0,1")
+    table, text = home.call("GET", "entries"), home.file.read_text()
+    with exclusive.locked(home.site.policies):
+        assert "try again" in home.remove_first(409, table)["error"]
+        assert "try again" in home.return_to_audit(409)["error"]
+        rule = "/v1/policy/draft?endpoint=tv&target=c.shut.test:443"
+        assert ask_admin(home.site.directory / "admin.sock", "POST", rule)[0] == 409
+        assert ask_admin(home.site.directory / "admin.sock", "GET", rule)[0] == 200
+    assert [path.read_text() for path in home.file.parent.iterdir()] == [text]
+    home.remove_first(table=table)
+    assert home.answered("a", "b") == ["b"]
+
+
+@pytest.mark.parametrize("then", ["a reload", "no reload", "a timed audit"])
+def test_a_review_is_out_of_date_after_root_has_enforced_fewer_names(home, then):
+    review = home.call("GET", "review")
+    (home.site.policies / "policy.yaml").write_text(POLICY.format(mode="enforce", allow=["a.shut.test"]))
+    if then != "no reload":
+        home.site.admin("POST", "/v1/reload")
+    if then == "a timed audit":
+        home.site.admin("POST", "/v1/audits?endpoint=tv&seconds=600")
+    assert "out of date" in home.enforce("0,1", 409, review)["error"]
+    assert not home.file.exists()
+
+
+def test_a_saved_rule_does_not_let_audit_mode_lift_the_setting_that_restricts_everybody(home):
+    home.site.amend(policy={"enforcement": "always"})
+    home.site.admin("POST", "/v1/reload")
+    home.enforce("0")
+    assert home.call("GET", "entries")["enforced-by"] is None, "root's own policy has it in audit mode"
+    (home.site.policies / "policy.yaml").unlink()
+    home.site.admin("POST", "/v1/reload")
+    assert "policy.enforcement" in home.return_to_audit(409)["error"]
+    assert home.answered("a", "b") == ["a"]
 
 
 def test_a_change_that_fails_leaves_the_file_as_it_is(home):

@@ -28,6 +28,7 @@ class Review:
     before: str | None
     omitted: Container[str]  # the names and addresses that the user has unticked or removed earlier
     allowed_at: Mapping[str, str | None]  # for each subject, the rule that allows its name already
+    is_timed: bool = False  # The entries are from a timed audit, and not from audit mode.
 
     def change(self, ticked: Container[int]) -> Change:
         """Return the change that enforces the entries with these numbers. The others become comments."""
