@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 HERE = Path(__file__).resolve().parent
 SITES = {
+    "empty": Model(1),
     "home": Model(30),
     "smartdns": Model(30),
     "audit": Model(30, is_audited=True),
@@ -42,11 +43,12 @@ ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
 SECONDS = 300  # that are measured; each timer of minutes fires at least once
 FLOWS = 100_000
 PATIENCE = 600  # real seconds
-COLUMNS = CORE, WRITTEN, ASKED, MEMORY, RESTART, SCRAPE, WAIT = (
+COLUMNS = CORE, WRITTEN, ASKED, MEMORY, AFTER_STATUS, RESTART, SCRAPE, WAIT = (
     "% of a core",
     "MB written an hour",
     "upstream queries a second",
     "MB of memory",
+    "MB after `status`",
     "restart, CPU s",
     "scrape, CPU s",
     "longest wait, s",
@@ -230,6 +232,12 @@ def request_cost(site: Site, path: str) -> float:
     return site.cpu() - before
 
 
+def memory_after_status(site: Site) -> float:
+    """Return the megabytes of a daemon that has answered `status`, for which it loads its HTTP server."""
+    request_cost(site, "/v1/status")
+    return Tree(site.process.pid).resident()
+
+
 def with_flows(site: Site) -> dict[str, float]:
     """Open many UDP flows. Return the usual cost, and the longest wait for a new name as they are judged."""
 
@@ -256,6 +264,11 @@ def with_flows(site: Site) -> dict[str, float]:
 def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
     """Yield the rows of one site."""
     command = daemon_command(site, release)
+    if name == "empty":
+        shutil.rmtree(site.directory / "state")
+        site.start(command)
+        yield "empty", {MEMORY: Tree(site.process.pid).resident(), AFTER_STATUS: memory_after_status(site)}
+        return
     site.start(command)  # This fills the kernel's sets.
     site.process.kill()
     site.process.wait()
@@ -264,7 +277,10 @@ def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
         site.ask_for_all(TXT)  # This fills the audit record, and changes no lease.
     settle(site)
     label = "home, audited" if site.model.is_audited else name
-    yield label, figures | everyday(site) | {SCRAPE: request_cost(site, "/metrics")}
+    figures |= everyday(site)
+    figures[AFTER_STATUS] = memory_after_status(site)
+    figures[SCRAPE] = request_cost(site, "/metrics")
+    yield label, figures
     if name == "home":
         yield f"home, {FLOWS:,} UDP flows", with_flows(site)
 
