@@ -24,6 +24,7 @@ SUFFIX = f"-{os.getpid()}"
 # A socket keeps the control group and the user of the process that made it.
 _MAKER = """
 import os, socket, sys
+import array  # From Python 3.14 on, send_fds imports it, when the new user may not read it any more.
 channel, uid = socket.socket(fileno=0), int(sys.argv[1])
 make = socket.socket
 os.setgid(uid); os.setuid(uid)
