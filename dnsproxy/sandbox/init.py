@@ -17,6 +17,7 @@ Before `start`, it can send `variable NAME=VALUE` for the command's environment.
 
 from __future__ import annotations
 
+import array  # noqa: F401 - Python 3.14 imports it in `send_fds`, when --hide may have hidden its library
 import os
 import signal
 import socket

@@ -1,6 +1,7 @@
 """What a command of an ordinary user cannot reach: sockets, the sandbox itself, and its control."""
 
 import os
+import sysconfig
 from contextlib import ExitStack
 
 import pytest
@@ -61,6 +62,12 @@ def test_strict_sockets_closes_later_ones_too(host):
         host.listen(f"{host.home}/later"),
     ):
         assert process.communicate("\n", 60)[0] == "connected\nPermissionError\n"
+
+
+def test_the_library_of_our_own_python_can_be_hidden(host):
+    """It may be in a hidden folder, such as ~/.local. Whatever the sandbox imports late would be missing."""
+    done = host.exec("--hide", sysconfig.get_path("stdlib"), "echo", "ran")
+    assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
 
 
 def test_the_command_cannot_change_the_sandbox(host):
