@@ -35,6 +35,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from dnsproxy.errors import DnsproxyError, NetworkError
+from dnsproxy.linux import libc
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -144,7 +145,7 @@ def _listening(folder: Path) -> Iterator[socket.socket]:
 @contextmanager
 def _address(folder: Path) -> Iterator[str]:
     """Yield the address of the socket, through a descriptor of its folder: a longer path does not fit."""
-    descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY)
+    descriptor = os.open(folder, libc.O_PATH | os.O_DIRECTORY)
     try:
         yield f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
     finally:

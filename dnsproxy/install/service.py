@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dnsproxy.config import STDOUT
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import Problem
-from dnsproxy.linux import cgroups, systemd
+from dnsproxy.linux import cgroups, libc, systemd
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -56,7 +56,7 @@ def runs_with(files: Iterable[Path]) -> bool:
     if not is_active(unit):
         return False
     # After a suspend, this is too early, which costs only a restart.
-    booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+    booted = time.time() - time.clock_gettime(libc.CLOCK_BOOTTIME)
     started = booted + int(unit["ExecMainStartTimestampMonotonic"]) / 1e6
     return all(file.exists() and file.stat().st_ctime < started for file in files)
 

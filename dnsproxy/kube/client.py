@@ -14,6 +14,7 @@ import aiohttp
 
 from dnsproxy import __version__
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux import libc
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -132,7 +133,7 @@ def _probing_socket(address: aiohttp.AddrInfoType) -> socket.socket:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, DEAD_AFTER * 1000)
+    sock.setsockopt(socket.IPPROTO_TCP, libc.TCP_USER_TIMEOUT, DEAD_AFTER * 1000)
     return sock
 
 

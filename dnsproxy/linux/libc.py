@@ -1,6 +1,7 @@
 """System calls for which Python 3.11 has no function, or has one only in some builds.
 
-A Python that was built for an old C library, as conda-forge's is, lacks the pidfd and memfd functions.
+A Python that was built for an old C library, as conda-forge's is, lacks the pidfd and memfd functions, and
+some constants.
 """
 
 from __future__ import annotations
@@ -11,7 +12,11 @@ from typing import TypeAlias
 
 Argument: TypeAlias = int | str | bytes | os.PathLike[str] | list[bytes] | None
 
+CLOCK_BOOTTIME = 7  # linux/time.h
+F_SETPIPE_SZ = 1031  # linux/fcntl.h
+O_PATH = 0o10000000  # asm-generic/fcntl.h
 P_PIDFD = 3  # for os.waitid, linux/wait.h
+TCP_USER_TIMEOUT = 18  # linux/tcp.h
 
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # by number, because glibc has functions only from 2.36 on
 _MFD_CLOEXEC = 1

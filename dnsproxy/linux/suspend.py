@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from dnsproxy.linux import libc
+
 SHORTEST: Final = 1.0  # seconds; less may be a pause between the readings of the two clocks
 
 
@@ -24,4 +26,4 @@ class SleepMeter:
 
 
 def _since_boot() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    return time.clock_gettime(libc.CLOCK_BOOTTIME) - time.monotonic()

@@ -15,7 +15,7 @@ import errno
 import re
 from contextlib import suppress
 from itertools import chain as chained
-from time import CLOCK_BOOTTIME, clock_gettime
+from time import clock_gettime
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from dnsproxy.errors import FirewallError, RightsError, SetError
@@ -35,6 +35,7 @@ from dnsproxy.firewall.maps import (
     shape,
 )
 from dnsproxy.firewall.ruleset import Firewall
+from dnsproxy.linux import libc
 from dnsproxy.linux.netlink import attributes, nested, text_of
 from dnsproxy.nftables import expressions, messages, packing
 from dnsproxy.nftables.connection import Refusal
@@ -480,7 +481,7 @@ def _start_timer(table: TableId, name: str) -> list[Request]:
     if (timer := read_audit_timer(name)) is None:
         return []
     key, until = timer
-    milliseconds = int(1000 * (until - clock_gettime(CLOCK_BOOTTIME)))
+    milliseconds = int(1000 * (until - clock_gettime(libc.CLOCK_BOOTTIME)))
     if milliseconds < _LONGEST_TICK:  # The kernel would round it to 0, which means that it never expires.
         return []
     spec = SetSpec(*table, name, 4, ports=False, ours=True)

@@ -18,12 +18,13 @@ from itertools import groupby
 from math import inf
 from operator import itemgetter
 from queue import SimpleQueue
-from time import CLOCK_BOOTTIME, clock_gettime
+from time import clock_gettime
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, PartRefusedError, RightsError, SetError
 from dnsproxy.firewall.elements import SetSpec, add_set, add_table, key_types, split_end
 from dnsproxy.firewall.user_sets import UserContent, has_mark, with_mark
+from dnsproxy.linux import libc
 from dnsproxy.linux.netlink import DUMP, Request, attributes, messages, text_of
 from dnsproxy.nftables import guarded, intervals, packing
 from dnsproxy.nftables import messages as netlink
@@ -150,7 +151,8 @@ class NftSets:
                 with closing(self._reader.dump(packing.get_elements(spec))) as parts:
                     for part in parts:
                         if spec.until == TIMED:
-                            found.update(netlink.read_timed_elements(part, clock_gettime(CLOCK_BOOTTIME)))
+                            now = clock_gettime(libc.CLOCK_BOOTTIME)
+                            found.update(netlink.read_timed_elements(part, now))
                         else:
                             found.update(netlink.read_elements(part, timed=bool(spec.until)))
                         await asyncio.sleep(0)
@@ -422,7 +424,7 @@ class NftSets:
         """Return the milliseconds after which the kernel deletes an element, as `add_elements` wants them."""
         if not spec.until:
             return 0 if spec in self._timed else None
-        return max(1, int(1000 * (spec.until - clock_gettime(CLOCK_BOOTTIME))))
+        return max(1, int(1000 * (spec.until - clock_gettime(libc.CLOCK_BOOTTIME))))
 
     def _vanishing(self, elements: Iterable[Element]) -> list[Element]:
         """Return the elements in sets with timeouts, without those that are in their set to stay.

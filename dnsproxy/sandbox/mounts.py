@@ -76,7 +76,7 @@ def hide(sockets: Iterable[Path], shared: Iterable[Path], resolv_conf: str) -> N
 def open_shared(sockets: Iterable[Path]) -> dict[Path, int]:
     """Open some sockets by their real and their given paths, before other mounts cover them."""
     places = (place for path in sockets for place in (path.resolve(), path.absolute()))
-    return {place: os.open(place, os.O_PATH) for place in places}
+    return {place: os.open(place, libc.O_PATH) for place in places}
 
 
 def isolate(
@@ -96,7 +96,7 @@ def isolate(
     unlisted = [socket for folder in staying for socket in _sockets_below(folder)]
     if _RUN in directory.parents:
         staying.add(_working_disk(directory))
-    handles = {path: os.open(path, os.O_PATH) for path in sorted(staying)} | dict(shared)
+    handles = {path: os.open(path, libc.O_PATH) for path in sorted(staying)} | dict(shared)
     for path in (*sockets, *unlisted):
         # If a folder above the working directory is closed, a relative path may still reach the socket.
         for route in path, Path(os.path.relpath(path)):
@@ -213,7 +213,7 @@ def _folder_of_copies() -> Path:
     place = Path("/dev")
     devices = mounts.clone(place)
     mounts.tmpfs(place, 0o755)
-    folder = mounts.path_of(os.open(place, os.O_PATH))
+    folder = mounts.path_of(os.open(place, libc.O_PATH))
     mounts.attach(devices, place)
     return folder
 
@@ -233,5 +233,5 @@ def restrict_sockets(shared: Iterable[Path]) -> None:
         ) from None
     # Without REFER, no file could move to another directory.
     for access, path in (_REFER, Path("/")), *((_RESOLVE_UNIX, path) for path in shared):
-        libc.call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", access, os.open(path, os.O_PATH)), 0)
+        libc.call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", access, os.open(path, libc.O_PATH)), 0)
     libc.call("syscall", _RESTRICT_SELF, ruleset, 0)

@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.linux import mounts
+from dnsproxy.linux import libc, mounts
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -19,7 +19,7 @@ class Output:
         self._name = path
         self._is_stream = os.access(path, os.F_OK) and not path.is_file()  # such as /dev/stdout
         # A stream is held, because the command could put a link in the place of a pipe or a socket.
-        self._path = mounts.path_of(os.open(path, os.O_PATH)) if self._is_stream else path.resolve()
+        self._path = mounts.path_of(os.open(path, libc.O_PATH)) if self._is_stream else path.resolve()
 
     def safe_path(self) -> Path:
         """Return the path to write to, after removing what the command has put in the file's place."""

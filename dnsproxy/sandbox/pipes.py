@@ -6,6 +6,8 @@ import fcntl
 import os
 from contextlib import suppress
 
+from dnsproxy.linux import libc
+
 SIZE = 1 << 20  # octets
 _MOST = 4  # they count against the user's limit, fs.pipe-user-pages-soft
 
@@ -23,7 +25,7 @@ class Pipes:
             self._created += 1
             with suppress(OSError):  # a smaller pipe, or none, is only slower
                 self._idle.append(pipe := os.pipe())
-                fcntl.fcntl(pipe[0], fcntl.F_SETPIPE_SZ, SIZE)
+                fcntl.fcntl(pipe[0], libc.F_SETPIPE_SZ, SIZE)
         return self._idle.pop() if self._idle else None
 
     def give_back(self, pipe: tuple[int, int], octets: int) -> None:

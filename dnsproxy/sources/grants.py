@@ -26,6 +26,7 @@ import structlog
 from pydantic import TypeAdapter
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux import libc
 from dnsproxy.proxy.events import GrantEvent
 from dnsproxy.rules.fields import Check
 from dnsproxy.rules.pattern import match_pattern
@@ -101,7 +102,7 @@ class TimedGrants:
         *,
         endpoints: Callable[[], int],
         boot: str,
-        clock: Callable[[], float] = lambda: time.clock_gettime(time.CLOCK_BOOTTIME),
+        clock: Callable[[], float] = lambda: time.clock_gettime(libc.CLOCK_BOOTTIME),
         wall: Callable[[], float] = time.time,
         container_of: Callable[[str], str] = lambda _: "",
     ) -> None:

@@ -26,6 +26,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final, cast
 
 from dnsproxy.errors import FormError, NetworkError
+from dnsproxy.linux import libc
 from dnsproxy.proxy.servers import HTTP_CAPACITY, Channel
 from dnsproxy.transport.complaints import Complaints
 from dnsproxy.transport.mmsg import CONNECTED, LARGEST_DATAGRAM, Receiver, Sender
@@ -293,7 +294,7 @@ class UpstreamStream(asyncio.Protocol):
     async def _handshake(self) -> None:
         sock, address = open_socket(self._server, socket.SOCK_STREAM, self._mark)
         try:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED)
+            sock.setsockopt(socket.IPPROTO_TCP, libc.TCP_USER_TIMEOUT, UNACKNOWLEDGED)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             async with asyncio.timeout(CONNECT):
                 await self._loop.sock_connect(sock, address)

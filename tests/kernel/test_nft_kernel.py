@@ -27,6 +27,7 @@ from dnsproxy.firewall.elements import (
     endpoint_set,
     key_of,
 )
+from dnsproxy.linux import libc
 from dnsproxy.linux.netlink import attribute
 from dnsproxy.nftables import messages, packing
 from dnsproxy.nftables.connection import Connection
@@ -254,7 +255,7 @@ async def test_in_a_set_with_a_default_timeout_our_elements_do_not_expire(sets):
 
 @both_ways
 async def test_the_kernel_ends_the_elements_of_a_grant_and_they_are_read_back_until_then(sets, destroys):
-    end = int(time.clock_gettime(time.CLOCK_BOOTTIME)) + 600
+    end = int(time.clock_gettime(libc.CLOCK_BOOTTIME)) + 600
     spec = endpoint_set(("inet", "dnsproxy"), "default/ci", 4, ports=False, until=end)
     await sets.ensure([spec])
     await sets.ensure([spec])

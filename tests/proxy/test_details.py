@@ -10,6 +10,7 @@ import pytest
 from exchange_world import CI, WWW, Sent, World
 
 from dnsproxy.cache.answers import Answers
+from dnsproxy.linux import libc
 from dnsproxy.linux.suspend import SleepMeter
 from dnsproxy.proxy.servers import Routes, Server, wants_random_case
 from dnsproxy.wire.addresses import from_text as packed
@@ -186,5 +187,5 @@ def test_sleep_counts_for_ttls_and_leases():
 def test_each_sleep_is_measured_once(monkeypatch):
     meter, clock = SleepMeter(), time.clock_gettime
     assert meter.take() == 0
-    monkeypatch.setattr(time, "clock_gettime", lambda kind: clock(kind) + 600 * (kind == time.CLOCK_BOOTTIME))
+    monkeypatch.setattr(time, "clock_gettime", lambda kind: clock(kind) + 600 * (kind == libc.CLOCK_BOOTTIME))
     assert (meter.take(), meter.take()) == (pytest.approx(600, abs=1), 0)

@@ -40,7 +40,7 @@ def apply(plan: FilePlan, layers: Layers) -> None:
             path: mounts.clone(path) for path, access in plan.access.items() if access is Access.WRITE
         }
         originals = {
-            path: mounts.path_of(os.open(path, os.O_PATH))
+            path: mounts.path_of(os.open(path, libc.O_PATH))
             for path, access in plan.access.items()
             if access in (Access.LAYER, Access.READ, Access.HIDDEN)
         }
@@ -169,7 +169,7 @@ def _empty_file() -> int:
 def private_folder() -> int:
     """Return the descriptor of a new folder in memory, to which no path leads."""
     with _temporary_folder() as folder:
-        return os.open(folder, os.O_PATH)
+        return os.open(folder, libc.O_PATH)
 
 
 @contextmanager

@@ -44,7 +44,7 @@ class Layers:
         """Cover a small folder with a copy. Unlike an overlay, that works for the files of any group."""
         if not os.access(f"{folder}/", os.R_OK | os.X_OK):  # it may be in a hidden folder
             return
-        original = mounts.path_of(os.open(folder, os.O_PATH))
+        original = mounts.path_of(os.open(folder, libc.O_PATH))
         storage = _open_tmpfs(folder, 0o700)
         self.mounted.append(Layer(folder, _open_tmpfs(folder, 0o755), original, has_hooks=True))
         self._copy_entries(original, folder, storage)
@@ -75,13 +75,13 @@ class Layers:
         upper.mkdir()
         upper.chmod(mode)
         work.mkdir()
-        lower = os.open(original, os.O_PATH)  # the path of a descriptor needs no escaping
+        lower = os.open(original, libc.O_PATH)  # the path of a descriptor needs no escaping
         options = f"lowerdir={mounts.path_of(lower)},upperdir={upper},workdir={work},userxattr"
         libc.call("mount", "overlay", folder, "overlay", 0, options)
         os.close(lower)
         self.mounted.append(Layer(folder, upper, original))
         if self._home and folder.is_relative_to(self._home):
-            self._overlays_in_home.append(mounts.path_of(os.open(folder, os.O_PATH)))
+            self._overlays_in_home.append(mounts.path_of(os.open(folder, libc.O_PATH)))
 
     def _copy_entries(self, original: Path, folder: Path, storage: Path) -> None:
         for source in original.iterdir():
@@ -110,4 +110,4 @@ class Layers:
 def _open_tmpfs(folder: Path, mode: int) -> Path:
     """Mount an empty folder, and return a path to it that later mounts do not cover."""
     mounts.tmpfs(folder, mode)
-    return mounts.path_of(os.open(folder, os.O_PATH))
+    return mounts.path_of(os.open(folder, libc.O_PATH))

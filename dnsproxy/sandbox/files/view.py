@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.linux import libc
 from dnsproxy.sandbox import mounts
 from dnsproxy.sandbox.files import copies, filemounts
 from dnsproxy.sandbox.files.discarded import Discarded
@@ -68,7 +69,7 @@ class View:
 
     def open_for_supervisor(self) -> list[int]:
         """Return the descriptors for `GitGuard.start`. Call it in process 1, after `mount`."""
-        return [os.open("/", os.O_PATH), filemounts.private_folder()] if self.files.git else []
+        return [os.open("/", libc.O_PATH), filemounts.private_folder()] if self.files.git else []
 
     def keep(self) -> None:
         """Keep the protected and hidden paths so, in a thread. Call it after `mount` and the last fork."""

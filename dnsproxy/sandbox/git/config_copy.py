@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.linux import mounts
+from dnsproxy.linux import libc, mounts
 from dnsproxy.sandbox.git.allowed_keys import listed
 from dnsproxy.sandbox.git.program import GitError, difference
 from dnsproxy.sandbox.git.repositories import folder_of_copy, user_configuration
@@ -47,7 +47,7 @@ class ConfigCopy:
     def __init__(self, path: Path, git: Git, root: Path, scratch: int) -> None:
         self.path, self._git, self._scratch = path, git, scratch
         # The descriptor outlives the mounts of the sandbox.
-        folder = os.open(root / folder_of_copy(path).relative_to("/"), os.O_PATH)
+        folder = os.open(root / folder_of_copy(path).relative_to("/"), libc.O_PATH)
         self._copy = mounts.path_of(folder) / path.name
         self._base = self._copy.read_bytes()  # the real file that the command's changes refer to
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.linux import interfaces, rtnetlink, veths
+from dnsproxy.linux import interfaces, libc, rtnetlink, veths
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.sources.kubernetes.interfaces import USUAL_INTERFACES, arrives_by, avoiding, pattern_of
 from dnsproxy.sources.kubernetes.objects import Pod, packed
@@ -100,7 +100,7 @@ def _uplinks(links: Sequence[rtnetlink.Link]) -> frozenset[str]:
 
 def read_cache(folder: Path) -> Iterator[Attachment]:
     """Yield the attachments in the cache, the oldest first. A file may be half written, or no pod's."""
-    found, booted_at = [], time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
+    found, booted_at = [], time.time() - time.clock_gettime(libc.CLOCK_BOOTTIME)
     for path in folder.glob("*"):
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
             entry = json.loads(path.read_bytes())
