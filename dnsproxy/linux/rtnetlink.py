@@ -45,7 +45,7 @@ _IFLA_LINK_NETNSID, _IFLA_TARGET_NETNSID = 37, 46
 _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 1, 4
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS, _IFA_TARGET_NETNSID = 1, 2, 6, 8, 10
 _NDA_DST, _NDA_LLADDR, _NDA_CACHEINFO = 1, 2, 3
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
+_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC = 1, 4, 5, 7
 _RTN_UNICAST, _RTN_LOCAL = 1, 2
 _RT_TABLE_LOCAL, _RTPROT_STATIC, _LOOPBACK_LINK = 255, 4, 1
 _SOL_NETLINK, _NETLINK_GET_STRICT_CHK = 270, 12
@@ -129,10 +129,23 @@ def routes(link: int) -> list[Route]:
 
 def route_to(address: bytes) -> Route:
     """Return the route that a packet to a packed address would take."""
+    reply = _ask_for_route(address)
+    return route_in(reply) if reply.kind == RTM_NEWROUTE else Route()
+
+
+def source_towards(address: bytes) -> bytes:
+    """Return the address from which this host would send to a packed address, or b"" if it cannot."""
+    reply = _ask_for_route(address)
+    if reply.kind != RTM_NEWROUTE:
+        return b""
+    _, attributes = _split(reply, _RTMSG.size)
+    return attributes.get(_RTA_PREFSRC, b"")
+
+
+def _ask_for_route(address: bytes) -> netlink.Message:
     with open_netlink() as reader:
         reader.send(netlink.message(route_request(address), 1))
-        reply = next(netlink.messages(reader.recv(DATAGRAM)))
-    return route_in(reply) if reply.kind == RTM_NEWROUTE else Route()
+        return next(netlink.messages(reader.recv(DATAGRAM)))
 
 
 def set_local_route(network: bytes, prefix_length: int, *, present: bool) -> None:

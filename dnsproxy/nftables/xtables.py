@@ -1,4 +1,4 @@
-"""The matches of iptables that appear in nf_tables as they are, for foreign.py.
+"""The matches of iptables that appear in nf_tables as they are, for evaluation.py.
 
 Each has a C structure with its options; the layouts are those of linux/netfilter/xt_*.h.
 """
@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 _NEW, _SNAT, _DNAT, _STATE_ALIAS = 0x08, 0x40, 0x80, 0x2000  # xt_conntrack.h
 _UNICAST, _LOCAL = 2, 4  # xt_addrtype.h
+_BY_USER: Final = 1  # xt_owner.h
 _SYN: Final = 2
 _MULTI_PORTS: Final = 15
 
@@ -21,6 +22,8 @@ class Facts(NamedTuple):
     port: int
     local: bool | None  # it is for an address of this host
     redirected: bool | None  # it is behind DNAT
+    mark: int | None = None
+    user: int | None = None
 
 
 def matches(name: str, revision: int, options: bytes, facts: Facts) -> bool | None:
@@ -36,6 +39,11 @@ def matches(name: str, revision: int, options: bytes, facts: Facts) -> bool | No
             return _address_type(options, facts)
         case "multiport", 1:
             return _multiport(options, facts)
+        case "mark", 1 if facts.mark is not None:
+            mark, mask, inverted = struct.unpack_from("=2IB", options)
+            return bool(facts.mark & mask == mark) != bool(inverted)
+        case "owner", 1:
+            return _owner(options, facts)
         case "udp", 0:
             return _ports(options, facts, inverted=options[8])
         case "tcp", 0:
@@ -62,6 +70,13 @@ def _address_type(options: bytes, facts: Facts) -> bool | None:
     if source_types or facts.local is None:
         return None
     return bool(target_types & (_LOCAL if facts.local else _UNICAST)) != bool(flags & 2)
+
+
+def _owner(options: bytes, facts: Facts) -> bool | None:
+    first_user, last_user, _, _, compared, inverted = struct.unpack_from("=4I2B", options)
+    if compared != _BY_USER or facts.user is None:
+        return None
+    return bool(first_user <= facts.user <= last_user) != bool(inverted)
 
 
 def _ports(options: bytes, facts: Facts, inverted: int) -> bool | None:

@@ -1,0 +1,336 @@
+"""Runs the rules of one table for the first packet of a connection, as the kernel would.
+
+A rule may test something that is not known of the packet, or not understood here. It then may or may not
+match, and both ways are followed. So a chain has a set of possible ends, and only a single one is certain.
+
+The numbers of attributes, keys and verdicts are those of linux/netfilter/nf_tables.h.
+"""
+
+from __future__ import annotations
+
+import operator
+import socket
+import sys
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.linux.netlink import attributes, text_of
+from dnsproxy.nftables import xtables
+from dnsproxy.nftables.foreign_table import constant
+from dnsproxy.util.tuples import new_fields_from
+
+if TYPE_CHECKING:
+    from dnsproxy.nftables.foreign_table import Expression, Rule, Table
+
+DROP, ACCEPT, _CONTINUE, _JUMP, _GOTO, RETURN = 0, 1, -1, -3, -4, -5
+# This is no verdict of the kernel. The packet may be translated, queued or sent to an unknown chain.
+UNSEEN: Final = -100
+NO_INTERFACE: Final = "\0"  # such as the incoming interface of a packet that this host sends
+
+_COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
+_LOADS: Final = frozenset(("payload", "meta", "ct", "fib"))
+_CONDITIONS: Final = frozenset(
+    ("cmp", "lookup", "range", "match", "limit", "quota", "dynset", "connlimit", "objref")
+)
+# What statements of nft, and targets of iptables, do with a packet.
+_ENDS: Final = {
+    **dict.fromkeys(("reject", "REJECT"), frozenset((DROP,))),
+    **dict.fromkeys(("masq", "MASQUERADE", "SNAT"), frozenset((ACCEPT,))),
+    **dict.fromkeys(("queue", "nat", "redir"), frozenset((ACCEPT, _CONTINUE, UNSEEN))),
+    **dict.fromkeys(
+        ("NFQUEUE", "DNAT", "REDIRECT", "NETMAP", "TPROXY", "NOTRACK"), frozenset((_CONTINUE, UNSEEN))
+    ),
+}
+_NO_MATCH: Final = frozenset((_CONTINUE,))
+_MARK_KEY, _SOURCE_NAT = 3, 0  # The key is the same for `meta` and for `ct`.
+_STATE_NEW, _STATUS_DNAT = 0x08, 0x20
+_FIB_SOURCE, _FIB_TARGET, _FIB_PRESENT = 1, 2, 32  # flags
+_FIB_INTERFACE, _FIB_TYPE = 1, 3  # results
+_TYPE_UNICAST, _TYPE_LOCAL = 1, 2
+_SOURCE_PORT, _SYN = 49152, b"\2"  # of an ordinary client's first packet
+
+
+@new_fields_from("untranslated")
+class Packet(NamedTuple):
+    """A packet at a hook. Empty interfaces and addresses, port 0 and None are unknown."""
+
+    hook: str
+    version: int
+    protocol: int
+    port: int
+    incoming: str = ""
+    outgoing: str = ""
+    source: bytes = b""
+    target: bytes = b""
+    redirected: bool = False  # known to be behind DNAT
+    untranslated: bool = False  # known not to be behind DNAT
+    sent_to_port: int = 0  # the port before DNAT, which the chains before it see
+    diverted: bool = False  # it comes to this host although its address is another one's
+    remote: bool = False  # known to be for another machine
+    mark: int | None = None
+    connection_mark: int | None = None
+    user: int | None = None  # the ID of the user who sends it from this host
+    mac: bytes = b""  # of the sender
+    listed_in: frozenset[tuple[str, str, str]] = frozenset()  # sets that count as having its target
+
+
+class Position(NamedTuple):
+    """A rule of a chain, or with the handle 0 the end of that chain."""
+
+    chain: str
+    handle: int = 0
+
+
+class Run:
+    """The way of one packet through a table. The rule `skipped` counts as deleted."""
+
+    def __init__(self, table: Table, packet: Packet, skipped: Position | None = None) -> None:
+        self.packet = packet  # with the marks that rules have set so far
+        self.accepting: set[Position] = set()  # the rules that may accept it
+        self.final_drops: set[str] = set()  # the chains whose last rule drops it
+        self.undecided: set[Expression] = set()  # the conditions that may or may not hold
+        self.stop = Position("")  # where it last got a verdict, or left a chain
+        self._table = table
+        self._skipped = skipped
+        self._finished: dict[str, tuple[set[int], Position]] = {}
+        self._loaded: dict[Expression, bytes | None] = {}
+        self._facts = _facts_of(packet)
+
+    def chain(self, name: str, *, is_sure: bool = True) -> set[int]:
+        """Return the ways in which a chain can end. Unless `is_sure`, the packet may never get there."""
+        if name in self._finished:
+            ends, self.stop = self._finished[name]
+            return ends
+        arriving, ends = self.packet, set()
+        rules = self._table.chains.get(name, [])
+        for rule in rules:
+            rule_ends = self._rule(name, rule, is_sure=is_sure and not ends)
+            if rule_ends is _NO_MATCH or (name, rule.handle) == self._skipped:
+                continue
+            if ACCEPT in rule_ends:
+                self.accepting.add(Position(name, rule.handle))
+            if rule_ends == {DROP} and rule is rules[-1]:
+                self.final_drops.add(name)
+            ends |= rule_ends - _NO_MATCH
+            if _CONTINUE not in rule_ends:
+                break
+        else:
+            ends.add(RETURN)
+            self.stop = Position(name)
+        if self.packet is arriving:  # After a change of a mark, a second visit may end otherwise.
+            self._finished[name] = ends, self.stop
+        return ends
+
+    def _rule(self, chain: str, rule: Rule, *, is_sure: bool) -> frozenset[int]:
+        """Return the ends of a rule. Of the registers, only the value that begins in the first is kept."""
+        value: bytes | None = None
+        other_ends: frozenset[int] = frozenset()
+        for step in rule.decoded or self._table.expressions(rule):
+            if step.name in _LOADS and 1 in step.data:  # Without a destination register, it is a statement.
+                value = self._load(step, value)
+            elif step.name in _CONDITIONS and not _is_verdict_map(step):
+                holds = self._holds(step, value)
+                if holds is False:
+                    return other_ends | _NO_MATCH if other_ends else _NO_MATCH
+                if holds is None:
+                    self.undecided.add(step)
+                    other_ends, is_sure = other_ends | _NO_MATCH, False
+                if step.name == "lookup" and 3 in step.data:  # A map replaces the key with its data.
+                    value = None
+            elif ends := self._ends(step, value, Position(chain, rule.handle), is_sure=is_sure):
+                return other_ends | ends
+            elif step.name in ("tproxy", "notrack"):
+                other_ends |= {UNSEEN}
+            else:
+                self._follow_marks(step, value if is_sure else None)
+                value = _computed(step, value)
+        return other_ends | _NO_MATCH
+
+    def _ends(
+        self, step: Expression, value: bytes | None, position: Position, *, is_sure: bool
+    ) -> frozenset[int] | None:
+        """Return the ends of an expression that finishes its rule, or None for any other."""
+        if step.name == "immediate" and step.number(1) == 0:  # Register 0 takes verdicts.
+            return self._verdict(step.data[2], position, is_sure=is_sure)
+        if _is_verdict_map(step):
+            element = None if value is None else self._table.element(text_of(step.data[1]), value)
+            if element is None:
+                self.undecided.add(step)
+                return frozenset((ACCEPT, _CONTINUE, UNSEEN))
+            return self._verdict(element[2], position, is_sure=is_sure) if element else _NO_MATCH
+        if step.name == "nat" and step.number(1) == _SOURCE_NAT:
+            return _ENDS["masq"]
+        ends = _ENDS.get(text_of(step.data[1]) if step.name == "target" else step.name)
+        if ends:
+            self.stop = position
+        return ends
+
+    def _verdict(self, packed: bytes, position: Position, *, is_sure: bool) -> frozenset[int]:
+        verdict = attributes(attributes(packed, 0)[2], 0)
+        code = int.from_bytes(verdict[1], signed=True)
+        if code not in (_JUMP, _GOTO):
+            self.stop = position
+            return frozenset((code,))
+        ends = frozenset(self.chain(text_of(verdict[2]), is_sure=is_sure))
+        if code == _JUMP and RETURN in ends:
+            return (ends - {RETURN}) | _NO_MATCH
+        return ends
+
+    def _follow_marks(self, step: Expression, value: bytes | None) -> None:
+        """Note a statement that sets the mark of the packet or of its connection."""
+        packet, mark = self.packet, None if value is None else int.from_bytes(value, sys.byteorder)
+        if step.name == "meta" and step.number(2) == _MARK_KEY:
+            packet = packet._replace(mark=mark)
+        elif step.name == "ct" and step.number(2) == _MARK_KEY:
+            packet = packet._replace(connection_mark=mark)
+        elif step.name == "target" and text_of(step.data[1]).endswith("MARK"):
+            packet = packet._replace(mark=None, connection_mark=None)
+        if packet != self.packet:
+            self.packet, self._facts = packet, _facts_of(packet)
+            self._loaded.clear()
+            self._finished.clear()
+
+    def _holds(self, step: Expression, value: bytes | None) -> bool | None:
+        """Tell whether a condition holds, or return None if that is unknown."""
+        data = step.data
+        if step.name == "match":
+            return xtables.matches(text_of(data[1]), step.number(2), data[3], self._facts)
+        if value is None:
+            return None
+        if step.name == "cmp":
+            return bool(_COMPARISONS[step.number(2)](value[: len(step.compared)], step.compared))
+        if step.name == "range":
+            first, last, is_negated = constant(data[3]), constant(data[4]), bool(step.number(2))
+            return (first <= value[: len(first)] <= last) != is_negated
+        if step.name == "lookup":
+            is_member, is_negated = self._is_member(text_of(data[1]), value), bool(step.number(5))
+            return None if is_member is None else is_member != is_negated
+        return None
+
+    def _is_member(self, set_name: str, key: bytes) -> bool | None:
+        if (*self._table.id, set_name) in self.packet.listed_in and key.startswith(self.packet.target):
+            return True
+        element = self._table.element(set_name, key)
+        return None if element is None else bool(element)
+
+    def _load(self, step: Expression, value: bytes | None) -> bytes | None:
+        """Return the value in the registers after a load, or None if it is unknown."""
+        if step not in self._loaded:
+            self._loaded[step] = _field(step, self.packet, self._facts)
+        field, register = self._loaded[step], step.number(1)
+        if register == 1:
+            return field
+        # This is a further part of a concatenation. Registers 1 to 4 have 16 octets, and those from 8 on 4.
+        offset = (register - 1) * 16 if register < 8 else (register - 8) * 4
+        if value is None or field is None or len(_padded(value)) != offset:
+            return None
+        return _padded(value) + _padded(field)
+
+
+def _facts_of(packet: Packet) -> xtables.Facts:
+    is_local = (packet.hook == "input" or packet.redirected) and not packet.diverted
+    # A packet that arrives here is behind DNAT only if the caller says so. For others, nobody knows.
+    redirected = packet.redirected if is_local or packet.untranslated else None
+    local = False if packet.diverted or packet.remote else is_local or None
+    return xtables.Facts(_SOURCE_PORT, packet.port, local, redirected, packet.mark, packet.user)
+
+
+def _is_verdict_map(step: Expression) -> bool:
+    return step.name == "lookup" and step.data.get(3) == b"\0\0\0\0"  # Its result goes to register 0.
+
+
+def _computed(step: Expression, value: bytes | None) -> bytes | None:
+    """Return the value in the first register after an expression that reads nothing of the packet."""
+    if step.name == "immediate" and step.number(1) == 1:
+        return constant(step.data[2])
+    if value is None or step.number(1) != 1:  # Another source register is a part of a concatenation.
+        return None
+    if step.name == "bitwise" and 4 in step.data:
+        masks = zip(value, constant(step.data[4]), constant(step.data[5]), strict=False)
+        return bytes(octet & mask ^ xor for octet, mask, xor in masks)
+    if step.name == "byteorder" and step.number(5) == len(value):
+        return int.from_bytes(value, sys.byteorder).to_bytes(len(value))
+    return None
+
+
+def _field(step: Expression, packet: Packet, facts: xtables.Facts) -> bytes | None:
+    """Return what an expression loads from a packet, or None if that is unknown."""
+    key = step.number(2)
+    if step.name == "payload":
+        return _header_field(packet, key, step.number(3), step.number(4))
+    if step.name == "meta":
+        return _meta_field(packet, key)
+    if step.name == "fib":
+        return _route_field(packet, facts, key, step.number(3))
+    status = None if facts.redirected is None else _STATUS_DNAT * facts.redirected
+    of_connection = {
+        0: _native(_STATE_NEW),
+        1: b"\0",  # the original direction
+        2: _native(status),
+        _MARK_KEY: _native(packet.connection_mark),
+    }
+    return of_connection.get(key)
+
+
+def _header_field(packet: Packet, header: int, offset: int, length: int) -> bytes | None:
+    link, network, transport = range(3)
+    protocol_at, source_at, target_at = (9, 12, 16) if packet.version == 4 else (6, 8, 24)
+    port = packet.port.to_bytes(2) if packet.port else b""
+    has_ports = packet.port or packet.protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP)
+    fields = {
+        (link, 6): packet.mac,
+        (network, protocol_at): bytes((packet.protocol,)),
+        (network, source_at): packet.source,
+        (network, target_at): packet.target,
+        (transport, 0): _SOURCE_PORT.to_bytes(2) + port if has_ports else b"",
+        (transport, 2): port,
+        (transport, 13): _SYN if packet.protocol == socket.IPPROTO_TCP else b"",
+    }
+    field = fields.get((header, offset), b"")
+    return field[:length] if len(field) >= length else None
+
+
+def _meta_field(packet: Packet, key: int) -> bytes | None:
+    is_ipv4 = packet.version == 4
+    fields = {
+        1: b"\x08\x00" if is_ipv4 else b"\x86\xdd",  # protocol
+        _MARK_KEY: _native(packet.mark),
+        4: _interface_number(packet.incoming),
+        5: _interface_number(packet.outgoing),
+        6: _interface_name(packet.incoming),
+        7: _interface_name(packet.outgoing),
+        8: _native(1, octets=2) if packet.mac else None,  # iiftype: Ethernet
+        10: _native(packet.user),
+        15: bytes((socket.AF_INET if is_ipv4 else socket.AF_INET6,)),  # nfproto
+        16: bytes((packet.protocol,)),  # l4proto
+    }
+    return fields.get(key)
+
+
+def _route_field(packet: Packet, facts: xtables.Facts, result: int, flags: int) -> bytes | None:
+    if result == _FIB_TYPE and flags & _FIB_TARGET and facts.local is not None:
+        return _native(_TYPE_LOCAL if facts.local else _TYPE_UNICAST)
+    if result == _FIB_INTERFACE and flags & _FIB_SOURCE and packet.source and packet.incoming:
+        # This is a reverse path filter, and callers take the incoming interface from the route to the source.
+        return b"\1\0\0\0" if flags & _FIB_PRESENT else _interface_number(packet.incoming)
+    return None
+
+
+def _interface_name(interface: str) -> bytes | None:
+    return interface.encode().ljust(16, b"\0") if interface else None
+
+
+def _interface_number(interface: str) -> bytes | None:
+    if not interface:
+        return None
+    try:
+        return _native(0 if interface == NO_INTERFACE else socket.if_nametoindex(interface))
+    except OSError:
+        return _native(0)  # An interface that does not exist yet has a number that no rule names.
+
+
+def _native(number: int | None, octets: int = 4) -> bytes | None:
+    return None if number is None else number.to_bytes(octets, sys.byteorder)
+
+
+def _padded(value: bytes) -> bytes:
+    return value + bytes(-len(value) % 4)
