@@ -22,6 +22,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "stalls": (),
     "shared_address": (),
     "firewall": (),
+    "own_rules": (),
     "notes": (),
     "units": (),
     "renewal": (),

@@ -93,6 +93,8 @@ class Behaviour(Enum):
     DNS_BACKEND_PORTS = "0.6.0", "a rule for the port on which the cluster's DNS pods listen covers queries"
     LAST_SERVERS = "0.6.0", "DNS keeps working if resolv.conf is pointed at the proxy"
 
+    OWN_RULES_ERRORS = "0.7.0", "doctor fails if your own firewall rules do not do what the policies expect"
+
     def __init__(self, version: str, gain: str) -> None:
         self.version = version
         self.gain = gain

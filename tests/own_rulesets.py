@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import sets_guide
-from sites import SAMPLE_RULES
+from sites import SAMPLE_MAC, SAMPLE_RULES
 
 OPEN, CLOSED, UPSTREAM = "rules-open", "rules-closed", "rules-block-upstream"
 BOTH = ("4#inet#filter#allowed4", "6#inet#filter#allowed6")
 ALLOWLIST = ("4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6")
 JOBS = ("4#inet#jobs#allowed4", "6#inet#jobs#allowed6")
+NETWORK = {"addresses": ["10.1.0.0/24", "fd00:1::/64"]}
+DEVICE = {"addresses": ["10.1.0.5", "fd00:1::5"], "macs": [SAMPLE_MAC]}
 
 
 class Ruleset(NamedTuple):
@@ -26,6 +28,7 @@ class Ruleset(NamedTuple):
     sets: tuple[str, ...] = BOTH
     port: int = 443  # that the admin means to open for the allowed names
     is_knowable: bool = True
+    client: dict = NETWORK  # the `spec` of the client's Endpoint
 
 
 def nft(text):
@@ -150,7 +153,7 @@ RIGHT = {
     ),
     "exceptions for addresses, ports and a user": Ruleset(
         by_hand(f"""{BASICS}; udp dport {{ 53, 123 }} accept; tcp dport 22 accept; meta skuid 4711 accept
-            ip daddr {{ 1.0.0.0/24, 192.168.0.0/16 }} accept; {SETS}; log prefix "out " limit rate 1/second""")
+            ip daddr {{ 1.0.0.0/24, 192.168.0.0/16 }} accept; {SETS}; limit rate 1/second log""")
     ),
     "narrowed to a database": Ruleset(
         by_hand(f"""{BASICS}; {QUERIES}
@@ -159,15 +162,13 @@ RIGHT = {
     ),
     "verdict maps and a chain": Ruleset(
         by_hand(
-            f"""ct state vmap {{ established : accept, related : accept, invalid : drop }}
-            meta l4proto ipv6-icmp accept; oifname vmap {{ "lo" : accept, "world" : jump internet }}""",
+            """ct state vmap { established : accept, related : accept, invalid : drop }
+            meta l4proto ipv6-icmp accept; oifname vmap { "lo" : accept, "world" : jump internet }""",
             more=f"chain internet {{ ip daddr . udp dport {{ 192.0.2.53 . 53 }} accept; {SETS}; }}",
         )
     ),
     "negated sets": Ruleset(
-        by_hand(
-            f"{BASICS}; {QUERIES}; ip daddr != @allowed4 reject; ip6 daddr != @allowed6 reject", "accept"
-        )
+        by_hand(f"{BASICS}; {QUERIES}; ip daddr != @allowed4 reject; ip6 daddr != @allowed6 reject", "accept")
     ),
     "a mark carries the verdict to iptables": Ruleset(
         by_hand("ip daddr @allowed4 meta mark set 7; ip6 daddr @allowed6 meta mark set 7", "accept").replace(
@@ -186,7 +187,7 @@ RIGHT = {
         DOCKER.replace("docker0", "client") + CONTAINERS, endpoint="client", sets=JOBS
     ),
     "containers beside firewalld": Ruleset(FIREWALLD + CONTAINERS, endpoint="client", sets=JOBS),
-    "the sample for a device": Ruleset(SAMPLE, endpoint="client", sets=()),
+    "the sample for a device": Ruleset(SAMPLE, endpoint="client", sets=(), client=DEVICE),
 }
 
 WRONG = {
@@ -252,7 +253,7 @@ WRONG = {
         ufw() + CONTAINERS, (CLOSED,), "ip filter FORWARD", endpoint="client", sets=JOBS
     ),
     "Docker drops what is not its own": Ruleset(
-        DOCKER + CONTAINERS, (CLOSED,), "ip filter FORWARD", endpoint="client", sets=JOBS
+        DOCKER + CONTAINERS, (CLOSED,), "ip filter FORWARD", endpoint="client", sets=JOBS, client=DEVICE
     ),
     "a misspelt interface": Ruleset(
         CONTAINERS.replace('"client"', '"clients"'),
@@ -260,6 +261,14 @@ WRONG = {
         "inet jobs forward",
         endpoint="client",
         sets=JOBS,
+    ),
+    "the sample with another MAC address": Ruleset(
+        SAMPLE.replace(SAMPLE_MAC, "02:00:00:00:09:09"),
+        (OPEN,),
+        "inet dnsproxy forward",
+        endpoint="client",
+        sets=(),
+        client=DEVICE,
     ),
     "iptables-legacy refuses everything": Ruleset(
         TEMPLATE + iptables("*filter\n-A OUTPUT -p tcp -j REJECT\nCOMMIT", "iptables-legacy"),

@@ -11,10 +11,11 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.admin import domains
+from dnsproxy.defaults import Behaviour
 from dnsproxy.explain import failover, user_sets
 from dnsproxy.explain.enforcement import Enforcement, Mode, enforcement
-from dnsproxy.explain.findings import FIREWALL, Finding, failing_record
-from dnsproxy.rules import lint
+from dnsproxy.explain.findings import FIREWALL, OPEN, Finding, failing_record
+from dnsproxy.rules import lint, own_sets
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.sources.folder import SET_ASIDE
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from dnsproxy.admin.state import State
+    from dnsproxy.explain.findings import Severity
     from dnsproxy.proxy.servers import Server
     from dnsproxy.rules.endpoints import Endpoint
 
@@ -107,7 +109,8 @@ def _unfiltered(state: State) -> Iterator[Finding]:
     keys_by_setting: dict[str, list[str]] = {}
     for endpoint in filterfalse(state.plan.governs, state.endpoints().endpoints):
         selection = state.plan.policy.selection(endpoint)
-        if any(selection.kinds.values()) and not (selection.sets or selection.only_records):
+        has_own_rules = selection.sets or endpoint.key in state.survey.own_rules.endpoints
+        if any(selection.kinds.values()) and not (has_own_rules or selection.only_records):
             keys_by_setting.setdefault(firewall_setting(endpoint), []).append(endpoint.key)
     for setting, keys in keys_by_setting.items():
         who = keys[0] if len(keys) == 1 else f"{keys[0]} and {len(keys) - 1} more"
@@ -115,6 +118,46 @@ def _unfiltered(state: State) -> Iterator[Finding]:
         yield Finding(
             "only-dns-filtered", "warning", setting, message, f"set `{setting}`, and restart dnsproxy"
         )
+
+
+def _own_rules(state: State) -> Iterator[Finding]:
+    """Yield what the user's own rules certainly do wrong, and notes on what else they were found to do."""
+    report = state.survey.own_rules
+    has_no_rules = state.survey.rules == 0  # `sets-unused` says so, which explains that all addresses pass.
+    faults = [fault for fault in report.faults if not (has_no_rules and fault.code == OPEN)]
+    for fault in faults[:_SHOWN]:
+        yield Finding(fault.code, _severity_of_own_rules(state), fault.subject, fault.message, fault.fix)
+    faultless = [each for each in report.endpoints.values() if not (each.faults or has_no_rules)]
+    for judgement in [each for each in faultless if each.doubt or each.is_web_open][:_SHOWN]:
+        key = judgement.endpoint
+        if judgement.doubt:
+            message = f"dnsproxy cannot tell whether your firewall rules restrict {key}: {judgement.doubt}"
+            fix = "test them yourself: connect to an allowed name, and to some other address"
+            yield Finding("rules-unknown", "note", key, message, fix)
+        else:
+            message = f"your firewall rules let {key} reach any address on port 443"
+            fix = "unless you mean that, accept this port only for the addresses in the sets"
+            yield Finding("rules-exception", "note", key, message, fix)
+
+
+def _names_without_set(state: State) -> Iterator[Finding]:
+    plan, found = state.plan, []
+    for key, judgement in state.survey.own_rules.endpoints.items():
+        place = plan.places.get(key)
+        # Rules in our own table may use the sets `ep.*`, which get every name, or a set with a bare name.
+        if place is None or any(spec in judgement.used_sets for spec in place.sets.values()):
+            continue
+        endpoint = place.view.endpoint
+        for problem, grant in own_sets.names_without_set(plan.policy, endpoint):
+            if not any(spec in judgement.used_sets for spec in plan.named_sets(grant.sets)):
+                fix = f"{own_sets.advice_on_sets(plan.policy, endpoint)}, and run `dnsproxy reload`"
+                found.append(Finding("name-in-no-set", _severity_of_own_rules(state), key, str(problem), fix))
+    yield from found[:_SHOWN]
+
+
+def _severity_of_own_rules(state: State) -> Severity:
+    """Return the severity that keeps the exit code of `doctor` for an installation with older defaults."""
+    return "error" if state.settings.has(Behaviour.OWN_RULES_ERRORS) else "warning"
 
 
 def _obstacles(state: State) -> Iterator[Finding]:
@@ -323,6 +366,8 @@ FINDERS: Final = (
     _firewall,
     _outsiders,
     _unfiltered,
+    _own_rules,
+    _names_without_set,
     _obstacles,
     _failover,
     _unused_policies,

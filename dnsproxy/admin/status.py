@@ -13,8 +13,9 @@ from dnsproxy.admin.finders import findings, is_vacant, upstream_outage
 from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.explain.enforcement import NOT_VERIFIED, Mode, endpoint_mode, enforcement
 from dnsproxy.explain.enforcement import SOUND as SOUND  # noqa: PLC0414
-from dnsproxy.explain.findings import FAILURES, FIREWALL, Finding, Headline, headline
+from dnsproxy.explain.findings import CLOSED, FAILURES, FIREWALL, Finding, Headline, headline
 from dnsproxy.proxy.servers import Health  # noqa: TC001 - the OpenAPI document reads it
+from dnsproxy.rules import own_sets
 from dnsproxy.util.tls import ClockReason
 from dnsproxy.util.words import counted
 from dnsproxy.wire.addresses import to_text
@@ -115,7 +116,8 @@ class ModesRow(Row):
     """The number of endpoints in each mode, while the firewall is in place.
 
     An `unfiltered` one has a policy, but its packets do not pass the daemon's firewall. With
-    `strangers-blocked`, that firewall refuses the clients that have no endpoint.
+    `strangers-blocked`, that firewall refuses the clients that have no endpoint. `own-rules` are those of the
+    `unfiltered` that are left to the user's rules.
     """
 
     enforced: int = 0
@@ -123,6 +125,7 @@ class ModesRow(Row):
     free: int = 0
     unfiltered: int = 0
     strangers_blocked: bool = False
+    own_rules: int = 0
 
 
 @dataclass
@@ -223,7 +226,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
     found = domains.summary(state.domains())
     losses = state.surroundings.arrivals.losses
     listed, modes = findings(state), _modes(state)
-    meaning = _meaning(manager, rules, modes.unfiltered)
+    meaning = _meaning(state, manager, rules, modes)
     counts = None if manager["problem"] else modes.as_json()  # The problem matters more than the numbers.
     return StatusRow(
         version=__version__,
@@ -295,6 +298,7 @@ def _modes(state: State) -> ModesRow:
         free=counts["free"],
         unfiltered=counts["unfiltered"],
         strangers_blocked=bool(firewall.inside) and covered_families != {4, 6},
+        own_rules=len(state.survey.own_rules.endpoints),
     )
 
 
@@ -314,17 +318,30 @@ def _floods(state: State) -> list[FloodRow]:
     return rows
 
 
-def _meaning(manager: Mapping[str, Any], rules: int | None, unfiltered: int) -> str:
+def _meaning(state: State, manager: Mapping[str, Any], rules: int | None, modes: ModesRow) -> str:
     """Return the state of the firewall in words, with the problem if there is one."""
-    if unfiltered and manager["state"] == Mode.ENFORCING and not manager["problem"]:
-        others = counted(unfiltered, "endpoint", "endpoints")
-        return f"the firewall filters its clients, but not the connections of {others} with a policy"
     meaning: str = manager["problem"] or MEANINGS[manager["state"]]
+    of_own_rules = "" if manager["problem"] else state.survey.own_rules.summary()
+    if manager["state"] == Mode.ENFORCING and modes.unfiltered and not manager["problem"]:
+        meaning = "the firewall filters its clients"
+        if outside := modes.unfiltered - modes.own_rules:
+            others = counted(outside, "endpoint", "endpoints")
+            meaning += f", but not the connections of {others} with a policy"
     if rules is None:  # the daemon keeps the rules, or cannot count those of others
-        return meaning
-    if not rules:
-        return f"{meaning}, and none uses the sets: only names are blocked"
-    return f"{meaning}; {rules} {'rule uses' if rules == 1 else 'rules use'} the sets"
+        return f"{meaning}; {of_own_rules}" if of_own_rules else meaning
+    if rules:
+        return of_own_rules or f"{meaning}; {rules} {'rule uses' if rules == 1 else 'rules use'} the sets"
+    return f"{meaning}, and none uses the sets: {_without_rules(state)}"
+
+
+def _without_rules(state: State) -> str:
+    """Return what is blocked while no firewall rule uses the sets."""
+    if state.survey.own_rules.subjects_of(CLOSED):
+        return "they refuse allowed addresses too"
+    policy = state.plan.policy
+    if any(own_sets.blocks_names(policy, endpoint) for endpoint in state.endpoints().endpoints):
+        return "only names are blocked"
+    return "dnsproxy blocks nothing"
 
 
 def ready(state: State) -> ReadyRow:

@@ -16,6 +16,8 @@ from dnsproxy.explain import failover
 from dnsproxy.explain.diagnosis import surroundings
 from dnsproxy.explain.enforcement import Mode, enforcement
 from dnsproxy.explain.outsiders import Outsider, find_outsiders
+from dnsproxy.explain.own_rules import questions
+from dnsproxy.explain.own_rules.report import Report
 from dnsproxy.rules.grants import has_user_set
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ class Survey:
     taken_at: float = field(default=-inf, compare=False)
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
     unused_sets: list[tuple[str, ...]] = field(default_factory=list)  # although rules use other sets
+    own_rules: Report = field(default_factory=Report)  # what the user's rules do with the other endpoints
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
     lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
     obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
@@ -49,6 +52,7 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
             survey.rules = await state.sets.count_rules()
         if survey.rules:
             survey.unused_sets = await _find_unused_sets(state)
+        survey.own_rules = await questions.about_everything(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.runs_vrrp = failover.runs_vrrp()
         survey.outsiders = await find_outsiders(state)

@@ -97,8 +97,11 @@ def _modes(found: Row) -> str:
             return f"{wanted} with a policy to enforce, {others}"
         return f"0 enforced, {others}"  # Policies that are switched off count as audits.
     told = f"{modes['enforced']} enforced, {others}"
-    if modes["unfiltered"]:
-        told += f", {modes['unfiltered']} with a policy but outside the firewall"
+    own_rules = modes.get("own-rules", 0)  # An older daemon lacks that key.
+    if own_rules:
+        told += f", {own_rules} left to your own rules"
+    if outside := modes["unfiltered"] - own_rules:
+        told += f", {outside} with a policy but outside the firewall"
     if modes["strangers-blocked"]:
         told += "; clients without an Endpoint are blocked"
     return told

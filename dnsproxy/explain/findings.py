@@ -19,6 +19,7 @@ Tone: TypeAlias = Literal["good", "calm", "warn", "bad"]
 
 FAILURES: Final = ("critical", "error")
 FIREWALL: Final = "firewall"  # the subject of the findings that the headline tells of
+OPEN, CLOSED, UPSTREAM = FAULTS_OF_OWN_RULES = "rules-open", "rules-closed", "rules-block-upstream"
 _TONES: Final[dict[str, Tone]] = {
     "enforcing": "good",
     "sets only": "calm",
@@ -75,7 +76,8 @@ def headline(
     if modes and state == "auditing" and modes["enforced"]:
         audited = counted(modes["audited"], "endpoint is", "endpoints are")
         enforced = counted(modes["enforced"], "is", "are")
-        meaning = f"{audited} audited, and {enforced} enforced"
+        _, separator, of_own_rules = meaning.partition("; ")
+        meaning = f"{audited} audited, and {enforced} enforced{separator}{of_own_rules}"
     if modes and state == "sets only" and modes["audited"]:
         meaning += f"; {counted(modes['audited'], 'endpoint is', 'endpoints are')} in audit mode"
 
@@ -84,5 +86,7 @@ def headline(
     if "critical" in severities:
         tone = "bad"
     elif tone == "good" and ("error" in severities or (modes and not modes["enforced"])):
+        tone = "warn"
+    if tone in ("good", "calm") and any(finding.code in FAULTS_OF_OWN_RULES for finding in findings):
         tone = "warn"
     return Headline(word, meaning, tone)

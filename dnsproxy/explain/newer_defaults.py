@@ -41,6 +41,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.DYNDNS_ERROR_PAGES: not is_agent,
         Behaviour.LATE_RESOLVER_USERS: bool(firewall.resolver_users),
         Behaviour.LAST_SERVERS: not is_agent,
+        Behaviour.OWN_RULES_ERRORS: not is_agent and not (firewall.host and firewall.has_clients),
         Behaviour.SET_MARKS: not is_agent,
         Behaviour.INSIDE_PREFIXES: bool(firewall.inside) or not firewall.has_clients,
         Behaviour.HOSTS_FILE: firewall.host or firewall.units,

@@ -46,6 +46,7 @@ _STATE_NEW, _STATUS_DNAT = 0x08, 0x20
 _FIB_SOURCE, _FIB_TARGET, _FIB_PRESENT = 1, 2, 32  # flags
 _FIB_INTERFACE, _FIB_TYPE = 1, 3  # results
 _TYPE_UNICAST, _TYPE_LOCAL = 1, 2
+_ETHER_TYPES: Final = {4: b"\x08\x00", 6: b"\x86\xdd"}
 _SOURCE_PORT, _SYN = 49152, b"\2"  # of an ordinary client's first packet
 
 
@@ -89,6 +90,7 @@ class Run:
         self.final_drops: set[str] = set()  # the chains whose last rule drops it
         self.undecided: set[Expression] = set()  # the conditions that may or may not hold
         self.stop = Position("")  # where it last got a verdict, or left a chain
+        self.work = 0  # the number of rules in the chains that it has entered
         self._table = table
         self._skipped = skipped
         self._finished: dict[str, tuple[set[int], Position]] = {}
@@ -100,8 +102,11 @@ class Run:
         if name in self._finished:
             ends, self.stop = self._finished[name]
             return ends
+        # The kernel allows no loop of chains, but rules that were read during a change might have one.
+        self._finished[name] = {UNSEEN}, self.stop
         arriving, ends = self.packet, set()
         rules = self._table.chains.get(name, [])
+        self.work += len(rules)
         for rule in rules:
             rule_ends = self._rule(name, rule, is_sure=is_sure and not ends)
             if rule_ends is _NO_MATCH or (name, rule.handle) == self._skipped:
@@ -277,7 +282,8 @@ def _header_field(packet: Packet, header: int, offset: int, length: int) -> byte
     port = packet.port.to_bytes(2) if packet.port else b""
     has_ports = packet.port or packet.protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP)
     fields = {
-        (link, 6): packet.mac,
+        (link, 6): packet.mac + _ETHER_TYPES[packet.version] if packet.mac else b"",
+        (link, 12): _ETHER_TYPES[packet.version] if packet.mac else b"",
         (network, protocol_at): bytes((packet.protocol,)),
         (network, source_at): packet.source,
         (network, target_at): packet.target,
@@ -290,9 +296,8 @@ def _header_field(packet: Packet, header: int, offset: int, length: int) -> byte
 
 
 def _meta_field(packet: Packet, key: int) -> bytes | None:
-    is_ipv4 = packet.version == 4
     fields = {
-        1: b"\x08\x00" if is_ipv4 else b"\x86\xdd",  # protocol
+        1: _ETHER_TYPES[packet.version],  # protocol
         _MARK_KEY: _native(packet.mark),
         4: _interface_number(packet.incoming),
         5: _interface_number(packet.outgoing),
@@ -300,7 +305,7 @@ def _meta_field(packet: Packet, key: int) -> bytes | None:
         7: _interface_name(packet.outgoing),
         8: _native(1, octets=2) if packet.mac else None,  # iiftype: Ethernet
         10: _native(packet.user),
-        15: bytes((socket.AF_INET if is_ipv4 else socket.AF_INET6,)),  # nfproto
+        15: bytes((socket.AF_INET if packet.version == 4 else socket.AF_INET6,)),  # nfproto
         16: bytes((packet.protocol,)),  # l4proto
     }
     return fields.get(key)

@@ -19,7 +19,7 @@ from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.evaluation import ACCEPT, DROP, NO_INTERFACE, RETURN, UNSEEN, Position, Run
 from dnsproxy.nftables.evaluation import Packet as Packet  # noqa: PLC0414
 from dnsproxy.nftables.foreign_table import Data, Table, constant
-from dnsproxy.nftables.messages import GET_CHAINS, GET_TABLES
+from dnsproxy.nftables.messages import GET_CHAINS, GET_TABLES, is_our_chain
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from dnsproxy.nftables.foreign_table import Expression
 
 _DNAT_PRIORITY: Final = -100
+_WORK_OF_CHAIN: Final = 100  # Finding a base chain and starting it costs as much as so many rules.
 _DORMANT: Final = 1  # a flag of a table
 _HOOKS_AROUND: Final = {
     "output": ("output", "postrouting"),
@@ -50,7 +51,7 @@ def droppers(packet: Packet, ours: TableId) -> Iterator[Dropper]:
 
 
 def has_legacy_tables(version: int) -> bool:
-    """Tell whether iptables-legacy may have rules for an IP version. Asking for them would load its tables."""
+    """Tell whether iptables-legacy may have rules for an IP version. Asking it would load its tables."""
     prefix = "ip" if version == 4 else "ip6"
     try:
         return bool(Path(f"/proc/thread-self/net/{prefix}_tables_names").read_text())
@@ -122,6 +123,7 @@ class Ruleset:
     """All tables but `ours`. Each part is read once, when a packet first needs it."""
 
     def __init__(self, connection: Connection, ours: TableId | None) -> None:
+        self.work = 0  # grows by about one for each rule that is run
         self._ours = ours
         self._listed = cache(partial(_listed, connection))
         self.table = cache(partial(Table, connection))
@@ -191,9 +193,13 @@ class Ruleset:
     def _outcome(self, chain: BaseChain, packet: Packet, skipped: Position | None = None) -> Outcome:
         run = Run(self.table(chain.table), packet, skipped)
         ends = run.chain(chain.name)
+        self.work += run.work + _WORK_OF_CHAIN
         if chain.policy == ACCEPT and RETURN in ends:
             run.accepting.add(Position(chain.name))
-        return Outcome(chain, {chain.policy if end == RETURN else end for end in ends}, run)
+        verdicts = ends - {RETURN}
+        if RETURN in ends:
+            verdicts.add(chain.policy)
+        return Outcome(chain, verdicts, run)
 
     def _base_chains(self, version: int, hook: str) -> Iterator[BaseChain]:
         for family in ("inet", "ip" if version == 4 else "ip6"):
@@ -202,7 +208,7 @@ class Ruleset:
                     continue
                 chain = _base_chain(family, row)
                 # Another instance of dnsproxy has its own clients.
-                is_ours = chain.table == self._ours or chain.name.startswith("dnsproxy/")
+                is_ours = chain.table == self._ours or is_our_chain(chain.name)
                 if chain.hook == packing.HOOKS[hook] and not is_ours and not self.is_dormant(chain.table):
                     yield chain
 

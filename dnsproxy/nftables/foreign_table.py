@@ -10,13 +10,21 @@ from __future__ import annotations
 
 import errno
 from collections import defaultdict
+from functools import cached_property
 from typing import TYPE_CHECKING, TypeAlias
 
 from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.linux.netlink import Request, attribute, attributes, nested, text_of
 from dnsproxy.nftables import packing
 from dnsproxy.nftables.connection import Refusal
-from dnsproxy.nftables.messages import ELEMENT_LIST, FAMILIES, GET_ELEMENTS, GET_RULES, RULE_EXPRESSIONS
+from dnsproxy.nftables.messages import (
+    ELEMENT_LIST,
+    FAMILIES,
+    GET_ELEMENTS,
+    GET_RULES,
+    RULE_EXPRESSIONS,
+    is_our_chain,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -64,7 +72,7 @@ class Rule:
 
 
 class Table:
-    """One table at one moment."""
+    """One table at one moment, without the chains of our own firewall."""
 
     def __init__(self, connection: Connection, table: TableId) -> None:
         self.id = table
@@ -74,8 +82,11 @@ class Table:
         self.chains: defaultdict[str, list[Rule]] = defaultdict(list)
         for body in connection.dump(packing.listing(GET_RULES, table)):
             parts = attributes(body)
+            chain = text_of(parts[_RULE_CHAIN])
+            if is_our_chain(chain):
+                continue
             rule = Rule(int.from_bytes(parts[_RULE_HANDLE]), parts.get(RULE_EXPRESSIONS, b""))
-            self.chains[text_of(parts[_RULE_CHAIN])].append(rule)
+            self.chains[chain].append(rule)
 
     def expressions(self, rule: Rule) -> list[Expression]:
         """Return the steps of a rule."""
@@ -87,9 +98,15 @@ class Table:
                 rule.decoded.append(self._decoded[packed])
         return rule.decoded
 
+    def tests_connection(self, chain: str, handle: int) -> bool:
+        """Tell whether a rule looks at the packet's connection, such as its state."""
+        (rule,) = (rule for rule in self.chains[chain] if rule.handle == handle)
+        return any(step.name == "ct" for step in self.expressions(rule))
+
+    @cached_property
     def used_sets(self) -> set[str]:
-        """Return the names of the sets that some rule looks into."""
-        names = set()
+        """The names of the sets that some rule looks into."""
+        names: set[str] = set()
         for rules in self.chains.values():
             for rule in rules:
                 if b"lookup\0" in rule.packed:  # This spares decoding the other rules.

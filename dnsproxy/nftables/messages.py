@@ -161,9 +161,16 @@ def read_sets(body: bytes) -> Iterator[tuple[str, Shape]]:
     yield text_of(found[2]), Shape(_whole(found[4]), _whole(found[5]), flags, _whole(size), elements)
 
 
+def is_our_chain(name: str) -> bool:
+    """Tell whether a chain is a part of our firewall. The user's chains may be in the same table."""
+    return name.startswith("dnsproxy/") or (name.startswith("ep.") and "/" in name)
+
+
 def sets_in_rule(body: bytes) -> tuple[str, list[str]]:
-    """Return the table of a rule, and the names of the sets that it looks into."""
+    """Return the table of a rule, and the names of the sets that it looks into, unless it is our own rule."""
     found = attributes(body)
+    if b"lookup\0" not in body or is_our_chain(text_of(found[2])):
+        return text_of(found[1]), []
     expressions = [attributes(each, 0) for each in nested(found.get(RULE_EXPRESSIONS, b""))]
     lookups = [attributes(each[2], 0) for each in expressions if each[1] == b"lookup\0"]
     return text_of(found[1]), [text_of(lookup[1]) for lookup in lookups]

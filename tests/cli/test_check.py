@@ -17,6 +17,14 @@ from dnsproxy.config import StateSection
 from dnsproxy.config import read as read_settings
 
 
+@pytest.fixture
+def folder(folder):
+    """The usual files without the user's set, which would bring a note on the names that miss it."""
+    file = folder / "policies.d/ci.yaml"
+    file.write_text(file.read_text().replace(', "4#inet#fw4#py"', ""))
+    return folder
+
+
 @pytest.mark.parametrize(
     ("config", "summary"),
     [

@@ -189,7 +189,7 @@ def test_advice_fills_the_sets(site, policy):
     assert SET in run(site, proposed(by_files, "save"))
     assert works(site, "new")
     assert SET in why(site, "new.example.com")["answer"]
-    assert "your firewall rules or the server" in why(site, "new.example.com:22")["answer"]
+    assert "inet mine output refuses it on port 22/tcp" in why(site, "new.example.com:22")["answer"]
     assert f"accept {OLD} in your firewall rules" in why(site, OLD)["advice"]
 
     site.admin("POST", "/v1/policy/draft?endpoint=host&target=page.example.com&advised=true")
@@ -229,5 +229,5 @@ def test_the_set_of_a_single_entry_is_not_taken(site):
     # Rules that read the endpoint's own sets need no `set`.
     site.admin("POST", "/v1/grants?name=brief.example.com&seconds=600")
     rules = "table inet dnsproxy { chain mine { ip daddr @ep.default.host.addr4 accept; }; }"
-    site.router.run("nft", "-f", "-", stdin=rules)
+    site.router.run("nft", "-f", "-", stdin=f"flush chain inet mine output\n{rules}")
     assert why(site, "brief.example.com")["fine"]

@@ -164,7 +164,7 @@ def test_a_router_does_not_vouch_for_the_users_rules(site):
     site.amend(firewall={"inside": ["client"]})
     site.start()
     status = said(site, "status")
-    assert "but not the connections of 1 endpoint with a policy" in status
+    assert "cannot tell what they do with default/host" in status  # This router has no default route.
     assert "nothing else" not in status
 
     site.amend(listen=["127.0.0.1:53", "10.1.0.1:53", "10.2.0.1:53"])

@@ -62,6 +62,7 @@ table inet own {
     chain forward {
         type filter hook forward priority 0
         iifname client ip daddr != @allowed meta l4proto tcp reject with tcp reset
+        iifname client ip daddr != @allowed reject
     }
 }
 """

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import dns.exception
 import pytest
-from home import BLUE, BLUE6, BY_RED, BY_UPSTREAM, OFFICE, PROXY, ask, connects, native, passes
+from home import BLUE, BLUE6, BY_RED, BY_UPSTREAM, OFFICE, PROXY, ask, connects, document, native, passes
 from home import home as make_home
+from own_rulesets import ALLOWLIST, CLOSED, CONTAINERS, JOBS, TEMPLATE, UPSTREAM
 from patience import PATIENCE, wait_for
 from system.cache import debian
 
@@ -95,3 +96,52 @@ def test_the_commands_for_ufw_open_one_connection_or_the_way_out():
         run(re.search("ufw route allow.*", said)[0])
         assert connects(home.guest, BY_RED)
         assert not passes(home.guest, OFFICE)
+
+
+def leave_to_own_rules(home):
+    """Restrict the router and its network by rules of the user's. Return a way to get the findings."""
+    home.router.run("sh", "-ec", TEMPLATE + CONTAINERS.replace('"client"', '"br0"'))
+    policies = ""
+    for name, labels, sets in (("host", {"reserved:host": ""}, ALLOWLIST), ("lan", {"app": "lan"}, JOBS)):
+        spec = {"endpointSelector": {"matchLabels": labels}, "set": list(sets), "allow": ["*.good.test"]}
+        policies += document("EgressPolicy", name, **spec)
+    home.configure(policies, firewall={}, listen=["127.0.0.1:53", f"{PROXY}:53"])
+    (home.policies / "endpoints.yaml").write_text(document("Endpoint", "lan", addresses=["10.10.0.0/24"]))
+    home.start()
+    return lambda: home.admin("GET", "/v1/status")["findings"]
+
+
+def assert_restricted(home):
+    for machine, server in ((home.router, "127.0.0.1"), (home.app, PROXY)):
+        assert ask(machine, "www.good.test", server) == BY_UPSTREAM
+        assert connects(machine, BY_UPSTREAM)
+        assert not passes(machine, BY_RED)
+
+
+@pytest.mark.long
+def test_own_rules_work_beside_firewalld_after_the_printed_fix():
+    with make_home() as home:
+        findings = leave_to_own_rules(home)
+        run = start_firewalld(home)
+        run("firewall-cmd --permanent --add-service=dns; firewall-cmd --reload")
+        (finding,) = findings()
+        assert (finding["code"], finding["subject"]) == (CLOSED, "default/lan")
+        assert ask(home.app, "www.good.test", PROXY) == BY_UPSTREAM
+        assert not connects(home.app, BY_UPSTREAM)
+        run(finding["fix"])
+        assert findings() == []
+        assert_restricted(home)
+
+
+@pytest.mark.long
+def test_own_rules_work_beside_ufw_after_the_printed_fixes():
+    with make_home() as home:
+        findings = leave_to_own_rules(home)
+        run = enter_debian(home)
+        run("ufw default deny outgoing; ufw --force enable; ufw allow in on br0 to any port 53")
+        found = findings()
+        assert [finding["code"] for finding in found] == [UPSTREAM, CLOSED, CLOSED]
+        for finding in found:
+            run(finding["fix"])
+        assert findings() == []
+        assert_restricted(home)

@@ -85,3 +85,6 @@ LAST_SERVERS: >-
   A loopback address in resolv.conf becomes the upstream server even if nothing listens there, and a restart forgets
   the previous servers
   ([more](dns-servers.md#if-resolvconf-names-the-proxy)).
+OWN_RULES_ERRORS: >-
+  The findings about your own rules, and about a name that fills none of your sets, are only warnings
+  ([more](troubleshooting.md#findings)).

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from dnsproxy.nftables.foreign import Packet
+    from dnsproxy.wire.addresses import Network
 
 # Calico moves its own rules back to the top, so only its setting lasts.
 CALICO_TO_HOST: Final = (
@@ -109,6 +110,21 @@ def firewalld(opening: Opening) -> str:
     # A reload would drop what other programs, such as Podman, have added at run time.
     change = f'firewall-cmd $when --zone="$zone" {" ".join(options)}'
     return f'zone=$({zone}); for when in "" --permanent; do {change}; done'
+
+
+def firewalld_policy(sources: Sequence[Network]) -> str:
+    """Return the command by which firewalld forwards all connections from some networks."""
+    rules = [f"rule family=ipv{source.version} source address={source} accept" for source in sources]
+    options = " ".join(f"--add-rich-rule={shlex.quote(rule)}" for rule in rules)
+    change = "firewall-cmd --permanent --policy=by-names"
+    steps = (
+        f"{change} --get-target >/dev/null 2>&1 || firewall-cmd --permanent --new-policy=by-names",
+        f"{change} --add-ingress-zone=ANY",
+        f"{change} --add-egress-zone=ANY",
+        f"{change} {options}",
+        "firewall-cmd --reload",
+    )
+    return "; ".join(steps)
 
 
 def _firewalld_clients(opening: Opening) -> list[str]:

@@ -98,7 +98,7 @@ class OtherFirewalls:
             if any(name.endswith("cali-wl-to-host") for name in self.ruleset.final_drops(packet, chain)):
                 yield Blocker(chain, certain, firewall_commands.CALICO_TO_HOST)
             else:
-                yield Blocker(chain, certain, self._command(chain, opening))
+                yield Blocker(chain, certain, self.command(chain, opening))
 
     def openings(self, pattern: str, ports: Sequence[int]) -> Iterator[str]:
         """Yield the commands for the interfaces of a pattern, which need not exist yet."""
@@ -117,16 +117,23 @@ class OtherFirewalls:
             connection = Packet("forward", 4, *HTTPS, pattern, outgoing, source, untranslated=True)
             yield from (blocker.command for blocker in self.blockers(connection) if blocker.certain)
 
-    def _command(self, chain: str, opening: Opening) -> str:
+    def command(self, chain: str, opening: Opening) -> str:
+        """Return the command that opens a chain, for the program that keeps it."""
         family, table, name = chain.split(" ", 2)
+        if is_plain_nft(chain):
+            return firewall_commands.nft(chain, opening)
         if table == "firewalld":
             return firewall_commands.firewalld(opening)
-        if table != "filter" or not name.isupper():
-            return firewall_commands.nft(chain, opening)
         # iptables cannot read its table after a rule from nft, and ufw would forget a rule from iptables.
         if self.ruleset.has_chain((family, table), f"ufw{'6' if family == 'ip6' else ''}-user-input"):
             return firewall_commands.ufw(opening)
         return firewall_commands.iptables("iptables" if family == "ip" else "ip6tables", name, opening)
+
+
+def is_plain_nft(chain: str) -> bool:
+    """Tell whether a chain, given as `FAMILY TABLE CHAIN`, is neither one of firewalld nor of iptables."""
+    _, table, name = chain.split(" ", 2)
+    return table != "firewalld" and not (table == "filter" and name.isupper())
 
 
 def samples(pattern: str) -> Iterable[str]:

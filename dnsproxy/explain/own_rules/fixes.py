@@ -1,0 +1,221 @@
+"""The commands that correct the user's rules. They change the running rules, and open no more than needed."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.explain.diagnosis.firewall_commands import Opening, Scope, firewalld_policy
+from dnsproxy.explain.diagnosis.other_firewalls import is_plain_nft
+from dnsproxy.explain.own_rules.senders import stranger_like
+from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.nftables.packing import HOOKS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from dnsproxy.explain.diagnosis.other_firewalls import OtherFirewalls
+    from dnsproxy.firewall.elements import SetSpec, TableId
+    from dnsproxy.nftables.foreign import Outcome, Packet, Passage
+    from dnsproxy.rules.endpoints import Endpoint
+
+_KEEP: Final = "make the same change in your file of rules"
+_NEW_CHAIN: Final = "only_allowed"
+
+
+def admit_queries(firewalls: OtherFirewalls, passage: Passage) -> str:
+    """Return the fix for a query of ours that is refused."""
+    query, statements, commands = passage.packet, [], []
+    for refusal in passage.refusals:
+        if query.mark and is_plain_nft(str(refusal.chain)):
+            statements.append(f"insert rule {refusal.chain} meta mark {query.mark} accept")
+        else:
+            opening = Opening(query._replace(incoming=""), [query.port], Scope(targets=(query.target,)))
+            commands.append(firewalls.command(str(refusal.chain), opening))
+    return _command_line(statements, commands)
+
+
+class Fixes:
+    """The fixes for one endpoint, whose addresses are in `sets`. Our own queries have the `mark`."""
+
+    def __init__(
+        self, firewalls: OtherFirewalls, endpoint: Endpoint, sets: Sequence[SetSpec], mark: int
+    ) -> None:
+        self._firewalls, self._ruleset = firewalls, firewalls.ruleset
+        self._endpoint = endpoint
+        self._sets = sets
+        self._mark = mark
+
+    def culprit(self, leak: Passage) -> str:
+        """Return which part of the rules lets a packet pass, although its address is in no set."""
+        guard, table = self._guard(leak), self._table_for(leak.packet)
+        if self._ruleset.is_dormant(table):
+            return f"the table {' '.join(table)} is dormant"
+        if guard is None:
+            return f"no chain at the {leak.packet.hook} hook checks that"
+        chain, handle = guard.run.stop
+        if not handle:
+            return f"no rule in the chain {guard.chain} refuses it"
+        return (
+            f"the rule with handle {handle} in the chain {' '.join(guard.chain.table)} {chain} lets it pass"
+        )
+
+    def refuse_others(self, leaks: Sequence[Passage]) -> str:
+        """Return the fix for packets that pass, although their addresses are in no set."""
+        statements: list[str] = []
+        for leak in leaks:
+            statements += self._closing(leak)
+        return _command_line(statements, remark="first add rules for what is needed without a name")
+
+    def admit_sets(self, blocks: Sequence[Passage], *, only_this_port: bool = False) -> str:
+        """Return the fix for packets that are refused, although their addresses are in the sets."""
+        statements, commands, remark = [], [], ""
+        for passage in blocks:
+            packet = passage.packet
+            for refusal in passage.refusals:
+                if sets := self._sets_in(refusal.chain.table, packet):
+                    service = [_service(packet)] if only_this_port else []
+                    for spec in sets:
+                        rule = [*self._client(packet), _key(spec), f"@{spec.name}", *service, "accept"]
+                        statements.append(_at_stop(refusal, rule))
+                    continue
+                # This table cannot look into the sets, so it has to leave the decision to the one that can.
+                statements += self._closing_behind(packet)
+                if self._needs_policy(refusal, packet):
+                    commands.append(firewalld_policy(self._endpoint.prefixes))
+                    continue
+                opening = self._opening(packet)
+                commands.append(self._firewalls.command(str(refusal.chain), opening))
+                if not (only_this_port or opening.has_every_port):
+                    remark = "repeat that for other ports"
+        return _command_line(statements, commands, remark)
+
+    def _closing(self, leak: Passage) -> Iterator[str]:
+        """Yield the statements that make the table with the sets refuse a packet."""
+        packet, guard, table = leak.packet, self._guard(leak), self._table_for(leak.packet)
+        place = " ".join(table)
+        if self._ruleset.is_dormant(table):
+            yield f"add table {place}"  # This clears the flag.
+        elif guard is None:
+            yield f"add table {place}"
+            yield f"add chain {place} {_NEW_CHAIN} {{ type filter hook {packet.hook} priority 0; }}"
+            for rule in self._refusing_rules(table, packet):
+                yield " ".join((f"add rule {place} {_NEW_CHAIN}", *rule))
+        elif self._is_only_culprit(guard, packet):
+            chain, handle = guard.run.stop
+            if self._ruleset.table(table).tests_connection(chain, handle):  # Open connections may need it.
+                yield f"replace rule {place} {chain} handle {handle} ct state established,related accept"
+            else:
+                yield f"delete rule {place} {chain} handle {handle}"
+        else:
+            yield from (_at_stop(guard, rule) for rule in self._refusing_rules(table, packet))
+
+    def _is_only_culprit(self, guard: Outcome, packet: Packet) -> bool:
+        """Tell whether all is well without one rule. At the forward hook, other clients may need it."""
+        if not (guard.run.stop.handle and self._endpoint.is_host):
+            return False
+        return bool(self._ruleset.passage(packet, without=guard).refusals)
+
+    def _closing_behind(self, packet: Packet) -> Iterator[str]:
+        """Yield what has to be closed before another table opens a port for all addresses."""
+        if not self._sets:
+            return
+        stranger = self._ruleset.passage(stranger_like(packet))
+        if not any(self._sets_in(refusal.chain.table, packet) for refusal in stranger.refusals):
+            yield from self._closing(stranger)
+
+    def _refusing_rules(self, table: TableId, packet: Packet) -> Iterator[list[str]]:
+        scope = [*self._client(packet), f'oifname "{packet.outgoing}"', "ct state new"]
+        if self._endpoint.is_host:
+            # The kernel takes a connection for new if it is older than the rules, such as an SSH session.
+            yield [*scope, "tcp flags & ack == ack accept"]
+            scope += [f"meta mark != {self._mark}"] if self._mark else []
+        outside = [f"{_key(spec)} != @{spec.name}" for spec in self._sets_in(table, packet)]
+        if (
+            not outside and table[0] == "inet"
+        ):  # No set is for this IP version, so none of its addresses pass.
+            outside = [f"meta nfproto ipv{packet.version}"]
+        yield [*scope, *outside, "reject"]
+
+    def _client(self, packet: Packet) -> list[str]:
+        """Return the matches for the packets of the endpoint, and of no other."""
+        if self._endpoint.is_host:
+            return []
+        if self._endpoint.macs:
+            macs = ", ".join(mac.hex(":") for mac in self._endpoint.macs)
+            return [f"ether saddr {{ {macs} }}"]
+        networks = [str(prefix) for prefix in self._endpoint.prefixes if prefix.version == packet.version]
+        return [
+            f'iifname "{packet.incoming}"',
+            f"{_family(packet.version)} saddr {{ {', '.join(networks)} }}",
+        ]
+
+    def _needs_policy(self, refusal: Outcome, packet: Packet) -> bool:
+        """Tell whether firewalld has to forward the endpoint's packets, while the sets still check them."""
+        is_firewalld = refusal.chain.table[1] == "firewalld"
+        return is_firewalld and packet.hook == "forward" and bool(self._sets and self._endpoint.prefixes)
+
+    def _opening(self, packet: Packet) -> Opening:
+        """Return what another table has to let pass. Without sets, nothing else would check the address."""
+        targets = () if self._sets else (packet.target,)
+        if self._endpoint.is_host:
+            return Opening(packet._replace(incoming=""), scope=Scope(targets=targets))
+        if self._endpoint.is_wide:  # The source is only one of its many clients.
+            return Opening(packet, scope=Scope(targets=targets))
+        return Opening(packet, scope=Scope(packet.source, targets))
+
+    def _guard(self, passage: Passage) -> Outcome | None:
+        """Return the outcome of the chain that should tell the addresses in the sets from others."""
+        table, hook = self._table_for(passage.packet), HOOKS[passage.packet.hook]
+        for outcome in reversed(passage.outcomes):
+            if (outcome.chain.table, outcome.chain.hook) == (table, hook) and not outcome.chain.is_nat:
+                return outcome
+        return None
+
+    def _table_for(self, packet: Packet) -> TableId:
+        """Return the table with the sets. If that is for the other IP version, return its twin."""
+        of_version = (spec for spec in self._sets if spec.version == packet.version)
+        spec = next(of_version, self._sets[0])
+        return spec.family if spec.family == "inet" else _family(packet.version), spec.table
+
+    def _sets_in(self, table: TableId, packet: Packet) -> list[SetSpec]:
+        return [
+            spec
+            for spec in self._sets
+            if (spec.family, spec.table) == table and spec.version == packet.version
+        ]
+
+
+def _at_stop(outcome: Outcome, rule: Iterable[str]) -> str:
+    """Return the statement that adds a rule just before the place where a packet has got its verdict."""
+    table, (chain, handle) = " ".join(outcome.chain.table), outcome.run.stop
+    where = f"insert rule {table} {chain} position {handle}" if handle else f"add rule {table} {chain}"
+    return " ".join((where, *rule))
+
+
+def _command_line(statements: Sequence[str], commands: Sequence[str] = (), remark: str = "") -> str:
+    """Join statements of nft, which take effect together, and other commands."""
+    parts = sorted(dict.fromkeys(commands), key=lambda command: " # " in command)  # A remark ends the line.
+    if statements:
+        parts.insert(0, "nft " + shlex.quote("; ".join(dict.fromkeys(statements))))
+    line = "; ".join(parts)
+    is_lasting = all(part.startswith(("ufw ", "firewall-cmd ")) for part in parts)
+    remarks = "; ".join(filter(None, (remark, "" if is_lasting else _KEEP)))
+    return f"{line}   # {remarks}" if remarks else line
+
+
+def _family(version: int) -> str:
+    return "ip" if version == 4 else "ip6"
+
+
+def _key(spec: SetSpec) -> str:
+    address = f"{_family(spec.version)} daddr"
+    return f"{address} . meta l4proto . th dport" if spec.ports else address
+
+
+def _service(packet: Packet) -> str:
+    return (
+        f"{PROTOCOLS[packet.protocol]} dport {packet.port}"
+        if packet.port
+        else f"meta l4proto {packet.protocol}"
+    )

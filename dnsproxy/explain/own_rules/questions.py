@@ -1,0 +1,63 @@
+"""What the daemon asks about the user's rules. They are read anew for each question, in another thread.
+
+The modules that run them are imported late, because most daemons never need them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from dnsproxy.explain.own_rules.report import Answer, Fault, Report
+from dnsproxy.rules.own_sets import expects_restriction
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.rules.compiled import Flow
+    from dnsproxy.rules.endpoints import Endpoint
+
+
+async def about_everything(daemon: Daemon) -> Report:
+    """Judge the rules for our own queries, and for all endpoints that they are meant to restrict."""
+    policy = daemon.plan.policy
+    concerned = [endpoint for endpoint in daemon.endpoints().endpoints if _rules_decide(daemon, endpoint)]
+    restricted = [endpoint for endpoint in concerned if expects_restriction(policy, endpoint)]
+    if not restricted and not any(policy.selection(endpoint).sets for endpoint in concerned):
+        return Report()
+    return await _inspect(daemon, restricted)
+
+
+async def about_upstream(daemon: Daemon, endpoint: Endpoint) -> list[Fault]:
+    """Return how the rules refuse the queries that we send for an endpoint."""
+    if not _rules_decide(daemon, endpoint):
+        return []
+    return (await _inspect(daemon, [])).upstream
+
+
+async def about_connection(daemon: Daemon, endpoint: Endpoint, flow: Flow) -> Answer:
+    """Tell what the rules do with a connection of an endpoint."""
+    if not _rules_decide(daemon, endpoint):
+        return Answer()
+    from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
+
+    clients = [client.source for client in daemon.exchange.clients.of(endpoint)]
+    sender, mark = senders.Sender.of(daemon, endpoint, clients), daemon.settings.upstream.mark
+    return await asyncio.to_thread(inspection.try_connection, sender, flow, mark)
+
+
+async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint]) -> Report:
+    from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
+
+    described = [senders.Sender.of(daemon, endpoint) for endpoint in endpoints]
+    servers, mark = list(daemon.servers()), daemon.settings.upstream.mark
+    return await asyncio.to_thread(inspection.inspect, described, servers, mark)
+
+
+def _rules_decide(daemon: Daemon, endpoint: Endpoint) -> bool:
+    """Tell whether the user's rules take the place of our firewall for an endpoint."""
+    if daemon.plan.governs(endpoint) or not daemon.surroundings.has_kernel:
+        return False
+    selection = daemon.plan.policy.selection(endpoint)
+    return bool(selection.restricted or selection.sets) or daemon.manager.governor.firewall is None

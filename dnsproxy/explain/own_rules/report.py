@@ -1,0 +1,86 @@
+"""The results of inspection.py, and their words for the headline."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.explain.findings import CLOSED, OPEN
+from dnsproxy.util.words import counted
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from dnsproxy.firewall.elements import SetSpec
+    from dnsproxy.rules.compiled import Port
+
+
+class Fault(NamedTuple):
+    """Something that the rules certainly do wrong."""
+
+    code: str
+    subject: str
+    message: str
+    fix: str
+
+
+class Answer(NamedTuple):
+    """What the rules do with one connection. All fields are empty if it does not come their way."""
+
+    passes: bool = False
+    port: Port | None = None  # on which it passes
+    refuser: str = ""  # the chain that refuses it, in words
+    fix: str = ""
+    doubt: str = ""  # why neither can be told
+
+
+class Judgement(NamedTuple):
+    """What the rules do with one endpoint. Without faults and without a doubt, they restrict it."""
+
+    endpoint: str
+    faults: Sequence[Fault] = ()
+    doubt: str = ""  # why a part of that cannot be told
+    is_web_open: bool = False  # an exception lets HTTPS pass to every address
+    used_sets: Sequence[SetSpec] = ()  # those of its sets that some rule looks into
+
+
+@dataclass(frozen=True)
+class Report:
+    """The judgements by the keys of their endpoints, and the faults that concern our own queries."""
+
+    endpoints: dict[str, Judgement] = field(default_factory=dict)
+    upstream: list[Fault] = field(default_factory=list)
+
+    @property
+    def faults(self) -> list[Fault]:
+        """All that is certainly wrong."""
+        faults = list(self.upstream)
+        for judgement in self.endpoints.values():
+            faults += judgement.faults
+        return faults
+
+    def summary(self) -> str:
+        """Return the most important result as a sentence, or "" if there is none."""
+        if self.upstream:
+            return "your firewall rules refuse the queries of dnsproxy"
+        if keys := self.subjects_of(OPEN):
+            return f"your firewall rules let {_who(keys)} reach any address"
+        if keys := self.subjects_of(CLOSED):
+            return f"your firewall rules refuse allowed addresses to {_who(keys)}"
+        judgements = self.endpoints.values()
+        if keys := [each.endpoint for each in judgements if each.doubt]:
+            return f"your firewall rules decide, and dnsproxy cannot tell what they do with {_who(keys)}"
+        if not judgements:
+            return ""
+        sentence = f"your firewall rules restrict {_who(list(self.endpoints))}"
+        if any(each.is_web_open for each in judgements):
+            sentence += ", except on port 443"
+        return sentence
+
+    def subjects_of(self, code: str) -> list[str]:
+        """Return the endpoints or servers that have a fault."""
+        return [fault.subject for fault in self.faults if fault.code == code]
+
+
+def _who(keys: Sequence[str]) -> str:
+    return keys[0] if len(keys) == 1 else counted(len(keys), "endpoint", "endpoints")

@@ -1,0 +1,350 @@
+"""The findings about the user's own rules, and `why`, are compared with what real packets meet."""
+
+import json
+import select
+import socket
+from contextlib import contextmanager, suppress
+from itertools import count, product
+from typing import NamedTuple
+
+import needs
+import pytest
+import sites
+from home import document
+from own_rulesets import BASICS, BOTH, CLOSED, OPEN, QUERIES, RIGHT, SETS, UPSTREAM, WRONG, Ruleset, by_hand
+from patience import wait_for
+
+pytestmark = pytest.mark.kernel
+
+ALLOWED = {4: "198.51.100.10", 6: "2001:db8:1::10"}
+STRANGER = {4: "198.51.100.77", 6: "2001:db8:1::77"}
+ZONE = f"www A {ALLOWED[4]}\nwww6 AAAA {ALLOWED[6]}\nextra A 198.51.100.11"
+NAMES = {4: "www.example.com", 6: "www6.example.com"}
+SELECTORS = {"host": {"reserved:host": ""}, "client": {"app": "client"}}
+TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
+ANY_PORT = 31_337
+SOURCE_PORTS = count(20_000)  # With that of an earlier packet, a new one would count as established.
+# tests/system/test_firewalld.py runs these two commands with the real ufw.
+UFW = """ufw() {
+    case "$*" in
+    "allow out to any port 443 proto tcp") rule="user-output -p tcp --dport 443";;
+    "route allow in on client out on world") rule="before-forward -i client -o world";;
+    *) return 1;;
+    esac
+    iptables -A ufw-$rule -j ACCEPT && ip6tables -A ufw6-$rule -j ACCEPT
+}
+"""
+
+
+@contextmanager
+def network():
+    with sites.site() as site:
+        site.router.route("default", "192.0.2.53")
+        site.router.route("default", "2001:db8:53::53")
+        site.client.batch([f"link set router address {sites.SAMPLE_MAC}"])
+        site.nsd({"example.com": ZONE} | sites.ROOT_ZONE)
+        yield site
+
+
+@pytest.fixture(scope="module")
+def shared_site():
+    with network() as site:
+        site.write(listen=["127.0.0.1:53", "10.1.0.1:53"])
+        site.start()
+        yield site
+
+
+@pytest.fixture
+def own_site():
+    with network() as site:
+        yield site
+
+
+def policy(endpoint="host", sets=BOTH, name="names", **spec):
+    spec = (
+        {"allow": [*NAMES.values(), "never-asked.example.com"]} | ({"set": list(sets)} if sets else {}) | spec
+    )
+    return document("EgressPolicy", name, endpointSelector={"matchLabels": SELECTORS[endpoint]}, **spec)
+
+
+def load(site, ruleset, text=None):
+    """Put a ruleset in force, with a policy that fills its sets."""
+    site.router.run("nft", "flush ruleset")
+    site.router.run("sh", "-ec", ruleset.script)
+    client = document("Endpoint", "client", **ruleset.client)
+    (site.policies / "endpoints.yaml").write_text(client)
+    (site.policies / "policy.yaml").write_text(text or policy(ruleset.endpoint, ruleset.sets))
+    site.admin("POST", "/v1/reload")
+    wait_for(lambda: sites.ask_admin(site.directory / "admin.sock", "POST", "/v1/sets/resync")[0] == 200)
+
+
+def resolve(site, endpoint):
+    machine, server = (site.router, "127.0.0.1") if endpoint == "host" else (site.client, "10.1.0.1")
+    for version, kind in ((4, "A"), (6, "AAAA")):
+        assert machine.run("dig", "+short", f"@{server}", NAMES[version], kind).stdout.split() == [
+            ALLOWED[version]
+        ]
+
+
+class Probe(NamedTuple):
+    address: str
+    port: int
+    kind: int = TCP
+    mark: int = 0
+
+
+def arrives(site, machine, probe):
+    """Send one packet, and tell whether the world gets it."""
+    family = socket.AF_INET6 if ":" in probe.address else socket.AF_INET
+    protocol = socket.IPPROTO_TCP if probe.kind == TCP else socket.IPPROTO_UDP
+    source_port = next(SOURCE_PORTS)
+    with (
+        site.world.call(lambda: socket.socket(family, socket.SOCK_RAW, protocol)) as observer,
+        machine.call(lambda: socket.socket(family, probe.kind | socket.SOCK_NONBLOCK)) as sender,
+    ):
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, probe.mark)
+        sender.bind(("", source_port))
+        with suppress(OSError):
+            sender.connect((probe.address, probe.port))
+            sender.send(b"probe")
+        # Once the neighbours are known, a packet crosses the veth pairs before the call returns.
+        start = 20 if family == socket.AF_INET else 0
+        while select.select([observer], [], [], 0.05)[0]:
+            if int.from_bytes(observer.recv(2000)[start : start + 2]) == source_port:
+                return True
+    return False
+
+
+def know_neighbours(site):
+    site.router.run("nft", "flush ruleset")
+    for machine, address in product((site.router, site.client), STRANGER.values()):
+        wait_for(lambda: arrives(site, machine, Probe(address, ANY_PORT)), "the way to the world")  # noqa: B023
+
+
+def machine_of(site, ruleset):
+    return site.router if ruleset.endpoint == "host" else site.client
+
+
+def versions_of(ruleset):
+    return (4,) if len(ruleset.sets) == 1 else (4, 6)
+
+
+def real_faults(site, ruleset):
+    """Return the codes of the findings that real packets call for."""
+    if not arrives(site, site.router, Probe("192.0.2.53", 53, UDP, mark=53)):
+        return {UPSTREAM}  # No name resolves, so the sets stay empty.
+    resolve(site, ruleset.endpoint)
+    machine, faults = machine_of(site, ruleset), set()
+    for address, kind in product(STRANGER.values(), (TCP, UDP)):
+        if arrives(site, machine, Probe(address, ANY_PORT, kind)):
+            faults.add(OPEN)
+    for version in versions_of(ruleset):
+        if not arrives(site, machine, Probe(ALLOWED[version], ruleset.port)):
+            faults.add(CLOSED)
+    return faults
+
+
+def findings(site):
+    return site.admin("GET", "/v1/status")["findings"]
+
+
+def alarms(site):
+    return [finding for finding in findings(site) if finding["severity"] != "note"]
+
+
+def why(site, target, endpoint="host"):
+    return site.admin("GET", f"/v1/why?endpoint={endpoint}&target={target}")
+
+
+def assert_why_agrees(site, ruleset):
+    for version, port in product(versions_of(ruleset), (ruleset.port, ANY_PORT)):
+        for address in (ALLOWED[version], STRANGER[version]):
+            target = f"[{address}]:{port}"
+            said = why(site, target, ruleset.endpoint)
+            assert said["fine"] == arrives(site, machine_of(site, ruleset), Probe(address, port)), (
+                target,
+                said,
+            )
+
+
+@pytest.fixture
+def site(shared_site):
+    know_neighbours(shared_site)
+    with shared_site.serve(443), shared_site.serve(5432), shared_site.serve(ANY_PORT):
+        yield shared_site
+
+
+def cases(rulesets, *, is_knowable=True):
+    return [pytest.param(each, id=name) for name, each in rulesets.items() if each.is_knowable == is_knowable]
+
+
+@pytest.mark.parametrize("ruleset", cases(RIGHT))
+def test_right_rules_raise_no_alarm(site, ruleset):
+    needs.programs("iptables")
+    load(site, ruleset)
+    assert real_faults(site, ruleset) == set()
+    assert findings(site) == []
+    headline = site.admin("GET", "/v1/status")["headline"]
+    assert headline["meaning"] == f"your firewall rules restrict default/{ruleset.endpoint}"
+    assert_why_agrees(site, ruleset)
+    by_name = why(site, NAMES[4], ruleset.endpoint)
+    assert f"accept it on port {ruleset.port}/tcp" in by_name["answer"]
+
+
+@pytest.mark.parametrize("ruleset", cases(WRONG))
+def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
+    needs.programs("iptables")
+    load(site, ruleset)
+    assert real_faults(site, ruleset) == set(ruleset.faults)
+    (finding,) = alarms(site)
+    assert (finding["code"], finding["severity"]) == (*ruleset.faults, "error")
+    assert ruleset.chain in finding["message"]
+    assert site.admin("GET", "/v1/status")["headline"]["tone"] == "warn"
+    if UPSTREAM in ruleset.faults:
+        said = why(site, "never-asked.example.com")
+        assert (ruleset.chain in said["answer"], said["advice"]) == (True, finding["fix"])
+    else:
+        assert_why_agrees(site, ruleset)
+
+    site.router.run("sh", "-ec", UFW + finding["fix"])
+    assert real_faults(site, ruleset) == set()
+    assert findings(site) == []
+
+
+@pytest.mark.parametrize("ruleset", cases(WRONG, is_knowable=False))
+def test_what_cannot_be_known_is_not_claimed(own_site, ruleset):
+    site = own_site  # A table of iptables-legacy stays for good.
+    needs.programs("iptables-legacy")
+    know_neighbours(site)
+    site.write(listen=["127.0.0.1:53"])
+    site.start()
+    load(site, ruleset)
+    assert real_faults(site, ruleset) == set(ruleset.faults)
+    assert [(each["code"], each["severity"]) for each in findings(site)] == [("rules-unknown", "note")]
+    assert "cannot tell" in site.admin("GET", "/v1/status")["headline"]["meaning"]
+    assert "cannot tell" in str(why(site, f"{STRANGER[4]}:443")["evidence"])
+
+
+def command(site, *words):
+    done = site.dnsproxy(*words, "--config", site.config, check=False)
+    return done.returncode, " ".join(done.stdout.split())
+
+
+@pytest.mark.parametrize(("defaults", "severity"), [("0.7.0", "error"), ("0.6.0", "warning")])
+def test_the_defaults_choose_the_severity_and_nothing_is_critical(own_site, defaults, severity):
+    site = own_site
+    site.write(listen=["127.0.0.1:53"], defaults=defaults)
+    site.start()
+    load(
+        site, WRONG["nothing refuses the rest"], policy() + policy(sets=(), name="more", allow=["extra.test"])
+    )
+    found = {(each["code"], each["severity"]) for each in findings(site)}
+    assert found == {(OPEN, severity), ("name-in-no-set", severity)}
+    code, text = command(site, "status")
+    assert code == 0
+    assert "SETS ONLY: your firewall rules let default/host reach any address" in text
+    if severity == "error":
+        return  # `doctor` takes long, so one of the cases has to do.
+    by_doctor = json.loads(command(site, "doctor", "-o", "json")[1])
+    assert found <= {(each["code"], each["severity"]) for each in by_doctor}
+
+
+ONLY_FILLING = {
+    "mode: sets": policy(mode="sets"),
+    "audit": policy(mode="audit"),
+    "0.5.0": policy(sets=(), allow=[{"name": NAMES[4], "set": list(BOTH)}], resolve=["*"]),
+}
+
+
+@pytest.mark.parametrize("text", ONLY_FILLING.values(), ids=ONLY_FILLING)
+def test_sets_that_restrict_nothing_get_only_the_finding_about_queries(site, text):
+    for name in ("nothing refuses the rest", "the reject stands before the sets"):
+        load(site, WRONG[name], text)
+        assert findings(site) == []
+    load(site, WRONG["the queries are forgotten"], text)
+    assert [finding["code"] for finding in findings(site)] == [UPSTREAM]
+
+    load(site, Ruleset(by_hand("", "accept")), text)
+    assert "dnsproxy blocks nothing" in site.admin("GET", "/v1/status")["headline"]["meaning"]
+    assert "names are blocked" not in why(site, STRANGER[4])["answer"]
+
+
+def test_an_exception_for_https_is_no_fault_but_is_told(site):
+    load(site, Ruleset(by_hand(f"{BASICS}; {QUERIES}; tcp dport 443 accept; {SETS}")))
+    assert [(each["code"], each["severity"]) for each in findings(site)] == [("rules-exception", "note")]
+    assert site.admin("GET", "/v1/status")["headline"]["meaning"].endswith("except on port 443")
+    assert "but your rules accept it on port 443/tcp" in why(site, f"{STRANGER[4]}:443")["answer"]
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        f"{BASICS}; {QUERIES}; meta skuid != 4711 accept; {SETS}",
+        f"{BASICS}; {QUERIES}; {SETS.replace('accept', 'meta skuid 4711 accept')}",
+    ],
+)
+def test_rules_for_one_user_raise_no_alarm(site, rules):
+    load(site, Ruleset(by_hand(rules)))
+    assert [finding["code"] for finding in findings(site)] == ["rules-unknown"]
+
+
+def test_the_fix_of_why_opens_one_port_for_the_sets(site):
+    load(site, RIGHT["narrowed to a database"])
+    said = why(site, f"{NAMES[4]}:443")
+    assert "the chain inet filter output refuses it on port 443/tcp" in said["answer"]
+    site.router.run("sh", "-ec", said["advice"])
+    probes = Probe(ALLOWED[4], 443), Probe(ALLOWED[4], ANY_PORT), Probe(STRANGER[4], 443)
+    assert [arrives(site, site.router, probe) for probe in probes] == [True, False, False]
+
+
+def test_a_dormant_table_is_woken(site):
+    ruleset = Ruleset(by_hand(f"{BASICS}; {QUERIES}; {SETS}", more="flags dormant"))
+    load(site, ruleset)
+    (finding,) = findings(site)
+    assert "is dormant" in finding["message"]
+    site.router.run("sh", "-ec", finding["fix"])
+    assert real_faults(site, ruleset) == set()
+
+
+def test_a_restricted_host_beside_our_firewall_is_not_outside(own_site):
+    site, right = own_site, RIGHT["a default of drop"]
+    site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], firewall={"inside": ["client"]})
+    site.start()
+    load(site, right)
+    _, text = command(site, "status")
+    assert "ENFORCING: the firewall filters its clients; your firewall rules restrict default/host" in text
+    assert "1 left to your own rules" in text
+    assert "outside" not in text
+
+    load(site, right, policy() + policy(sets=("allowed4",), name="more", allow=["extra.example.com"]))
+    assert [finding["code"] for finding in alarms(site)] == ["name-in-no-set"]
+    assert "in none of your sets" in why(site, "extra.example.com")["answer"]
+
+    load(site, right, policy(sets=()))  # Our own chains use the host's sets too, which means nothing.
+    assert [finding["code"] for finding in alarms(site)] == ["only-dns-filtered"]
+
+    load(site, right)
+    site.router.run("nft", "delete chain inet filter output")
+    (finding,) = alarms(site)
+    assert finding["message"] == "no firewall rule uses the sets of default/host, so it can reach any address"
+
+
+@pytest.mark.parametrize("sets", [(), ("allowed4",)], ids=["no set", "a bare name"])
+def test_a_name_that_fills_none_of_the_sets_is_reported(site, sets):
+    ruleset, extra = RIGHT["a default of drop"], Probe("198.51.100.11", 443)
+    load(site, ruleset, policy() + policy(sets=sets, name="more", allow=["extra.example.com"]))
+    said = why(site, "extra.example.com")
+    assert not arrives(site, site.router, extra)
+    assert said["answer"] == "default/host may resolve extra.example.com, but it is in none of your sets"
+    (finding,) = [each for each in findings(site) if each["code"] == "name-in-no-set"]
+    code, checked = command(site, "check")
+    assert code == 0
+    line = f"set: {json.dumps(BOTH)}"
+    for text in (f"{finding['message']} {finding['fix']}", checked, f"{said['answer']} {said['advice']}"):
+        assert "extra.example.com" in text
+        assert line in text
+
+    load(site, ruleset, policy() + policy(name="more", allow=["extra.example.com"]))
+    assert why(site, "extra.example.com")["fine"]
+    assert arrives(site, site.router, extra)
+    assert findings(site) == []
