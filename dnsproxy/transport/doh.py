@@ -31,9 +31,8 @@ if TYPE_CHECKING:
 
 MEDIA_TYPE: Final = b"application/dns-message"
 STREAMS: Final = 256  # open at once, unless the server allows fewer
-LONGEST_PAUSE: Final = (
-    5  # seconds; a longer one would leave clients without DNS after the server has recovered
-)
+# In seconds. A longer pause would leave clients without DNS after the server has recovered.
+LONGEST_PAUSE: Final = 5
 _BROKEN: Final = "it does not follow the protocol HTTP/2"
 _FRAME_HEADER, _GOAWAY = 9, 7  # RFC 9113 sections 4.1 and 6.8
 

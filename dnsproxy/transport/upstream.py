@@ -53,9 +53,10 @@ CONNECT: Final = 2.0  # seconds for a TCP handshake
 TLS_HANDSHAKE: Final = 4.0  # further seconds; TLS 1.2 takes two round trips
 IDLE: Final = 120.0  # seconds until we close the last unused encrypted stream to a server
 SPARE_IDLE: Final = 10.0  # the same for its other streams, since servers limit their connections
-# The same for a plain stream, which is cheap to open again (RFC 7766 section 6.2.3). While one is open,
-# `dnsmasq --no-daemon` answers nobody else, not even over UDP.
-PLAIN_IDLE: Final = 0.1
+# A plain stream that is this many seconds old ends as soon as it owes no answer. It is cheap to open again
+# (RFC 7766 section 6.2.3), and while it is open, `dnsmasq --no-daemon` answers nobody else, even over UDP.
+# The time counts from the handshake, since a steady client would otherwise keep the stream open for ever.
+PLAIN_LIFETIME: Final = 0.1
 SILENT: Final = 3  # looks, one a second, at a stream that owes answers and gives none
 UNACKNOWLEDGED: Final = 5_000  # milliseconds until the kernel gives up a stream that nobody acknowledges
 STREAMS: Final = 8  # for each server; most of them are closed most of the time
@@ -188,7 +189,9 @@ class UpstreamStream(asyncio.Protocol):
         self._unsent = bytearray()  # waits for the connection
         self._transport: asyncio.Transport | None = None
         self._task: asyncio.Task[None] | None = None
-        self._used = self._failed_at = self._retry_at = 0.0
+        self._end_timer: asyncio.TimerHandle | None = None  # of a plain stream, after its last answer
+        self._is_ending = False  # That timer has closed the connection, and the loop has yet to report it.
+        self._connected_at = self._used = self._failed_at = self._retry_at = 0.0
         self._awaits_answer = False  # none has come since the last query
         self._silent = 0  # looks in a row
         self._closed = False
@@ -203,7 +206,9 @@ class UpstreamStream(asyncio.Protocol):
         waiting = len(self._unsent) if transport is None else self._buffered(transport)
         if self._closed or waiting + len(frame) > UNSENT:
             return
-        if transport is not None:
+        if self._is_ending:
+            self._unsent += frame  # `connection_lost` opens the next connection for it.
+        elif transport is not None:
             if not transport.is_closing():  # else the query is lost in a moment, like the others
                 self._write(transport, frame)
         elif self._used < self._retry_at:
@@ -245,15 +250,23 @@ class UpstreamStream(asyncio.Protocol):
             self._transport.abort()  # `close` would wait half a minute for a TLS server that has gone
 
     def _has_expired(self, now: float) -> bool:
-        if self.channel.pending:
-            return False
         if not self._server.certificate:
-            # Our test question is not among the pending ones.
-            return not self._awaits_answer and now - max(self._used, self.channel.heard_at) >= PLAIN_IDLE
-        if now - self._used < SPARE_IDLE:
+            return self._owes_nothing() and now - self._connected_at >= PLAIN_LIFETIME
+        if self.channel.pending or now - self._used < SPARE_IDLE:
             return False
         is_spare = any(other.heard_at > self.channel.heard_at for other in self._server.tcp)
         return is_spare or now - self._used >= IDLE
+
+    def _owes_nothing(self) -> bool:
+        # Our test question is not among the pending ones.
+        return not self.channel.pending and not self._awaits_answer
+
+    def _end_plain_stream(self) -> None:
+        """Close the stream, unless another query has come. The answer to that one then sets a new timer."""
+        self._end_timer = None
+        if self._transport is not None and self._owes_nothing():
+            self._is_ending = True
+            self._transport.abort()
 
     def _take(self, answers: Iterable[bytes]) -> None:
         """Note that the connection works, and give its answers to the exchange."""
@@ -317,6 +330,7 @@ class UpstreamStream(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the queries that wait for the connection."""
         self._transport = cast("asyncio.Transport", transport)
+        self._connected_at = self._loop.time()
         self._task = None
         self._frames = Frames()
         self._answers.strays = self._silent = 0
@@ -334,11 +348,22 @@ class UpstreamStream(asyncio.Protocol):
             self._transport.abort()
         if self._answers.strays >= STRAYS:
             self._transport.abort()
+        elif not self._server.certificate and self._end_timer is None and self._owes_nothing():
+            self._end_timer = self._loop.call_at(self._connected_at + PLAIN_LIFETIME, self._end_plain_stream)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Have unanswered questions sent elsewhere. Without any, the server has closed an idle stream."""
         del exc
         self._transport = None
+        if self._end_timer is not None:
+            self._end_timer.cancel()
+            self._end_timer = None
+        has_next_query = self._is_ending and bool(self._unsent)
+        self._is_ending = False
+        if has_next_query and not self._closed:
+            self.channel.opened_at = self._used
+            self._task = self._spawn(self._connect())
+            return
         if not self._closed:
             self._fail()
         self.channel.asked_at = self.channel.answered_at = 0.0

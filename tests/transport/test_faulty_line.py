@@ -209,8 +209,18 @@ async def test_connections_that_a_nat_forgot_cost_no_lookup(home, devices, pause
 @pytest.mark.parametrize("home", ["tcp"], indirect=True)
 async def test_a_plain_connection_ends_soon_after_its_last_answer(home):
     await expect_answers(*home.ask_all(8))
-    await home.skip(1.25)
+    await home.skip(0.25)
     await until(lambda: all(each.is_closing() for each in home.line.connections))
+
+
+@pytest.mark.parametrize("home", ["tcp"], indirect=True)
+@pytest.mark.parametrize("gap", [0.01, 0.06, 0.3])
+async def test_a_steady_client_does_not_keep_a_plain_connection_open(home, gap):
+    for _ in range(round(0.9 / gap)):
+        await expect_answers(home.ask())
+        await home.skip(gap, step=gap / 2)
+    assert 3 <= len(home.line.connections) <= 10
+    assert home.exchange.counts["retries"] == 0
 
 
 @pytest.mark.parametrize("home", ["tls", "https"], indirect=True)
