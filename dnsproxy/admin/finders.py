@@ -226,7 +226,11 @@ def _upstreams(state: State) -> Iterator[Finding]:
     if awaited := state.awaited_server():  # The servers of `upstream.routes` work.
         yield Finding("no-upstream", "error", "upstream", awaited, fix)
     for server in state.servers():
-        if server.is_down or (server.problem and not server.has_answered):
+        if server.is_limiting(state.clock()):
+            message = f"upstream {server} has declined queries in the last minute, as with a rate limit"
+            relief = "have its operator raise the limit, or add another server to `upstream.servers`"
+            yield Finding("upstream-failing", "warning", str(server), message, relief)
+        elif server.is_down or (server.problem and not server.has_answered):
             message = f"upstream {server} fails: {server.problem or 'it does not answer'}"
             yield Finding("upstream-failing", "warning", str(server), message, fix)
         elif server.errors and not server.has_answered:

@@ -61,6 +61,9 @@ http {{
   server {{ listen 4435 ssl http2; set $x {"x" * 3000}; return 200 "{"$x" * 100}"; }}
   server {{ listen 4436 ssl http2; return 200 "this is only text"; }}
   server {{ listen 4437 ssl; }}
+  limit_req_zone $server_port zone=all:1m rate=1r/m;
+  server {{ listen 4438 ssl http2; limit_req zone=all; limit_req_status 429; add_header Retry-After 60 always;
+           location / {{ proxy_pass http://127.0.0.1:8053; }} }}
 }}
 """
 PLAIN_QUERIES = """
@@ -94,6 +97,7 @@ def place():
         authority.cert_pem.write_to_path(folder / "ca.pem")
         patch.setenv("SSL_CERT_FILE", str(folder / "ca.pem"))
         routes = {f"{name}.test": [server] for name, server in WORKING.items()}
+        routes["limited.test"] = [url(4438)]
         for name, (server, _) in FAULTY.items():
             routes |= {f"{name}.test": [server, url(443)], f"alone.{name}.test": [server]}
         many = "\n".join(f"many A 198.51.103.{number}" for number in range(200))
@@ -156,6 +160,15 @@ def test_a_fault_gives_a_reason_and_the_next_server_but_no_plain_query(place, na
     wait_for(lambda: FAULTY[name][1] in [entry.get("reason") for entry in place.events_of_log()], "a warning")
     assert FAULTY[name][1] in [row["problem"] for row in place.admin("GET", "/v1/status")["upstreams"]]
     assert "counter packets 0 " in place.router.run("nft", "list", "table", "ip", "plain").stdout
+
+
+def test_status_and_the_log_say_why_lookups_fail_during_a_pause(place):
+    codes = [ask(place, f"n{number}.limited.test").rcode() for number in range(2)]
+    assert codes == [dns.rcode.NOERROR, dns.rcode.SERVFAIL]
+    findings = place.admin("GET", "/v1/status")["findings"]
+    (finding,) = (each for each in findings if ":4438" in each["subject"])
+    assert (finding["severity"], "rate limit" in finding["message"]) == ("warning", True)
+    assert ":4438" in place.await_log("rate limit")["server"]
 
 
 def test_doctor_has_the_same_reasons_and_nothing_shows_the_path(place):
