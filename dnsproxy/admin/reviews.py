@@ -154,13 +154,14 @@ async def enforce(
         raise DnsproxyError("this review is out of date, so nothing was saved: open it again")
     if max(ticked, default=-1) >= len(review.entries):
         raise DnsproxyError(f"this review has no entry number {max(ticked)}; the first one is 0")
-    if not _is_writable(state, review):
-        return await asyncio.to_thread(_text_to_copy, review, ticked)
-    if not await _would_be_offered_again(state, endpoint, review, ticked):
+    is_in_files = homes.home_of(endpoint) is Home.FILE  # The text for a container or a pod goes elsewhere.
+    if is_in_files and not await _would_be_offered_again(state, endpoint, review, ticked):
         raise DnsproxyError(
             f"this review is out of date, because the policy of {endpoint.key} or its record has changed. "
             "Nothing was saved: open it again"
         )
+    if not _is_writable(state, review):
+        return await asyncio.to_thread(_text_to_copy, review, ticked)
     if (caution := _caution(state, endpoint)) and not is_confirmed:
         raise DnsproxyError(f"{caution} To go on, repeat the request with confirmed=true")
     changes = []

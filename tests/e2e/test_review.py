@@ -217,6 +217,14 @@ def test_a_review_is_out_of_date_after_root_has_enforced_fewer_names(home, then)
     assert not home.file.exists()
 
 
+def test_an_outdated_review_offers_no_text_to_copy(home):
+    home.site.amend(policy={"saved": None})
+    home.site.admin("POST", "/v1/reload")
+    review = home.call("GET", "review")
+    home.write_policy("enforce", ["a.shut.test"])
+    assert "out of date" in home.enforce("0,1", 409, review)["error"]
+
+
 def test_a_saved_rule_does_not_let_audit_mode_lift_the_setting_that_restricts_everybody(home):
     home.site.amend(policy={"enforcement": "always"})
     home.site.admin("POST", "/v1/reload")
