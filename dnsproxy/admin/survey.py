@@ -46,7 +46,7 @@ class Survey:
 
 async def take_survey(state: Daemon, former: Survey) -> Survey:
     """Read all evidence now."""
-    survey = Survey(state.clock(), obstacles_at=former.obstacles_at)
+    survey = Survey(state.clock(), outsiders=former.outsiders, obstacles_at=former.obstacles_at)
     with suppress(DnsproxyError, OSError):  # The state is shown also while the kernel does not answer.
         if enforcement(state).mode is Mode.SETS_ONLY:
             survey.rules = await state.sets.count_rules()

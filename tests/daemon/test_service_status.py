@@ -58,6 +58,17 @@ async def test_an_alarm_ends_when_the_device_has_gone_and_then_nothing_is_read(s
     assert service.surveys == 0
 
 
+async def test_an_alarm_stays_while_the_kernel_does_not_answer(service, monkeypatch):
+    async def fail(_state):
+        raise OSError
+
+    service.outsiders[CI] = Outsider(CI, bytes([10, 1, 0, 5]), "vlan7")
+    await service.skip(5)
+    monkeypatch.setattr(survey, "find_outsiders", fail)
+    await service.skip(70)
+    assert "vlan7" in service.line
+
+
 async def test_a_missing_default_server_is_shown_beside_working_routes(service):
     await service.skip(5)
     service.world.state.awaited_server = lambda: "waiting for a DNS server"
