@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy import config
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError
-from dnsproxy.install import host_dns, installed, service, setups
+from dnsproxy.install import guest_dns, host_dns, installed, service, setups
 from dnsproxy.install.setups import (
     DYNDNS_UNIT,
     FIRST_POLICY,
@@ -245,6 +245,9 @@ def _users_to_exempt(combined: Setup, settings: config.Config, machine: Machine)
             "address there"
         )
     if users:
+        # The set-up of the host alone would have left this step to the user.
+        outdated = set(guest_dns.notes(machine))
+        combined.notes[:] = [note for note in combined.notes if note not in outdated]
         combined.notes.append(setups.note_on_resolver_users(users))
     else:
         combined.notes.append(

@@ -75,14 +75,24 @@ def split_servers(machine: Machine) -> list[str]:
 
 def refuse_dnsmasq_that_asks_resolved(machine: Machine) -> None:
     """Raise ChoiceError if exempting dnsmasq would not help, because systemd-resolved asks in its place."""
-    if machine.dnsmasq_asks_resolved:
-        # Another upstream server would end the loop, but the devices would still get the host's policy.
-        raise ChoiceError(
-            "dnsmasq forwards to systemd-resolved, whose queries follow this host's policy, so its clients "
-            "would lose DNS. Nothing was written. In the dnsmasq configuration, replace the `server` or "
-            "`resolv-file` line that leads to 127.0.0.53 with the line below. Then restart dnsmasq, and run "
-            f"this again.\n  resolv-file={RESOLVED}"
+    if not machine.dnsmasq_asks_resolved:
+        return
+    # Another upstream server would end the loop, but the devices would still get the host's policy.
+    message = (
+        "dnsmasq forwards to systemd-resolved, whose queries follow this host's policy, so its clients "
+        "would lose DNS. Nothing was written. In the dnsmasq configuration, replace the `server` or "
+        "`resolv-file` line that leads to 127.0.0.53 with the line below. Then restart dnsmasq, and run "
+        f"this again.\n  resolv-file={RESOLVED}"
+    )
+    if machine.guest_servers:
+        message += (
+            f"\nFor the dnsmasq at {', '.join(dict.fromkeys(machine.guest_servers))}, give that line to the "
+            "program that starts it, and restart the network:\n"
+            "  libvirt: in <dnsmasq:options>, with `virsh net-edit`\n"
+            "  LXC: in the file that LXC_DHCP_CONFILE names in /etc/default/lxc-net\n"
+            "  NetworkManager: in a file in /etc/NetworkManager/dnsmasq-shared.d"
         )
+    raise ChoiceError(message)
 
 
 def _servers_behind_tailscale(machine: Machine) -> list[str]:

@@ -223,6 +223,25 @@ def test_a_dnsmasq_that_asks_systemd_resolved_has_to_change_first(run, tmp_path,
     assert contents(tmp_path) == before
 
 
+def test_the_advice_for_a_dnsmasq_of_guests_names_the_settings_of_its_manager(run, monkeypatch):
+    monkeypatch.setattr(init, "_other_dns_servers", lambda: {7: "dnsmasq"})
+    monkeypatch.setattr(init, "_users", lambda _: ["dnsmasq"])
+    monkeypatch.setattr(dnsmasq, "asks_resolved", lambda _: True)
+    monkeypatch.setattr(dnsmasq, "guest_addresses", lambda *_: ["192.168.1.1"])
+    assert "Next" in run("router", **DNSMASQ)
+    assert "virsh net-edit" in run("host", **DNSMASQ)
+
+
+def test_no_note_asks_to_exempt_a_server_that_init_exempts(run, monkeypatch):
+    monkeypatch.setattr(init, "_users", lambda _: ["dnsmasq"])
+    addresses = {"br-lan": ["192.168.1.1"], "lxcbr0": ["10.0.3.1"]}
+    facts = {"addresses": addresses, "dns_listeners": frozenset(["192.168.1.1", "10.0.3.1"])}
+    assert "Next" in run("router --inside br-lan --upstream 192.0.2.1", **facts)
+    said = " ".join(run("host", **facts).split())
+    assert "queries from the user dnsmasq are not filtered" in said
+    assert "will also apply" not in said
+
+
 @pytest.mark.parametrize(
     ("files", "command", "message"),
     [
