@@ -6,6 +6,7 @@ from pathlib import Path
 GUIDE = Path(__file__).parents[1] / "docs/sets.md"
 RELEASED = Path(__file__).parent / "releases/6fbe045a/sets.md"
 RESTRICT, CONTAINER = "Restrict a host", "Restrict a container or pod"
+OWN_TABLE = "Use your own table"
 VPN, ADMIT = "Route some names through a VPN", "Admit a DynDNS name"
 
 

@@ -55,5 +55,5 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
 def _line(check: str, finding: Finding) -> None:
     line = wrapped(printable(f"{LABELS[finding.result]:4}   {check:9}   {finding.message}"), indent=19)
     print(paint(line, COLOURS.get(finding.result, "")), flush=True)
-    if finding.hint:
-        print(f"{'':19}{printable(finding.hint)}", flush=True)  # A wrapped command could not be pasted.
+    for hint in finding.hint.split("\n") if finding.hint else ():
+        print(f"{'':19}{printable(hint)}", flush=True)  # A wrapped command could not be pasted.

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy import config
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError
-from dnsproxy.install import guest_dns, host_dns, installed, service, setups
+from dnsproxy.install import guest_dns, host_dns, installed, service, sets_setup, setups
 from dnsproxy.install.setups import (
     DYNDNS_UNIT,
     FIRST_POLICY,
@@ -290,6 +290,8 @@ def _add_first_policy(combined: Setup, setup: Setup, installation: Installation)
     has_first = any(_is_unedited(text, first) for text in policies.values())
     if installation.has_use(setup.use) or installation.has(path) or has_first:
         return
+    if setup.use == "sets" and sets_setup.installed_sets(installation):
+        return  # The host is restricted through these sets already.
     combined.files[path] = policies[path] = first.replace("{name: audit", f"{{name: {name}")
     # The user may have an endpoint with the name or the addresses of one of ours.
     installed.load(installation.root, policies)

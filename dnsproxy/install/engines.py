@@ -107,13 +107,18 @@ def bridges(engine: str, interfaces: Iterable[str]) -> list[str]:
 def shared_bridges() -> dict[str, str]:
     """Return the engine's bridges that have other ports than those of containers, each with one such port."""
     others = [port for port in veths.bridge_ports() if not port.is_veth]
-    if not others or not (DOCKER_SOCKET.exists() or PODMAN_SOCKET.exists()):
-        return {}
-    of_engine = asyncio.run(_named_bridges())
+    of_engine = named_bridges() if others else set()
     return {port.bridge: socket.if_indextoname(port.number) for port in others if port.bridge in of_engine}
 
 
-async def _named_bridges() -> set[str]:
+def named_bridges() -> set[str]:
+    """Return the bridges of the engine's present networks, whatever their names."""
+    if not (DOCKER_SOCKET.exists() or PODMAN_SOCKET.exists()):
+        return set()
+    return asyncio.run(_ask_for_bridges())
+
+
+async def _ask_for_bridges() -> set[str]:
     from dnsproxy.sources.docker.engine import Engine, EngineError  # noqa: PLC0415 - aiohttp is slow to import
 
     try:

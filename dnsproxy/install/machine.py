@@ -45,6 +45,7 @@ class Machine:
     dnsmasq_asks_resolved: bool = False
     guest_servers: tuple[str, ...] = ()  # Each runs only as long as a hotspot or a virtual network does.
     lookup_helpers: nss.Helpers = field(default_factory=nss.Helpers)
+    has_ipv6: bool = False  # The loopback has the address ::1.
     # The choices of a proxy that is set up already:
     has_endpoints: bool = False
     has_upstream: bool = False
@@ -93,7 +94,8 @@ def inspect() -> Machine:
     """Look at this machine."""
     names = dict(socket.if_nameindex())
     addresses: dict[str, list[str]] = {name: [] for name in names.values() if name != "lo"}
-    for entry in rtnetlink.addresses():
+    entries = list(rtnetlink.addresses())
+    for entry in entries:
         if len(entry.address) == 4 and names.get(entry.link) in addresses:
             addresses[names[entry.link]].append(to_text(entry.address))
     return Machine(
@@ -112,6 +114,7 @@ def inspect() -> Machine:
         resolver_programs=resolvers.running_programs(),
         shared_bridges=engines.shared_bridges(),
         lookup_helpers=nss.inspect(),
+        has_ipv6=any(to_text(entry.address) == "::1" for entry in entries),
     )
 
 

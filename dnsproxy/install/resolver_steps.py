@@ -6,6 +6,7 @@ it would still ask the server of each link for that link's search domains.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import nss
@@ -61,12 +62,17 @@ def to_proxy(root: Path, helpers: nss.Helpers) -> list[str]:
     for rewriter in REWRITERS:
         if (root / rewriter.evidence).exists() and not rewriter.is_stopped(root):
             commands += f"printf '{rewriter.text}' >>/{rewriter.file}", *rewriter.reload
+    # The proxy passes the AD bit of its servers on without checking it, so programs must not rely on that.
+    trusts_ad = re.search(r"(?m)^options.*[ \t]trust-ad", text_of(root / RESOLV_CONF))
+    without_trust = " -e '/^options/s/[[:blank:]]trust-ad//g'" if trusts_ad else ""
     if _nameservers(root / RESOLV_CONF) != [PROXY]:
         if not text_of(root / RESOLV_CONF):
             commands.append(f"echo >>/{RESOLV_CONF}")  # sed inserts nothing into a file without lines.
         # If the file is a link, sed keeps the link as the backup, and writes a plain file.
-        script = f"-e '1i nameserver {PROXY}' -e '/^nameserver/d' -e '/^#/d'"
+        script = f"-e '1i nameserver {PROXY}' -e '/^nameserver/d' -e '/^#/d'{without_trust}"
         commands.append(f"sed -i{BACKUP_SUFFIX} {script} /{RESOLV_CONF}")
+    elif without_trust:
+        commands.append(f"sed -i{without_trust} /{RESOLV_CONF}")
     return commands + nss.commands_to_stop_using(helpers)
 
 

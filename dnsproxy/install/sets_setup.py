@@ -2,42 +2,61 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
 import subprocess
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.daemon.closing.boot import SETS_DROP_IN
-from dnsproxy.install import host_dns, installed, resolver_steps, service, setups
+from dnsproxy.errors import DnsproxyError
+from dnsproxy.install import host_dns, installed, resolver_steps, rule_lines, service, set_conflicts, setups
 from dnsproxy.install.errors import ChoiceError
-from dnsproxy.install.resolver_steps import PROXY, text_of
+from dnsproxy.install.resolver_steps import BACKUP_SUFFIX, PROXY, RESOLV_CONF, text_of
 from dnsproxy.install.resolvers import TAILSCALE
+from dnsproxy.rules.grants import has_user_set
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Iterator, Sequence
     from pathlib import Path
 
+    from dnsproxy.install.installed import Installation
     from dnsproxy.install.machine import Machine
     from dnsproxy.install.setups import Setup
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy
 
 TABLE: Final = "inet allowlist"
 SETS: Final = {"4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"}
 RULES: Final = "etc/dnsproxy-rules.nft"  # not in /etc/dnsproxy, which a removal deletes
 RULES_UNIT: Final = f"{setups.UNITS}/dnsproxy-rules.service"
+REDIRECT_DROP_IN: Final = f"{setups.PROXY_UNIT}.d/sets-redirect.conf"
 LOAD_RULES: Final = "systemctl enable --now dnsproxy-rules"
 # After a `flush ruleset` the unit is still active, so starting it would load nothing.
 RELOAD_RULES: Final = "systemctl enable dnsproxy-rules && systemctl reload-or-restart dnsproxy-rules"
+PROXY6: Final = "::1"  # The kernel redirects the queries of this host over IPv6 to this address.
 _MAIN_RULESETS: Final = "etc/nftables.conf", "etc/sysconfig/nftables.conf"
 _INCLUDE: Final = f'include "/{RULES}"'
 _EMPTY_SETS: Final = (
     f"table {TABLE} {{ set allowed4 {{ type ipv4_addr; }}; set allowed6 {{ type ipv6_addr; }}; }}"
 )
+# The boot knows by the drop-in that the network has to wait for the proxy, so own sets need one too.
+_PLAIN_DROP_IN: Final = (
+    "# This machine asks the proxy, and your own firewall rules use the sets that it fills.\n"
+)
 
 
-def plan(machine: Machine, program: Sequence[str], upstream: Sequence[str], root: Path) -> Setup:
-    """Return the set-up. ChoiceError if the machine would lose DNS, or some of its names, by the steps."""
-    mark = (installed.find(root) or installed.empty(root)).settings.upstream.mark
+def plan(
+    machine: Machine, program: Sequence[str], upstream: Sequence[str], root: Path, named: Sequence[str] = ()
+) -> Setup:
+    """Return the set-up for the `named` sets, or else for those that the host's policies fill, or ours.
+
+    ChoiceError if the machine would lose DNS, or some of its names, by the steps.
+    """
+    installation = installed.find(root) or installed.empty(root)
+    mark, sets = installation.settings.upstream.mark, _choose_sets(installation, named)
     _check_machine(machine, root)
     if not mark:
         raise _refusal("the rules know the proxy's queries by upstream.mark, which is 0: remove that setting")
@@ -45,26 +64,128 @@ def plan(machine: Machine, program: Sequence[str], upstream: Sequence[str], root
         upstream = _present_servers(machine)
     _refuse_local_servers(machine, [*upstream, *machine.upstream_servers])
 
-    setup = setups.proxy("sets", machine, program, [f"{PROXY}:53"], upstream)
+    listen = [f"{PROXY}:53"]
+    if machine.has_ipv6 and not machine.serves_dns(PROXY6):
+        listen.append(f"[{PROXY6}]:53")
+    setup = setups.proxy("sets", machine, program, listen, upstream, sets=json.dumps(sorted(sets)))
+    setup.sets = sets
     setup.required.append(("listen",))
-    setup.files[SETS_DROP_IN] = setups.fill("sets.conf", empty_sets=_EMPTY_SETS)
-    setup.files[RULES_UNIT] = setups.fill("dnsproxy-rules.service", empty_sets=_EMPTY_SETS)
-    if not os.path.lexists(root / RULES):
-        setup.user_files[RULES] = setups.fill("dnsproxy-rules.nft", mark=mark)
     setup.steps.remove("dnsproxy check")  # `init` has read all files.
     setup.resolver_steps = resolver_steps.to_proxy(root, machine.lookup_helpers)
     setup.notes.append("if this machine moves to another network, change upstream.servers in the settings")
+    if machine.serves_dns(PROXY6):
+        setup.notes.append(f"another program has port 53 of {PROXY6}, so it gets the redirected IPv6 queries")
     if others := _other_resolvers(machine):
         setup.notes.append(
             f"the host's policy will also apply to the names that {others} looks up for others"
         )
     setups.propose_docker_dns(setup, machine, upstream)
     setup.examples += [
+        "reboot   # so that the audit sees what a boot needs",
         "dnsproxy learn host --apply   # after the machine has done its usual work",
-        f"{LOAD_RULES}   # loads /{RULES}, now and at each boot",
     ]
-    setup.examples += [f"{command}   # it has `flush ruleset`" for command in missing_includes(root).values()]
+    with_our_sets = setups.fill("sets.conf", empty_sets=_EMPTY_SETS)
+    if uses_our_file(sets):
+        setup.files[SETS_DROP_IN] = with_our_sets
+        _add_file_of_rules(setup, root, mark)
+    else:
+        setup.files[SETS_DROP_IN] = _PLAIN_DROP_IN
+        _add_lines_for_own_tables(setup, root, mark)
+    if installation.read(SETS_DROP_IN) in (with_our_sets, _PLAIN_DROP_IN):  # The sets may have changed.
+        setup.replaced.add(SETS_DROP_IN)
     return setup
+
+
+def uses_our_file(sets: Collection[str]) -> bool:
+    """Tell whether some sets are those that the file of rules from `init sets` uses."""
+    return not SETS.isdisjoint(sets)
+
+
+def sets_of_host(policy: Policy, host: Endpoint) -> dict[str, str]:
+    """Return the user's sets through which the host is restricted, each with a file that names it."""
+    found = {}
+    for statement in set_conflicts.restricting_with_sets(policy, host):
+        if not set_conflicts.lacks_sets_mode(statement):
+            # The set of a single entry may be for routing. It counts only if the policy has no other.
+            for name in statement.sets or policy.sets_of(statement):
+                if has_user_set([name]):
+                    found[name] = statement.place.file
+    return found
+
+
+def installed_sets(installation: Installation) -> dict[str, str]:
+    """Return `sets_of_host` for the policy files of an installation."""
+    table, policy = installed.load(installation.root, installation.policies())
+    return sets_of_host(policy, table.host)
+
+
+def _choose_sets(installation: Installation, named: Sequence[str]) -> frozenset[str]:
+    present = installed_sets(installation)
+    if named and present and present.keys() != set(named):
+        files = " and ".join(sorted(set(present.values())))
+        raise _refusal(
+            f"the policies of this host fill {', '.join(sorted(present))} already. To use other sets, change "
+            f"`set` in {files}, and run this again"
+        )
+    return frozenset(named or present or SETS)
+
+
+def _add_file_of_rules(setup: Setup, root: Path, mark: int) -> None:
+    if not (is_set_up(root) or os.path.lexists(root / RULES)) and _nft(root, f"list table {TABLE}"):
+        raise _refusal(f"the new rules would replace those in your table {TABLE}: rename that table")
+    setup.files[RULES_UNIT] = setups.fill("dnsproxy-rules.service", empty_sets=_EMPTY_SETS)
+    if not os.path.lexists(root / RULES):
+        setup.user_files[RULES] = setups.fill("dnsproxy-rules.nft", mark=mark)
+    # Without a redirect in the file, the user may rely on queries to other servers.
+    if RULES in setup.user_files or _redirects(text_of(root / RULES)):
+        chain, backup = rule_lines.redirecting_chain("inet", mark), RESOLV_CONF + BACKUP_SUFFIX
+        setup.files[REDIRECT_DROP_IN] = setups.fill(
+            "sets-redirect.conf", table=TABLE, chain=chain, backup=backup
+        )
+    setup.examples.append(f"{LOAD_RULES}   # loads /{RULES}, now and at each boot")
+    setup.examples += [f"{command}   # it has `flush ruleset`" for command in missing_includes(root).values()]
+
+
+def _add_lines_for_own_tables(setup: Setup, root: Path, mark: int) -> None:
+    """Tell what each table needs, unless its rules use the sets already."""
+    for table, sets in rule_lines.by_table(setup.sets).items():
+        if not _used_sets(root, table, sets):
+            setup.own_lines |= rule_lines.for_table(sets, mark)
+        # The lines need a running proxy, and the proxy needs its sets. So these come first, and empty.
+        missing = [each.declaration for each in sets if not _nft(root, f"list set {table} {each.name}")]
+        if missing:
+            setup.steps.insert(0, f"nft 'table {table} {{ {'; '.join(missing)}; }}'")
+    if setup.own_lines:
+        setup.examples.append(f"# Then let that chain refuse the rest, after this line: {rule_lines.REPORT}")
+
+
+def _used_sets(root: Path, table: str, sets: Sequence[rule_lines.UserSet]) -> list[str]:
+    """Return those of the sets that a rule in the kernel uses, as the rule writes them."""
+    used = set(re.findall(r"@[\w.-]+", _nft(root, f"list table {table}")))
+    return [f"@{each.name}" for each in sets if f"@{each.name}" in used]
+
+
+def _redirects(rules: str) -> bool:
+    """Tell whether a text for nft has a rule that redirects DNS queries."""
+    return re.search(r"(?m)^[^#\n]*dport 53 redirect", rules) is not None
+
+
+def missing_lines(root: Path, mark: int, *, may_redirect: bool) -> list[str]:
+    """Return the lines that a file of rules from an earlier release lacks, after the place of each."""
+    rules = re.sub("#.*", "", text_of(root / RULES))
+    lines = []
+    if rules and may_redirect and not _redirects(rules):
+        lines += [
+            "# in the table:",
+            f"{rule_lines.redirecting_chain('inet', mark)}   # {rule_lines.KEEPS_DNS}",
+        ]
+        lines += ["# in the chain output, first:", *rule_lines.redirected_queries("inet")]
+    if rules and not re.search(r"\blog\b.*\bgroup\b", rules):
+        lines += [
+            "# in the chain output, before the rules that reject:",
+            f"{rule_lines.REPORT}   # for `why`",
+        ]
+    return lines
 
 
 def missing_includes(root: Path) -> dict[str, str]:
@@ -96,7 +217,24 @@ def way_out(root: Path) -> list[str]:
         commands.append("systemctl disable --now dnsproxy-rules")
     if " hook " in _nft(root, f"list table {TABLE}"):
         commands.append(f"nft delete table {TABLE}")
-    return commands + resolver_steps.from_proxy(root)
+    return [*commands, *_edits_of_own_tables(root), *resolver_steps.from_proxy(root)]
+
+
+def _edits_of_own_tables(root: Path) -> Iterator[str]:
+    """Yield a step for each table of the user's whose rules in the kernel still need the proxy."""
+    sets: Collection[str] = ()
+    with suppress(DnsproxyError, OSError):  # A broken file must not close the way out.
+        sets = installed_sets(installed.find(root) or installed.empty(root)).keys() - SETS
+    ruleset = next((file for file in _MAIN_RULESETS if (root / file).exists()), _MAIN_RULESETS[0])
+    for table, of_table in rule_lines.by_table(sets).items():
+        needing = []
+        if used := _used_sets(root, table, of_table):
+            needing.append(f"restricts this machine to {' and '.join(used)}")
+        if _redirects(_nft(root, f"list table {table}")):
+            needing.append("redirects port 53")
+        if needing:
+            yield f"editor /{ruleset}   # remove what {', and what '.join(needing)} from the table {table}"
+            yield f"nft -f /{ruleset}"
 
 
 def require_unused(root: Path) -> None:
@@ -110,7 +248,7 @@ def require_unused(root: Path) -> None:
 
 
 def delete_table(root: Path) -> None:
-    """Delete the sets, which no rule uses any more."""
+    """Delete our sets, which no rule uses any more."""
     _nft(root, f"delete table {TABLE}")
 
 
@@ -123,8 +261,6 @@ def _check_machine(machine: Machine, root: Path) -> None:
         )
     if root == root.parent and not service.finds_nft():
         raise _refusal("the program nft is missing: install the package nftables")
-    if not (is_set_up(root) or os.path.lexists(root / RULES)) and _nft(root, f"list table {TABLE}"):
-        raise _refusal(f"the new rules would replace those in your table {TABLE}: rename that table")
 
 
 def _present_servers(machine: Machine) -> list[str]:

@@ -70,6 +70,8 @@ class Setup:
     private: set[str] = field(default_factory=lambda: {PASSWORD})  # those that only root may read
     user_files: dict[str, str] = field(default_factory=dict)  # new files that belong to the user afterwards
     resolver_steps: list[str] = field(default_factory=list)  # they follow `steps`, and `--now` runs none
+    sets: frozenset[str] = frozenset()  # the user's, through which the host is restricted
+    own_lines: dict[str, list[str]] = field(default_factory=dict)  # for the user's table, by where they go
 
 
 def router(machine: Machine, program: Sequence[str], inside: Sequence[str], upstream: Sequence[str]) -> Setup:
@@ -248,7 +250,7 @@ def proxy(
     upstream: Sequence[str],
     **values: str,
 ) -> Setup:
-    """Return what all uses of the proxy have in common. `values` go into the settings of the use."""
+    """Return what all uses of the proxy have in common. `values` go into the files of the use."""
     servers = upstream or [server for server in machine.resolvers if f"{server}:53" not in listen]
     if not (servers or machine.has_upstream):
         raise ChoiceError("/etc/resolv.conf lists no usable DNS server: specify one with --upstream")
@@ -257,7 +259,7 @@ def proxy(
     )
     files = {SETTINGS: shared + fill(f"{use}.yaml", **values)}
     if use != "unit":  # Each service or user gets a policy of its own instead.
-        files[FIRST_POLICY] = fill(f"{use}-policy.yaml")
+        files[FIRST_POLICY] = fill(f"{use}-policy.yaml", **values)
     files |= proxy_units(program)
     return Setup(files, ["dnsproxy check", START_PROXY, "dnsproxy status"], use=use)
 

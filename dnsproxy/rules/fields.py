@@ -142,6 +142,13 @@ def _set(text: str) -> str:
     return complete
 
 
+def user_set(text: str) -> str:
+    """Return the full text of a set in a table of the user's. ValueError if it is none."""
+    if "#" not in text:
+        raise ValueError(f"invalid set {text!r}: expected its table too, as in 4#inet#filter#allowed4")
+    return _set(text)
+
+
 def _sets(value: object) -> tuple[str, ...]:
     if isinstance(value, str):
         return (_set(value),)

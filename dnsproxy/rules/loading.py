@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
@@ -17,6 +18,7 @@ from dnsproxy.rules.endpoints import (
     built_in_host,
     conflicts,
 )
+from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.rules.statements import Statement, statements
@@ -44,8 +46,31 @@ def _compiled(
     former: Policy | None = None,
 ) -> Policy:
     policy = Policy(stated, endpoints, enforcement, former)
+    if replacements := _without_superseded_sets(policy, endpoints.host):
+        stated = [replacements.get(statement, statement) for statement in stated]
+        policy = Policy(stated, endpoints, enforcement, former)
     policy.notes += notes + policy.lint(stated)
     return policy
+
+
+def _without_superseded_sets(policy: Policy, host: Endpoint) -> dict[Statement, Statement]:
+    """Return a replacement for each empty audit policy of the host whose sets the user has left behind.
+
+    `init sets` writes such a policy, only to tell `learn` which sets to use. If the host's other policies
+    name other sets, nobody needs those, and they may not even exist.
+    """
+    deciding = policy.selection(host).deciding
+    empty = [statement for statement in deciding if statement.audit and not statement.grants]
+    in_use: set[str] = set()
+    for statement in deciding:
+        if statement.default_deny and statement not in empty:
+            in_use.update(statement.sets)
+    replacements = {}
+    for statement in empty:
+        is_superseded = has_user_set(in_use) and statement.sets and in_use.isdisjoint(statement.sets)
+        if is_superseded and policy.selected_by(statement) == [host]:
+            replacements[statement] = replace(statement, sets=())
+    return replacements
 
 
 def load(

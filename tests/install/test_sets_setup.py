@@ -1,21 +1,25 @@
 """`dnsproxy init sets`, and the recipes for sets beside each use. system/test_sets_guide.py has traffic."""
 
+import json
 import subprocess
 
 import pytest
 import yaml
 from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
 
-from dnsproxy.install import engines, installed, resolver_steps, service
-from dnsproxy.install.sets_setup import RULES
+from dnsproxy.install import engines, installed, resolver_steps, rule_lines, service, sets_setup, setups
+from dnsproxy.install.sets_setup import RULES, RULES_UNIT, SETS_DROP_IN
 from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS
 from dnsproxy.linux import cgroups, nss
+from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.sources import inputs
 
 OTHER_USES = "router", "host", "unit nginx", "user nobody", "docker", "dyndns"
 USES = "sets", *OTHER_USES
 OF_LOCAL_PROGRAMS = "host", "unit nginx", "user nobody"
 RESOLVED = {"resolvers": ("127.0.0.53",), "resolved_servers": ("10.0.0.1", "fe80::1%2")}
+OWN_SETS = "4#inet#filter#allowed4", "6#inet#filter#allowed6"
+WITH_OWN_SETS = "sets --set {} --set {}".format(*OWN_SETS)
 
 
 @pytest.fixture(autouse=True)
@@ -59,10 +63,10 @@ def test_a_policy_that_fills_sets_for_everybody_does_not_stop_a_restricted_unit(
 
 
 def test_the_settings_name_the_real_servers_and_have_no_firewall(run, tmp_path):
-    run("sets", dns_listeners=frozenset({"127.0.0.53"}), **RESOLVED)
+    run("sets", dns_listeners=frozenset({"127.0.0.53"}), has_ipv6=True, **RESOLVED)
     settings = inputs.settings(tmp_path / SETTINGS)
     assert [server.address for server in settings.upstream.servers] == ["10.0.0.1", "fe80::1%2"]
-    assert settings.listen == [("127.0.0.1", 53)]
+    assert settings.listen == [("127.0.0.1", 53), ("::1", 53)]
     assert not settings.firewall.governs
 
 
@@ -135,7 +139,7 @@ def test_undo_leaves_no_entry_without_its_set(run, tmp_path):
     policy = yaml.safe_load(block(RESTRICT, "yaml"))
     policy["spec"]["allow"][0]["set"] = policy["spec"].pop("set")
     write(tmp_path, f"{POLICIES}/names.yaml", yaml.safe_dump(policy))
-    run("sets --undo")
+    assert "your own names.yaml was moved too" in run("sets --undo")
     assert not (tmp_path / POLICIES / "names.yaml").exists()
     assert (tmp_path / "etc/dnsproxy/undone/names.yaml").exists()
 
@@ -182,7 +186,7 @@ def test_a_recipe_after_each_use_restricts_nobody(run, tmp_path, recipe, use):
         (CONTAINER, GUIDE, ("router",)),
         (VPN, RELEASED, ("router",)),
         (ADMIT, RELEASED, ("host", "sets")),
-        (RESTRICT, RELEASED, ("sets", *OF_LOCAL_PROGRAMS)),
+        (RESTRICT, RELEASED, OF_LOCAL_PROGRAMS),
     ],
 )
 def test_each_use_after_a_recipe_restricts_nobody_or_stops(run, tmp_path, recipe, guide, stopped, use):
@@ -225,3 +229,105 @@ def test_an_empty_resolv_conf_gets_the_proxy_too(tmp_path):
     write(tmp_path, "etc/resolv.conf", "")
     run_commands(tmp_path, "\n".join(["Steps:", *resolver_steps.to_proxy(tmp_path, nss.Helpers())]))
     assert (tmp_path / "etc/resolv.conf").read_text().split() == ["nameserver", "127.0.0.1"]
+
+
+@pytest.mark.parametrize("server", ["10.0.0.1", "127.0.0.1"])
+def test_programs_no_longer_trust_the_ad_bit(tmp_path, server):
+    write(tmp_path, "etc/resolv.conf", f"nameserver {server}\noptions edns0 trust-ad\nsearch trust-ad.lan\n")
+    run_commands(tmp_path, "\n".join(["Steps:", *resolver_steps.to_proxy(tmp_path, nss.Helpers())]))
+    assert (
+        tmp_path / "etc/resolv.conf"
+    ).read_text() == "nameserver 127.0.0.1\noptions edns0\nsearch trust-ad.lan\n"
+    assert resolver_steps.to_proxy(tmp_path, nss.Helpers()) == []
+
+
+def sets_in_use(root):
+    """Return the sets that the daemon would fill, and those that a learned name would get."""
+    table, policy = installed.load(root, installed.find(root).policies())
+    return tuple(sorted(policy.sets)), default_sets(policy, table.host).names
+
+
+def test_own_sets_get_lines_instead_of_a_file_and_a_unit(run, tmp_path):
+    for command in WITH_OWN_SETS, "sets":
+        said = run(command)
+        assert "ip daddr @allowed4 accept" in said
+        assert "dnsproxy-rules" not in said
+        assert not any(b"allowlist" in content for content in contents(tmp_path).values())
+        assert sets_in_use(tmp_path) == (OWN_SETS, OWN_SETS)
+    assert "moved" in run(f"{WITH_OWN_SETS} --undo")
+    assert [path.name for path in (tmp_path / POLICIES).iterdir()] == ["placeholder.yaml"]
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"), [("allowed4", "4#inet#filter#allowed4"), ("inet#filter#a", "4#inet#TABLE#SET")]
+)
+def test_an_invalid_set_writes_nothing(run, tmp_path, text, remedy):
+    assert remedy in run(f"sets --set {text}")
+    assert not contents(tmp_path)
+
+
+def test_a_policy_with_other_sets_ends_ours(run, tmp_path):
+    run("sets")
+    before = contents(tmp_path)
+    assert "change `set` in" in run(WITH_OWN_SETS)
+    assert contents(tmp_path) == before
+    write(tmp_path, f"{POLICIES}/names.yaml", block(RESTRICT, "yaml").replace("allowlist", "filter"))
+    assert sets_in_use(tmp_path) == (OWN_SETS, OWN_SETS)
+    assert "dnsproxy-rules" not in run("sets")
+    assert "allowlist" not in (tmp_path / SETS_DROP_IN).read_text()
+
+
+def test_a_set_for_routing_does_not_end_ours(run, tmp_path):
+    run("sets")
+    write(tmp_path, f"{POLICIES}/admit.yaml", block(ADMIT, "yaml"))
+    assert sets_in_use(tmp_path)[1] == tuple(sorted(sets_setup.SETS))
+
+
+def test_the_recipe_of_0_5_0_gets_the_new_units_and_keeps_its_policy(run, tmp_path):
+    write(tmp_path, SETTINGS, block("Set up", "yaml", RELEASED))
+    write(tmp_path, f"{POLICIES}/recipe.yaml", block(RESTRICT, "yaml", RELEASED))
+    assert "`dnsproxy init sets`" in run("host")
+    assert "systemctl restart dnsproxy" in run("sets")
+    assert [path.name for path in (tmp_path / POLICIES).iterdir()] == ["recipe.yaml"]
+    assert [(tmp_path / path).exists() for path in (setups.PROXY_UNIT, RULES, RULES_UNIT)] == [
+        True,
+        False,
+        False,
+    ]
+
+
+def test_init_docker_stops_beside_the_recipe_for_a_bridge_of_docker(run, tmp_path, monkeypatch):
+    run("sets")
+    write(tmp_path, f"{POLICIES}/jobs.yaml", block(CONTAINER, "yaml"))
+    before, addresses = contents(tmp_path), {"wan": ["10.0.0.2"], "jobs0": ["10.1.0.1"]}
+    monkeypatch.setattr(engines, "named_bridges", lambda: {"jobs0"})
+    assert "label dnsproxy.allow" in run("docker", addresses=addresses)
+    assert contents(tmp_path) == before
+    monkeypatch.setattr(engines, "named_bridges", set)
+    assert "Next" in run("docker", addresses=addresses)
+
+
+def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
+    template = " ".join(setups.fill("dnsproxy-rules.nft", mark=53).split())
+    (sets,) = rule_lines.by_table(sets_setup.SETS).values()
+    *declarations, chain = next(iter(rule_lines.for_table(sets, 53).values()))
+    *_, rules = rule_lines.for_table(sets, 53).values()
+    of_chain = chain.partition("{ ")[2].partition("; }")[0].split("; ")
+    for line in *declarations, *of_chain, *rules, rule_lines.REPORT:
+        assert line.partition("   #")[0] in template
+
+
+def test_a_file_of_rules_without_a_redirect_gets_none_from_the_service(run, tmp_path):
+    write(tmp_path, RULES, "# th dport 53 redirect\n")
+    run("sets")
+    assert not (tmp_path / sets_setup.REDIRECT_DROP_IN).exists()
+
+
+def test_only_a_file_of_0_6_0_lacks_lines(run, tmp_path):
+    run("sets")
+    assert sets_setup.missing_lines(tmp_path, 53, may_redirect=True) == []
+    released = json.loads((RELEASED.parents[1] / "8ebb1947/init.json").read_text())["sets"]
+    write(tmp_path, RULES, released[RULES])
+    for may_redirect in True, False:
+        lines = "\n".join(sets_setup.missing_lines(tmp_path, 53, may_redirect=may_redirect))
+        assert (rule_lines.REDIRECT in lines, rule_lines.REPORT in lines) == (may_redirect, True)

@@ -81,6 +81,7 @@ class Machine:
 
     release, packages = "bookworm", PACKAGES
     more_packages = ()  # for a few tests, which share the Debian of others
+    services = "systemd-networkd", "systemd-resolved"
     nspawn_options = ""
 
     def __init__(self, box, links=("wan",), connect=lambda: None, *, installed=True):
@@ -106,7 +107,7 @@ class Machine:
             {install if installed else leave_wheel}
             ln -sf ../run/systemd/resolve/stub-resolv.conf {ROOT}/etc/resolv.conf
         """)
-        self.offline("systemctl", "enable", "systemd-networkd", "systemd-resolved")
+        self.offline("systemctl", "enable", *self.services)
         self.offline("systemctl", "mask", "timers.target", "console-getty.service")
 
     def write(self, path, text):

@@ -84,7 +84,8 @@ class DynDnsNeeds:
         kind, _, where = source.partition(":")
         match kind:
             case "dns":
-                self.unnamed.add(f"UDP port 53 of {' and '.join(resolvers.SERVICES[where].servers[length])}")
+                servers = " and ".join(resolvers.SERVICES[where].servers[length])
+                self.unnamed.add(f"UDP port 53 of {servers}, also in a chain that redirects DNS")
             case "gateway":
                 self.unnamed.add("the default gateway (UPnP), if DynDNS should notice a carrier's NAT")
             case "igd" if not where:

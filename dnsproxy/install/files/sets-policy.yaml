@@ -7,6 +7,6 @@ metadata: {name: audit}
 spec:
   mode: audit
   endpointSelector: {matchLabels: {"reserved:host": ""}}
-  # The addresses of allowed names go into these sets, which /etc/dnsproxy-rules.nft uses.
-  set: ["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]
+  # The addresses of allowed names go into these sets, which your firewall rules use.
+  set: $sets
   allow: []

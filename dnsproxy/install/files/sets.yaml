@@ -1,1 +1,1 @@
-# The firewall rules for this machine's own programs are yours, in /etc/dnsproxy-rules.nft.
+# The firewall rules for this machine's own programs are yours.

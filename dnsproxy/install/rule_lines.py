@@ -1,0 +1,92 @@
+"""The lines that a table of the user's needs for dnsproxy. files/dnsproxy-rules.nft has the same ones."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.firewall.endpoint import LOG_GROUP
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
+_IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
+REDIRECT: Final = f"{_IS_QUERY} redirect"
+KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
+_MATCH: Final = {"4": "ip", "6": "ip6"}  # by IP version; a table for that version alone has the same word
+_LOOPBACK: Final = {"4": "127.0.0.1", "6": "::1"}
+
+
+class UserSet(NamedTuple):
+    """A set in a table of the user's, which a policy writes as `4#inet#filter#allowed4`."""
+
+    version: str
+    family: str
+    table_name: str
+    name: str
+
+    @classmethod
+    def of(cls, text: str) -> UserSet:
+        """Split the checked text of a policy."""
+        return cls(*text.split("#"))
+
+    @property
+    def table(self) -> str:
+        """The family and the name of its table, as nft takes them."""
+        return f"{self.family} {self.table_name}"
+
+    @property
+    def declaration(self) -> str:
+        """The line that creates it in its table."""
+        return f"set {self.name} {{ type ipv{self.version}_addr; }}"
+
+
+def by_table(texts: Iterable[str]) -> dict[str, list[UserSet]]:
+    """Return the sets that policies name, by their tables."""
+    tables: dict[str, list[UserSet]] = {}
+    for user_set in map(UserSet.of, sorted(texts)):
+        tables.setdefault(user_set.table, []).append(user_set)
+    return tables
+
+
+def for_table(sets: Sequence[UserSet], mark: int) -> dict[str, list[str]]:
+    """Return the lines for a table with these sets, by where they go. None of them refuses anything."""
+    declarations, admitted = [], []
+    for each in sets:
+        declarations.append(f"{each.declaration}   # dnsproxy fills it")
+        admitted.append(
+            f"{_MATCH[each.version]} daddr @{each.name} accept   # the addresses of allowed names"
+        )
+    chain = f"{redirecting_chain(sets[0].family, mark)}   # {KEEPS_DNS}"
+    return {
+        f"Add this to your table {sets[0].table}": [*declarations, chain],
+        "Add this to its chain at the hook `output`, before any rule that refuses": [
+            'oifname "lo" accept   # queries for the proxy, and its answers',
+            *redirected_queries(sets[0].family),
+            f"meta mark {mark} accept   # the queries of dnsproxy to its DNS servers",
+            *admitted,
+        ],
+    }
+
+
+def redirecting_chain(family: str, mark: int) -> str:
+    """Return the chain that brings all queries of this host to the proxy, in one line."""
+    exempt = [f"meta mark {mark}", "fib daddr type local"]
+    if family != "ip":  # A query for a link-local server is bound to its interface, and cannot reach ::1.
+        exempt.append("ip6 daddr fe80::/10")
+    rules = "".join(f"{match} accept; " for match in exempt) + f"{REDIRECT};"
+    return f"chain dns_to_proxy {{ type nat hook output priority -100; {rules} }}"
+
+
+def redirected_queries(family: str) -> list[str]:
+    """Return the rules that admit what `redirecting_chain` has sent to the proxy, and nothing else.
+
+    The rule for the interface `lo` misses these packets: they change their interface only after the hook.
+    """
+    rules = []
+    for version, match in _MATCH.items():
+        if family in ("inet", match):
+            rules.append(
+                f"{match} daddr {_LOOPBACK[version]} {_IS_QUERY} accept   # the queries from dns_to_proxy"
+            )
+    return rules

@@ -1,0 +1,70 @@
+"""The file of rules that `init sets` writes, with real packets. system/test_sets_guide.py has the guide."""
+
+import pytest
+from e2e.test_firewall import reaches
+from patience import wait_for
+from sets_guide import RESTRICT, block
+from sites import site
+
+from dnsproxy.install import setups
+
+pytestmark = pytest.mark.kernel
+
+NAME, ADDRESS, SERVER = "updates.example.com", "198.51.100.1", "192.0.2.53"
+RULES = setups.fill("dnsproxy-rules.nft", mark=53)
+
+
+@pytest.fixture(params=[[], ["client"]], ids=["alone", "beside init router"])
+def host(request):
+    """The router is the restricted host."""
+    with site() as made:
+        listen = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"]
+        made.write(block(RESTRICT, "yaml"), listen=listen, firewall={"inside": request.param})
+        made.world.address("router", "fe80::53/64")
+        made.nsd({"example.com": f"* A {ADDRESS}"})
+        made.router.run("nft", "-f", "-", stdin=RULES)
+        made.start()
+        yield made
+
+
+def look_up(host, name, server, *options):
+    asked = host.router.run("dig", f"@{server}", "+short", "+tries=1", "+time=5", *options, name, check=False)
+    return [line for line in asked.stdout.splitlines() if not line.startswith(";")]
+
+
+@pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
+def test_the_proxy_answers_whichever_server_is_asked(host, transport):
+    for server in SERVER, "2001:db8:53::53", "198.51.100.9", "127.0.0.1":
+        assert look_up(host, NAME, server, transport) == [ADDRESS], server
+        assert look_up(host, "other.example.com", server, transport) == [], server
+    assert ADDRESS in host.router.run("nft", "list set inet allowlist allowed4").stdout
+
+
+def test_a_query_for_a_link_local_server_fails_at_once(host):
+    host.router.route("default", "2001:db8:53::53")
+    asked = host.router.run("dig", "@fe80::53%world", "+tries=1", "+time=5", NAME, check=False)
+    assert (asked.returncode, "timed out" in asked.stdout) == (9, False)
+
+
+def test_an_exempt_server_and_one_on_this_machine_get_their_queries(host):
+    options = (
+        "--no-daemon",
+        "--conf-file=/dev/null",
+        "--no-resolv",
+        "--bind-interfaces",
+        "--except-interface=lo",
+    )
+    host.router.popen("dnsmasq", *options, "--listen-address=10.2.0.1", "--address=/local.test/10.9.9.9")
+    exempt = RULES.replace("# ip daddr 192.168.1.53 ", f"ip daddr {SERVER} ")
+    host.router.run(
+        "nft", "-f", "-", stdin=exempt.replace("# ip daddr 192.168.1.0/24 ", f"ip daddr {SERVER} ")
+    )
+    assert look_up(host, "other.example.com", SERVER) == [ADDRESS]
+    wait_for(lambda: look_up(host, "a.local.test", "10.2.0.1") == ["10.9.9.9"], "the answer of dnsmasq")
+
+
+def test_other_translated_connections_stay_closed(host):
+    other_nat = "chain out { type nat hook output priority -100; tcp dport 443 dnat to 198.51.100.2; }"
+    host.router.run("nft", f"table ip other {{ {other_nat}; }}")
+    with host.serve():
+        assert not reaches(host.router, "198.51.100.3")
