@@ -94,6 +94,7 @@ class Behaviour(Enum):
     LAST_SERVERS = "0.6.0", "DNS keeps working if resolv.conf is pointed at the proxy"
 
     OWN_RULES_ERRORS = "0.7.0", "doctor fails if your own firewall rules do not do what the policies expect"
+    DENIED_STARS = "0.7.0", "with `subdomains`, `*.NAME` in a list under `deny` also denies NAME itself"
 
     def __init__(self, version: str, gain: str) -> None:
         self.version = version

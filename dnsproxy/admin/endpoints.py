@@ -10,6 +10,7 @@ from dnsproxy.admin.sets import sets_with_owner
 from dnsproxy.admin.state import SHORT, TEXT_COST, Row, State, Steps, in_steps
 from dnsproxy.admin.uses import UseRow, uses
 from dnsproxy.explain.diagnosis.case import caveat_of
+from dnsproxy.rules.listed import no_rows
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -59,15 +60,20 @@ def endpoints(state: State, key: str | None = None) -> Steps:
     return in_steps((10 * TEXT_COST, [row(state, each)]) for each in chosen)
 
 
-def endpoint(state: State, found: Endpoint) -> Generator[list[EndpointDetail], None, None]:
-    """Show one endpoint with its rules and sets; the last step has the row."""
+def endpoint(
+    state: State, found: Endpoint, *, summary: bool = False
+) -> Generator[list[EndpointDetail], None, None]:
+    """Show one endpoint with its rules and sets; the last step has the row.
+
+    In a `summary`, the lines of lists have no rules and no uses of their own.
+    """
     listed: list[RuleRow] = []
-    for step in rules(state, found.key):
+    for step in rules(state, found.key, summary=summary):
         listed += step
         yield []
     used: list[UseRow] = []
     for statement in state.plan.policy.selecting(found):
-        for _, use in uses(state, found, statement):
+        for _, use in uses(state, found, statement, no_rows if summary else None):
             used.append(use)
             if len(used) % SHORT == 0:
                 yield []

@@ -6,22 +6,24 @@ import asyncio
 from collections import Counter
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from dnsproxy.admin import drafts
 from dnsproxy.admin.reviews import is_reviewable
-from dnsproxy.admin.rules import accesses, granted
+from dnsproxy.admin.rules import accesses, granted, of_list
 from dnsproxy.admin.state import Row, State
-from dnsproxy.admin.uses import UseRow, use_of
+from dnsproxy.admin.uses import UseRow, use_of, use_of_list
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.entries import homes, left_out, saving
-from dnsproxy.explain.unused import has_open_dns_port, unobserved_entries
+from dnsproxy.explain.unused import UnobservedEntries, has_open_dns_port
 from dnsproxy.rules.allowing import entry_key, name_entries, other_entries
+from dnsproxy.rules.listed import Listed, RowChoice, expanded, no_rows
 from dnsproxy.util import yamledit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Rule
@@ -58,8 +60,11 @@ class TableRow(Row):
     enforced_by: str | None
 
 
-async def table(state: State, endpoint: Endpoint, text: str = "") -> TableRow:
-    """Return those entries of an endpoint that contain a text, the saved ones first."""
+async def table(state: State, endpoint: Endpoint, text: str = "", *, summary: bool = False) -> TableRow:
+    """Return those entries of an endpoint that contain a text, the saved ones first.
+
+    In a `summary`, a list has one row. Its lines are shown only if there is a text to look for.
+    """
     policy, saved = state.plan.policy, _saved_texts(state, endpoint)
     result = TableRow(
         [], False, _version(saved), is_reviewable(state, endpoint), _enforced_by(state, endpoint)
@@ -76,13 +81,22 @@ async def table(state: State, endpoint: Endpoint, text: str = "") -> TableRow:
         result.truncated |= not fits
         return fits
 
+    def rows_with_text(lines: Listed) -> Iterable[int]:
+        # Each row has an entry, so one more than the table takes is enough to show that it is truncated.
+        return islice(lines.rows_containing(text.lower()), MOST_OF_FILE + 1)
+
     def add_rows(statement: Statement) -> None:
-        unobserved = unobserved_entries(statement)
-        for rule, kind, ports in _entries(statement, is_shown):
+        unobserved = UnobservedEntries(statement)
+        for rule in filter(is_shown, statement.named_lists if summary else ()):
+            use, opening = use_of_list(state, endpoint, statement, rule), of_list(statement, rule)
+            ports = [] if opening.kind == "resolve" else opening.ports
+            rows[rule] = EntryRow(**vars(use), kind=opening.kind, ports=ports, shared=statement in shared)
+        list_rows = no_rows if summary and not text else rows_with_text
+        for rule, kind, ports in _entries(statement, is_shown, list_rows):
             if row := rows.get(rule):  # An entry comes once for each kind of check on its ports.
                 row.ports = None if row.ports is None or ports is None else row.ports + ports
                 continue
-            use = use_of(state, endpoint, statement, rule, unobserved.get(rule))
+            use = use_of(state, endpoint, statement, rule, unobserved.reason(rule))
             rows[rule] = row = EntryRow(**vars(use), kind=kind, ports=ports, shared=statement in shared)
             row.removable = rule.file in saved and rule.path.startswith(_ALLOW)
             listed[rule.file] += 1
@@ -95,17 +109,17 @@ async def table(state: State, endpoint: Endpoint, text: str = "") -> TableRow:
 
 
 def _entries(
-    statement: Statement, is_shown: Callable[[Rule], bool]
+    statement: Statement, is_shown: Callable[[Rule], bool], rows: RowChoice
 ) -> Iterator[tuple[Rule, Kind, list[str] | None]]:
-    for _, grant in statement.grants:
+    for _, grant in expanded(statement.grants, rows):
         if is_shown(grant.rule):
             yield grant.rule, "connect", granted(grant).ports
-    for access, opening in accesses(statement):
+    for access, opening in accesses(statement, with_lists=rows is not no_rows):
         if is_shown(access.rule):
             yield access.rule, opening.kind, opening.ports
     for dns in statement.dns_rules:
-        yield from ((rule, "resolve", []) for _, rule in dns.names or () if is_shown(rule))
-    yield from ((rule, "deny", None) for _, rule in statement.denied_names if is_shown(rule))
+        yield from ((rule, "resolve", []) for _, rule in expanded(dns.names, rows) if is_shown(rule))
+    yield from ((rule, "deny", None) for _, rule in expanded(statement.denied_names, rows) if is_shown(rule))
 
 
 def _saved_texts(state: State, endpoint: Endpoint) -> dict[str, str]:
@@ -150,7 +164,9 @@ async def remove(
 def _keep_last_name(rule: Rule, statements: Sequence[Statement]) -> None:
     """Raise DnsproxyError if only this entry keeps a rule for an open DNS port from allowing every name."""
     with_names = [statement for statement in statements if statement.has_names]
-    if has_open_dns_port(statements) and len(with_names) == 1 and set(name_entries(with_names[0])) == {rule}:
+    if not has_open_dns_port(statements) or len(with_names) != 1:
+        return
+    if all(other == rule for other in name_entries(with_names[0])):
         raise DnsproxyError(
             f"without {rule.text}, a rule that opens the DNS port would allow every name: "
             "add another name first"

@@ -18,6 +18,7 @@ from dnsproxy.explain.findings import FIREWALL, OPEN, Finding, failing_record
 from dnsproxy.rules import lint, own_sets
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.rules.grants import has_user_set
+from dnsproxy.rules.list_reader import LINES_SKIPPED
 from dnsproxy.sources.folder import SET_ASIDE
 from dnsproxy.sources.inputs import firewall_setting
 from dnsproxy.wire.addresses import to_text
@@ -280,6 +281,13 @@ def _files(state: State) -> Iterator[Finding]:
         yield Finding("restart-needed", "warning", "settings", message, fix)
 
 
+def _lists(state: State) -> Iterator[Finding]:
+    skipped = (note for note in state.plan.policy.notes if note.code == LINES_SKIPPED)
+    for note in islice(skipped, _SHOWN):
+        fix = "write what you need of these lines into a policy, or use a list without them"
+        yield Finding("list-lines-skipped", "warning", note.file, str(note), fix)
+
+
 def _sources(state: State) -> Iterator[Finding]:
     left_out = state.left_out()
     errors = state.rulebook.errors() if state.rulebook else []
@@ -380,6 +388,7 @@ FINDERS: Final = (
     _unencrypted_audits,
     _queries,
     _files,
+    _lists,
     _sources,
     _tasks,
     _sets,

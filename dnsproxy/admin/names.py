@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import heapq
 from dataclasses import dataclass
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.admin.state import Row
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
+_PIECE: Final = 1_000
 _CHARACTER: Final = "[-a-zA-Z0-9_]"
 
 
@@ -31,7 +34,15 @@ class Names(Row):
 
 def cilium_names(selectors: Iterable[str]) -> Names:
     """Describe selectors that are given in their canonical text."""
-    return Names(DNSPollNames=None, FQDNPolicySelectors=[_selector(text) for text in sorted(selectors)])
+    in_order = heapq.merge(*sorted_pieces(selectors))
+    return Names(DNSPollNames=None, FQDNPolicySelectors=[_selector(text) for text in in_order])
+
+
+def sorted_pieces(selectors: Iterable[str]) -> Iterator[list[str]]:
+    """Yield selectors in short sorted lists. One long sort holds up queries, even in a thread."""
+    rest = iter(selectors)
+    while piece := sorted(islice(rest, _PIECE)):
+        yield piece
 
 
 def _selector(text: str) -> Selector:

@@ -93,7 +93,15 @@ class OfEndpoint(Parameters):
     endpoint: _Client | None = None
 
 
-class OfUnused(Parameters):
+class OfLists(Parameters):
+    """How to show the lists that policies name."""
+
+    lists: Annotated[
+        Literal["lines", "summary"], Field(description="a row for each line of a list, or one for the list")
+    ] = "lines"
+
+
+class OfUnused(OfLists):
     """For how long an entry has to be unused."""
 
     seconds: Annotated[int, Field(ge=1, description="of watched time; 30 days by default")] = 30 * 86_400
@@ -146,6 +154,10 @@ class OfSearch(Parameters):
     """What to look for."""
 
     text: Annotated[str, Field(max_length=255, description="a part of a name, or an address")] = ""
+
+
+class OfTable(OfSearch, OfLists):
+    """Which entries to show."""
 
 
 def _numbers(text: object) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import suppress
 from operator import itemgetter
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,8 @@ import click
 
 from dnsproxy.cli import options
 from dnsproxy.cli.output import cell, counted, show, show_value, wrapped
-from dnsproxy.cli.uses import USE_COLUMNS, print_unused
+from dnsproxy.cli.uses import USE_COLUMNS, entry_text, print_unused
+from dnsproxy.errors import WrongError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -71,7 +73,7 @@ VERIFIED_COLUMNS: Columns = {
 }
 RULE_COLUMNS: Columns = {
     "Kind": "kind",
-    "Names": "text",
+    "Names": entry_text,
     "Opens": opened,
     "At": "at",
 }
@@ -222,13 +224,13 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
       dnsproxy endpoints show ci-runner --unused 30d
     """
     if unused is not None:
-        found = admin.get("/v1/endpoints", *_parts(admin, endpoint), "unused", seconds=int(unused))
+        found = _for_output(admin, output, *_parts(admin, endpoint), "unused", seconds=int(unused))
         if output == "table":
             print_unused(found)
         else:
             show_value(found, output)
         return
-    found = admin.get("/v1/endpoints", *_parts(admin, endpoint))
+    found = _for_output(admin, output, *_parts(admin, endpoint))
     if output != "table":
         show_value(found, output)
         return
@@ -240,6 +242,17 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     uses = {entry_of(use): use for use in found.get("uses", ())}  # An older daemon lacks that key.
     rules = [{**uses.get(entry_of(rule), {}), **rule} for rule in _joined(found["rules"])]
     show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
+
+
+def _for_output(admin: Admin, output: str, *parts: str, **query: object) -> Row:
+    """Ask about an endpoint. A table has one row for a list, and the other outputs have all its lines."""
+    found: Row
+    if output == "table":
+        with suppress(WrongError):  # An older daemon does not know the parameter.
+            found = admin.get("/v1/endpoints", *parts, lists="summary", **query)
+            return found
+    found = admin.get("/v1/endpoints", *parts, **query)
+    return found
 
 
 def _joined(rules: Iterable[Row]) -> Iterator[Row]:

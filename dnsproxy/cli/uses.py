@@ -15,7 +15,7 @@ NAMED = 3  # entries in a note
 
 def last_use(use: Row) -> str | None:
     """Return when an entry was last used; None for a denial, or if the daemon is too old to tell."""
-    if "last-used" not in use:
+    if "last-used" not in use or (use.get("lines") is not None and use["used-lines"] is None):
         return None
     if use["unknown"]:
         return f"unknown (seen {moment(use['last-used'])})" if use["last-used"] else "unknown"
@@ -36,20 +36,34 @@ def _duration(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
+def entry_text(row: Row) -> str:
+    """Return an entry as it is written, or the name of a list with the count of its lines."""
+    if row.get("lines") is None:
+        return str(row["text"])
+    lines = counted(row["lines"], "line", "lines")
+    if row["selected-lines"] is not None:
+        return f"{row['selected-lines']} of {lines} in {row['text']} ({row['used-lines'] or 0} used)"
+    if row["used-lines"] is not None:
+        return f"{row['text']} ({row['used-lines']} of {lines} used)"
+    return f"{row['text']} ({lines})"
+
+
 USE_COLUMNS: Columns = {"Last used": last_use, "Watched": watched}
 
 
 def print_unused(found: Row) -> None:
     """Print the entries to delete, and on standard error why others are not among them."""
     if found["unused"]:
-        show(found["unused"], {"At": "at", "Entry": "text", **USE_COLUMNS}, "table")
+        show(found["unused"], {"At": "at", "Entry": entry_text, **USE_COLUMNS}, "table")
     else:
         print("no entry to delete")
     sys.stdout.flush()
+    if any(row.get("lines") for row in found["unused"]):
+        _note("`-o json` names each unused line of a list")
     for row in found["kept"]:
-        _note(f"{row['at']}: {row['text']} is unused, but {row['advice']}")
+        _note(f"{row['at']}: {entry_text(row)} is unused, but {row['advice']}")
     if rows := found["too-new"]:
-        entries = counted(len(rows), "entry", "entries")
+        entries = counted(sum(row.get("selected-lines") or 1 for row in rows), "entry", "entries")
         longest = _duration(max(row["watched-seconds"] for row in rows))
         _note(f"too early to tell for {entries} without a use: watched for only {longest}")
     by_reason: dict[str, list[str]] = {}

@@ -42,6 +42,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.LATE_RESOLVER_USERS: bool(firewall.resolver_users),
         Behaviour.LAST_SERVERS: not is_agent,
         Behaviour.OWN_RULES_ERRORS: not is_agent and not (firewall.host and firewall.has_clients),
+        Behaviour.DENIED_STARS: not is_agent,
         Behaviour.SET_MARKS: not is_agent,
         Behaviour.INSIDE_PREFIXES: bool(firewall.inside) or not firewall.has_clients,
         Behaviour.HOSTS_FILE: firewall.host or firewall.units,

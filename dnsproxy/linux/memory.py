@@ -9,7 +9,22 @@ from __future__ import annotations
 import ctypes
 from typing import Final
 
-_trim: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc's; musl keeps nothing
+_libc: Final = ctypes.CDLL(None)
+_trim: Final = getattr(_libc, "malloc_trim", None)  # glibc's; musl keeps nothing
+_M_TRIM_THRESHOLD: Final = -1  # from malloc.h
+_M_MMAP_THRESHOLD: Final = -3
+_LARGE_BLOCK: Final = 1 << 20  # octets; the buffers of sockets are smaller
+
+
+def return_large_blocks() -> None:
+    """Have each large block go back to the kernel as soon as it is freed.
+
+    By default, glibc raises both thresholds to fit the largest block that was freed (mallopt(3)). Each thread
+    that has read a long list would then keep twice its size, which not even `trim` returns.
+    """
+    if _trim is not None:
+        _libc.mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK)
+        _libc.mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK)
 
 
 def trim() -> None:

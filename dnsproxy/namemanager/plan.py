@@ -47,6 +47,7 @@ from dnsproxy.namemanager.applied import Content, Kernel
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.namemanager.worklist import Worklist
 from dnsproxy.rules.groups import Group, Kind
+from dnsproxy.rules.listed import parts
 from dnsproxy.rules.peers import EVERY_KIND, TIMED, SetKind
 from dnsproxy.rules.ports import all_ports, ranges_of
 from dnsproxy.rules.private_addresses import name_may_open
@@ -705,7 +706,7 @@ def _overtakes(former: Selection, present: Selection) -> bool:
         return False
 
     def names(statements: Iterable[Statement]) -> set[object]:
-        entries = (entry for statement in statements for entry in statement.grants)
+        entries = (entry for statement in statements for entry in parts(statement.grants))
         return {
             (pattern, grant.ports and ranges_of(grant.ports), grant.cidrs, grant.set_kind(4))
             for pattern, grant in entries

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
@@ -19,6 +20,7 @@ from dnsproxy.rules.endpoints import (
     conflicts,
 )
 from dnsproxy.rules.grants import has_user_set
+from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.rules.statements import Statement, statements
@@ -83,6 +85,7 @@ def load(
     server_names: bool = False,
     read_list: ListReader | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
+    denied_stars: bool = False,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
@@ -90,8 +93,9 @@ def load(
     does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
     release 0.1.0 did not see, as the daemon does. `server_names` opens the ports that have `serverNames`.
     Files that an earlier load has `parsed` are not parsed again, unless they have changed.
+    `denied_stars` is passed to `ListFiles`.
     """
-    parser = FileParser(parsed, server_names=server_names, read_list=read_list)
+    parser = FileParser(parsed, server_names=server_names, read_list=read_list, denied_stars=denied_stars)
     content = joined(parser.parse(texts, Budget()), lenient=lenient)
     return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
 
@@ -100,11 +104,26 @@ def joined(files: Sequence[ParsedFile], *, lenient: bool) -> Content:
     """Return the content of files together; DocumentError has the errors in them and between them."""
     content = Content.joined(file.content for file in files)
     errors = content.errors if lenient else content.errors + content.warnings
+    errors = [_about_list(error) if _is_in_list(error, content) else error for error in errors]
     if content.repeats_a_claim():
         errors += _repetitions(files)
     if errors:
         raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
     return content
+
+
+def _is_in_list(error: Problem, content: Content) -> bool:
+    """Tell whether an error only comes from reading a list as if it was a policy file."""
+    return error.file in content.lists and error.code != LIST_ERROR
+
+
+def _about_list(error: Problem) -> Problem:
+    path = PurePath(error.file)
+    message = (
+        f"a policy names this file as a list, but every *{path.suffix} file here is read as a policy: "
+        f"rename it to {path.stem}.txt, also in the entry that names it"
+    )
+    return Problem(error.file, 0, 0, "", message)
 
 
 def assemble(

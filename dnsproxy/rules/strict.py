@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.rules.listed import Listed, expanded, list_entries, no_rows
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -38,9 +39,15 @@ class StrictNames:
         return self._limits.is_internal(name) or bool(self._match_server_name(name))
 
     def patterns(self) -> list[Pattern]:
-        """Return the patterns of these names, and of those that open addresses."""
-        opening = [pattern for statement in self._selection.deciding for pattern, _ in statement.grants]
+        """Return the patterns of these names, and of those that open addresses, apart from the `lists`."""
+        statements = self._selection.deciding
+        opening = [pattern for statement in statements for pattern, _ in expanded(statement.grants, no_rows)]
         return opening + self._server_names + self._limits.internal_patterns()
+
+    def lists(self) -> list[Listed]:
+        """Return the lists whose names open addresses."""
+        statements = self._selection.deciding
+        return [entry.listed for statement in statements for entry in list_entries(statement.grants)]
 
 
 def access_to_world(connections: Connections) -> Access | None:

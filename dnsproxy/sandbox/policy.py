@@ -13,21 +13,23 @@ from dnsproxy.rules import documents
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.fields import PING
-from dnsproxy.rules.list_format import entry_lines
-from dnsproxy.rules.lists import Lists
+from dnsproxy.rules.list_reader import read_table
+from dnsproxy.rules.listed import Listed
+from dnsproxy.rules.lists import MAX_SIZE, ListFiles, Lists
 from dnsproxy.rules.statements import labels_of, statements
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sources import folder, list_files
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util import files
 from dnsproxy.util.yamldoc import Document, check
-from dnsproxy.util.yamlparse import MAX_PROBLEMS, Budget
+from dnsproxy.util.yamlparse import MAX_PROBLEMS
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.statements import Statement
     from dnsproxy.sandbox.options import Options
 
@@ -44,18 +46,64 @@ def load(options: Options) -> tuple[Contribution, set[str]]:
     """Return the `contribution`, and the names that did not exist when its policies were learned."""
     policies, notes, missing = _read(options.policies, server_names=options.server_names)
     endpoint = selected_by(policies)
-    entries = list(_entries(options))
+    entries = [(*_place(options, "--allow", entry), entry) for entry in options.allow]
+    lists = _GivenLists(options.allow_files)
     # This one is always there, so that no file can leave the command unrestricted by default.
-    own = allowing("allow", endpoint, entries)
+    own = allowing("allow", endpoint, entries, lists)
     own += _denying(endpoint, options)
+    entries += lists.lines_with_hints()
+    notes += lists.notes
     notes += _loopback_hints(entries, options.host_ports)
     notes += _ping_notes(entries)
     return Contribution((endpoint,), (*own, *policies), errors=tuple(notes)), missing
 
 
-def allowing(name: str, endpoint: Endpoint, entries: Iterable[tuple[str, int, str]]) -> list[Statement]:
+class _GivenLists(Lists):
+    """The lists of --allow-file. Unlike those of a policy, they may have addresses and `*`."""
+
+    def __init__(self, paths: Sequence[Path]) -> None:
+        super().__init__()
+        self.errors: list[Problem] = []
+        self.by_name: dict[str, Listed] = {}  # The key `file` takes no absolute path, so each gets a name.
+        for number, path in enumerate(paths, 1):
+            try:
+                table = read_table(str(path), files.read_input(path, MAX_SIZE), denies=False)
+            except DocumentError as error:
+                self.errors += error.problems
+            else:
+                self.by_name[f"list-{number}"] = Listed(table, str(path), subdomains=None)
+
+    def open(self, name: str, entry: documents.Resolve | documents.Deny, rule: Rule) -> Listed:  # noqa: ARG002
+        """Return a list that was read already."""
+        return self.by_name[name]
+
+    def catch_alls(self) -> Iterator[tuple[str, int, str]]:
+        """Yield the patterns for every domain, which are no rows of a table."""
+        for listed in self.by_name.values():
+            yield from ((listed.path, *line) for line in listed.table.catch_alls)
+
+    def lines_with_hints(self) -> Iterator[tuple[str, int, str]]:
+        """Yield the entries that may be about the loopback, or about a ping."""
+        yield from self.catch_alls()
+        for listed in self.by_name.values():
+            table = listed.table
+            yield from ((listed.path, *line) for line in table.addresses)
+            rows = {row for name in hosts_file.loopback_names() for row in table.names.find(name)}
+            if PING in table.first_with_ports:
+                rows.update(row for row in range(len(table)) if table.kind(row).ports == PING)
+            for row in sorted(rows):
+                text = f"{listed.written(2 * row)}:{table.kind(row).ports}".removesuffix(":")
+                yield listed.path, table.lines[row], text
+
+
+def allowing(
+    name: str, endpoint: Endpoint, entries: Iterable[tuple[str, int, str]], lists: _GivenLists | None = None
+) -> list[Statement]:
     """Return the policy that allows entries, each given with its origin and line. DocumentError if bad."""
-    return _policy(name, endpoint, "--allow", {"allow": _checked(entries, documents.Allow)})
+    lists = lists or _GivenLists(())
+    allowed: list[object] = [*_checked([*entries, *lists.catch_alls()], documents.Allow, lists.errors)]
+    allowed += ({"file": name} for name in lists.by_name)
+    return _policy(name, endpoint, "--allow", {"allow": allowed}, lists)
 
 
 def _denying(endpoint: Endpoint, options: Options) -> list[Statement]:
@@ -66,14 +114,16 @@ def _denying(endpoint: Endpoint, options: Options) -> list[Statement]:
     return _policy("deny", endpoint, DENY_OPTION, {"deny": _checked(given, documents.Deny)})
 
 
-def _policy(name: str, endpoint: Endpoint, option: str, lists: dict[str, list[str]]) -> list[Statement]:
+def _policy(
+    name: str, endpoint: Endpoint, option: str, entries: Mapping[str, object], lists: Lists | None = None
+) -> list[Statement]:
     document = {
         "apiVersion": "dnsproxy/v1",
         "kind": "EgressPolicy",
         "metadata": {"name": name, "namespace": endpoint.namespace},
-        "spec": {"endpointSelector": {}, **lists},
+        "spec": {"endpointSelector": {}, **entries},
     }
-    return statements(documents.read(Document(option, document)))[0]
+    return statements(documents.read(Document(option, document)), lists=lists)[0]
 
 
 def _loopback_hints(entries: Iterable[tuple[str, int, str]], host_ports: Sequence[int]) -> Iterator[Problem]:
@@ -121,7 +171,7 @@ def _read(
     objects = documents.read_all(selection.texts, problems, selection.notes)
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])
-    policies, notes = statements(objects, server_names=server_names, lists=Lists(list_files.read))
+    policies, notes = statements(objects, server_names=server_names, lists=Lists(ListFiles(list_files.read)))
     policies = [policy for policy in policies if not policy.only_sets]  # No rules use sets in a sandbox.
     missing = {name for _, text in selection.texts for name in missing_names(text)}
     return policies, distinct([*selection.unread, *selection.notes, *notes]), missing
@@ -152,17 +202,6 @@ def selected_by(policies: Sequence[Statement]) -> Endpoint:
     return endpoint
 
 
-def _entries(options: Options) -> Iterator[tuple[str, int, str]]:
-    """Yield the origin, the line and the text of each entry."""
-    for entry in options.allow:
-        yield *_place(options, "--allow", entry), entry
-    budget = Budget()
-    for path in options.allow_files:
-        for number, entry in entry_lines(files.read_input(path)):
-            budget.spend(1, 1, str(path))
-            yield str(path), number, entry
-
-
 def _place(options: Options, option: str, entry: str) -> tuple[str, int]:
     """Return the file of options and the line that have an entry, or else its words on the command line."""
     return options.entry_places.get((option, entry), (_origin(option, entry), 0))
@@ -173,7 +212,9 @@ def _origin(option: str, entry: str) -> str:
 
 
 def _checked(
-    entries: Iterable[tuple[str, int, str]], model: type[documents.Allow | documents.Deny]
+    entries: Iterable[tuple[str, int, str]],
+    model: type[documents.Allow | documents.Deny],
+    further_errors: Sequence[Problem] = (),
 ) -> list[str]:
     """Check each entry alone, so that an error names the place where the user wrote it."""
     texts, problems = [], []
@@ -185,6 +226,6 @@ def _checked(
             problems += [Problem(origin, line, 1, "", problem.message) for problem in error.problems]
             if len(problems) >= MAX_PROBLEMS:
                 break
-    if problems:
-        raise DocumentError(problems)
+    if problems or further_errors:
+        raise DocumentError([*problems, *further_errors])
     return texts

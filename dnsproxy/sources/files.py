@@ -13,11 +13,12 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.defaults import Behaviour
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.firewall import capacity
 from dnsproxy.rules.endpoints import built_in_host
-from dnsproxy.rules.lists import LIST_ERROR
+from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.loading import assemble, joined, load
 from dnsproxy.rules.parsing import FileParser, ParsedFile
 from dnsproxy.rules.statements import lists_of
@@ -74,7 +75,10 @@ def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
     known = former.inputs if former and former.inputs else _Inputs()
     texts = TextReader(known.texts)
     parser = FileParser(
-        known.files, server_names=config.policy.server_names == "check", read_list=list_files.read
+        known.files,
+        server_names=config.policy.server_names == "check",
+        read_list=list_files.read,
+        denied_stars=config.has(Behaviour.DENIED_STARS),
     )
     selection = folder.configured(
         config.policy, optional=config.has_sources, texts=texts, parser=parser, lenient=True

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules import documents
-from dnsproxy.rules.lists import LIST_ERROR
+from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.parsing import FileParser
 from dnsproxy.sources import saved
 from dnsproxy.util import files
@@ -38,6 +38,7 @@ _KIND = r"""kind["']?\s*:\s*["']?"""
 _HOLDS_POLICY = re.compile(
     rf"dnsproxy/v1|endpointSelector|{_KIND}(?:Endpoint|EgressPolicy|\w*NetworkPolicy)\b"
 ).search
+_HAS_KIND = re.compile(_KIND).search
 _HOLDS_DYNDNS = re.compile(rf"{_KIND}(?:Domain|Secret)\b").search
 _HOLDS_DNSMASQ_SETS = re.compile(r"^[ \t]*(?:nftset|ipset)[ \t]*=[ \t]*/", re.MULTILINE).search
 # What is left of a policy in a file that is cut short, or whose kind is misspelt.
@@ -188,7 +189,7 @@ class _Reader:
             if meant := self._is_meant_as_policy(file):
                 message += "; rename it, or append .disabled to ignore it"
             self._leave_out(_about(file, message), meant=meant)
-        elif not _IS_SET_ASIDE(file) and _HOLDS_DNSMASQ_SETS(text):
+        elif not _IS_SET_ASIDE(file) and "=" in text and _HOLDS_DNSMASQ_SETS(text):
             self._of_dnsmasq.append(file)
 
     def _is_meant_as_policy(self, file: str) -> bool:
@@ -346,6 +347,9 @@ def _is_schema_or_patch(text: str) -> bool:
 
 
 def _holds_ours(text: str) -> bool:
+    # A search for one word is much quicker, and queries wait while a long list is searched.
+    if not (_HAS_KIND(text) or "dnsproxy/v1" in text or "endpointSelector" in text):
+        return False
     return bool(_HOLDS_POLICY(text) or _HOLDS_DYNDNS(text))
 
 

@@ -24,8 +24,8 @@ def read(policy_file: str, path: str) -> str:
         raise DocumentError.of(path, "is a link that leads out of the policy's directory: copy it there")
     if files.is_missing(Path(path)):
         raise DocumentError.of(path, "does not exist: create it, or remove its entry")
-    text = files.read_text(Path(path))
-    if not text.strip():
+    text = files.read_text(Path(path), lists.MAX_SIZE)
+    if not text or text.isspace():
         message = "is empty and may have been truncated: restore it, or write a comment if it has no names"
         raise DocumentError.of(path, message)
     return text

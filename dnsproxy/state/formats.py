@@ -20,6 +20,7 @@ VERSIONS: Final = {
     "grant-holders": 1,
     "grants": 1,
     "history": 1,
+    "list-ages": 1,
     "preload": 1,
     "renewal": 1,
     "seen": 1,

@@ -93,6 +93,8 @@ def test_what_has_one_meaning_is_read(read, entry, name, port):
     ],
 )
 def test_all_else_is_refused_with_its_cause(read, entry, message):
+    if read is in_piped_list and entry.startswith("."):  # A list has Squid's meaning of the dot.
+        return
     with pytest.raises((DocumentError, ValidationError)) as raised:
         read(entry)
     assert message in str(raised.value)

@@ -88,3 +88,6 @@ LAST_SERVERS: >-
 OWN_RULES_ERRORS: >-
   The findings about your own rules, and about a name that fills none of your sets, are only warnings
   ([more](troubleshooting.md#findings)).
+DENIED_STARS: >-
+  Such a line denies the names below NAME, but NAME still resolves
+  ([more](policy.md#lists-in-files)).

@@ -13,8 +13,14 @@ function describeMode(endpoint) {
   return "Its policy allows only the entries below.";
 }
 
+function describeList({lines, "used-lines": used}) {
+  const all = count(lines, "line", "lines");
+  return used === null ? all : `${used.toLocaleString()} of ${all} used`;
+}
+
 // An entry that was just learned has had no use of its own, although its name has. So "never" would be wrong.
 function describeUse(entry) {
+  if (typeof entry.lines === "number") return describeList(entry);
   if (entry.kind === "deny") return "";
   if (entry["last-used"]) return `used ${ago(entry["last-used"])}`;
   return entry["watched-since"] ? `no use seen since ${dates.format(Date.parse(entry["watched-since"]))}` : "use unknown";
@@ -39,13 +45,13 @@ async function filterTable() {
   const isWanted = newTurn(), {key} = table;
   await pause(TYPING);
   if (!isWanted()) return;
-  const found = await get(`/v1/endpoints/${key}/entries`, {text: $("filter").value.trim()});
+  const found = await get(`/v1/endpoints/${key}/entries`, {text: $("filter").value.trim(), lists: "summary"});
   if (isWanted()) showTable(key, found);
 }
 
 async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   const [[endpoint], found, lookups] = await Promise.all(
-    [get("/v1/endpoints", {endpoint: key}), get(`/v1/endpoints/${key}/entries`), get("/v1/lookups", {endpoint: key})]);
+    [get("/v1/endpoints", {endpoint: key}), get(`/v1/endpoints/${key}/entries`, {lists: "summary"}), get("/v1/lookups", {endpoint: key})]);
   if (!isWanted()) return false;
   const actions = [], lead = [describeMode(endpoint)];
   if (endpoint.restricted && !isAudited(endpoint) && !endpoint.caveat) {
@@ -56,7 +62,7 @@ async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   const review = isWanted => showReview(key, isWanted);
   if (found.reviewable && !isAudited(endpoint)) actions.push(["Review the last audit", review]);
   $("filter").value = "";
-  $("filter").hidden = found.entries.length < LINES;
+  $("filter").hidden = found.entries.length < LINES && !found.entries.some(entry => entry.lines);
   showTable(key, found);
   $("lookups").hidden = !lookups.length;
   show("lookups", lookups.slice(0, LINES).map((lookup, number) => ({key: number, text: describeLookup(lookup)})));

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import time
 from ipaddress import ip_network
-from itertools import count
+from itertools import chain, count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.proxy.own_lookups.lookup import Lookup, look_up, routed_query
 from dnsproxy.proxy.own_lookups.lookup import query as query  # noqa: PLC0414 - a released name
+from dnsproxy.rules import listed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -113,7 +114,15 @@ def stand_in_for(exchange: Exchange, key: str, name: bytes, *, learns: bool = Tr
 def exact_names(force: InForce) -> Iterator[tuple[str, bytes]]:
     """Yield every exact name of every endpoint, behind the endpoint's key."""
     for endpoint in force.endpoints.endpoints:
-        for name in force.policy.exact_names(endpoint):
+        statements = force.policy.selecting(endpoint)
+        if any(listed.has_list(statement.grants) for statement in statements):
+            # Sorting and judging a long list at once would hold up all queries. Each lookup is judged anyway.
+            found: Iterable[bytes] = chain.from_iterable(
+                listed.exact_names(each.grants) for each in statements
+            )
+        else:
+            found = force.policy.exact_names(endpoint)
+        for name in found:
             yield endpoint.key, name
 
 

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from dnsproxy.cache.aliases import Aliases
     from dnsproxy.proxy.queries import Query
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.name_index import NameIndex
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.rules.selection import NameIndex
 
 RECENT_NAMES: Final = 100_000  # of all endpoints, which are not matched again for a while
 
@@ -95,12 +95,12 @@ class UsedEntries:
             self._note_patterns(endpoint, index, index.match(name), at)
 
     def _note_patterns(
-        self, endpoint: Endpoint, index: NameIndex, patterns: Iterable[int], at: float
+        self, endpoint: Endpoint, index: NameIndex, patterns: Iterable[str], at: float
     ) -> None:
         for pattern in patterns:
-            for rule in index.dns_rules[pattern].values():
+            for rule in index.dns_rules(pattern).values():
                 self._note(endpoint, rule, at)
-            for grant in chain.from_iterable(index.grants[pattern].values()):
+            for grant in chain.from_iterable(index.grants(pattern).values()):
                 self._note(endpoint, grant.rule, at)
 
     def _note(self, endpoint: Endpoint, rule: Rule, at: float) -> None:

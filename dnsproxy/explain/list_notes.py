@@ -1,0 +1,87 @@
+"""The notes of `check` on lists that may mean more in the program that they were written for.
+
+Under `allow`, a name that such a list misses is refused, and `why` says what to write. Under `deny` and with
+`mode: sets`, nobody would see the miss.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dnsproxy.defaults import Behaviour
+from dnsproxy.errors import Problem
+from dnsproxy.rules.list_format import Scope
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from dnsproxy.config import Config
+    from dnsproxy.rules.listed import Listed
+    from dnsproxy.rules.policy import Policy
+
+
+def notes(policy: Policy, settings: Config | None) -> Iterator[Problem]:
+    """Yield the notes for all entries that name a list."""
+    for statement in policy.statements:
+        for rule, listed in statement.named_lists.items():
+            messages = [_about_sets(listed)]
+            if rule.path.startswith("spec.deny"):
+                messages.append(_about_stars(listed, settings) or _about_bare_names(listed, "are not denied"))
+            elif statement.only_sets:
+                messages.append(_about_bare_names(listed, "fill no set"))
+            for message in filter(None, messages):
+                yield Problem(rule.file, rule.line, rule.column, rule.path, message)
+
+
+def _has_rows(listed: Listed, stars: str) -> bool:
+    return any(kind.stars == stars and kind.scope is Scope.BARE for kind in listed.table.kinds)
+
+
+def _about_bare_names(listed: Listed, consequence: str) -> str:
+    if listed.subdomains is not None or not _has_rows(listed, ""):
+        return ""
+    return (
+        f"the names below those in {listed.path} {consequence}, although many programs include them: add "
+        "`subdomains: true`, or `subdomains: false` if the list means exact names"
+    )
+
+
+def _about_stars(listed: Listed, settings: Config | None) -> str:
+    if listed.subdomains is False or not _has_rows(listed, "*."):
+        return ""
+    stars = Behaviour.DENIED_STARS
+    steps = []
+    if not listed.subdomains:
+        steps.append("add `subdomains: true`")
+    if settings is not None and not settings.has(stars):
+        steps.append(f'set `defaults: "{stars.version}"`')
+    if not steps:
+        return ""
+    missed = "NAME itself, despite `subdomains`" if listed.subdomains else "NAME itself or deeper names"
+    return (
+        f"`*.NAME` in {listed.path} does not deny {missed}. If the list means whole domains, as many block "
+        f"lists do, {' and '.join(steps)}"
+    )
+
+
+def _about_sets(listed: Listed) -> str:
+    """Return a note if the lines of dnsmasq sort their domains into several sets."""
+    targets = listed.table.dnsmasq_sets
+    sets = dict.fromkeys(name.strip() for target in targets for name in target.split(","))
+    if len(targets) < 2 or _is_pair(sets):
+        return ""
+    return (
+        f"{listed.path} sorts its domains into several sets ({', '.join(map(ascii, sets))}), but this entry "
+        "treats them all alike: split the file, and name each part in an entry of its own"
+    )
+
+
+def _is_pair(sets: Collection[str]) -> bool:
+    """Tell whether there is at most one set for IPv4 and one for IPv6."""
+    return len({_is_for_ipv6(name) for name in sets}) == len(sets)
+
+
+def _is_for_ipv6(name: str) -> bool:
+    if name.startswith(("4#", "6#", "ip#", "ip6#")):
+        return name.startswith(("6#", "ip6#"))
+    return "6" in name.rpartition("#")[2]  # Nothing else tells the family of an ipset.

@@ -1,0 +1,69 @@
+"""The section "Lists in files" of the manual, with a real daemon."""
+
+import json
+
+import pytest
+import sites
+from patience import wait_for
+
+pytestmark = pytest.mark.kernel
+
+ADDRESS, PROXY = "198.51.100.10", "10.1.0.1"
+NAMES = "video", "www.video", "ads.video", "x.ads.video", "music", "www.music"
+POLICY = """
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: with-lists}
+spec:
+  endpointSelector: {matchLabels: {app: test}}
+  allow:
+  - {file: lists/video.txt, ports: [443], subdomains: true}
+  deny:
+  - {file: lists/ads.txt, subdomains: true}
+"""
+
+
+def test_downloaded_lists_are_applied_shown_and_never_replaced_by_an_error_page():
+    with sites.site() as site, site.serve():
+        site.nsd({"example.com": "\n".join(f"{name} A {ADDRESS}" for name in NAMES)})
+        lists = site.policies / "lists"
+        lists.mkdir()
+
+        def download(name, text):
+            (lists / "download").write_text(text)
+            (lists / "download").rename(lists / name)
+
+        def resolving():
+            dig = "dig", "+short", f"@{PROXY}"
+            return [name for name in NAMES if site.client.run(*dig, f"{name}.example.com").stdout]
+
+        def said(*arguments):
+            result = site.dnsproxy(*arguments, "--config", site.config, check=False)
+            return " ".join((result.stdout + result.stderr).split())
+
+        download("video.txt", "video.example.com\nfull:music.example.com\nkeyword:tube\nfull:unused.test\n")
+        download("ads.txt", "! Title: ads\n*.ads.video.example.com\n")
+        site.write(POLICY, defaults="0.7.0", firewall={"inside": ["client", "other"]})
+        site.start()
+        assert resolving() == ["video", "www.video", "music"]
+        assert "ads.txt:2" in said("why", "ads.video.example.com", "-e", "client")
+        for command in "check", "status":
+            assert "1 line is skipped, 'keyword:tube'" in said(command)
+
+        table = said("endpoints", "show", "client")
+        assert "lists/video.txt (2 of 3 lines used)" in table
+        assert "lists/ads.txt (1 line)" in table
+        assert "unused.test" not in table
+        rules = json.loads(said("endpoints", "show", "client", "-o", "json"))["rules"]
+        assert "unused.test" in [rule["text"] for rule in rules]
+        assert "too early to tell for 1 entry" in said("endpoints", "show", "client", "--unused", "1h")
+
+        download("ads.txt", "[Adblock Plus 2.0]\n||music.example.com^\n")
+        wait_for(lambda: resolving() == list(NAMES[:4]), "the new list")
+        download("ads.txt", "<html>503</html>\n")
+        assert "HTML page" in said("reload")
+        assert resolving() == list(NAMES[:4])
+
+        site.stop()
+        site.start()  # with the rules that loaded last
+        assert resolving() == list(NAMES[:4])

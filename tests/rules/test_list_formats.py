@@ -1,0 +1,245 @@
+"""The lists of other programs are read with their own meaning, in a policy and by `exec --allow-file`."""
+
+import json
+
+import pytest
+
+from dnsproxy import config
+from dnsproxy.errors import DocumentError
+from dnsproxy.explain import list_notes
+from dnsproxy.rules import loading
+from dnsproxy.sandbox import policy as sandbox_policy
+from dnsproxy.sandbox.options import Options
+from dnsproxy.wire import names
+
+NAMES = "a.test", "x.a.test", "y.x.a.test"
+ONLY_NAME, BELOW, DOMAIN = list(NAMES[:1]), list(NAMES[1:]), list(NAMES)
+
+
+def load(text, key, *, denied_stars=False, **entry):
+    spec = {"endpointSelector": {"matchLabels": {"reserved:host": ""}}}
+    if key == "sets":
+        key, spec = "allow", spec | {"mode": "sets", "set": "4#inet#fw4#routed4"}
+    spec[key] = [{"file": "list"} | entry]
+    document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "p"}, "spec": spec}
+    return loading.load(
+        [("p.yaml", json.dumps(document))], read_list=lambda *_: text, denied_stars=denied_stars
+    )
+
+
+def matched(text, key, **entry):
+    table, policy = load(text, key, **entry)
+    verdicts = {name: policy.view(table.host).verdict(names.from_text(name)) for name in NAMES}
+    return [name for name, verdict in verdicts.items() if verdict.rule is not None]
+
+
+def warnings(text, key):
+    return [str(note) for note in load(text, key)[1].notes]
+
+
+def errors(text, key="allow"):
+    with pytest.raises(DocumentError) as raised:
+        load(text, key)
+    return [str(problem) for problem in raised.value.problems]
+
+
+def in_exec(tmp_path, text):
+    (tmp_path / "list").write_text(text)
+    return sandbox_policy.contribution(Options(["true"], allow_files=[tmp_path / "list"]))
+
+
+@pytest.mark.parametrize("key", ["allow", "resolve", "deny"])
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (".a.test", DOMAIN),
+        (".A.Test.", DOMAIN),
+        ("domain:a.test", DOMAIN),
+        ("domain:a.test @ads @!cn#why", DOMAIN),
+        ("domain:a.test:@ads", DOMAIN),
+        ("full:a.test @ads", ONLY_NAME),
+        ("a.test @cn", ONLY_NAME),
+        ("+.a.test", DOMAIN),
+        ("---\npayload:\n  - '+.a.test'", DOMAIN),
+        ("payload:\n  - '.a.test'", BELOW),
+        ("payload:\n  - DOMAIN-SUFFIX,a.test", DOMAIN),
+        ("DOMAIN, a.test", ONLY_NAME),
+        ("[Adblock Plus 2.0]\n! Title: none yet\n", []),
+        ("127.0.0.1 localhost\nfe80::1%lo0 localhost\n0.0.0.0 0.0.0.0\nff02::1 ip6-allnodes", []),
+    ],
+)
+def test_a_form_means_the_same_under_every_key(text, expected, key):
+    assert matched(text, key) == expected
+    assert warnings(text, key) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "key", "other_key", "expected"),
+    [
+        ("@@||a.test^", "allow", "deny", DOMAIN),
+        ("@@||a.test^|", "resolve", "deny", DOMAIN),
+        ("||a.test^", "deny", "allow", DOMAIN),
+        ("0.0.0.0 a.test", "deny", "allow", ONLY_NAME),
+        ("127.0.0.1\tlocalhost b.test A.test#why", "deny", "resolve", ONLY_NAME),
+    ],
+)
+def test_a_form_counts_only_where_it_does_what_its_program_does(line, key, other_key, expected):
+    assert matched(line, key) == expected
+    assert matched(f"other.test\n{line}", other_key) == []
+    (warning,) = warnings(f"other.test\n{line}", other_key)
+    assert warning.startswith("list:2:1: 1 line is skipped")
+    (error,) = errors(f"{line}\n{line}", other_key)
+    assert "none of its lines can be used" in error
+
+
+@pytest.mark.parametrize("key", ["allow", "deny"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(
+            "||a.test^$client=laptop",
+            "@@||a.test^$important",
+            "a.test$dnstype=AAAA",
+            "||a.test",
+            "||*.a.test^",
+        ),
+        *("|a.test^", ".a.test^", "/^a\\.test$/", "a.test##.banner", "||192.0.2.1^", "192.0.2.1 a.test"),
+        *("DOMAIN-SUFFIX,a.test,DIRECT", "DOMAIN,a.test,REJECT", "DOMAIN-KEYWORD,a", "IP-CIDR,192.0.2.0/24"),
+        *("regexp:^a\\.test$", "keyword:a", "include:other", "+.*", ".a..test", "server=/a.test/192.0.2.1"),
+    ],
+)
+def test_a_line_that_no_entry_can_express_is_skipped_with_one_warning(line, key):
+    text = f"other.test\n{line}\n\n{line}"
+    assert matched(text, key) == []
+    (warning,) = warnings(text, key)
+    assert warning.startswith(f"list:2:1: 2 lines are skipped, first {line!r}")
+
+
+def test_the_star_of_clash_does_not_deny_every_name():
+    assert matched("payload:\n- '*'\n- other.test", "deny") == []
+
+
+def test_parts_of_urls_are_skipped_below_the_header_of_an_ad_blocker():
+    text = "[Adblock Plus 2.0]\n||other.test^\n.a.test\n*.a.test\n-miner/*\n&ad_type="
+    assert matched(text, "deny") == []
+    assert "4 lines are skipped" in warnings(text, "deny")[0]
+
+
+def test_server_lines_point_to_the_setting_for_them():
+    (warning,) = warnings("server=/a.test/127.0.0.1#5353\nipset=/a.test/tunnel", "sets")
+    assert "upstream.routes" in warning
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("a.test", DOMAIN),
+        ("0.0.0.0 a.test", DOMAIN),
+        ("full:a.test", ONLY_NAME),
+        ("DOMAIN,a.test", ONLY_NAME),
+    ],
+)
+def test_subdomains_never_widen_a_name_that_its_line_calls_exact(line, expected):
+    assert matched(line, "deny", subdomains=True) == expected
+
+
+def test_the_words_of_geosite_are_still_names_if_a_port_follows():
+    _, policy = load("domain:443\nfull:ping\ninclude:80/TCP", "allow")
+    assert set(policy.selectors) == {"domain.", "full.", "include."}
+
+
+@pytest.mark.parametrize(
+    ("key", "subdomains", "denied_stars", "expected"),
+    [
+        ("deny", True, True, DOMAIN),
+        ("deny", True, False, BELOW),
+        ("deny", False, True, ["x.a.test"]),
+        ("allow", True, True, BELOW),
+    ],
+)
+def test_only_new_defaults_make_a_denied_star_a_domain(key, subdomains, denied_stars, expected):
+    assert matched("*.a.test", key, subdomains=subdomains, denied_stars=denied_stars) == expected
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        'local-zone: "{}" static',
+        "{} CNAME .",
+        "https://{}/ads",
+        "host:{}",
+        "${{{}}}",
+        "(^|\\.){}$",
+        "{},tracker",
+    ],
+)
+@pytest.mark.parametrize("count", [4, 500])
+def test_an_unknown_format_gets_one_message_without_advice_about_a_line(form, count):
+    (error,) = errors("\n".join(form.format(f"n{number}.test") for number in range(count)))
+    assert "another format" in error
+    assert not any(word in error for word in ("port", "path", "whitespace", "variable", "regular"))
+
+
+def test_a_few_typing_errors_in_a_long_list_get_their_own_advice():
+    found = errors("\n".join([*(f"n{number}.test" for number in range(50)), *["a..test"] * 5]))
+    assert [error.split(":")[1] for error in found] == ["51", "52", "53"]
+    assert all("extra dot" in error for error in found)
+
+
+@pytest.mark.parametrize("page", ["404: Not Found", "Too Many Requests", "||a.test^\n<html>", '{"error": 1}'])
+def test_an_error_page_is_no_list(page):
+    assert len(errors(page, "deny")) == 1
+
+
+def notes(text, key, defaults="0.7.0", **entry):
+    settings = config.read(f'defaults: "{defaults}"', "settings")
+    return [note.message for note in list_notes.notes(load(text, key, **entry)[1], settings)]
+
+
+@pytest.mark.parametrize(
+    ("text", "key"), [("*.a.test\nb.test", "deny"), ("a.test", "deny"), ("a.test", "sets")]
+)
+def test_a_miss_that_nobody_would_see_gets_a_note_until_the_entry_decides(text, key):
+    (note,) = notes(text, key)
+    assert "`subdomains: true`" in note
+    assert (
+        notes(text, key, subdomains=True) == notes(text, key, subdomains=False) == notes(text, "allow") == []
+    )
+
+
+def test_denied_stars_with_older_defaults_get_a_note_on_them():
+    (note,) = notes("*.a.test", "deny", "0.6.0", subdomains=True)
+    assert 'set `defaults: "0.7.0"`' in note
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "has_note"),
+    [
+        ("4#inet#fw4#tunnel", "4#inet#fw4#direct", True),
+        ("4#inet#t#a,6#inet#t#a6", "4#inet#t#b,6#inet#t#b6", True),
+        ("4#inet#fw4#tunnel", "6#inet#fw4#other", False),
+        ("vpn,vpn6", "vpn", False),
+        ("vpn,log", "vpn,log", False),
+    ],
+)
+def test_a_file_that_sorts_domains_into_several_sets_gets_a_note(first, second, has_note):
+    found = notes(f"nftset=/a.test/{first}\nnftset=/b.test/{second}", "sets")
+    assert [second.split(",")[0] in note for note in found] == [True] * has_note
+
+
+def test_exec_reads_the_same_names_and_may_also_take_addresses_and_the_star(tmp_path):
+    text = "nftset=/a.test/4#inet#fw4#tunnel\nfull:b.test\nc.test:443\nkeyword:d"
+    (statement,) = (given := in_exec(tmp_path, text)).policies
+    assert {pattern.text for pattern, _ in statement.grants} == set(load(text, "allow")[1].selectors)
+    assert [str(note).removeprefix(f"{tmp_path}/") for note in given.errors] == warnings(text, "allow")
+
+    (statement,) = in_exec(tmp_path, "*\n192.0.2.0/24:22").policies
+    assert statement.dns_rules[0].everything is not None
+    assert [access.rule.text for access in statement.opened] == ["192.0.2.0/24"]
+
+
+@pytest.mark.parametrize("text", ["0.0.0.0 a.test\n0.0.0.0 b.test", "a.test:99999", "a b\n" * 20, "<html>"])
+def test_exec_has_the_same_errors(tmp_path, text):
+    with pytest.raises(DocumentError) as raised:
+        in_exec(tmp_path, text)
+    assert [str(problem).removeprefix(f"{tmp_path}/") for problem in raised.value.problems] == errors(text)
