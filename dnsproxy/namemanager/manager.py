@@ -417,7 +417,7 @@ class NameManager:
                     name=names.to_text(cut[0].name),
                     address=addresses.to_text(cut[0].address),
                     others=len(cut) - 1,
-                    hint="raise zombies.per_endpoint, or see what this endpoint connects to",
+                    hint="raise zombies.per_endpoint or cache.addresses_per_name; `dnsproxy why` tells which",
                 )
 
 

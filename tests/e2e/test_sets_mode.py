@@ -13,6 +13,7 @@ pytestmark = pytest.mark.kernel
 
 VIDEO, OTHER, HOME = "198.51.100.10", "198.51.100.11", "198.51.100.12"
 ZONE = f"video A {VIDEO}\nother A {OTHER}\nhome 3600 A {HOME}"
+ZONE += f"\nfake A 198.18.0.7\ndual A {OTHER}\ndual AAAA 2600:1::7"
 PROXY, FOREIGN_SERVER = "10.1.0.1", "198.51.100.53"
 TABLE = "table ip mine { set routed { type ipv4_addr; }; set admitted { type ipv4_addr; }; }"
 MANAGED = {"inside": ["client", "other"]}
@@ -95,6 +96,24 @@ def test_it_fills_the_sets_and_restricts_nothing(site, text, firewall, server, s
     why = said(site, "why", "video.example.com", "-e", "client")
     assert "nothing here blocks" in why
     assert "only fills 4#ip#mine#routed" in why
+
+
+def test_why_tells_which_address_of_a_listed_name_is_in_no_set(site):
+    (site.policies / "names.txt").write_text(".fake.example.com\n.dual.example.com\n")
+    text = FILLING + '  - {file: names.txt, set: "ip#mine#routed"}\n'
+    start(site, text, firewall=MANAGED)
+    site.client.run("dig", f"@{PROXY}", "dual.example.com", "AAAA")
+    for target in "dual.example.com", "2600:1::7":
+        assert "no set takes its IPv6 address 2600:1::7" in said(site, "why", target, "-e", "client")
+
+    assert resolve(site, "fake") == ["198.18.0.7"]
+    why = said(site, "why", "fake.example.com", "-e", "client")
+    assert "its address 198.18.0.7 is in no set" in why
+    advice = re.search(r"- \{name.*?\}", why)[0]
+    (site.policies / "policy.yaml").write_text(f"{text}  {advice}\n")
+    said(site, "reload")
+    resolve(site, "fake")
+    assert "198.18.0.7" in elements(site, "routed")
 
 
 def test_it_allows_nothing_beside_a_restricting_policy_and_deny_wins(site):

@@ -17,7 +17,7 @@ from dnsproxy.explain.diagnosis.causes import (
     read_client,
     read_target,
 )
-from dnsproxy.explain.diagnosis.facts import Shortage
+from dnsproxy.explain.diagnosis.facts import MissedSet, Shortage
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.entries.homes import Home
 from dnsproxy.explain.outsiders import Outsider
@@ -171,6 +171,10 @@ CASES = {
     "_was_over_budget": (
         {**OPEN, "shortage": Shortage(512, "2 min ago", "budget: 1024")},
         "api.example.com got no answer 2 min ago: default/ci had used up its DNS budget",
+    ),
+    "_missed_set": (
+        {**OPEN, "missed_set": MissedSet("192.0.2.1", "no set takes its IPv4 address", "# add a set")},
+        "default/ci may resolve api.example.com, but no set takes its IPv4 address",
     ),
     "_server_down": (
         {**OPEN, "down": "Connection refused"},
