@@ -15,6 +15,7 @@ from home import home as make_home
 pytestmark = [pytest.mark.kernel, pytest.mark.deep, pytest.mark.timeout(600)]
 
 GUIDE = Path(__file__).parents[2] / "docs/rollout.md"
+WITH_STRICT_UMASK = "sh", "-c", 'umask 027 && exec "$@"', "sh"
 
 
 def test_the_playbook_applies_a_change_once_and_stops_at_a_loss(tmp_path):
@@ -47,13 +48,22 @@ def test_the_playbook_applies_a_change_once_and_stops_at_a_loss(tmp_path):
             ]
             command = ["ansible-playbook", "-i", "localhost,", "-c", "local", f"{tmp_path}/playbook.yaml"]
             command += "-e", f"repository={repository} ansible_python_interpreter=/usr/bin/python3", *options
-            done = home.router.run("env", *environment, *command, check=False, timeout=300)
+            done = home.router.run(
+                *WITH_STRICT_UMASK, "env", *environment, *command, check=False, timeout=300
+            )
             return done.stdout + done.stderr
 
         assert ask(home.app, "old.test", PROXY) == BY_UPSTREAM
+        (repository / "lists").mkdir()
+        (repository / "lists/names.txt").write_text("listed.test\n")
         commit("old.test:443", "new.test:443")
         assert re.search("changed=4 .* failed=0", output := play()), output
         assert ask(home.app, "new.test", PROXY) == BY_UPSTREAM
+        installed = home.directory / "policies.d/lists"
+        assert [path.stat().st_mode & 0o777 for path in (installed, installed / "names.txt")] == [
+            0o755,
+            0o644,
+        ]
         assert re.search("changed=0 .* failed=0", output := play()), output
 
         commit("new.test:443")
