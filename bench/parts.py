@@ -31,6 +31,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "dashboard": (),
     "flood": (),
     "reload": (),
+    "lists": (),
     "checks": (),
     "exec": (),
     "containers": ("docker",),
