@@ -6,7 +6,7 @@ import re
 import sys
 from contextlib import suppress
 from operator import itemgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -244,15 +244,12 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
 
 
-def _for_output(admin: Admin, output: str, *parts: str, **query: object) -> Row:
+def _for_output(admin: Admin, output: str, *parts: str, **query: object) -> Any:  # noqa: ANN401 - JSON
     """Ask about an endpoint. A table has one row for a list, and the other outputs have all its lines."""
-    found: Row
     if output == "table":
         with suppress(WrongError):  # An older daemon does not know the parameter.
-            found = admin.get("/v1/endpoints", *parts, lists="summary", **query)
-            return found
-    found = admin.get("/v1/endpoints", *parts, **query)
-    return found
+            return admin.get("/v1/endpoints", *parts, lists="summary", **query)
+    return admin.get("/v1/endpoints", *parts, **query)
 
 
 def _joined(rules: Iterable[Row]) -> Iterator[Row]:

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.kernel
 
 ADDRESS, PROXY = "198.51.100.10", "10.1.0.1"
 NAMES = "video", "www.video", "ads.video", "x.ads.video", "music", "www.music"
+UNUSED = "".join(f"full:n{number}.unused.test\n" for number in range(1_500))
 POLICY = """
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
@@ -41,7 +42,7 @@ def test_downloaded_lists_are_applied_shown_and_never_replaced_by_an_error_page(
             result = site.dnsproxy(*arguments, "--config", site.config, check=False)
             return " ".join((result.stdout + result.stderr).split())
 
-        download("video.txt", "video.example.com\nfull:music.example.com\nkeyword:tube\nfull:unused.test\n")
+        download("video.txt", f"video.example.com\nfull:music.example.com\nkeyword:tube\n{UNUSED}")
         download("ads.txt", "! Title: ads\n*.ads.video.example.com\n")
         site.write(POLICY, defaults="0.7.0", firewall={"inside": ["client", "other"]})
         site.start()
@@ -51,12 +52,12 @@ def test_downloaded_lists_are_applied_shown_and_never_replaced_by_an_error_page(
             assert "1 line is skipped, 'keyword:tube'" in said(command)
 
         table = said("endpoints", "show", "client")
-        assert "lists/video.txt (2 of 3 lines used)" in table
+        assert "lists/video.txt (2 of 1502 lines used)" in table
         assert "lists/ads.txt (1 line)" in table
         assert "unused.test" not in table
         rules = json.loads(said("endpoints", "show", "client", "-o", "json"))["rules"]
-        assert "unused.test" in [rule["text"] for rule in rules]
-        assert "too early to tell for 1 entry" in said("endpoints", "show", "client", "--unused", "1h")
+        assert len({rule["text"] for rule in rules if rule["text"].endswith(".unused.test")}) == 1_500
+        assert "too early to tell for 1500 entries" in said("endpoints", "show", "client", "--unused", "1h")
 
         download("ads.txt", "[Adblock Plus 2.0]\n||music.example.com^\n")
         wait_for(lambda: resolving() == list(NAMES[:4]), "the new list")
