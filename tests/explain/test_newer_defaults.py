@@ -25,19 +25,19 @@ def doctor(text):
     [
         (
             "",
-            "serverNames, CNAME, has it, use, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own",
+            "serverNames, CNAME, has it, use, learned, sets, IPv6, DNAME, start, DynDNS, resolv, own, list",
         ),
         (
             'defaults: "0.3.0"',
-            "CNAME, still has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own",
+            "CNAME, has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own, list",
         ),
         (
             "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
-            "still has it, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own",
+            "still has it, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own, list",
         ),
         (
             'defaults: "0.4.0"\nfirewall: {host: true}',
-            "discarded, comes up, your sets, IPv6, /etc/hosts, DNAME, less often, start, DynDNS, resolv, own",
+            "discarded, comes up, sets, IPv6, hosts, DNAME, less often, start, DynDNS, resolv, own, list",
         ),
         (
             "kubernetes: {}",
