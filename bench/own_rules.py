@@ -14,7 +14,7 @@ from page import print_if_missed
 
 RULES = 10_000
 ROUNDS = 9
-IDLE_SECONDS = 10
+IDLE_SECONDS = 5
 CHAINS = {
     "no other rules": "",
     "10,000 for incoming packets": "INPUT",
@@ -59,15 +59,17 @@ def main() -> None:
         )
         site.start()
         pid = site.admin("GET", "/v1/status")["pid"]
-        print("| other rules | `status`, ms | idle, CPU ms a second |\n|---|---|---|")
+        print("| other rules | `status`, ms | its CPU time, ms | idle, CPU ms a second |\n|---|---|---|---|")
         times = []
         for words, chain in CHAINS.items():
             site.router.run("iptables-restore", stdin=blocklist(chain))
+            start = cpu_seconds(pid)
             times.append(median(status_seconds(site) for _ in range(ROUNDS)))
             before = cpu_seconds(pid)
+            busy = (before - start) / ROUNDS
             time.sleep(IDLE_SECONDS)
             idle = (cpu_seconds(pid) - before) / IDLE_SECONDS
-            print(f"| {words} | {times[-1] * 1000:.0f} | {idle * 1000:.1f} |")
+            print(f"| {words} | {times[-1] * 1000:.0f} | {busy * 1000:.0f} | {idle * 1000:.1f} |")
         print_if_missed("the time that the other rules add to status", max(times) - times[0], 0.5)
 
 

@@ -112,12 +112,17 @@ def firewalld(opening: Opening) -> str:
     return f'zone=$({zone}); for when in "" --permanent; do {change}; done'
 
 
-def firewalld_policy(sources: Sequence[Network]) -> str:
+def firewalld_policy(packet: Packet, sources: Sequence[Network]) -> str:
     """Return the command by which firewalld forwards all connections from some networks."""
     rules = [f"rule family=ipv{source.version} source address={source} accept" for source in sources]
     options = " ".join(f"--add-rich-rule={shlex.quote(rule)}" for rule in rules)
     change = "firewall-cmd --permanent --policy=by-names"
+    interfaces_used = shlex.join((packet.incoming, packet.outgoing))
     steps = (
+        # A policy misses the interfaces that are in the default zone only because they have no other.
+        f"for name in {interfaces_used}",
+        'do firewall-cmd --get-zone-of-interface="$name" || firewall-cmd --permanent --add-interface="$name"',
+        "done",
         f"{change} --get-target >/dev/null 2>&1 || firewall-cmd --permanent --new-policy=by-names",
         f"{change} --add-ingress-zone=ANY",
         f"{change} --add-egress-zone=ANY",

@@ -82,7 +82,7 @@ class Fixes:
                 # This table cannot look into the sets, so it has to leave the decision to the one that can.
                 statements += self._closing_behind(packet)
                 if self._needs_policy(refusal, packet):
-                    commands.append(firewalld_policy(self._endpoint.prefixes))
+                    commands.append(firewalld_policy(packet, self._endpoint.prefixes))
                     continue
                 opening = self._opening(packet)
                 commands.append(self._firewalls.command(str(refusal.chain), opening))
@@ -199,7 +199,7 @@ def _command_line(statements: Sequence[str], commands: Sequence[str] = (), remar
     if statements:
         parts.insert(0, "nft " + shlex.quote("; ".join(dict.fromkeys(statements))))
     line = "; ".join(parts)
-    is_lasting = all(part.startswith(("ufw ", "firewall-cmd ")) for part in parts)
+    is_lasting = all(part.startswith("ufw ") or "firewall-cmd " in part for part in parts)
     remarks = "; ".join(filter(None, (remark, "" if is_lasting else _KEEP)))
     return f"{line}   # {remarks}" if remarks else line
 
