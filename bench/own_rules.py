@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from ipaddress import ip_address
-from pathlib import Path
 from statistics import median
 
 import sites
@@ -42,8 +41,7 @@ def status_seconds(site: sites.Site) -> float:
 
 def cpu_seconds(pid: int) -> float:
     """Return the CPU time of all threads of a process."""
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
+    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
 
 
 def main() -> None:

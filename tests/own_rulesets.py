@@ -244,7 +244,7 @@ WRONG = {
     ),
     "the queries are forgotten": Ruleset(by_hand(f"{BASICS}; {SETS}"), (UPSTREAM,), "inet filter output"),
     "another mark": Ruleset(
-        TEMPLATE.replace("mark 53", "mark 0x53"), (UPSTREAM,), "inet allowlist output", sets=ALLOWLIST
+        TEMPLATE.replace("mark 53", "mark 0x53"), (UPSTREAM,), "inet allowlist dns_to_proxy", sets=ALLOWLIST
     ),
     "ufw denies all but DNS": Ruleset(
         ufw("DROP", user=UFW_DNS) + TEMPLATE, (CLOSED,), "ip filter OUTPUT", sets=ALLOWLIST

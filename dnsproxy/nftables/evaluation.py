@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 DROP, ACCEPT, _CONTINUE, _JUMP, _GOTO, RETURN = 0, 1, -1, -3, -4, -5
 # This is no verdict of the kernel. The packet may be translated, queued or sent to an unknown chain.
 UNSEEN: Final = -100
+REDIRECTED: Final = -101  # Nor is this. The packet goes to the same port of this host.
 NO_INTERFACE: Final = "\0"  # such as the incoming interface of a packet that this host sends
 
 _COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
@@ -164,6 +165,8 @@ class Run:
             return self._verdict(element[2], position, is_sure=is_sure) if element else _NO_MATCH
         if step.name == "nat" and step.number(1) == _SOURCE_NAT:
             return _ENDS["masq"]
+        if step.name == "redir" and 1 not in step.data:  # It has no register with another port.
+            return frozenset((REDIRECTED,))
         ends = _ENDS.get(text_of(step.data[1]) if step.name == "target" else step.name)
         if ends:
             self.stop = position

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.linux.netlink import attributes, text_of
 from dnsproxy.nftables import packing
 from dnsproxy.nftables.connection import Connection
-from dnsproxy.nftables.evaluation import ACCEPT, DROP, NO_INTERFACE, RETURN, UNSEEN, Position, Run
+from dnsproxy.nftables.evaluation import ACCEPT, DROP, NO_INTERFACE, REDIRECTED, RETURN, UNSEEN, Position, Run
 from dnsproxy.nftables.evaluation import Packet as Packet  # noqa: PLC0414
 from dnsproxy.nftables.foreign_table import Data, Table, constant
 from dnsproxy.nftables.messages import GET_CHAINS, GET_TABLES, is_our_chain
@@ -105,11 +105,20 @@ class Passage(NamedTuple):
         """The outcomes of the chains that certainly drop the packet."""
         found = []
         for outcome in self.outcomes:
-            if UNSEEN in outcome.verdicts:  # The later chains may see another packet, or none.
+            # The later chains may see another packet, or none.
+            if UNSEEN in outcome.verdicts or REDIRECTED in outcome.verdicts:
                 break
             if outcome.drops:
                 found.append(outcome)
         return found
+
+    @property
+    def redirection(self) -> Outcome | None:
+        """The outcome of the chain that certainly sends the packet to the same port of this host."""
+        for outcome in self.outcomes:
+            if outcome.verdicts != {ACCEPT}:
+                return outcome if outcome.verdicts == {REDIRECTED} else None
+        return None
 
     @property
     def doubtful_chain(self) -> BaseChain | None:

@@ -9,16 +9,20 @@ from dnsproxy.errors import Problem
 from dnsproxy.rules.default_sets import opens_names
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.lint import example_name
+from dnsproxy.rules.listed import expanded
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.grants import Grant
+    from dnsproxy.rules.listed import Listed
+    from dnsproxy.rules.pattern import Pattern
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.statements import Statement
 
-_MOST_ENTRIES: Final = 1_000  # of one policy that are looked at
+_MOST_ENTRIES: Final = 1_000  # of one policy, for which other entries with the same name are looked for
+_ROWS_OF_LIST: Final = 10
 
 
 def lacks_sets_mode(statement: Statement) -> bool:
@@ -67,14 +71,23 @@ def names_without_set(policy: Policy, endpoint: Endpoint) -> Iterator[tuple[Prob
     for statement in policy.selection(endpoint).deciding:
         if has_user_set(statement.sets):  # Each of its entries has these sets.
             continue
-        for pattern, grant in islice(statement.grants, _MOST_ENTRIES):
-            opens_nothing = grant.ports is not None and not grant.ports
-            if opens_nothing or has_user_set(grant.sets):
-                continue
+        for pattern, grant in islice(_entries_without_user_set(statement), _MOST_ENTRIES):
             # Another entry may put the same name into the sets.
             if misses_user_sets(policy, endpoint, view.grants(example_name(pattern)).grants):
                 yield _without_set(endpoint, grant), grant
                 break
+
+
+def _entries_without_user_set(statement: Statement) -> Iterator[tuple[Pattern, Grant]]:
+    for pattern, grant in expanded(statement.grants, _first_rows):
+        opens_nothing = grant.ports is not None and not grant.ports
+        if not (opens_nothing or has_user_set(grant.sets)):
+            yield pattern, grant
+
+
+def _first_rows(listed: Listed) -> range:
+    """Return the rows that stand for a whole list. All its names have the same sets."""
+    return range(min(len(listed.table), _ROWS_OF_LIST))
 
 
 def _without_set(endpoint: Endpoint, grant: Grant) -> Problem:

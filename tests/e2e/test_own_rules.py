@@ -61,9 +61,7 @@ def own_site():
 
 
 def policy(endpoint="host", sets=BOTH, name="names", **spec):
-    spec = (
-        {"allow": [*NAMES.values(), "never-asked.example.com"]} | ({"set": list(sets)} if sets else {}) | spec
-    )
+    spec = {"allow": list(NAMES.values())} | ({"set": list(sets)} if sets else {}) | spec
     return document("EgressPolicy", name, endpointSelector={"matchLabels": SELECTORS[endpoint]}, **spec)
 
 
@@ -200,10 +198,7 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     assert (finding["code"], finding["severity"]) == (*ruleset.faults, "error")
     assert ruleset.chain in finding["message"]
     assert site.admin("GET", "/v1/status")["headline"]["tone"] == "warn"
-    if UPSTREAM in ruleset.faults:
-        said = why(site, "never-asked.example.com")
-        assert (ruleset.chain in said["answer"], said["advice"]) == (True, finding["fix"])
-    else:
+    if UPSTREAM not in ruleset.faults:
         assert_why_agrees(site, ruleset)
 
     site.router.run("sh", "-ec", UFW + finding["fix"])
@@ -348,3 +343,28 @@ def test_a_name_that_fills_none_of_the_sets_is_reported(site, sets):
     assert why(site, "extra.example.com")["fine"]
     assert arrives(site, site.router, extra)
     assert findings(site) == []
+
+
+def test_a_list_without_a_set_is_reported_once(site):
+    names = site.policies / "names.txt"
+    names.write_text("".join(f"n{number}.example.com\n" for number in range(5_000)))
+    load(
+        site,
+        RIGHT["a default of drop"],
+        policy() + policy(sets=(), name="more", allow=[{"file": names.name}]),
+    )
+    (finding,) = alarms(site)
+    assert "names.txt:1:" in finding["message"]
+    assert "n0.example.com, but its addresses go into none of your sets" in finding["message"]
+
+
+@pytest.mark.parametrize("name", ["the queries are forgotten", "another mark"])
+def test_why_names_the_chain_that_keeps_a_name_from_resolving(own_site, name):
+    site, ruleset = own_site, WRONG[name]  # A daemon that has had an answer would count as established.
+    site.router.run("sh", "-ec", ruleset.script)
+    site.write(policy(sets=ruleset.sets), listen=["127.0.0.1:53"], upstream={"attempt": 0.5, "timeout": 1.0})
+    site.start()
+    said = why(site, NAMES[4])
+    assert f"gets no answer: the chain {ruleset.chain}" in said["answer"]
+    site.router.run("sh", "-ec", said["advice"])
+    wait_for(lambda: why(site, NAMES[4])["answer"].endswith("accept it on port 443/tcp"), "an answer")

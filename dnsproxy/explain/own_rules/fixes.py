@@ -24,9 +24,11 @@ _NEW_CHAIN: Final = "only_allowed"
 
 
 def admit_queries(firewalls: OtherFirewalls, passage: Passage) -> str:
-    """Return the fix for a query of ours that is refused."""
+    """Return the fix for a query of ours that is refused or redirected."""
     query, statements, commands = passage.packet, [], []
-    for refusal in passage.refusals:
+    # The chains behind a redirect were run for the original query, which they will see after the fix.
+    obstacles = [outcome for outcome in passage.outcomes if outcome.drops or outcome is passage.redirection]
+    for refusal in obstacles:
         if query.mark and is_plain_nft(str(refusal.chain)):
             statements.append(f"insert rule {refusal.chain} meta mark {query.mark} accept")
         else:

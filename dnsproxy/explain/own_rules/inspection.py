@@ -26,6 +26,7 @@ from dnsproxy.wire.addresses import DNS_PORT, from_text
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from dnsproxy.config import Config, SocketAddress
     from dnsproxy.explain.diagnosis.other_firewalls import OtherFirewalls
     from dnsproxy.explain.own_rules.senders import Sender
     from dnsproxy.firewall.elements import SetSpec
@@ -44,11 +45,11 @@ class UncertainError(Exception):
     """The result cannot be told. The argument is the reason."""
 
 
-def inspect(senders: Sequence[Sender], servers: Sequence[Server], mark: int) -> Report:
-    """Judge the rules for some endpoints, and for the queries that have `mark`. This blocks."""
+def inspect(senders: Sequence[Sender], servers: Sequence[Server], settings: Config) -> Report:
+    """Judge the rules for some endpoints, and for our queries to some servers. This blocks."""
     with other_firewalls.read() as firewalls:
-        rules = OwnRules(firewalls, mark)
-        upstream = list(rules.upstream_faults(servers))
+        rules = OwnRules(firewalls, settings.upstream.mark)
+        upstream = list(rules.upstream_faults(servers, settings.listen))
         judgements = filter(None, map(rules.judge, senders))
         return Report({judgement.endpoint: judgement for judgement in judgements}, upstream)
     # The block above ends early if the kernel refuses a request.
@@ -86,8 +87,8 @@ class OwnRules:
         self._mark = mark
         self._legacy_versions = set(filter(has_legacy_tables, VERSIONS))
 
-    def upstream_faults(self, servers: Iterable[Server]) -> Iterator[Fault]:
-        """Yield a fault for each DNS server to which the rules certainly refuse our queries."""
+    def upstream_faults(self, servers: Iterable[Server], listen: Sequence[SocketAddress]) -> Iterator[Fault]:
+        """Yield a fault for each DNS server from which the rules certainly cut us off."""
         for server in servers:
             protocol = socket.IPPROTO_TCP if server.certificate else socket.IPPROTO_UDP
             query = packet_of_host(from_text(server.address.partition("%")[0]), (protocol, server.port))
@@ -97,11 +98,14 @@ class OwnRules:
                 passage = self._passage(query._replace(mark=self._mark, user=os.geteuid()))
             except UncertainError:
                 continue  # The health of the server shows whether the queries arrive.
+            queries = f"the queries of dnsproxy to its upstream server {server}"
             if passage.refusals:
-                message = (
-                    f"{_refuser(passage)} refuses the queries of dnsproxy to its upstream server {server}"
-                )
-                yield Fault(UPSTREAM, str(server), message, admit_queries(self._firewalls, passage))
+                message = f"{_refuser(passage)} refuses {queries}"
+            elif passage.redirection and _gets_redirected_packets(listen, query):
+                message = f"the chain {passage.redirection.chain} redirects {queries} back to dnsproxy"
+            else:
+                continue
+            yield Fault(UPSTREAM, str(server), message, admit_queries(self._firewalls, passage))
 
     def judge(self, sender: Sender) -> Judgement | None:
         """Judge the rules for an endpoint, or return None if it has no sets, and only its queries count."""
@@ -253,6 +257,12 @@ def _faults_of_unused_sets(key: str, evidence: _Evidence) -> Iterator[Fault]:
     elif evidence.leaks:
         message = f"{cause}, so it can reach any address"
         yield Fault(OPEN, key, message, "load your own rules that use the sets")
+
+
+def _gets_redirected_packets(listen: Sequence[SocketAddress], packet: Packet) -> bool:
+    """Tell whether the proxy listens where a redirect leads. Another resolver there may be intended."""
+    loopback = "127.0.0.1" if packet.version == 4 else "::1"
+    return any(each.port == packet.port and (each.is_wildcard or each.address == loopback) for each in listen)
 
 
 def _accepting(passage: Passage) -> list[object]:

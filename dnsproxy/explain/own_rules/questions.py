@@ -51,8 +51,7 @@ async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint]) -> Report:
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     described = [senders.Sender.of(daemon, endpoint) for endpoint in endpoints]
-    servers, mark = list(daemon.servers()), daemon.settings.upstream.mark
-    return await asyncio.to_thread(inspection.inspect, described, servers, mark)
+    return await asyncio.to_thread(inspection.inspect, described, list(daemon.servers()), daemon.settings)
 
 
 def _rules_decide(daemon: Daemon, endpoint: Endpoint) -> bool:

@@ -62,7 +62,7 @@ class Report:
     def summary(self) -> str:
         """Return the most important result as a sentence, or "" if there is none."""
         if self.upstream:
-            return "your firewall rules refuse the queries of dnsproxy"
+            return "your firewall rules block the queries of dnsproxy"
         if keys := self.subjects_of(OPEN):
             return f"your firewall rules let {_who(keys)} reach any address"
         if keys := self.subjects_of(CLOSED):
