@@ -843,3 +843,19 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
     for picture in folder.glob("page-*.png"):
         if shutil.which("pngquant"):
             subprocess.run(["pngquant", "--force", "--output", picture, "64", picture], check=True)
+
+
+def test_a_list_is_one_row_until_the_filter_finds_its_lines(gateway):
+    (gateway.policies / "names.txt").write_text("www.shut.test\nnas.shut.test\nother.shut.test\n")
+    with_list = AUDIT.format("client").replace("mode: audit, ", "").replace("[]", "[{file: names.txt}]")
+    (gateway.policies / "listed.yaml").write_text(with_list)
+    gateway.admin("POST", "/v1/reload")
+    assert ask(gateway.client, "www.shut.test") == [OTHER]
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser)
+        page.evaluate("showEndpoint('default/client')")
+        rows = page.locator("#rules tr")
+        assert "1 of 3 lines used" in rows.filter(has_text="names.txt").text_content()
+        page.locator("#filter").fill("nas.")
+        assert "names.txt:2" in rows.filter(has_text="nas.shut.test").text_content()
+        assert page.context.faults == []
