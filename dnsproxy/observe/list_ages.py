@@ -10,6 +10,7 @@ import json
 import secrets
 import zlib
 from array import array
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.list_format import Scope, pieces
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.listed import Listed
 
 PREFIX: Final = "list-ages/"  # of the memo of a list, before its path
+_BLOCK: Final = 32  # rows that are compared at once
 _NUMBER_SIZE: Final = array("I").itemsize
 
 
@@ -75,10 +77,29 @@ class ListAges:
         """Give each row that the former version has too its generation. Its ports may have changed."""
         table, shapes = self.table, self._shapes()
         generations, kinds, text = former.rows()
-        for generation, kind, name in zip(generations, kinds, _lines(text), strict=True):
-            for row in table.names.find(name):
-                if shapes[table.kind_numbers[row]] == former.shapes[kind]:
-                    self.generations[row] = generation
+        names, first = _lines(text), 0
+        while block := list(islice(names, _BLOCK)):
+            end = first + len(block)
+            start = self._place_of(block, kinds[first:end]) if shapes == former.shapes else None
+            if start is not None:  # Most blocks are unchanged, which spares a search for each name.
+                self.generations[start : start + len(block)] = generations[first:end]
+            else:
+                for old_row, name in enumerate(block, first):
+                    for row in table.names.find(name):
+                        if shapes[table.kind_numbers[row]] == former.shapes[kinds[old_row]]:
+                            self.generations[row] = generations[old_row]
+            first = end
+
+    def _place_of(self, names: list[str], kinds: array[int]) -> int | None:
+        """Return the row from which the table has these very rows, if it has them."""
+        table = self.table
+        for row in table.names.find(names[0]):
+            if (
+                table.kind_numbers[row : row + len(names)] == kinds
+                and table.names.some(row, len(names)) == names
+            ):
+                return row
+        return None
 
     def _shapes(self) -> list[list[object]]:
         return [[kind.stars, int(kind.scope)] for kind in self.table.kinds]

@@ -122,6 +122,21 @@ async def test_subdomains_are_as_young_as_their_key_and_a_renamed_list_keeps_its
     assert await router.listed(2, "too_new") == ["**.a.test"]
 
 
+async def test_new_lines_in_a_long_list_do_not_get_the_age_of_their_neighbours(lists):
+    lines = lists["names.txt"] = [f"n{number}.test" for number in range(200)]
+    router = Router(WITH_LIST)
+    await router.watch(3)
+    lines[150], lines[100:100], lines[40] = "changed.test", ["inserted.test"], "*.n40.test"
+    del lines[5:9]
+    router.swap(WITH_LIST)
+    assert await router.listed(2, "too_new") == ["*.n40.test", "inserted.test", "changed.test"]
+    lines.insert(70, "later.test")
+    await router.watch(1)
+    router.swap(WITH_LIST)
+    assert await router.listed(1, "too_new") == ["later.test"]
+    assert len(await router.listed(2)) == len(lines) - 4
+
+
 async def test_a_line_that_another_policy_uses_is_not_unused(lists):
     lists["names.txt"] = [f"n{number}.test" for number in range(6)]
     own, other = (
