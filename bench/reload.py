@@ -41,16 +41,6 @@ def one_long_file(settings: config.Config) -> None:
         print(f"- 100,000 rules, {step}: {time.process_time() - started:.1f} s, {peak:.0f} MB")
 
 
-def one_long_list(settings: config.Config) -> None:
-    """Print the CPU time of a start with the same rules in a list file."""
-    head, _, entries = documents(100_000).partition("  allow:\n")
-    (settings.policy.directory / "rules.yaml").write_text(f"{head}  allow: [{{file: names.txt}}]\n")
-    (settings.policy.directory / "names.txt").write_text(entries)
-    started = time.process_time()
-    load_documents(settings)
-    print(f"- 100,000 rules in a list file, start: {time.process_time() - started:.1f} s")
-
-
 def many_files(settings: config.Config) -> None:
     """Print the median CPU time of the start and of reloads."""
 
@@ -77,7 +67,7 @@ def many_files(settings: config.Config) -> None:
 def main() -> None:
     """Run each measurement in a folder of its own."""
     gc.set_threshold(2_000, 5, 1_000_000)  # as in the daemon
-    for measure in one_long_file, one_long_list, many_files:
+    for measure in one_long_file, many_files:
         with TemporaryDirectory() as folder:
             measure(config.read("policy: {directory: .}", f"{folder}/settings"))
 
