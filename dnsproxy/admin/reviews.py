@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dnsproxy.admin import drafts
 from dnsproxy.admin.answers import changed_answers
-from dnsproxy.admin.http import paced, to_json
+from dnsproxy.admin.http import ApiError, paced, to_json
 from dnsproxy.admin.seen import had_timed_audit, seen
 from dnsproxy.admin.state import Row, State, Steps
 from dnsproxy.admin.variants import needless_variants
-from dnsproxy.errors import DnsproxyError
+from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain.diagnosis.case import caveat_of
 from dnsproxy.explain.entries import homes
 from dnsproxy.explain.entries.homes import Home
@@ -182,7 +182,10 @@ async def _would_be_offered_again(
     """Tell whether a new review would be of the same audit, and would have all the ticked subjects."""
     if not is_reviewable(state, endpoint):
         return False
-    new = (await _learn(state, endpoint)).review
+    try:
+        new = (await _learn(state, endpoint)).review
+    except DocumentError as error:
+        raise ApiError(422, drafts.HAVE_ERRORS, [str(error)]) from None
     assert new is not None
     if (new.path, new.sets, new.is_timed) != (review.path, review.sets, review.is_timed):
         return False
