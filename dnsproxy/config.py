@@ -1,8 +1,7 @@
 """The settings: one YAML text -> a checked `Config`, or a message for each fault.
 
 `config/dnsproxy.yaml` has every key with its default and the reason for it; a test compares it with this
-file. Only `app.py`, `build.py` and the command line hold a `Config`; all other code gets single values.
-Nothing here opens a file.
+file. Nothing here opens a file.
 """
 
 from __future__ import annotations

@@ -33,8 +33,8 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
       dnsproxy doctor --netns ci
       dnsproxy doctor --pid $(docker inspect -f '{{.State.Pid}}' ci)
 
-    Checks the settings, permissions, ports, kernel, rules, clients and upstream servers. It sends one query
-    to each server, and changes nothing. Exits with 1 if a check fails.
+    Checks the settings, permissions, ports, kernel, rules, clients and upstream servers. It asks each server,
+    itself and through the daemon, and changes nothing. Exits with 1 if a check fails.
     """
     from dnsproxy.cli import client
     from dnsproxy.doctor import checks, probes

@@ -28,7 +28,7 @@ addresses in nftables.
 \b
 Examples:
   dnsproxy exec --allow github.com -- git fetch    restrict one command
-  dnsproxy init router|unit|host|docker|dyndns     set up a service
+  dnsproxy init sets|router|unit|host|docker       set up a service
   dnsproxy check                                   check your policies
   dnsproxy why github.com                          why is it blocked?
 """
@@ -37,6 +37,7 @@ EXIT_CODES = """\
 Exit codes:
   0 success         1 failure or denied     2 invalid usage   3 invalid files
   4 network error   5 missing capability    6 kernel error
+  7 diff: a loss    8 diff: a loss cannot be ruled out
 """
 TASKS = {
     "Get started": ("demo", "exec", "init", "run", "uninstall"),

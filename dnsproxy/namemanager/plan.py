@@ -681,7 +681,7 @@ class Plan:
             place.holds(own, address) and self._opened_by(place, own, address, slot) for place, _ in names
         ):
             return text
-        self.opened.remove(address)  # so that an answer with this address comes to _learn
+        self.opened.remove(address)  # so that an answer with this address comes to _open
         self._searched = address
         found: str | None = None
         pairs = ((place, name) for place, theirs in names for name in theirs)

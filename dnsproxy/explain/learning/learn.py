@@ -255,7 +255,7 @@ def _domains(*, public: bool = False) -> Callable[[str], str | None]:
 
     With `public`, only registries count as many: all names below a hoster's domain are names of the hoster.
     """
-    from publicsuffixlist import PublicSuffixList  # noqa: PLC0415 - the daemon does without
+    from publicsuffixlist import PublicSuffixList  # noqa: PLC0415 - the daemon needs it only for a review
 
     return PublicSuffixList(_suffixes(), only_icann=public).privatesuffix  # type: ignore[no-any-return]
 
