@@ -93,7 +93,11 @@ def _summary(fqdn: str, status: Row) -> dict[str, object]:
     }
     if status.get("heldUntil"):
         lines["hold ends"] = moment(status["heldUntil"])
-    if status.get("phase") == "halted":
+    if status.get("phase") == "halted" and status.get("heldReason") == "badauth":
+        lines["next step"] = (
+            f"follow the steps above, or run `dnsproxy domains resume {fqdn}` to send the same password again"
+        )
+    elif status.get("phase") == "halted":
         lines["next step"] = f"fix the cause, and run `dnsproxy domains resume {fqdn}`"
     else:
         lines["next check"] = moment(status.get("nextRun"))

@@ -17,6 +17,7 @@ from dnsproxy.wire.addresses import to_text
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
+    from dnsproxy.dyndns.documents import Domain
     from dnsproxy.dyndns.outcomes import Reply, Unavailable
     from dnsproxy.dyndns.plan import RecordState, Target, UpdateHold
 
@@ -106,12 +107,14 @@ def of_resume(why: str) -> Iterator[Notice]:
     yield Notice("", "", "DynDnsUpdateResumed", "Normal", why)
 
 
-def of_reply(state: RecordState, target: Target, reply: Reply) -> Iterator[Notice]:
+def of_reply(
+    state: RecordState, target: Target, reply: Reply, domain: Domain | None = None
+) -> Iterator[Notice]:
     """Yield the notices about a reply; `state` is the one after it."""
     if RULES[reply.code].kind is Kind.SUCCESS:
         yield from _of_success(state, target, reply)
     elif state.hold is not None:
-        yield of_hold(state.hold, state.text)
+        yield of_hold(state.hold, state.text, domain)
 
 
 def of_unsent(code: Code, problem: str) -> Notice:
@@ -121,9 +124,12 @@ def of_unsent(code: Code, problem: str) -> Notice:
     )
 
 
-def of_hold(hold: UpdateHold, text: str) -> Notice:
+def of_hold(hold: UpdateHold, text: str, domain: Domain | None = None) -> Notice:
     """Return the notice that nothing is sent for a while, or until a person acts."""
-    code, sentence = hold.code.value, advice(hold.code, text)
+    code, sentence = hold.code.value, advice(hold.code, text, domain)
+    if hold.until is None and hold.code is Code.BADAUTH:  # Resuming would send the same password again.
+        halted = f"{sentence}; updates are stopped until the Domain or its password has changed"
+        return Notice("hold", code, "DynDnsUpdateHalted", "Warning", halted)
     if hold.until is None:
         halted = (
             f"{sentence}; updates are stopped until you change the Domain or its password, or resume the "

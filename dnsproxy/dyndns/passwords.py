@@ -1,6 +1,6 @@
 """Passwords from outside the documents: a file, an environment variable, a systemd credential.
 
-They are read anew for each pass, so a new password counts without a restart.
+They are read anew for each pass. Only a file can change without a restart.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import structlog
 from dnsproxy.dyndns.documents import Missing, PasswordPlace
 from dnsproxy.dyndns.models import stripped
 from dnsproxy.dyndns.outcomes import Password
+from dnsproxy.dyndns.password_steps import password_steps
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,7 +34,13 @@ class Passwords:
         self._warned: set[PasswordPlace] = set()
 
     async def read(self, place: PasswordPlace) -> Password | Missing:
-        """Return the password in a place, or the reason why it is missing."""
+        """Return the password in a place, or the reason why it is missing, with the steps that mend it."""
+        found = await self._read(place)
+        if isinstance(found, Missing):
+            return Missing(f"{found.reason}; {password_steps(place)}")
+        return found
+
+    async def _read(self, place: PasswordPlace) -> Password | Missing:
         if place.kind == "env":
             found = self._variable(place.name)
         else:
@@ -48,21 +55,24 @@ class Passwords:
         if octets != octets.strip() and place not in self._warned:
             self._warned.add(place)
             log.warning(
-                "the password begins or ends with a space, which is sent as part of it", place=place.name
+                "the password begins or ends with a space, which is sent as part of it",
+                place=place.name,
+                fix=password_steps(place),
             )
-        return password or Missing(f"{place.kind} {place.name}: is empty; put the password in it")
+        return password or Missing(f"{place.kind} {place.name}: is empty")
 
     def _variable(self, name: str) -> bytes | Missing:
         value = self._environment.get(name)
         if value is None:
-            return Missing(f"the environment variable {name} is not set: set it and restart dnsproxy")
+            return Missing(f"the environment variable {name} is not set")
         return os.fsencode(value)
 
     def _credential(self, name: str) -> Path | Missing:
         folder = self._environment.get("CREDENTIALS_DIRECTORY")
         if folder is None:
             return Missing(
-                f"no systemd credentials are available: add LoadCredential={name}:/PATH to the unit"
+                f"no systemd credentials are available: add LoadCredential={name}:/PATH to the unit, and run "
+                "`systemctl daemon-reload`"
             )
         return Path(folder) / name
 
@@ -75,10 +85,7 @@ def _file(path: Path) -> bytes | Missing:
                 return Missing(f"{path}: is not a regular file; expected a file that contains the password")
             found = file.read(LONGEST_PASSWORD + 1)
     except OSError as error:
-        return Missing(
-            f"cannot read {path}: {error.strerror}; put the password in this file and make it readable by "
-            "dnsproxy"
-        )
+        return Missing(f"cannot read {path}: {error.strerror}; it must be readable by dnsproxy")
     if len(found) > LONGEST_PASSWORD:
         return Missing(f"{path}: is larger than {LONGEST_PASSWORD} bytes; it must contain only the password")
     return found

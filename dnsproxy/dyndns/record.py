@@ -21,6 +21,7 @@ import structlog
 
 from dnsproxy.dyndns import notices, pacing, plan
 from dnsproxy.dyndns.documents import Missing
+from dnsproxy.dyndns.outcomes import Code
 from dnsproxy.dyndns.plan import Phase, Rest, Target
 from dnsproxy.dyndns.status import Event, advice, trouble
 from dnsproxy.util.tuples import new_fields_from
@@ -125,6 +126,9 @@ class Record:
         """Publish even if nothing has changed; return the reason if that is not possible."""
         if not self.view.domain.enabled:
             return "the record is disabled"
+        halt = plan.halt(self.view.state)
+        if halt is not None and halt.code is Code.BADAUTH:
+            return f"updates are on hold after {advice(halt.code, '', self.view.domain)}"
         state = plan.forced(self.view.state, self._now())
         if isinstance(state, str):
             return state
@@ -146,7 +150,7 @@ class Record:
         """Make one pass after the other until cancelled."""
         upcoming = self._now()
         if (halt := plan.halt(self.view.state)) is not None:  # people must not have to search old logs
-            self._tell([notices.of_hold(halt, self.view.state.text)._replace(topic="")])
+            self._tell([notices.of_hold(halt, self.view.state.text, self.view.domain)._replace(topic="")])
         self._tell([notices.of_password("")])  # if it is still missing, that is said once more
         while True:
             self._show(next_run=upcoming)
@@ -323,7 +327,7 @@ class Record:
         if state.hold is None:
             self._pacing.end_family_wait()
         self._show(state=state)
-        self._tell(notices.of_reply(state, target, reply))
+        self._tell(notices.of_reply(state, target, reply, domain))
         after = plan.decide(self.view.state, target, self._now(), domain.refresh)
         return self._rest(after) if isinstance(after, Rest) else self._now() + plan.SPACING
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NamedTuple, Ty
 from pydantic import ConfigDict, Field
 
 from dnsproxy.dyndns.outcomes import Code, Found, Known, Unavailable
+from dnsproxy.dyndns.password_steps import password_steps
 from dnsproxy.dyndns.plan import RULES, Kind, Phase
 from dnsproxy.util import times
 from dnsproxy.util.yamldoc import CamelModel
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from dnsproxy.dyndns.plan import Clock, RecordState, Target, UpdateHold
 
 EVENT_SOURCE: Final = "contrib.strato.com/strato-dyndns-ctrl"  # of the original's events
+
+_ABOUT_PASSWORD: Final = (Code.BADAUTH, Code.ERROR_PAGE)  # replies whose advice doubts the password
 
 
 Time: TypeAlias = Annotated[str, Field(json_schema_extra={"format": "date-time"})]
@@ -128,9 +131,11 @@ def document(domain: Domain, shown: DomainStatus) -> dict[str, Any]:
     }
 
 
-def advice(code: Code, text: str) -> str:
-    """Return a reply and the advice for it, as a sentence."""
+def advice(code: Code, text: str, domain: Domain | None = None) -> str:
+    """Return a reply and the advice for it, as a sentence. The `domain` tells how to change its password."""
     said = text or code.value
+    if domain is not None and code in _ABOUT_PASSWORD:
+        return f"{said}: {RULES[code].advice}; to change the password, {password_steps(domain.password)}"
     return f"{said}: {RULES[code].advice}" if RULES[code].advice else said
 
 
@@ -152,7 +157,7 @@ def _message(view: RecordView) -> str:
     code = view.state.code
     if code is None or RULES[code].kind is Kind.SUCCESS:
         return next((each.reason for _, each in _missing(view.found)), "") if view.found else ""
-    return advice(code, view.state.text)
+    return advice(code, view.state.text, view.domain)
 
 
 def _sources(found: Found | None) -> list[str]:

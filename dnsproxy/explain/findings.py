@@ -46,7 +46,10 @@ class Finding:
 
 def failing_record(problem: str) -> Finding:
     """Return the finding for a DynDNS record. Without a proxy, `doctor` makes it itself."""
-    fix = "remove the cause; a halted record then needs `dnsproxy domains resume` with its name"
+    fix = (
+        "follow the steps in the message; a record that is halted for another cause than its password then "
+        "needs `dnsproxy domains resume` with its name"
+    )
     return Finding("dyndns-failing", "error", "dyndns", f"DynDNS: {problem}", fix)
 
 

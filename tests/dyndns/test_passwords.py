@@ -78,3 +78,11 @@ async def test_a_credential(tmp_path):
     assert await read("credential", "strato", CREDENTIALS_DIRECTORY=folder) == Password(b"geheim")
     assert "No such file" in (await read("credential", "other", CREDENTIALS_DIRECTORY=folder)).reason
     assert "LoadCredential=strato" in (await read("credential", "strato")).reason
+
+
+@pytest.mark.parametrize("content", ["", "user\ngeheim\n", None])
+async def test_an_unusable_credential_needs_a_restart(tmp_path, content):
+    if content is not None:
+        (tmp_path / "pw").write_text(content)
+    found = await read("credential", "pw", CREDENTIALS_DIRECTORY=str(tmp_path))
+    assert "LoadCredential=pw, and run `systemctl restart dnsproxy`" in found.reason

@@ -6,7 +6,9 @@ import pytest
 from dyndns_world import PASSWORD, V4, V6, domain, packed
 
 from dnsproxy.dyndns import plan
-from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Reply, Unavailable, Why
+from dnsproxy.dyndns.documents import PasswordPlace
+from dnsproxy.dyndns.notices import of_hold
+from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Password, Reply, Unavailable, Why
 from dnsproxy.dyndns.plan import Clock, Phase, RecordState, Target
 from dnsproxy.dyndns.status import Event, RecordView, advice, document, status, trouble
 
@@ -55,6 +57,28 @@ def test_a_halted_record_says_what_to_do():
     status_ = shown(settled(Code.NOTFQDN, "notfqdn"), Phase.HALTED)
     assert (status_.held_reason, status_.held_until, status_.last_result) == ("notfqdn", None, False)
     assert "DynDNS is not enabled" in status_.message
+
+
+@pytest.mark.parametrize(
+    ("source", "steps"),
+    [
+        (PasswordPlace("file", "/etc/pw"), ["in /etc/pw", "next check"]),
+        (PasswordPlace("env", "PW"), ["variable PW", "restart"]),
+        (
+            PasswordPlace("credential", "dyndns-password"),
+            ["/etc/dnsproxy/dyndns-password", "systemctl restart"],
+        ),
+        (PasswordPlace("secret", "home/strato"), ["Secret home/strato", "no restart"]),
+        (Password(b"geheim"), ["Secret", "dnsproxy reload"]),
+    ],
+)
+def test_a_wrong_password_gets_all_steps_for_its_source(source, steps):
+    record, state = replace(domain(), password=source), settled(Code.BADAUTH, "badauth")
+    in_status = status(RecordView(record, state, Phase.HALTED), CLOCK).message
+    for message in in_status, of_hold(state.hold, state.text, record).message:
+        assert [step for step in steps if step not in message] == []
+        assert "resume" not in message
+        assert "geheim" not in message
 
 
 def test_a_hold_that_is_over_is_not_shown():
