@@ -95,6 +95,7 @@ class Behaviour(Enum):
 
     OWN_RULES_ERRORS = "0.7.0", "doctor fails if your own firewall rules do not do what the policies expect"
     DENIED_STARS = "0.7.0", "with `subdomains`, `*.NAME` in a list under `deny` also denies NAME itself"
+    OWN_RULES_REPORTS = "0.7.0", "`why` and `learn` see connections under your own firewall rules"
 
     def __init__(self, version: str, gain: str) -> None:
         self.version = version

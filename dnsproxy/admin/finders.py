@@ -14,7 +14,7 @@ from dnsproxy.admin import domains
 from dnsproxy.defaults import Behaviour
 from dnsproxy.explain import failover, user_sets
 from dnsproxy.explain.enforcement import Enforcement, Mode, enforcement
-from dnsproxy.explain.findings import FIREWALL, OPEN, Finding, failing_record
+from dnsproxy.explain.findings import BYPASSED, FIREWALL, OPEN, UNRECORDED, Finding, failing_record
 from dnsproxy.rules import lint, own_sets
 from dnsproxy.rules.destinations import is_only_observed
 from dnsproxy.rules.grants import has_user_set
@@ -139,6 +139,16 @@ def _own_rules(state: State) -> Iterator[Finding]:
             message = f"your firewall rules let {key} reach any address on port 443"
             fix = "unless you mean that, accept this port only for the addresses in the sets"
             yield Finding("rules-exception", "note", key, message, fix)
+
+
+def gaps_in_record(state: State) -> Iterator[Finding]:
+    """Yield the reasons why lookups or connections under the user's own rules are not seen."""
+    if state.survey.bypass:
+        fix = "run `dnsproxy init sets`, which prints the commands that point this machine at the proxy"
+        yield Finding(BYPASSED, "warning", "resolv.conf", state.survey.bypass, fix)
+    if state.user_rules is not None and state.user_rules.problem:
+        message = f"`why` and `learn` see no connections: {state.user_rules.problem}"
+        yield Finding(UNRECORDED, "note", "log group", message, "remove the cause, and restart dnsproxy")
 
 
 def _names_without_set(state: State) -> Iterator[Finding]:
@@ -379,6 +389,7 @@ FINDERS: Final = (
     _outsiders,
     _unfiltered,
     _own_rules,
+    gaps_in_record,
     _names_without_set,
     _obstacles,
     _failover,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dnsproxy.admin import drafts
 from dnsproxy.admin.answers import changed_answers
+from dnsproxy.admin.finders import gaps_in_record
 from dnsproxy.admin.http import ApiError, paced, to_json
 from dnsproxy.admin.seen import had_timed_audit, seen
 from dnsproxy.admin.state import Row, State, Steps
@@ -23,6 +24,7 @@ from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain.diagnosis.case import caveat_of
 from dnsproxy.explain.entries import homes
 from dnsproxy.explain.entries.homes import Home
+from dnsproxy.explain.learning.bare_addresses import HostWatch
 from dnsproxy.explain.learning.from_rows import learn_from_rows
 from dnsproxy.rules import containers
 
@@ -94,6 +96,8 @@ async def _learn(state: State, endpoint: Endpoint) -> LearnedRules:
     variants = {}
     async for step in needless_variants(state, endpoint.key):
         variants.update({row.name: row.wanted_name for row in step})
+    if endpoint.is_host:
+        await state.refresh_survey(max_age=1.0)
     return await asyncio.to_thread(
         learn_from_rows,
         state.present_settings(),
@@ -107,6 +111,7 @@ async def _learn(state: State, endpoint: Endpoint) -> LearnedRules:
         running=lambda: running,
         review_path=path,
         parsed=state.parsed_files(),
+        watch=HostWatch.of(map(vars, gaps_in_record(state)), is_on=state.watches_host()),
     )
 
 

@@ -178,6 +178,7 @@ class StatusRow(Row):
     unit_notes: list[str] = field(default_factory=list)  # what their policies do not cover in any case
     headline: Headline = _STARTING
     findings: list[Finding] = field(default_factory=list)
+    watches_host: bool = False  # an audit records its connections, although your own rules filter it
 
 
 @dataclass
@@ -279,6 +280,7 @@ def status(state: State, rules: int | None = None) -> StatusRow:
         unit_notes=_messages(listed, "unit-uncovered", "note"),
         headline=headline(manager["state"], meaning, counts, listed),
         findings=listed,
+        watches_host=state.watches_host(),
     )
 
 

@@ -36,6 +36,7 @@ class Survey:
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
     unused_sets: list[tuple[str, ...]] = field(default_factory=list)  # although rules use other sets
     own_rules: Report = field(default_factory=Report)  # what the user's rules do with the other endpoints
+    bypass: str = ""  # how resolv.conf leads around the proxy
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
     lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
     obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
@@ -53,6 +54,7 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
         if survey.rules:
             survey.unused_sets = await _find_unused_sets(state)
         survey.own_rules = await questions.about_everything(state)
+        survey.bypass = await questions.about_resolver(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.runs_vrrp = failover.runs_vrrp()
         survey.outsiders = await find_outsiders(state)

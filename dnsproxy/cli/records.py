@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dnsproxy.cli.client import WrongError
+from dnsproxy.explain.learning.bare_addresses import HostWatch
 from dnsproxy.explain.learning.from_rows import is_from_audit
 from dnsproxy.rules import containers, units
 from dnsproxy.rules.endpoints import Endpoint
@@ -71,6 +72,16 @@ def changed_answers(admin: Admin, record: Record) -> list[Row]:
     """Return the rows of `/v1/seen/answers` that belong to a record."""
     key = record.key if record.workload is None else record.workload["workload-id"]
     return _optional(admin, "/v1/seen/answers", endpoint=key)
+
+
+def host_watch(admin: Admin) -> HostWatch:
+    """Return what the daemon sees of a host that the user's own rules filter."""
+    try:
+        status = admin.get("/v1/status")
+    except WrongError:
+        return HostWatch()
+    # The daemon of an earlier release lacks these keys.
+    return HostWatch.of(status.get("findings", ()), is_on=status.get("watches-host", False))
 
 
 def timed_audits(admin: Admin, record: Record) -> list[Row]:

@@ -27,6 +27,9 @@ _TONES: Final[dict[str, Tone]] = {
     "nothing restricted": "warn",
     "shown, not enforced": "warn",
 }
+# The codes of the findings that `learn` repeats, because its record is incomplete.
+BYPASSED: Final = "proxy-bypassed"
+UNRECORDED: Final = "connections-unrecorded"
 
 
 @dataclass(frozen=True)

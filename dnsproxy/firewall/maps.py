@@ -109,6 +109,8 @@ _AUDITED_FLOW_SECONDS = 600
 SENDER_GROUPS = "dnsproxy-sender-groups.4"
 SENT_PACKETS = {version: f"dnsproxy/sent-packets{version}" for version in VERSIONS}
 
+WATCHED = {version: f"reported{version}" for version in VERSIONS}  # in the table of watch.py
+
 # The addresses from which the queries of units and users come, and for each of these endpoints the ports of
 # its DNS connections (units.py). A port is noted for longer than TCP waits before it repeats a packet.
 UNIT_SOURCES = {version: f"{_ADDRESS_GROUP}unit-sources.{version}" for version in VERSIONS}
@@ -144,6 +146,10 @@ _SHAPES = {
     **{
         name: Shape((f"ipv{version}_addr", "inet_service", "inet_service", "uid", "cgroupsv2"), dynamic=True)
         for version, name in SENT_PACKETS.items()
+    },
+    **{
+        name: Shape((f"ipv{version}_addr", "inet_proto", "inet_service"), dynamic=True, seconds=60)
+        for version, name in WATCHED.items()
     },
     **dict.fromkeys(WAYS, Shape(("ifname", "inet_proto", "inet_service"), dynamic=True, seconds=WAY_SECONDS)),
     **{

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.daemon.closing.boot import SETS_DROP_IN
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.firewall import watch
 from dnsproxy.install import host_dns, installed, resolver_steps, rule_lines, service, set_conflicts, setups
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.resolver_steps import BACKUP_SUFFIX, PROXY, RESOLV_CONF, text_of
@@ -249,8 +250,9 @@ def require_unused(root: Path) -> None:
 
 
 def delete_table(root: Path) -> None:
-    """Delete our sets, which no rule uses any more."""
+    """Delete our sets, which no rule uses any more, and the table of an audit if a crash has left it."""
     _nft(root, f"delete table {TABLE}")
+    _nft(root, f"delete table {' '.join(watch.TABLE)}")
 
 
 def _check_machine(machine: Machine, root: Path) -> None:

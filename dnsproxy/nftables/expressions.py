@@ -106,6 +106,7 @@ FIELDS = {
     "meta nfproto": _meta(15, 1, ipv4=2, ipv6=10),
     "meta l4proto": Field("meta", {"key": 16}, 1, values=_PROTOCOLS),
     "meta pkttype": _meta(19, 1, host=0, other=3),
+    "meta mark": _meta(3, 4, little=True),
     "meta skuid": _meta(10, 4, little=True),
     "iif": _meta(4, 4, little=True),
     "meta protocol": _meta(1, 2, ip=0x0800, ip6=0x86DD),
@@ -403,7 +404,7 @@ def _compared(match: Match) -> Iterator[Tree]:
     """Yield a load and its comparison. Of several bits, one is enough."""
     each = field(match.field)
     yield _load(each, 1)
-    if match.field.endswith((" dport", " proto-dst", " saddr", " skuid")) and "-" in match.value:
+    if match.field.endswith((" sport", " dport", " proto-dst", " saddr", " skuid")) and "-" in match.value:
         if each.little:  # The kernel compares octet by octet, so the highest one has to come first.
             yield expression(
                 "byteorder", {"sreg": 1, "dreg": 1, "op": 1, "len": each.octets, "size": each.octets}

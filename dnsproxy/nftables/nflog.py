@@ -25,6 +25,7 @@ from dnsproxy.firewall.maps import (
     SENT_PACKETS,
     TRANSLATIONS,
 )
+from dnsproxy.firewall.watch import USER_REPORT, WATCH_REPORT
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import (
     ACK,
@@ -92,6 +93,7 @@ class Refused(NamedTuple):
     uid: int | None = None  # of its socket, if that is on this host
     cgroup: int = 0  # the ID of that socket's control group, if the kernel has noted it
     checked_port: int = 0  # the client's port, if the report is from a name check
+    source_port: int = 0  # the same, if the report is not from our firewall
 
 
 async def follow(
@@ -104,7 +106,7 @@ async def follow(
     FirewallError if another program listens to the log group.
     """
     loop = asyncio.get_running_loop()
-    with listening or _listening() as reports, closing(Connection()) as connection:
+    with listening or listen_to_our_group() as reports, closing(Connection()) as connection:
         while True:
             try:
                 datagram = await loop.sock_recv(reports, 1 << 16)
@@ -128,7 +130,8 @@ def _is_ip_report(body: bytes) -> bool:
     return version in _IP_HEADERS and len(packet) >= _IP_HEADERS[version]
 
 
-def _listening() -> socket.socket:
+def listen_to_our_group() -> socket.socket:
+    """Return the socket for `follow`. FirewallError if another program listens to the log group."""
     return listen(LOG_GROUP, DOUBTED_OCTETS)
 
 
@@ -195,6 +198,8 @@ def _with_notes(body: bytes, connection: Connection, table: TableId) -> Refused:
     refused, header = read(body), _transport_header(packet_of(body))
     if refused.protocol == socket.IPPROTO_TCP and not int.from_bytes(header[13:14]) & _SYN:
         refused = refused._replace(open_port=int.from_bytes(header[:2]))
+    if refused.sender in (USER_REPORT, WATCH_REPORT):  # Those rules note nothing.
+        return refused._replace(source_port=int.from_bytes(header[:2]) if refused.port else 0)
     look_up = partial(_look_up, connection, table)
     if refused.uid is not None:
         ports, user = (header[:2], header[2:4]), refused.uid.to_bytes(4, sys.byteorder)

@@ -49,6 +49,19 @@ def restricting_sets(policy: Policy, endpoint: Endpoint) -> list[str]:
     return sorted(set(chain.from_iterable(map(policy.sets_of, policy.selection(endpoint).deciding))))
 
 
+def is_restricted_by_user_sets(policy: Policy, endpoint: Endpoint) -> bool:
+    """Tell whether the policies restrict an endpoint to the user's sets, or will when its audit ends."""
+    selection = policy.selection(endpoint)
+    if not (selection.restricted and has_user_set(restricting_sets(policy, endpoint))):
+        return False
+    return any(each.sets for each in selection.deciding) or not any(map(lacks_sets_mode, selection.deciding))
+
+
+def is_audited_with_sets(policy: Policy, endpoint: Endpoint) -> bool:
+    """Tell whether an endpoint is in the audit that comes before its restriction to the user's sets."""
+    return policy.selection(endpoint).audited and is_restricted_by_user_sets(policy, endpoint)
+
+
 def blocks_names(policy: Policy, endpoint: Endpoint) -> bool:
     """Tell whether the proxy refuses some queries of an endpoint."""
     selection = policy.selection(endpoint)

@@ -94,8 +94,10 @@ def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     server.reboot()
     assert GATEWAY in server.sh("cat /etc/resolv.conf"), "openresolv has taken the file back"
     server.assert_works()
-    server.step("4. List the names")
-    rule = f"ip daddr {JOB_SERVER} tcp dport 7 accept\n"
+    assert "bypass" not in server.sh("dnsproxy status")
+    learned = server.step("4. List the names")
+    assert "would be allowed now" not in learned
+    (rule,) = re.findall(r"(?m)^# +(ip daddr \S+ tcp dport 7 accept.*\n)", learned)
     if table == "own":
         server.edit("/etc/nftables.conf", TOO_WIDE, rule + block(OWN_TABLE, "nft"))
         server.sh("systemctl reload nftables")
@@ -106,6 +108,10 @@ def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     server.reboot()
     server.assert_works()
     server.assert_restricted(USUAL)
+    assert "dnsproxy-watch" not in server.sh("nft list tables")
+    assert not server.succeeds("bash", "-c", f": </dev/tcp/{JOB_SERVER}/9")
+    advice = f"ip daddr {JOB_SERVER} tcp dport 9 accept"
+    wait_for(lambda: advice in server.run("dnsproxy", "why", "host", check=False).stdout, "the refusal", 20)
     server.sh("systemctl restart dnsproxy")  # At a boot, it logs that the network is not there yet.
     server.assert_ends_well("sets.md")
 

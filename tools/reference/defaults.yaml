@@ -85,6 +85,9 @@ LAST_SERVERS: >-
   A loopback address in resolv.conf becomes the upstream server even if nothing listens there, and a restart forgets
   the previous servers
   ([more](dns-servers.md#if-resolvconf-names-the-proxy)).
+OWN_RULES_REPORTS: >-
+  Without its own firewall, dnsproxy leaves log group 53 to other programs, and an audit records only lookups
+  ([more](learn.md#with-firewall-rules-of-your-own)).
 OWN_RULES_ERRORS: >-
   The findings about your own rules, and about a name that fills none of your sets, are only warnings
   ([more](troubleshooting.md#findings)).

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from dnsproxy.explain.learning import bare_addresses
 from dnsproxy.explain.learning.changed_answers import ChangedAnswers
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import LearnedRules, learn_rules
@@ -44,13 +45,19 @@ def learn_from_rows(
     whole_record: Sequence[Row] = (),
     review_path: Path | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
+    watch: bare_addresses.HostWatch | None = None,
 ) -> LearnedRules:
     """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`."""
-    audited, refused = [], []
+    audited, refused, bare = [], [], []
+    has_own_rules = endpoint.is_host and not settings.firewall.host
+    if watch is None or not has_own_rules:
+        watch = bare_addresses.HostWatch()
     for row in rows:
         # The operator may have deleted an entry of an earlier audit mode. It must not come back.
         is_wanted = "in-audit" in row if is_timed else is_from_audit(row)
-        if is_wanted:
+        if has_own_rules and bare_addresses.is_bare(row):  # No entry of a policy would open it.
+            bare.append(row)
+        elif is_wanted:
             audited.append(Observation.from_row(row))
         else:
             refused.append(Observation.from_row(row))
@@ -68,7 +75,10 @@ def learn_from_rows(
         running=running,
         review_path=review_path,
         parsed=parsed,
+        saw_connections=watch.is_on or bool(bare),
     )
+    if unsettled := [*watch.gaps, *bare_addresses.warnings(bare)]:
+        learned = replace(learned, warnings=[*learned.warnings, *unsettled], complete=False)
     if private := _private_in_audit(rows, learned, settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
         learned = replace(learned, warnings=[*learned.warnings, warning])

@@ -9,7 +9,8 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from dnsproxy.explain.own_rules.report import Answer, Fault, Report
-from dnsproxy.rules.own_sets import expects_restriction
+from dnsproxy.linux import host
+from dnsproxy.rules.own_sets import expects_restriction, is_restricted_by_user_sets
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -45,6 +46,16 @@ async def about_connection(daemon: Daemon, endpoint: Endpoint, flow: Flow) -> An
     clients = [client.source for client in daemon.exchange.clients.of(endpoint)]
     sender, mark = senders.Sender.of(daemon, endpoint, clients), daemon.settings.upstream.mark
     return await asyncio.to_thread(inspection.try_connection, sender, flow, mark)
+
+
+async def about_resolver(daemon: Daemon) -> str:
+    """Return how the lookups of a host that depends on its sets bypass the proxy, or ""."""
+    endpoint = daemon.endpoints().host
+    if not (_rules_decide(daemon, endpoint) and is_restricted_by_user_sets(daemon.plan.policy, endpoint)):
+        return ""
+    from dnsproxy.explain.own_rules import resolver  # noqa: PLC0415
+
+    return await asyncio.to_thread(lambda: resolver.bypass(daemon.settings, host.read()))
 
 
 async def _inspect(daemon: Daemon, endpoints: Sequence[Endpoint]) -> Report:

@@ -1,0 +1,24 @@
+"""The nft rule with which the user accepts one destination."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.rules import icmp
+
+if TYPE_CHECKING:
+    from dnsproxy.rules.compiled import Port
+
+
+def accepting_rule(address: str, port: Port | None) -> str:
+    """Return a rule such as `ip daddr 192.0.2.1 tcp dport 7 accept`. Without a port, it accepts all."""
+    is_ipv6 = ":" in address
+    words = ["ip6" if is_ipv6 else "ip", "daddr", address]
+    if port in icmp.PINGS:
+        words.append(f"{'icmpv6' if is_ipv6 else 'icmp'} type echo-request")
+    elif port and port[0] in PROTOCOLS:
+        words.append(f"{PROTOCOLS[port[0]]} dport {port[1]}")
+    elif port:
+        words.append(f"meta l4proto {port[0]}")
+    return " ".join([*words, "accept"])

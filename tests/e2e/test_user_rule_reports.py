@@ -1,0 +1,177 @@
+"""What the daemon sees of a host that the user's own rules filter: its audit, and its refusals."""
+
+import re
+import socket
+
+import pytest
+import sites
+from e2e.test_firewall import reaches
+from patience import wait_for
+
+from dnsproxy.defaults import LATEST
+from dnsproxy.install import rule_lines, setups
+from dnsproxy.nftables import nflog
+
+pytestmark = pytest.mark.kernel
+
+NAMED, BARE, OTHER, BARE6 = "198.51.100.1", "198.51.100.2", "198.51.100.3", "2001:db8:53::53"
+SERVER, WATCH, ALL_ALLOWED = "192.0.2.53", "dnsproxy-watch", "would be allowed now"
+RULES = setups.fill("dnsproxy-rules.nft", mark=53)
+SETS = "table inet allowlist { set allowed4 { type ipv4_addr; }; set allowed6 { type ipv6_addr; }; }"
+AUDIT = setups.fill("sets-policy.yaml", sets='["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]')
+ENFORCED = AUDIT.replace("  mode: audit\n", "").replace("allow: []", "allow: [www.example.com]")
+also_beside_router = pytest.mark.parametrize("inside", [[], ["client"]], ids=["alone", "beside init router"])
+
+
+@pytest.fixture
+def host():
+    with sites.site() as made, made.serve():
+        made.defaults = LATEST
+        made.nsd({"example.com": f"* A {NAMED}"})
+        yield made
+
+
+def start(host, policy, rules=SETS, inside=()):
+    resolv_conf = host.directory / "resolv.conf"
+    resolv_conf.write_text("nameserver 127.0.0.1\n")
+    listen, upstream = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"], {"resolv_conf": str(resolv_conf)}
+    host.write(policy, listen=listen, upstream=upstream, firewall={"inside": list(inside)})
+    load(host, rules)
+    host.start()
+
+
+def load(host, rules):
+    host.router.run("nft", "-f", "-", stdin=rules)
+
+
+def run(host, *words):
+    return host.dnsproxy(*words, "--config", host.config, check=False).stdout
+
+
+def look_up(host, server="127.0.0.1"):
+    assert host.router.run("dig", f"@{server}", "+short", "www.example.com").stdout.split() == [NAMED]
+
+
+def ping(host, address):
+    with host.router.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)) as raw:
+        raw.sendto(bytes.fromhex("0800f7fd00010001"), (address, 0))  # an echo request
+
+
+def take_log_group(host):
+    return host.router.call(lambda: nflog.listen(53, 64))
+
+
+def is_watched(host):
+    return WATCH in host.router.run("nft", "list tables").stdout
+
+
+def await_record(host, address):
+    def rows():
+        return [row for row in host.admin("GET", "/v1/seen?allowed=false") if row.get("address") == address]
+
+    return wait_for(rows, f"a connection to {address} in the record")
+
+
+def findings(host):
+    return {finding["code"]: finding["severity"] for finding in host.admin("GET", "/v1/status")["findings"]}
+
+
+@also_beside_router
+def test_the_rules_from_learn_admit_what_was_reached_without_a_name(host, inside):
+    start(host, AUDIT, inside=inside)
+    look_up(host)
+    assert reaches(host.router, NAMED)
+    assert reaches(host.router, "127.0.0.1", 53)
+    assert reaches(host.client, "10.1.0.1", 53)  # The host only replies.
+    run(host, "why", f"{OTHER}:443", "-e", "host")
+    assert ALL_ALLOWED in run(host, "learn", "host")
+
+    ping(host, BARE)
+    assert reaches(host.router, BARE)
+    assert reaches(host.router, BARE6)
+    await_record(host, BARE6)
+    learned = run(host, "learn", "host", "--apply")
+
+    rules = re.findall(r"(?m)^# +(ip6? daddr .*)", learned)
+    assert [rule.partition("   #")[0] for rule in rules] == [
+        f"ip daddr {BARE} icmp type echo-request accept",
+        f"ip daddr {BARE} tcp dport 443 accept",
+        f"ip6 daddr {BARE6} tcp dport 443 accept",
+    ]
+    assert "# by " in rules[1]
+    assert "needs a restart instead of a rule" in learned
+    assert ALL_ALLOWED not in learned
+    assert "443" not in learned.partition("apiVersion")[2]
+    wait_for(lambda: not is_watched(host), "the end of the watch")
+    load(host, RULES.replace("# ip daddr 192.168.1.0/24 accept", "\n".join(rules)))
+    assert [reaches(host.router, each) for each in (NAMED, BARE, BARE6, OTHER)] == [True, True, True, False]
+    await_record(host, OTHER)
+
+
+def test_the_watch_returns_after_a_flush_and_is_harmless_in_a_saved_ruleset(host):
+    start(host, AUDIT)
+    ping(host, BARE)
+    assert reaches(host.router, BARE6)
+    saved = "flush ruleset\n" + host.router.run("nft", "list ruleset").stdout
+    assert WATCH in saved
+    load(host, saved)
+    load(host, f"flush ruleset\n{SETS}")
+    wait_for(lambda: is_watched(host), "the table")
+    assert reaches(host.router, OTHER)
+    await_record(host, OTHER)
+
+    assert host.stop() == 0
+    assert not is_watched(host)
+    start(host, ENFORCED, saved)
+    assert reaches(host.router, NAMED)
+    wait_for(lambda: not is_watched(host), "the removal of the saved copy")
+
+
+@also_beside_router
+def test_why_explains_a_refusal_by_the_users_rules(host, inside):
+    start(host, ENFORCED, RULES.replace("@allowed4 accept", "@allowed4 tcp dport 443 accept"), inside)
+    host.await_refusal_log()
+    assert not reaches(host.router, BARE, 7)
+    await_record(host, BARE)
+    assert f"`ip daddr {BARE} tcp dport 7 accept`" in run(host, "why", "host")
+
+    look_up(host)
+    assert not reaches(host.router, NAMED, 8443)
+    (row,) = await_record(host, NAMED)
+    assert (row["verdict"], row["names"]) == ("denied", ["www.example.com."])
+    assert "inet allowlist output refuses it on port 8443" in run(host, "why", "host")
+
+
+def test_another_program_keeps_the_log_group(host):
+    with take_log_group(host):
+        start(host, AUDIT)
+        look_up(host)
+        assert findings(host) == {"connections-unrecorded": "note", "sets-unused": "warning"}
+        assert not is_watched(host)
+        learned = run(host, "learn", "host")
+        assert "another program is using this group" in learned
+        assert ALL_ALLOWED not in learned
+
+
+def test_older_defaults_leave_the_log_group_alone(host):
+    host.defaults = "0.6.0"
+    start(host, AUDIT)
+    look_up(host)
+    assert not is_watched(host)
+    take_log_group(host).close()  # This fails if the daemon has it.
+
+
+def test_a_resolver_that_bypasses_the_proxy_is_reported_until_a_rule_redirects(host):
+    start(host, AUDIT)
+    assert "proxy-bypassed" not in findings(host)
+    (host.directory / "resolv.conf").write_text(f"nameserver {SERVER}\n")
+    look_up(host, SERVER)
+    await_record(host, SERVER)
+    for command in ["status"], ["learn", "host"]:
+        said = run(host, *command)
+        assert f"names {SERVER}, so this host's lookups bypass the proxy" in said
+        assert "dnsproxy init sets" in said
+    assert "dport 53" not in said
+
+    load(host, f"table inet mine {{ {rule_lines.redirecting_chain('inet', 53)}; }}")
+    assert "proxy-bypassed" not in findings(host)
