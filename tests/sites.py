@@ -316,6 +316,13 @@ class Site:
         return listener
 
 
+def asking_the_proxy(place):
+    """The settings under `upstream` for a host whose resolv.conf names the proxy."""
+    path = place.directory / "resolv.conf"
+    path.write_text("nameserver 127.0.0.1\n")
+    return {"resolv_conf": str(path)}
+
+
 def mac_of(namespace):
     """The MAC address of the first Ethernet interface of a namespace."""
     return re.search(r"link/ether (\S+)", namespace.run("ip", "link", "show", "up").stdout)[1]

@@ -121,7 +121,7 @@ def test_a_learned_policy_fills_the_sets(site, policy):
 
     said = run(site, "dnsproxy learn host --apply")
 
-    assert "no ports, and no connections to bare addresses" in said
+    assert "your firewall rules decide the ports" in said
     assert reaches(site, OLD)  # without another lookup
     assert works(site, "provider")
     assert resolve(site, "new") == []

@@ -49,7 +49,7 @@ def network():
 @pytest.fixture(scope="module")
 def shared_site():
     with network() as site:
-        site.write(listen=["127.0.0.1:53", "10.1.0.1:53"])
+        site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], upstream=sites.asking_the_proxy(site))
         site.start()
         yield site
 
@@ -211,7 +211,7 @@ def test_what_cannot_be_known_is_not_claimed(own_site, ruleset):
     site = own_site  # A table of iptables-legacy stays for good.
     needs.programs("iptables-legacy")
     know_neighbours(site)
-    site.write(listen=["127.0.0.1:53"])
+    site.write(listen=["127.0.0.1:53"], upstream=sites.asking_the_proxy(site))
     site.start()
     load(site, ruleset)
     assert real_faults(site, ruleset) == set(ruleset.faults)
@@ -228,7 +228,7 @@ def command(site, *words):
 @pytest.mark.parametrize(("defaults", "severity"), [("0.7.0", "error"), ("0.6.0", "warning")])
 def test_the_defaults_choose_the_severity_and_nothing_is_critical(own_site, defaults, severity):
     site = own_site
-    site.write(listen=["127.0.0.1:53"], defaults=defaults)
+    site.write(listen=["127.0.0.1:53"], defaults=defaults, upstream=sites.asking_the_proxy(site))
     site.start()
     load(
         site, WRONG["nothing refuses the rest"], policy() + policy(sets=(), name="more", allow=["extra.test"])
@@ -303,7 +303,11 @@ def test_a_dormant_table_is_woken(site):
 
 def test_a_restricted_host_beside_our_firewall_is_not_outside(own_site):
     site, right = own_site, RIGHT["a default of drop"]
-    site.write(listen=["127.0.0.1:53", "10.1.0.1:53"], firewall={"inside": ["client"]})
+    site.write(
+        listen=["127.0.0.1:53", "10.1.0.1:53"],
+        firewall={"inside": ["client"]},
+        upstream=sites.asking_the_proxy(site),
+    )
     site.start()
     load(site, right)
     _, text = command(site, "status")

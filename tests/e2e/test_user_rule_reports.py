@@ -32,9 +32,7 @@ def host():
 
 
 def start(host, policy, rules=SETS, inside=()):
-    resolv_conf = host.directory / "resolv.conf"
-    resolv_conf.write_text("nameserver 127.0.0.1\n")
-    listen, upstream = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"], {"resolv_conf": str(resolv_conf)}
+    listen, upstream = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"], sites.asking_the_proxy(host)
     host.write(policy, listen=listen, upstream=upstream, firewall={"inside": list(inside)})
     load(host, rules)
     host.start()
@@ -158,6 +156,7 @@ def test_older_defaults_leave_the_log_group_alone(host):
     start(host, AUDIT)
     look_up(host)
     assert not is_watched(host)
+    assert "no ports, and no connections to bare addresses" in run(host, "learn", "host")
     take_log_group(host).close()  # This fails if the daemon has it.
 
 

@@ -10,6 +10,7 @@ from home import BLUE, BLUE6, BY_RED, BY_UPSTREAM, OFFICE, PROXY, ask, connects,
 from home import home as make_home
 from own_rulesets import ALLOWLIST, CLOSED, CONTAINERS, JOBS, TEMPLATE, UPSTREAM
 from patience import PATIENCE, wait_for
+from sites import asking_the_proxy
 from system.cache import debian
 
 MANUAL = Path(__file__).parents[2] / "docs" / "dns-servers.md"
@@ -106,6 +107,7 @@ def leave_to_own_rules(home):
         spec = {"endpointSelector": {"matchLabels": labels}, "set": list(sets), "allow": ["*.good.test"]}
         policies += document("EgressPolicy", name, **spec)
     home.configure(policies, firewall={}, listen=["127.0.0.1:53", f"{PROXY}:53"])
+    home.amend(upstream=asking_the_proxy(home))
     (home.policies / "endpoints.yaml").write_text(document("Endpoint", "lan", addresses=["10.10.0.0/24"]))
     home.start()
     return lambda: home.admin("GET", "/v1/status")["findings"]
