@@ -22,12 +22,16 @@ def blocks_left_by(come_and_go):
     numbers = count()
     for number in islice(numbers, RECENT + 1_000):
         come_and_go(number)
-    gc.collect()
-    before = sys.getallocatedblocks()
-    for number in islice(numbers, MEASURED):
-        come_and_go(number)
-    gc.collect()
-    return sys.getallocatedblocks() - before
+    # The count is that of the whole process, which has run other tests. Only a leak shows in every round.
+    growths = []
+    for _ in range(3):
+        gc.collect()
+        before = sys.getallocatedblocks()
+        for number in islice(numbers, MEASURED):
+            come_and_go(number)
+        gc.collect()
+        growths.append(sys.getallocatedblocks() - before)
+    return min(growths)
 
 
 def test_names_that_have_expired_leave_nothing_behind():

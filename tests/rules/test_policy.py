@@ -957,6 +957,8 @@ def instructions(call):
             counted.append(event)
         return trace
 
+    # Python 3.12.3 reports instructions only if some frame has asked for them before the tracing begins.
+    sys._getframe().f_trace_opcodes = True
     sys.settrace(trace)
     try:
         call()
