@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
     from dnsproxy.rules.listed import Listed
     from dnsproxy.rules.selection import Outline
+
+T = TypeVar("T")
 
 
 def selectors_of(outlines: Collection[Outline]) -> AbstractSet[str]:
@@ -30,6 +32,11 @@ class _WithLists(AbstractSet[str]):
         self._count_in_lists = sum(
             _count_new(listed, self._lists[:place]) for place, listed in enumerate(self._lists)
         )
+
+    @classmethod
+    def _from_iterable(cls, texts: Iterable[T]) -> frozenset[T]:
+        """Return the result of an operator such as `-`. The base class would call our constructor."""
+        return frozenset(texts)
 
     def __contains__(self, text: object) -> bool:
         return text in self._written or any(listed.with_text(str(text)) for listed in self._lists)

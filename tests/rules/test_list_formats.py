@@ -7,7 +7,9 @@ import pytest
 from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain import list_notes
+from dnsproxy.explain.entries import overrides
 from dnsproxy.rules import loading
+from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.options import Options
 from dnsproxy.wire import names
@@ -189,6 +191,58 @@ def test_a_few_typing_errors_in_a_long_list_get_their_own_advice():
 @pytest.mark.parametrize("page", ["404: Not Found", "Too Many Requests", "||a.test^\n<html>", '{"error": 1}'])
 def test_an_error_page_is_no_list(page):
     assert len(errors(page, "deny")) == 1
+
+
+@pytest.mark.parametrize("page", ["404: Not Found", "404 page not found", "429: Too Many Requests"])
+def test_the_plain_error_of_a_web_server_is_called_so(page):
+    (error,) = errors(page)
+    assert "error message of a web server" in error
+
+
+@pytest.mark.parametrize("line", ["@@||a.test^$important", "||a.test^$third-party", "a.test$dnstype=AAAA"])
+def test_a_rule_for_a_whole_domain_is_skipped_for_its_modifier(line):
+    (warning,) = warnings(f"other.test\n{line}", "allow")
+    assert "a rule with a modifier" in warning
+
+
+def with_both_lists(allowed, denied):
+    selector = {"matchLabels": {"reserved:host": ""}}
+    spec = {"endpointSelector": selector, "allow": [{"file": "allowed"}], "deny": [{"file": "denied"}]}
+    document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "p"}, "spec": spec}
+    texts = {"allowed": allowed, "denied": denied}
+    return loading.load([("p.yaml", json.dumps(document))], read_list=lambda _, path: texts[path])
+
+
+@pytest.mark.parametrize(
+    ("allowed", "denied", "expected"),
+    [
+        ("domain:a.test", "0.0.0.0 a.test", None),
+        ("nftset=/a.test/b.test/tunnel", "||a.test^", None),
+        ("b.test\ndomain:a.test", "||a.test^", "allowed:2:1: spec.allow[0]: this line has no effect"),
+        (".a.test\nx.a.test\ny.a.test\nb.test", "||a.test^", "this line and 2 more have no effect"),
+    ],
+)
+def test_a_list_gets_one_note_on_the_lines_that_are_wholly_denied(allowed, denied, expected):
+    table, policy = with_both_lists(allowed, denied)
+    found = [str(note) for note in overrides.notes(policy, table.endpoints)]
+    assert len(found) == (1 if expected else 0)
+    assert all(expected in note and "denied:1" in note for note in found)
+
+
+def test_the_note_on_a_wide_grant_does_not_walk_a_block_list(monkeypatch):
+    denied = "a.test\n" + "".join(f"n{number}.ads.test\n" for number in range(5_000))
+    table, policy = with_both_lists("b.test", denied)
+    compared, matches = [], Pattern.matches
+    monkeypatch.setattr(Pattern, "matches", lambda self, name: compared.append(name) or matches(self, name))
+    found = overrides.inside_pattern(policy, table.host, match_pattern("*.test"))
+    assert [rule.text for rule in found] == ["a.test"]
+    assert len(compared) < 1_000
+
+
+def test_the_selectors_of_a_list_work_as_a_set():
+    selectors = load("a.test\nb.test", "allow")[1].selectors
+    assert selectors - {"a.test."} == selectors & {"b.test."} == {"b.test."}
+    assert selectors | {"c.test."} == {"a.test.", "b.test.", "c.test."}
 
 
 def notes(text, key, defaults="0.7.0", **entry):

@@ -115,10 +115,12 @@ class Twin:
     def whole(self):
         policy = self.policy
         grants = [[self.grant(grant) for _, grant in statement.grants] for statement in policy.statements]
-        notes = [*overrides.notes(policy, self.table.endpoints), *name_notes.notes(policy, private=False)]
+        notes = list(name_notes.notes(policy, private=False))
+        denials = overrides.denied_entries(policy, self.table.endpoints)
+        denied = {self.origin(rule) for _, rules in denials for rule in rules}
         selection = policy.selection(self.table.host)
         selectors = sorted(policy.selectors), len(policy.selectors)
-        return grants, len(notes), selectors, selection.dns_server_names, selection.sets
+        return grants, len(notes), denied, selectors, selection.dns_server_names, selection.sets
 
     def lost_in(self, other):
         entries = Edits().narrowing(self.policy.statements, other.policy.statements)
