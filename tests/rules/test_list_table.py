@@ -154,6 +154,24 @@ def test_a_list_equals_its_entries(seed):
     assert listed.lost_in(written) == written.lost_in(listed) == set()
 
 
+@pytest.mark.parametrize(
+    ("edit", "is_narrowing"),
+    [
+        ({"ports": ["443/TCP", "22/TCP", "80/TCP"]}, False),
+        ({"ports": ["443-444/TCP", "22/TCP"]}, False),
+        ({"ports": ["443/TCP", "80/TCP"]}, True),
+        ({"ports": ["443/TLS", "22/TCP", "80/TCP"]}, True),
+        ({"ports": ["443/TCP", "22/TCP", "80/TCP"], "set": "4#inet#t#s"}, True),
+        ({"ports": ["443/TCP", "22/TCP", "80/TCP"], "file": "other"}, True),
+    ],
+)
+def test_a_further_port_for_a_list_leaves_no_line_to_judge(edit, is_narrowing):
+    lists = {"plain": [("{}", "a.test", None, False)], "other": [("{}", "b.test", None, False)]}
+    entry = {"file": "plain", "ports": ["443/TCP", "22/TCP"]}
+    old, new = (Twin([({"allow": [each]}, "false")], lists, written=False) for each in (entry, entry | edit))
+    assert bool(old.lost_in(new)) == is_narrowing
+
+
 def test_many_lines_with_one_name_keep_their_ports():
     lines = [("{}", "a.test", f"{port}/TCP", False) for port in range(1000, 1040)]
     twin = Twin([({"allow": [{"file": "ports"}]}, "false")], {"ports": lines}, written=False)
