@@ -125,6 +125,23 @@ def test_the_watch_returns_after_a_flush_and_is_harmless_in_a_saved_ruleset(host
     wait_for(lambda: not is_watched(host), "the removal of the saved copy")
 
 
+def test_learn_still_lists_a_destination_after_the_rules_have_refused_it(host):
+    start(host, AUDIT)
+    look_up(host)
+    assert reaches(host.router, BARE)
+    await_record(host, BARE)
+    run(host, "learn", "host", "--apply")
+    load(host, RULES)
+    host.await_refusal_log()
+    assert not reaches(host.router, BARE)
+    wait_for(lambda: await_record(host, BARE)[0]["verdict"] == "denied", "the refusal")
+
+    learned = run(host, "learn", "host")
+    assert f"ip daddr {BARE} tcp dport 443 accept" in learned.partition("have refused")[2]
+    assert ALL_ALLOWED not in learned
+    assert "saw only names" not in learned
+
+
 @also_beside_router
 def test_why_explains_a_refusal_by_the_users_rules(host, inside):
     start(host, ENFORCED, RULES.replace("@allowed4 accept", "@allowed4 tcp dport 443 accept"), inside)
@@ -138,6 +155,23 @@ def test_why_explains_a_refusal_by_the_users_rules(host, inside):
     (row,) = await_record(host, NAMED)
     assert (row["verdict"], row["names"]) == ("denied", ["www.example.com."])
     assert "inet allowlist output refuses it on port 8443" in run(host, "why", "host")
+
+
+def test_a_name_from_etc_hosts_needs_a_rule_for_its_address(host):
+    (host.directory / "hosts").write_text(f"127.0.0.1 localhost\n{BARE} nas.example.com\n")
+    host.router.run("mount", "--bind", str(host.directory / "hosts"), "/etc/hosts")
+    start(host, AUDIT)
+    look_up(host)
+    assert reaches(host.router, BARE)
+    await_record(host, BARE)
+    rule = f"ip daddr {BARE} tcp dport 443 accept"
+    assert f"{rule}   # nas.example.com in /etc/hosts" in run(host, "learn", "host", "--apply")
+
+    load(host, RULES)
+    said = run(host, "why", "nas.example.com:443", "-e", "host")
+    assert rule in said
+    assert f"/etc/hosts has {BARE} for nas.example.com" in said
+    assert "defaults:" not in said
 
 
 def test_another_program_keeps_the_log_group(host):

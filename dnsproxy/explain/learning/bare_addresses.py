@@ -1,4 +1,4 @@
-"""What `learn` says about the destinations that no name leads to, if the user's own rules filter the host."""
+"""What `learn` says about the destinations that no name leads to, under the user's own firewall rules."""
 
 from __future__ import annotations
 
@@ -9,17 +9,23 @@ from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.own_rules.accepting import accepting_rule
 from dnsproxy.proxy.records.senders import UNKNOWN, Sender, in_words
 from dnsproxy.util.text import printable
-from dnsproxy.wire.addresses import DNS_PORT
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import DNS_PORT, from_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.explain.learning.senders import Row
+    from dnsproxy.linux.hosts_file import HostsTable
 
 _LISTED: Final = 100
 _HEADING: Final = (
     "Warning: no name led to these destinations, so your sets will not have them. Add the rules that you "
     "want to your firewall, before it refuses the rest:"
+)
+_REFUSED_HEADING: Final = (
+    "Warning: your firewall rules have refused these destinations, to which no name led. Add a rule only "
+    "for those that you trust, unless you have done so since:"
 )
 _RESTART: Final = (
     "  A service that looked up its name before dnsproxy started needs a restart instead of a rule. "
@@ -44,27 +50,41 @@ class HostWatch(NamedTuple):
 
 
 def is_bare(row: Row) -> bool:
-    """Tell whether a row is of a connection that has passed in an audit, without a name or a denial."""
-    is_audited_connection = row["type"] == "connection" and row["verdict"] == "audited"
-    return is_audited_connection and not (row["names"] or row.get("denied-by"))
+    """Tell whether a row is of a connection to which no name has led, and that no policy denies."""
+    return row["type"] == "connection" and not (row["names"] or row.get("denied-by"))
 
 
-def warnings(rows: Sequence[Row]) -> Iterator[str]:
-    """Yield a rule for each of some bare connections, with those who have made it."""
-    # A rule for another DNS server would open a way around the proxy.
-    if servers := sorted({row["address"] for row in rows if row["port"] == DNS_PORT}):
+def warnings(rows: Sequence[Row], hosts: HostsTable) -> Iterator[str]:
+    """Yield a rule for each of some bare connections. A name in `hosts` causes no query."""
+    passed = [row for row in rows if row["verdict"] == "audited"]
+    refused = [row for row in rows if row["verdict"] == "denied"]
+    if servers := sorted({row["address"] for row in passed if row["port"] == DNS_PORT}):
         yield (
             f"Some queries went directly to {', '.join(servers[:_LISTED])}, so their names were not "
             "recorded. Such a server needs no rule once the queries come to the proxy."
         )
-    others = [row for row in rows if row["port"] != DNS_PORT]
-    if not others:
+    lines = [*_rules(_HEADING, passed, hosts), *_rules(_REFUSED_HEADING, refused, hosts)]
+    if lines:
+        yield from lines
+        yield _RESTART
+
+
+def _rules(heading: str, rows: Sequence[Row], hosts: HostsTable) -> Iterator[str]:
+    # A rule for another DNS server would open a way around the proxy.
+    rows = [row for row in rows if row["port"] != DNS_PORT]
+    if not rows:
         return
-    yield _HEADING
-    for row in sorted(others[:_LISTED], key=lambda row: (row["address"], row["port"])):
+    yield heading
+    for row in sorted(rows[:_LISTED], key=lambda row: (row["address"], row["port"])):
         rule = accepting_rule(row["address"], Observation.from_row(row).port)
-        senders = sorted(set(map(Sender.from_json, row.get("senders", ()))) - {UNKNOWN})
-        yield f"  {rule}   # by {printable(in_words(senders))}" if senders else f"  {rule}"
-    if len(others) > _LISTED:
-        yield f"  These are the last {_LISTED} of {len(others):,} destinations."
-    yield _RESTART
+        remark = printable(", ".join(_remarks(row, hosts)))
+        yield f"  {rule}   # {remark}" if remark else f"  {rule}"
+    if len(rows) > _LISTED:
+        yield f"  These are the last {_LISTED} of {len(rows):,} destinations."
+
+
+def _remarks(row: Row, hosts: HostsTable) -> Iterator[str]:
+    if aliases := hosts.names.get(from_text(row["address"])):
+        yield f"{names.to_text(aliases[0]).removesuffix('.')} in /etc/hosts"
+    if senders := sorted(set(map(Sender.from_json, row.get("senders", ()))) - {UNKNOWN}):
+        yield f"by {in_words(senders)}"

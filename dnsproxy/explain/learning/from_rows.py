@@ -10,7 +10,9 @@ from dnsproxy.explain.learning.changed_answers import ChangedAnswers
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import LearnedRules, learn_rules
 from dnsproxy.explain.learning.senders import SenderRemarks
+from dnsproxy.linux import hosts_file
 from dnsproxy.rules.private_addresses import name_may_open
+from dnsproxy.sources.inputs import governs
 from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.wire.addresses import from_text
 
@@ -49,13 +51,14 @@ def learn_from_rows(
 ) -> LearnedRules:
     """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`."""
     audited, refused, bare = [], [], []
-    has_own_rules = endpoint.is_host and not settings.firewall.host
-    if watch is None or not has_own_rules:
+    has_own_rules = not governs(settings.firewall, endpoint)
+    if watch is None or not (has_own_rules and endpoint.is_host):
         watch = bare_addresses.HostWatch()
     for row in rows:
         # The operator may have deleted an entry of an earlier audit mode. It must not come back.
         is_wanted = "in-audit" in row if is_timed else is_from_audit(row)
-        if has_own_rules and bare_addresses.is_bare(row):  # No entry of a policy would open it.
+        is_from_own_rules = has_own_rules and (endpoint.is_host or not is_wanted)  # Only the host is watched.
+        if is_from_own_rules and bare_addresses.is_bare(row):  # No entry of a policy would open it.
             bare.append(row)
         elif is_wanted:
             audited.append(Observation.from_row(row))
@@ -77,7 +80,8 @@ def learn_from_rows(
         parsed=parsed,
         saw_connections=watch.is_on or bool(bare),
     )
-    if unsettled := [*watch.gaps, *bare_addresses.warnings(bare)]:
+    hosts = hosts_file.read_table() if bare and endpoint.is_host else hosts_file.HostsTable()
+    if unsettled := [*watch.gaps, *bare_addresses.warnings(bare, hosts)]:
         learned = replace(learned, warnings=[*learned.warnings, *unsettled], complete=False)
     if private := _private_in_audit(rows, learned, settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
