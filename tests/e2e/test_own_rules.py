@@ -14,6 +14,8 @@ from home import document
 from own_rulesets import BASICS, BOTH, CLOSED, OPEN, QUERIES, RIGHT, SETS, UPSTREAM, WRONG, Ruleset, by_hand
 from patience import wait_for
 
+from dnsproxy.install import rule_lines
+
 pytestmark = pytest.mark.kernel
 
 ALLOWED = {4: "198.51.100.10", 6: "2001:db8:1::10"}
@@ -290,6 +292,18 @@ def test_the_fix_of_why_opens_one_port_for_the_sets(site):
     site.router.run("sh", "-ec", said["advice"])
     probes = Probe(ALLOWED[4], 443), Probe(ALLOWED[4], ANY_PORT), Probe(STRANGER[4], 443)
     assert [arrives(site, site.router, probe) for probe in probes] == [True, False, False]
+
+
+def test_the_fix_for_an_open_host_keeps_dhcp_and_redirected_queries(site):
+    redirect = rule_lines.redirecting_chain("inet", 53)
+    load(site, Ruleset(by_hand(SETS, policy="accept", more=redirect)))
+    (finding,) = alarms(site)
+    site.router.run("sh", "-ec", finding["fix"])
+    assert findings(site) == []
+    assert site.router.run("dig", "+short", "@192.0.2.53", NAMES[4]).stdout.split() == [ALLOWED[4]]
+    with site.router.call(lambda: socket.socket(socket.AF_INET, UDP)) as renewal:
+        renewal.bind(("", 68))
+        assert renewal.sendto(b"request", (STRANGER[4], 67))  # A refusal raises PermissionError.
 
 
 def test_a_dormant_table_is_woken(site):

@@ -9,6 +9,7 @@ from dnsproxy.explain.diagnosis.firewall_commands import Opening, Scope, firewal
 from dnsproxy.explain.diagnosis.other_firewalls import is_plain_nft
 from dnsproxy.explain.own_rules.senders import stranger_like
 from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.firewall.endpoint import IP
 from dnsproxy.nftables.packing import HOOKS
 
 if TYPE_CHECKING:
@@ -131,11 +132,12 @@ class Fixes:
         if self._endpoint.is_host:
             # The kernel takes a connection for new if it is older than the rules, such as an SSH session.
             yield [*scope, "tcp flags & ack == ack accept"]
+            yield [*scope, "udp sport . udp dport { 68 . 67, 546 . 547 } accept"]  # DHCP renews its lease.
+            scope.append("fib daddr type != local")  # A redirected query still has its former interface.
             scope += [f"meta mark != {self._mark}"] if self._mark else []
         outside = [f"{_key(spec)} != @{spec.name}" for spec in self._sets_in(table, packet)]
-        if (
-            not outside and table[0] == "inet"
-        ):  # No set is for this IP version, so none of its addresses pass.
+        # Without a set for this IP version, none of its addresses pass.
+        if not outside and table[0] == "inet":
             outside = [f"meta nfproto ipv{packet.version}"]
         yield [*scope, *outside, "reject"]
 
@@ -149,7 +151,7 @@ class Fixes:
         networks = [str(prefix) for prefix in self._endpoint.prefixes if prefix.version == packet.version]
         return [
             f'iifname "{packet.incoming}"',
-            f"{_family(packet.version)} saddr {{ {', '.join(networks)} }}",
+            f"{IP[packet.version]} saddr {{ {', '.join(networks)} }}",
         ]
 
     def _needs_policy(self, refusal: Outcome, packet: Packet) -> bool:
@@ -178,7 +180,7 @@ class Fixes:
         """Return the table with the sets. If that is for the other IP version, return its twin."""
         of_version = (spec for spec in self._sets if spec.version == packet.version)
         spec = next(of_version, self._sets[0])
-        return spec.family if spec.family == "inet" else _family(packet.version), spec.table
+        return spec.family if spec.family == "inet" else IP[packet.version], spec.table
 
     def _sets_in(self, table: TableId, packet: Packet) -> list[SetSpec]:
         return [
@@ -206,12 +208,8 @@ def _command_line(statements: Sequence[str], commands: Sequence[str] = (), remar
     return f"{line}   # {remarks}" if remarks else line
 
 
-def _family(version: int) -> str:
-    return "ip" if version == 4 else "ip6"
-
-
 def _key(spec: SetSpec) -> str:
-    address = f"{_family(spec.version)} daddr"
+    address = f"{IP[spec.version]} daddr"
     return f"{address} . meta l4proto . th dport" if spec.ports else address
 
 
