@@ -157,6 +157,8 @@ def _message(view: RecordView) -> str:
     code = view.state.code
     if code is None or RULES[code].kind is Kind.SUCCESS:
         return next((each.reason for _, each in _missing(view.found)), "") if view.found else ""
+    if code is Code.BADAUTH and view.state.hold is None:  # The password has changed, or a person has resumed.
+        return "badauth was the reply to the last update; the next one will try the present password"
     return advice(code, view.state.text, view.domain)
 
 

@@ -81,6 +81,12 @@ def test_a_wrong_password_gets_all_steps_for_its_source(source, steps):
         assert "geheim" not in message
 
 
+def test_a_new_password_is_not_called_wrong_before_it_was_sent():
+    resumed = replace(settled(Code.BADAUTH, "badauth"), hold=None)
+    message = shown(resumed, Phase.SPACED).message
+    assert message == "badauth was the reply to the last update; the next one will try the present password"
+
+
 def test_a_hold_that_is_over_is_not_shown():
     held = settled(Code.ABUSE, "abuse", at=900.0)
     assert shown(held, Phase.HELD).held_until == "2001-09-09T03:01:40.000000Z"
