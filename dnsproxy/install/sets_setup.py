@@ -122,6 +122,9 @@ def installed_sets(installation: Installation) -> dict[str, str]:
 
 
 def _choose_sets(installation: Installation, named: Sequence[str]) -> frozenset[str]:
+    for table, sets in rule_lines.by_table(set(named)).items():
+        if len({each.name for each in sets}) < len(sets):
+            raise _refusal(f"a set holds only one IP version: name two different sets of the table {table}")
     present = installed_sets(installation)
     if named and present and present.keys() != set(named):
         files = " and ".join(sorted(set(present.values())))

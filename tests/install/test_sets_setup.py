@@ -331,3 +331,8 @@ def test_only_a_file_of_0_6_0_lacks_lines(run, tmp_path):
     for may_redirect in True, False:
         lines = "\n".join(sets_setup.missing_lines(tmp_path, 53, may_redirect=may_redirect))
         assert (rule_lines.REDIRECT in lines, rule_lines.REPORT in lines) == (may_redirect, True)
+
+
+def test_one_set_cannot_take_both_ip_versions(run, tmp_path):
+    assert "one IP version" in run("sets --set 4#inet#filter#allowed --set 6#inet#filter#allowed")
+    assert contents(tmp_path) == {}
