@@ -75,7 +75,7 @@ def test_a_refused_connection_is_told_with_its_endpoint_and_the_names_of_its_add
 
 
 def test_another_listener_is_said_once_and_dns_and_firewall_go_on(gateway):
-    with gateway.router.call(nflog._listening):
+    with gateway.router.call(nflog.listen_to_our_group):
         gateway.start()
         fault = wait_for(lambda: gateway.admin("GET", "/v1/status")["broken"].get(PART), "the fault")
         assert "another program is using this group" in fault
@@ -105,7 +105,7 @@ def test_reports_come_again_after_a_newer_instance_gave_up(gateway):
     for sock in former.prepare():
         sock.close()
     former.take()
-    with gateway.router.call(nflog._listening):
+    with gateway.router.call(nflog.listen_to_our_group):
         former.close()
         gateway.await_log("serving again")
         gateway.await_log("a component failed")

@@ -199,7 +199,7 @@ async def test_other_networks_take_the_place_of_the_former_ones(net, daemon):
 async def reported(net):
     """A queue of the refused packets that the kernel reports."""
     reports: asyncio.Queue[Refused] = asyncio.Queue()
-    listening = net.router.call(nflog._listening)
+    listening = net.router.call(nflog.listen_to_our_group)
     following = asyncio.ensure_future(nflog.follow(lambda packet, now: reports.put_nowait(packet), listening))
     try:
         yield reports
@@ -791,7 +791,7 @@ async def test_refused_packets_are_reported_with_the_name_of_their_endpoint(net,
     await daemon.enforce(THE_TV, THE_CI, restricted=["tv", "ci"])
     async with reported(net) as reports:
         with pytest.raises(FirewallError, match="another program is using this group"):
-            net.router.call(nflog._listening)
+            net.router.call(nflog.listen_to_our_group)
         for _ in range(20):
             ask(net.ci, SERVER[version], kind)
         ask(net.tv, OTHER[version], kind, source=TV[version])
