@@ -296,8 +296,9 @@ class Reconciler:
                     self._writer.read(left, READS)
                 ):
                     if self.adopting or not started:
+                        # The other instance still answers its last queries, also before our first read.
                         await self._courier.stepwise(
-                            self._plan.adopt(spec, content, self._clock(), fresh=started)
+                            self._plan.adopt(spec, content, self._clock(), fresh=self.adopting)
                         )
                     found = kernel.found(spec, content, certain=kernel.epoch == epoch)
                     counts = await self._courier.stepwise(found)
