@@ -239,7 +239,9 @@ def _edits_of_own_tables(root: Path) -> Iterator[str]:
             needing.append("redirects port 53")
         if needing:
             yield f"editor /{ruleset}   # remove what {', and what '.join(needing)} from the table {table}"
-            yield f"nft -f /{ruleset}"
+            # Without a flush, loading the file would only add its rules to the present ones.
+            replaces_rules = _has_line(root / ruleset, "flush ruleset")
+            yield f"nft -f /{ruleset}" if replaces_rules else "# then load your rules in your usual way"
 
 
 def require_unused(root: Path) -> None:
