@@ -31,6 +31,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
     firewall = settings.firewall
     is_agent = settings.kubernetes is not None
     holds_containers = settings.docker is not None and settings.docker.unknown == "hold"
+    may_have_own_rules = not is_agent and not (firewall.host and firewall.has_clients)
     return {
         Behaviour.AUDIT_ONLY_OBSERVES: firewall.governs,
         Behaviour.SERVERS_BY_NAME: firewall.governs,
@@ -41,7 +42,8 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.DYNDNS_ERROR_PAGES: not is_agent,
         Behaviour.LATE_RESOLVER_USERS: bool(firewall.resolver_users),
         Behaviour.LAST_SERVERS: not is_agent,
-        Behaviour.OWN_RULES_ERRORS: not is_agent and not (firewall.host and firewall.has_clients),
+        Behaviour.OWN_RULES_ERRORS: may_have_own_rules,
+        Behaviour.OWN_RULES_REPORTS: may_have_own_rules,
         Behaviour.DENIED_STARS: not is_agent,
         Behaviour.SET_MARKS: not is_agent,
         Behaviour.INSIDE_PREFIXES: bool(firewall.inside) or not firewall.has_clients,

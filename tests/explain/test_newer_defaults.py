@@ -14,6 +14,8 @@ from dnsproxy.wire import addresses, names
 
 ADDRESS = "93.184.216.34"
 
+LATEST_GAINS = "start, DynDNS, resolv, own, list, see connections"
+
 
 def doctor(text):
     case = checks.Case(Path("dnsproxy.yaml"), admin=None, settings=read(text, "dnsproxy.yaml"))
@@ -25,19 +27,19 @@ def doctor(text):
     [
         (
             "",
-            "serverNames, CNAME, has it, use, learned, sets, IPv6, DNAME, start, DynDNS, resolv, own, list",
+            f"serverNames, CNAME, has it, use, learned, sets, IPv6, DNAME, {LATEST_GAINS}",
         ),
         (
             'defaults: "0.3.0"',
-            "CNAME, has it, last use, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own, list",
+            f"CNAME, has it, last use, learned, your sets, IPv6, DNAME, {LATEST_GAINS}",
         ),
         (
             "policy: {server_names: check, follow_cnames: false}\nzombies: {grace: 60}",
-            "still has it, learned, your sets, IPv6, DNAME, start, DynDNS, resolv, own, list",
+            f"still has it, learned, your sets, IPv6, DNAME, {LATEST_GAINS}",
         ),
         (
             'defaults: "0.4.0"\nfirewall: {host: true}',
-            "discarded, comes up, sets, IPv6, hosts, DNAME, less often, start, DynDNS, resolv, own, list",
+            f"discarded, comes up, sets, IPv6, hosts, DNAME, less often, {LATEST_GAINS}",
         ),
         (
             "kubernetes: {}",
