@@ -246,12 +246,12 @@ class UpstreamStream(asyncio.Protocol):
             return
         if self._awaits_answer:
             self._silent += 1
-        if self._silent >= SILENT or self._has_expired(now):
+        if self._silent >= SILENT or (self._server.certificate and self._has_expired(now)):
             self._transport.abort()  # `close` would wait half a minute for a TLS server that has gone
+        elif not self._server.certificate and now - self._connected_at >= PLAIN_LIFETIME:
+            self._end_plain_stream()  # No timer runs if its last query was answered elsewhere, or given up.
 
     def _has_expired(self, now: float) -> bool:
-        if not self._server.certificate:
-            return self._owes_nothing() and now - self._connected_at >= PLAIN_LIFETIME
         if self.channel.pending or now - self._used < SPARE_IDLE:
             return False
         is_spare = any(other.heard_at > self.channel.heard_at for other in self._server.tcp)
@@ -263,7 +263,9 @@ class UpstreamStream(asyncio.Protocol):
 
     def _end_plain_stream(self) -> None:
         """Close the stream, unless another query has come. The answer to that one then sets a new timer."""
-        self._end_timer = None
+        if self._end_timer is not None:
+            self._end_timer.cancel()
+            self._end_timer = None
         if self._transport is not None and self._owes_nothing():
             self._is_ending = True
             self._transport.abort()

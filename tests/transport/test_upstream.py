@@ -665,12 +665,12 @@ async def test_a_query_that_meets_a_closing_stream_goes_over_the_next():
         far.answer()
         await until(lambda: inbox.got)
         upstreams.maintain(asyncio.get_running_loop().time() + IDLE)
-        exchange.retry = True
         forward(exchange, 2, inbox, stream=True)
         await until(lambda: far.asked)
         far.answer()
         await until(lambda: len(inbox.got) == 2)
         assert inbox.got[1] == (reply_to(message(2)), 2)
+        assert exchange.losses == []
 
 
 async def test_what_waits_for_a_stream_is_bounded():
