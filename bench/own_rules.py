@@ -1,4 +1,4 @@
-"""What running the user's rules costs `status` and an idle daemon: `python bench/own_rules.py`, as root."""
+"""What running the user's rules costs: `PYTHONPATH=tests python bench/own_rules.py`, as root."""
 
 from __future__ import annotations
 
