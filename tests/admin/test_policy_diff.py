@@ -110,6 +110,26 @@ async def test_a_grant_does_not_make_a_removal_safe():
     assert await changes(world, CI + native("ci")) == {"unknown None"}
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_tighter"),
+    [
+        ({}, {"dns-budget": "4096"}, True),
+        ({"dns-budget": "8192"}, {"dns-budget": "4096"}, True),
+        ({"dns-budget": "4096"}, {"dns-budget": "8192"}, False),
+        ({"dns-budget": "4096"}, {}, False),
+        ({}, {"dns-strict": "true"}, True),
+        ({"dns-strict": "true"}, {}, False),
+    ],
+)
+async def test_tighter_limits_for_queries_may_lose_anything(old, new, is_tighter):
+    def documents(limits):
+        annotations = {f"dnsproxy/{key}": value for key, value in limits.items()}
+        return CI + native("ci", "a.test").replace("metadata:", f"metadata:\n  annotations: {annotations}")
+
+    world = await having_used(documents(old))
+    assert await changes(world, documents(new)) == ({"unknown None"} if is_tighter else set())
+
+
 async def test_another_dns_server_is_unknown():
     world = await having_used(CI + cilium("ci", dns_rule("192.0.2.53")), "a.good.test")
     assert await changes(world, CI + cilium("ci", dns_rule("192.0.2.53"))) == set()

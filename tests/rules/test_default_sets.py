@@ -80,6 +80,14 @@ def test_a_set_is_never_guessed(specs, sets, reason, tmp_path):
         assert filled(table, policy) == sets
 
 
+@pytest.mark.parametrize(("key", "sets"), [(None, set()), ("default/ci", {WEB})])
+def test_a_grant_with_a_name_check_fills_the_set_only_of_an_endpoint_that_it_names(key, sets):
+    table, policy = load(list(files([WIDE]).items()))
+    grant = TimedGrant(1, key, "new.test", 443, "", 900, 0, 0, check="TLS").for_policy()
+    policy.grant(with_default_sets({key: (grant,)}, policy, table.endpoints))
+    assert filled(table, policy) == sets
+
+
 @pytest.mark.parametrize(("before", "now", "error"), [([SSH], [], "fills"), ([], [WEB], "lacks the sets")])
 def test_a_generated_policy_with_other_sets_gets_no_further_names(before, now, error, tmp_path):
     table, _ = load(list(files([]).items()))

@@ -1,0 +1,138 @@
+"""That the daemon calls the parts which other tests try alone. It runs inside the test's process."""
+
+import json
+import threading
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import dns.asyncquery
+import dns.message
+import pytest
+from fakes import FakeSets
+from home import document, native
+from patience import PATIENCE, until
+from program import free_port
+
+from dnsproxy import config
+from dnsproxy.cache.aliases import Alias
+from dnsproxy.daemon import ageing, app, build
+from dnsproxy.daemon.embedding import beside_block
+from dnsproxy.daemon.handover import Handover
+from dnsproxy.daemon.service_status import service_status
+from dnsproxy.linux import host, uplinks
+from dnsproxy.wire import addresses, names
+
+pytestmark = pytest.mark.network
+
+ZONE = "$ORIGIN test.\n$TTL 600\n@ SOA ns hostmaster 1 60 60 60 60\nwww A 93.184.216.34\n"
+CLIENT, KEY = "127.0.0.9", "default/ci"
+QUERY = dns.message.make_query("www.test", "A")
+
+
+@pytest.fixture
+def settings(tmp_path):
+    (tmp_path / "zone").write_text(ZONE)
+    (tmp_path / "policies").mkdir()
+    policy = document("Endpoint", "ci", addresses=[CLIENT]) + native("ci", "www.test:443/TCP")
+    (tmp_path / "policies" / "ci.yaml").write_text(policy)
+    chosen = {
+        "listen": [f"127.0.0.1:{free_port()}"],
+        "upstream": {"zone": "zone"},
+        "policy": {"directory": "policies"},
+        "sets": {"backend": "show"},
+        "state": {"directory": "state"},
+        "admin": {"socket": None, "listen": None},
+    }
+    return config.read(json.dumps(chosen), str(tmp_path / "dnsproxy.yaml"))
+
+
+def running(settings):
+    return app.embedded(settings, None, None, app.configured(settings))
+
+
+@asynccontextmanager
+async def taking_over(settings):
+    async with AsyncExitStack() as stack:
+        proxy, serving = await app._open(settings, None, [], stack, take_over=True)
+        async with beside_block(proxy, serving):
+            yield proxy
+
+
+async def ask(proxy):
+    port = int(proxy.served[0].rpartition(":")[2])
+    return await dns.asyncquery.udp(QUERY, "127.0.0.1", PATIENCE, port, source=CLIENT)
+
+
+def is_ready(proxy):
+    datagram = QUERY.to_wire(), addresses.from_text(CLIENT), "peer"
+    return bool(proxy.exchange.ready([datagram], proxy.shown.clock())[0])
+
+
+async def forget_all_names(proxy):
+    for _stage in "leases", "zombies":
+        list(proxy.plan.caches.expire(lambda _: True, proxy.shown.clock(), connections=True))
+        await proxy.manager.collect()
+
+
+async def test_expired_aliases_are_pruned_from_time_to_time(settings, monkeypatch):
+    monkeypatch.setattr(ageing, "PERIOD", 0.01)
+    async with running(settings) as proxy:
+        now, owner = proxy.shown.clock(), names.from_text("www.test")
+        living = Alias(KEY, names.from_text("living.test"), now + 3600, owner)
+        proxy.exchange.aliases.add(Alias(KEY, names.from_text("expired.test"), now - 1, owner))
+        proxy.exchange.aliases.add(living)
+        await until(lambda: list(proxy.exchange.aliases) == [living])
+
+
+async def test_a_successor_deletes_no_element_while_its_predecessor_still_answers(settings, monkeypatch):
+    sets, predecessor_has_ended = FakeSets(enforces=False), threading.Event()
+    wait_for_the_end = Handover.wait
+
+    def wait_longer(former):
+        predecessor_has_ended.wait(PATIENCE)
+        wait_for_the_end(former)
+
+    monkeypatch.setattr(build, "ShowSets", lambda _: sets)
+    monkeypatch.setattr(Handover, "wait", wait_longer)
+    async with running(settings) as predecessor:
+        await ask(predecessor)
+        async with taking_over(settings) as successor:
+            try:
+                await forget_all_names(successor)
+                assert any(sets.kernel.values())
+            finally:
+                predecessor_has_ended.set()
+            await until(lambda: successor.manager.status()["collecting"])
+            await forget_all_names(successor)
+            assert not any(sets.kernel.values())
+
+
+async def test_another_network_ends_the_ready_replies(settings, monkeypatch):
+    networks_seen = []
+
+    def fingerprint():
+        networks_seen.append(network)
+        return network
+
+    network = "home"
+    monkeypatch.setattr(uplinks, "fingerprint", fingerprint)
+    monkeypatch.setattr(host, "RECHECK", 0.001)
+    monkeypatch.setattr(host, "BURST", 0.001)
+    async with running(settings) as proxy:
+        await until(lambda: networks_seen)
+        for _ in range(2):
+            await ask(proxy)
+        assert is_ready(proxy)
+        network = "hotel"
+        await until(lambda: networks_seen.count("hotel") > 1)  # The first one has been handled by then.
+        assert not is_ready(proxy)
+
+
+async def test_the_status_of_the_unit_does_not_quote_a_policy_that_is_left_out(settings):
+    broken = settings.policy.directory / "more.json"
+    policy = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "more"}}
+    broken.write_text(json.dumps(policy | {"spec": {"endpointSelector": {}, "confidential": []}}))
+    async with running(settings) as proxy:
+        assert "confidential" in str(proxy.rules.errors())
+        line = service_status(proxy.shown)
+    assert f"{broken} is left out" in line
+    assert "confidential" not in line
