@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Code, Password
+from dnsproxy.dyndns.record import TURN
 from dnsproxy.dyndns.sync import UnknownDomainError
 from dnsproxy.errors import Problem
 from dnsproxy.util.hook import Heartbeat, Hook
@@ -91,7 +92,123 @@ async def test_a_cancelled_task_ends_though_everything_hangs():
     assert [each for each in asyncio.all_tasks() if each is not asyncio.current_task()] == []
 
 
+# --- changes of the list
+
+
+async def test_a_removed_record_stops_and_is_logged_and_the_others_go_on():
+    world = World()
+    async with world.running(domain("a"), domain("b")):
+        await minutes(6)
+        searches = world.home.searches
+        with capture_logs() as logged:
+            world.update(domain("b"))
+            await asyncio.sleep(1)
+        assert [line["task"] for line in logged] == ["dyndns a.example.de"]
+        assert [view.domain.hostname for view, _ in world.sync.views()] == ["b.example.de"]
+        assert world.home.searches == searches, "the other record was not restarted"
+        world.home.ipv4 = OTHER
+        await minutes(6)
+    assert world.provider.records == {"a.example.de": (V4,), "b.example.de": (OTHER,)}
+
+
+@pytest.mark.parametrize(
+    ("trouble", "has_policy", "tries_again"),
+    [("provider", True, True), ("address", True, True), ("address", False, False), (None, True, False)],
+)
+async def test_a_reload_retries_only_records_that_our_own_policy_may_have_blocked(
+    trouble, has_policy, tries_again
+):
+    world = World()
+    if trouble == "provider":
+        world.provider.unreachable = Code.NETWORK
+    if trouble == "address":
+        world.home.ipv4 = None
+    async with world.running(domain(), explain_denial=(lambda urls: "") if has_policy else None):
+        await minutes(HOUR + 0.5)
+        searches = world.home.searches
+        world.update(domain())
+        await asyncio.sleep(0.1)
+        assert world.home.searches - searches == tries_again
+
+
+async def test_waking_a_record_checks_only_that_one_and_ignores_unknown_names():
+    world = World()
+    async with world.running(domain("a"), domain("b")):
+        await minutes(6)
+        searches = world.home.searches
+        world.sync.wake("a.example.de")
+        world.sync.wake("unknown.example.de")
+        await asyncio.sleep(1)
+        assert world.home.searches == searches + 1
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_a_record_continues_from_the_state_of_another_process(is_running):
+    other, world = World(), World()
+    other.provider.out = Code.NOHOST
+    async with other.running(domain()):
+        await minutes(1)
+    halted = other.sync.states.get("www.example.de")
+
+    async with world.running(*([domain()] if is_running else [])):
+        await minutes(1)
+        world.sync.restore("www.example.de", halted)
+        if not is_running:
+            world.update(domain())
+        await minutes(1)
+        assert world.status().phase == "halted"
+        world.home.ipv4 = OTHER
+        await minutes(HOUR)
+    assert OTHER not in world.sent()
+
+
+async def test_a_restored_record_starts_only_after_its_former_task_has_ended():
+    world, steps = World(), []
+
+    async def find(search):
+        steps.append("search")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(1)  # as if it closed a connection
+            steps.append("end")
+
+    world.home.find = find
+    async with world.running(domain()):
+        await asyncio.sleep(1)
+        world.sync.restore("www.example.de", world.sync.states.get("www.example.de"))
+        await asyncio.sleep(2)
+        assert steps == ["search", "end", "search"]
+
+
+@pytest.mark.parametrize("polls", [True, False])
+async def test_a_new_record_without_an_address_retries_within_seconds_only_if_it_polls(polls):
+    world = World()
+    world.home.ipv4 = None
+    async with world.running(domain(), polls=polls):
+        await asyncio.sleep(9)
+    assert (world.home.searches > 2) is polls
+
+
+async def test_a_single_run_pauses_between_two_records_and_not_before_the_first():
+    world = World()
+    await kill(world.start(domain("a"), domain("b")))  # before it has begun
+    started = world.now()
+    await world.sync.once()
+    [first], [second] = world.times("a.example.de"), world.times("b.example.de")
+    assert first - started < TURN <= second - first
+
+
 # --- restarts
+
+
+@pytest.mark.parametrize("broken", [True, False])
+async def test_a_state_that_cannot_be_read_is_announced(broken):
+    world = World(disk=Disk(broken=broken))
+    async with world.running(domain()):
+        await minutes(1)
+    lost = [event.message for event in world.events if event.reason == "DynDnsStateLost"]
+    assert lost == (["disk full"] if broken else [])
 
 
 async def test_a_restart_sends_nothing_and_repeats_no_event():
@@ -289,6 +406,12 @@ async def test_people_may_name_a_record_as_they_know_it_and_learn_what_there_is(
             assert world.sync.resume(name) == "the record is not on hold"
         with pytest.raises(UnknownDomainError, match=r"configured domains: www\.example\.de"):
             world.sync.force("ww")
+
+
+async def test_without_records_the_error_for_an_unknown_name_says_that_there_are_none():
+    async with World().running() as sync:
+        with pytest.raises(UnknownDomainError, match="configured domains: none"):
+            sync.force("www")
 
 
 async def test_a_fault_in_a_document_is_told_once_and_stays_a_problem_until_it_is_mended():
