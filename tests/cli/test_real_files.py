@@ -108,6 +108,15 @@ def test_accepted(site, text, note):
     site.assert_enforced()
 
 
+def test_the_private_names_of_a_list_share_one_note(site):
+    site.write("names.txt", "nas.lan\nwww.example.org\ntv.lan\nprinter.local\n")
+    site.write("app.yaml", POLICY + "  - {file: names.txt}\n  - router.lan\n")
+    said = " ".join(site.run("check").split())
+    assert said.count("`policy.private`") == 2
+    assert "router.lan probably has a private address" in said
+    assert "The same goes for 2 more names in this list" in said
+
+
 @pytest.mark.parametrize(
     ("text", "message"),
     [
