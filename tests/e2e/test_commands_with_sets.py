@@ -185,7 +185,7 @@ def test_a_private_address_is_not_recorded_without_an_audit(site, mode):
 def test_advice_fills_the_sets(site, policy):
     start(site, policy.replace("MODE", "enforce"))
     by_files = json.loads(run(site, "dnsproxy why --files new.example.com -o json", 1))
-    assert f"{SET}, and your firewall rules decide the ports" in by_files["advice"]
+    assert by_files["advice"].count(SET) == 1
     assert SET in run(site, proposed(by_files, "save"))
     assert works(site, "new")
     assert SET in why(site, "new.example.com")["answer"]
@@ -196,6 +196,26 @@ def test_advice_fills_the_sets(site, policy):
     assert works(site, "page")
     assert SET in run(site, proposed(why(site, "brief.example.com"), "grant"))
     assert works(site, "brief")
+
+
+@both_kinds
+def test_advice_guesses_no_port_and_names_only_the_users_sets(site, policy):
+    start(site, policy.replace("MODE", "enforce"))
+    by_files = json.loads(run(site, "dnsproxy why --files new.example.com -o json", 1))
+    for found in by_files, why(site, "new.example.com"):
+        assert found["advice"].startswith('- "new.example.com"   #')
+        assert "port" not in found["advice"].rpartition(";")[2]
+        assert found["advice"].count(SET) == 1
+    assert "your firewall rules decide the ports" in why(site, "new.example.com:443")["advice"]
+
+    draft = site.admin("POST", "/v1/policy/draft?endpoint=host&target=new.example.com&advised=true")
+    assert not draft["guessed-port"]
+    assert draft["text"].count(SET) == 1
+    assert "guess" not in draft["text"]
+
+    assert works(site, "new")
+    elements = [row["text"] for row in why(site, "new.example.com")["details"] if row["kind"] == "element"]
+    assert elements == [f"{NEW} in allowed4, for new.example.com."]
 
 
 def test_a_grant_survives_a_restart_and_leaves_the_set_at_its_end(site):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import threading
 import time
 from http.server import BaseHTTPRequestHandler
@@ -73,17 +74,21 @@ def test_a_late_line_with_a_later_prefix_makes_one_update(place):
     print(f"the update came {time.monotonic() - began:.1f} s after the prefix")
 
 
-def test_the_status_gives_the_lines_that_the_hosts_policy_lacks(place):
-    allow = ["other.test:443"]
-    start(place, allow, sources="{ipv4: ['https://echo.test']}")
-    await_message(place, "this host's policy does not allow echo.test, provider.test")
+def follow_advice(place, message):
+    """Run the one command in a message."""
+    (command,) = re.findall("`(.+?)`", message)
+    place.dnsproxy(*shlex.split(command)[1:], "--config", place.config)
+
+
+def test_the_status_gives_the_command_that_allows_the_names(place):
+    start(place, ["other.test:443"], sources="{ipv4: ['https://echo.test']}")
+    message = await_message(place, "dnsproxy allow echo.test:443/TCP provider.test:443/TCP -e host --save")
+    assert message.count("echo.test") == 1
     status = place.dnsproxy("status", "--config", place.config, check=False).stdout
     doctor = place.dnsproxy("doctor", "--config", place.config, check=False).stdout
     error = re.search("ERROR +(DynDNS: .*)", status)[1]
     assert re.search(f"(?i)fail +daemon +{re.escape(error)}", doctor)
-    allow += re.findall(r'`-\s+"(.+?)"`', status)
-    (place.policies / "policy.yaml").write_text(documents("host", allow=allow))
-    place.admin("POST", "/v1/reload")
+    follow_advice(place, message)
     assert wait_for(lambda: place.updates, "the update") == [V4]
 
 
@@ -109,17 +114,13 @@ table inet mine {
 """
 
 
-def test_the_proposed_lines_work_under_the_users_own_rules(place):
+def test_the_proposed_command_works_under_the_users_own_rules(place):
     place.write(OWN_POLICY, listen=["127.0.0.1:53"])
     domain = document(endpoint="https://provider.test/update", sources="{ipv4: ['https://echo.test']}")
     (place.policies / "domain.yaml").write_text(domain)
     place.router.run("nft", "-f", "-", stdin=OWN_RULES)
     place.start(patch="pass")
-    message = await_message(place, "this host's policy does not allow echo.test")
+    message = await_message(place, "this host's policy does not allow")
     assert "provider.test" in message, "it resolves, but is in no set"
-    assert "4#inet#mine#allowed4" in message
-    file = re.search("under `allow` in (.+?):", message)[1]
-    with (place.policies / file).open("a") as policy:
-        policy.writelines(f"  {line}\n" for line in re.findall("`(- .+?)`", message))
-    place.admin("POST", "/v1/reload")
+    follow_advice(place, message)
     assert wait_for(lambda: place.updates, "the update") == [V4]
