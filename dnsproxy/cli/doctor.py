@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -42,6 +43,8 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
     if netns is not None and pid is not None:
         raise click.UsageError("--netns and --pid cannot be used together")
     case = checks.Case(config, partial(client.connect, socket, config), probes.client(netns, pid))
+    # Whoever has a daemon asks about that. Programs still get the row, which earlier releases had.
+    case.tries_exec = output != "table" or not os.path.exists(config)  # noqa: PTH110 - false without rights too
     rows = []
     for check, finding in checks.examine(case):
         rows.append({"check": check, **vars(finding.in_common_form(check)), **finding._asdict()})

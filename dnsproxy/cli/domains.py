@@ -19,14 +19,37 @@ if TYPE_CHECKING:
     from dnsproxy.cli.client import Admin
     from dnsproxy.cli.output import Columns, Row
 
+_FINDING = "finding the public address"
+
 
 def _of(section: str, key: str) -> Callable[[Row], object]:
     return lambda row: row[section].get(key)
 
 
+def _is_finding_address(status: Row) -> bool:
+    """Tell whether the first search for the public address is still under way."""
+    return status.get("phase") == "pending" and status.get("mode") == "Dynamic" and not status.get("message")
+
+
+def _address(row: Row) -> object:
+    status = row["status"]
+    if status.get("ipAddress"):
+        return status["ipAddress"]
+    return _FINDING if _is_finding_address(status) else None
+
+
+def _phase(status: Row) -> object:
+    """Return the phase of a record, in plain words where it only waits."""
+    if _is_finding_address(status):
+        return _FINDING
+    if status.get("phase") == "spaced" and status.get("nextRun"):
+        return f"next update {moment(status['nextRun'])}"
+    return status.get("phase")
+
+
 LIST: Columns = {  # the printer columns of the original
     "Fqdn": _of("spec", "fqdn"),
-    "IP Address": _of("status", "ipAddress"),
+    "IP Address": _address,
     "Mode": _of("status", "mode"),
     "Successful": _of("status", "lastResult"),
     "Last Run": _of("status", "lastLoop"),
@@ -35,7 +58,7 @@ LIST: Columns = {  # the printer columns of the original
 WIDE: Columns = {
     **LIST,
     "IPv6": _of("status", "ipv6"),
-    "Phase": _of("status", "phase"),
+    "Phase": lambda row: _phase(row["status"]),
     "Last Change": _of("status", "lastChange"),
     "Next Run": _of("status", "nextRun"),
     "Message": _of("status", "message"),
@@ -80,14 +103,16 @@ def domains_show(admin: Admin, fqdn: str, output: str) -> None:
     width = max(map(len, lines))
     print(*(f"{key.ljust(width)}  {text(value)}" for key, value in lines.items()), sep="\n")
     for event in found["events"]:
-        print(f"{event['at']}  {event['type']}  {event['reason']}: {text(event['message'])}")
+        is_repeated = event["message"] == found["status"].get("message")
+        message = "see the state above" if is_repeated else text(event["message"])
+        print(f"{event['at']}  {event['type']}  {event['reason']}: {message}")
 
 
 def _summary(fqdn: str, status: Row) -> dict[str, object]:
     lines: dict[str, object] = {
         "record": fqdn,
         "address": _joined(status, ("ipAddress", "ipv6"), ", "),
-        "state": _joined(status, ("phase", "message"), ": "),
+        "state": _joined({**status, "phase": _phase(status)}, ("phase", "message"), ": "),
         "last update": moment(status.get("lastSuccess")) or "never",
         "last check": moment(status.get("lastLoop")) or "never",
     }

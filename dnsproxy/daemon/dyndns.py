@@ -93,7 +93,7 @@ async def _read(config: Config, domains: Domains, reading: asyncio.Lock) -> list
         try:
             found = await asyncio.to_thread(load_domains, config)
         except DocumentError as error:
-            log.error("cannot read the documents; keeping the previous ones", error=str(error))  # noqa: TRY400
+            log.error("reload failed; keeping the previous configuration", error=str(error))  # noqa: TRY400
             return [str(error)]
         domains.update(found)
     log.info("documents loaded", domains=len(found.domains))

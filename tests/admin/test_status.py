@@ -9,6 +9,7 @@ from admin_world import CI, World, plain, rows
 
 from dnsproxy.admin.sets import sets
 from dnsproxy.admin.status import MEANINGS, PartRow, ready, status
+from dnsproxy.daemon.service_status import service_status
 from dnsproxy.firewall.elements import endpoint_set
 from dnsproxy.proxy.servers import FAILURES
 
@@ -118,13 +119,20 @@ def test_the_state_is_explained_in_words(world, enforces, problem, rules, meanin
     assert status(world.state, rules).meaning == meaning
 
 
+@pytest.mark.parametrize("kinds", [["settings"], ["policies"], ["settings", "policies"]])
+def test_a_failed_reload_has_the_same_words_everywhere(world, kinds):
+    world.faults |= dict.fromkeys(kinds, "a.yaml:1: x")
+    for said in str(status(world.state).problems), service_status(world.state), str(ready(world.state)):
+        assert said.count("keeping the previous") == said.count("keeping the previous configuration") == 1
+
+
 def test_everything_that_needs_attention_is_a_sentence(world):
     world.faults |= {"policies": "a.yaml:1: x", "settings": "a.yaml:1: x"}
     world.state.broken = lambda: {"warm-up": "KeyError: 'x'"}
     spec = endpoint_set(("inet", "dnsproxy"), CI, 4, ports=True)
     world.manager.writer.failing[spec] = "set full"
     assert status(world.state).problems == [
-        "keeping the previous policies and settings because of an error: a.yaml:1: x",
+        "keeping the previous configuration because of an error: a.yaml:1: x",
         "warm-up failed; retrying: KeyError: 'x'",
         f"set {spec}: set full",
         "DynDNS: Domain default/www: halted",

@@ -50,3 +50,13 @@ def test_a_client_is_named_once_and_has_to_be_there(dnsproxy, finds):
     assert dnsproxy("doctor", "--netns", "x", "--pid", "1")[0] == 2
     code, _, err = dnsproxy("doctor", "--netns", "no-such-namespace")
     assert (code, "namespace no-such-namespace does not exist" in err) == (1, True)
+
+
+def test_exec_is_tried_only_without_an_installation_or_for_programs(dnsproxy, monkeypatch, tmp_path):
+    monkeypatch.setattr(checks, "CHECKS", {"exec": checks.sandbox})
+    monkeypatch.setattr("dnsproxy.doctor.probes.sandbox_error", lambda: "no user namespaces")
+    doctor = "doctor", "--config", tmp_path / "dnsproxy.yaml"
+    assert "no user namespaces" in dnsproxy(*doctor)[1]
+    (tmp_path / "dnsproxy.yaml").touch()
+    assert dnsproxy(*doctor)[1] == ""
+    assert json.loads(dnsproxy(*doctor, "-o", "json")[1])[0]["check"] == "exec"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -49,6 +50,28 @@ def test_one_is_shown_with_its_events(dnsproxy, daemon):
     assert "next step fix the cause, and run `dnsproxy domains resume www.example.de`" in said
     assert "lastResult" not in said
     assert "DynDnsUpdateHalted: badauth" in out.splitlines()[-1]
+
+
+def test_a_record_that_waits_says_for_what(dnsproxy, daemon):
+    starting = ROW | {"status": {"mode": "Dynamic", "phase": "pending"}}
+    daemon.says("GET /v1/domains", [starting])
+    assert "finding the public address" in dnsproxy("domains", "list")[1]
+
+    turn = datetime.now(UTC) + timedelta(seconds=190)
+    waiting = ROW | {"status": {"mode": "Dynamic", "phase": "spaced", "nextRun": turn.isoformat()}}
+    daemon.says("GET /v1/domains", [waiting])
+    daemon.says("GET /v1/domains/www.example.de", waiting | {"events": []})
+    assert "next update in 3 min" in dnsproxy("domains", "list", "-o", "wide")[1]
+    assert "next update in 3 min" in dnsproxy("domains", "show", "www.example.de")[1]
+    assert json.loads(dnsproxy("domains", "list", "-o", "json")[1]) == [waiting]
+
+
+def test_an_event_does_not_repeat_the_state(dnsproxy, daemon):
+    message = ROW["status"]["message"]
+    daemon.says("GET /v1/domains/www.example.de", ROW | {"events": [EVENT | {"message": message}]})
+    out = dnsproxy("domains", "show", "www.example.de")[1]
+    assert out.count(message) == 1
+    assert "DynDnsUpdateHalted" in out
 
 
 @pytest.mark.parametrize("verb", ["force", "resume"])

@@ -23,6 +23,12 @@ def test_without_arguments_the_help_teaches_and_the_usage_is_wrong(dnsproxy):
         assert f"dnsproxy {command}" in out + err or f"  {command} " in out + err
 
 
+def test_the_help_has_the_first_use_of_the_daemon_and_every_exit_code(dnsproxy):
+    out = dnsproxy("--help")[1]
+    assert "dnsproxy init sets" in out
+    assert re.findall(r"  (\d) [a-z]", out.partition("Exit codes:")[2]) == list("012345678")
+
+
 @pytest.mark.parametrize("command", ["run", "check", "demo", "version", "why", "firewall show"])
 def test_every_command_has_help(dnsproxy, command):
     code, out, _ = dnsproxy(*command.split(), "--help")

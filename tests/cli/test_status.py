@@ -46,7 +46,7 @@ def test_code_and_first_line_tell_whether_all_is_well(dnsproxy, daemon, change, 
 
 
 def test_what_is_wrong_stands_out(dnsproxy, daemon):
-    sets = FINE["sets"] | {"failing": {"inet d s": "full"}, "doubted": 3, "drift": 4}
+    sets = FINE["sets"] | {"failing": {"inet d s": "full"}, "doubted": 3, "failures": 4}
     conntrack = FINE["conntrack"] | {"observing": False, "problem": "no right"}
     store = {"age": 1.0, "batches": 1, "problem": "disk full"}
     reload = {"succeeded": False, "at": None}
@@ -60,19 +60,19 @@ def test_what_is_wrong_stands_out(dnsproxy, daemon):
     assert lines["store"] == "FAILING: disk full"
     assert lines["reload"].startswith("FAILED")
     assert "3 IN DOUBT" in lines["sets"]
-    assert "4 drift" in lines["sets"]
+    assert "4 failed calls to the kernel" in lines["sets"]
 
 
 def test_it_fits_on_a_screen_and_has_no_raw_numbers(dnsproxy, daemon):
     conntrack = FINE["conntrack"] | {"completed": 2, "seconds": 0.0123456, "entries": 17}
     store = {"age": 2.51234, "batches": 1, "problem": None}
-    queries = FINE["queries"] | {"queries": 7, "denied": 0, "strays": 2}
+    queries = FINE["queries"] | {"queries": 7, "denied": 0, "failures": 2}
     _, lines = told(dnsproxy, daemon, conntrack=conntrack, store=store, queries=queries)
     lines = {word: line.strip() for word, line in lines.items()}
     assert len(lines) < 20
     assert lines["connections"].startswith("17 observed, last scan ")
     assert lines["store"] == "written 3 s ago"
-    assert lines["queries"] == "7 queries, 0 denied, 2 strays, 0 in flight"
+    assert lines["queries"] == "7 queries, 0 denied, 2 failed upstream"
     assert lines["learned"].startswith("3 endpoints, ")
     assert "strangers" not in lines
     _, lines = told(dnsproxy, daemon, queries=queries | {"strangers": 2})
@@ -80,6 +80,15 @@ def test_it_fits_on_a_screen_and_has_no_raw_numbers(dnsproxy, daemon):
     _, lines = told(dnsproxy, daemon, store=None, sets=FINE["sets"] | {"state": "shown, not enforced"})
     assert lines["sets"].strip().startswith("0 elements shown")
     assert lines["store"].strip().startswith("none")
+
+
+def test_counters_that_also_grow_while_all_is_well_are_left_to_json(dnsproxy, daemon):
+    ordinary = dict.fromkeys(("forwarded", "answers", "held", "strays", "joined", "misses", "retries"), 5)
+    queries = FINE["queries"] | ordinary | {"queries": 9, "denied": 1, "hits": 3}
+    _, lines = told(dnsproxy, daemon, queries=queries, sets=FINE["sets"] | {"applied": 2, "drift": 4})
+    lines = {word.strip(): line.strip() for word, line in lines.items()}
+    assert lines["queries"] == "9 queries, 1 denied, 3 from the cache"
+    assert lines["sets"] == "2 elements applied"
 
 
 EVERYBODY = """
@@ -129,10 +138,10 @@ def test_the_top_counts_the_endpoints(dnsproxy, daemon, documents, firewall, sta
 
 
 def test_a_count_of_one_has_the_singular(dnsproxy, daemon):
-    queries = FINE["queries"] | {"queries": 1, "denied": 1, "misses": 1}
+    queries = FINE["queries"] | {"queries": 1, "denied": 1}
     _, lines = told(dnsproxy, daemon, queries=queries, sets=FINE["sets"] | {"timeouts": 1})
-    assert lines["queries"].strip() == "1 query, 1 denied, 1 miss, 0 in flight"
-    assert lines["sets"].endswith("1 timeout")
+    assert lines["queries"].strip() == "1 query, 1 denied"
+    assert lines["sets"].endswith("1 answer lost to a slow kernel")
 
 
 def test_only_the_json_repeats_a_note_on_a_unit(dnsproxy, daemon):

@@ -832,6 +832,7 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
             refusal(page, "telemetry.example.org").get_by_role("button", name="Allow").click()
             page.locator("#grants li").wait_for()
             page.locator("#records li").filter(has_text="home.example.net").wait_for()
+            page.get_by_role("button", name="5 min").click()
             page.mouse.move(0, 0)
             live_at_home(made, 10, page.wait_for_timeout)
             for scheme in ("light", "dark"):
@@ -843,6 +844,27 @@ def test_it_looks_as_the_manual_shows_it(tmp_path, monkeypatch):
     for picture in folder.glob("page-*.png"):
         if shutil.which("pngquant"):
             subprocess.run(["pngquant", "--force", "--output", picture, "64", picture], check=True)
+
+
+def test_a_record_that_waits_for_its_turn_is_no_fault(gateway):
+    waiting = {"phase": "spaced", "lastResult": False, "nextRun": "2026-12-01T14:05:00Z"}
+    statuses = {
+        "waiting.test": waiting,
+        "new.test": {"phase": "pending", "mode": "Dynamic"},
+        "halted.test": {"phase": "halted", "lastResult": False, "message": "badauth"},
+    }
+    records = [{"spec": {"fqdn": name}, "status": status} for name, status in statuses.items()]
+    with chromium(gateway) as browser:
+        page = log_in(gateway, browser, timezone_id="UTC")
+        page.route("**/v1/domains", lambda route: route.fulfill(json=records))
+        page.reload()
+        page.locator("#records li").first.wait_for()
+        rows = page.locator("#records li").all()
+        assert [(row.locator(".soft").text_content(), row.get_attribute("data-well")) for row in rows] == [
+            ("next update at 14:05", "true"),
+            ("finding the public address", "true"),
+            ("halted", "false"),
+        ]
 
 
 def test_a_list_is_one_row_until_the_filter_finds_its_lines(gateway):

@@ -188,6 +188,14 @@ def test_a_further_interface_and_a_further_record_are_added(run, tmp_path):
     assert {record.hostname for record in records} == {"home.example.org", "b.example"}
 
 
+def test_of_the_unchanged_files_only_a_password_is_listed(run, tmp_path):
+    run("router")
+    assert "kept" not in run(USES[3])
+    again = run(USES[3]).splitlines()
+    assert "note    all files are in place already" in again
+    assert [line for line in again if line.startswith("kept")] == [f"kept    {tmp_path / PASSWORD}"]
+
+
 def test_a_further_record_needs_no_restart_once_there_is_a_password(run, tmp_path):
     run("router")
     assert "restart" in run(USES[3])

@@ -61,10 +61,19 @@ function showEndpoints() {
   })));
 }
 
+// A record that is "spaced" only waits for the provider's rate limit, which is no fault.
+const waitsForTurn = status => status.phase === "spaced" && !status.message;
+
+function phaseOf(status) {
+  if (status.phase === "spaced" && status.nextRun) return `next update at ${hours.format(new Date(status.nextRun))}`;
+  if (status.phase === "pending" && status.mode === "Dynamic" && !status.message) return "finding the public address";
+  return status.phase;
+}
+
 function showRecords(records) {
   $("records").hidden = !records.length;
   show("records", records.map(({spec, status}) => ({
-    key: spec.fqdn, name: spec.fqdn, state: [status.phase, status.ipv4, status.ipv6].filter(Boolean).join(" · "),
-    data: {well: status.lastResult !== false},
+    key: spec.fqdn, name: spec.fqdn, state: [phaseOf(status), status.ipv4, status.ipv6].filter(Boolean).join(" · "),
+    data: {well: status.lastResult !== false || waitsForTurn(status)},
   })));
 }
