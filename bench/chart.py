@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 WIDTH, LABEL, LINE, TOP = 720, 125, 17, 52
 TEXT, CACHED, FORWARDED = "#7a7a7a", "#1a8f5a", "#5b7fc7"
+NOTE = "Only dnsproxy also checks each query against a policy, and tracks the addresses for the firewall."
 
 
 def draw(programs: Sequence[tuple[str, float | None, float | None]]) -> str:
@@ -31,6 +32,8 @@ def draw(programs: Sequence[tuple[str, float | None, float | None]]) -> str:
             lines.append(_text(LABEL + width + 6, y + LINE - 5, f"{cost:.1f}"))
             y += LINE
         y += 9 if bars else 0
+    lines.append(_text(0, y + LINE - 5, NOTE))
+    y += LINE + 2
     head = f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{y}" viewBox="0 0 {WIDTH} {y}"'
     legend = [
         _text(0, 16, "CPU microseconds for a known name, 20,000 names (less is better)"),

@@ -15,16 +15,13 @@ if TYPE_CHECKING:
 
 HERE = Path(__file__).resolve().parent
 PARTS = {  # the name of the script and of its section -> its arguments
-    "ttl": (),
     "encrypted": (),
-    "scan": (),
     "changes": ("10", "1000"),
     "stalls": (),
     "shared_address": (),
     "firewall": (),
     "own_rules": (),
     "notes": (),
-    "units": (),
     "renewal": (),
     "aged": (),
     "policy_diff": (),

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 import chart
 import page
-from forwarders import FILLERS, FORWARDERS
+from forwarders import FILLERS, FLOOR, FORWARDERS, PYTHON_FLOOR
 from node import COREDNS
 from traffic import TRAFFIC
 
@@ -95,10 +95,18 @@ def publish(bench: Bench, file: Path, document: Path | None) -> int:
     file.write_text(json.dumps({"about": about, "results": asdict(results), "checks": aims}, indent=1))
     if document is not None:
         page.fill(document, "queries", text)
-        bars = [(one.title, _middle(results, ALL, f"{one.name}, cached"), _middle(results, ALL, one.name))
-                for one in FORWARDERS]  # fmt: skip
-        document.with_suffix(".svg").write_text(chart.draw(bars))
+        document.with_suffix(".svg").write_text(chart.draw(_bars(results)))
     return 1 if any(check.fails for check in found) else 0
+
+
+def _bars(results: Results) -> list[tuple[str, float | None, float | None]]:
+    """Return the costs for the chart. The README shows it too, where nothing would explain the floors."""
+    bars = []
+    for one in FORWARDERS:
+        if one not in (FLOOR, PYTHON_FLOOR):
+            cached, forwarded = _middle(results, ALL, f"{one.name}, cached"), _middle(results, ALL, one.name)
+            bars.append((one.title, cached, forwarded))
+    return bars
 
 
 # --- the aims
