@@ -6,7 +6,7 @@ from pathlib import Path
 GUIDE = Path(__file__).parents[1] / "docs/sets.md"
 RELEASED = Path(__file__).parent / "releases/6fbe045a/sets.md"
 RESTRICT, CONTAINER = "Restrict a host", "Restrict a container or pod"
-OWN_TABLE = "Use your own table"
+OWN_TABLE = "Use your own table"  # a part of the first step under RESTRICT
 VPN, ADMIT = "Route some names through a VPN", "Admit a DynDNS name"
 
 

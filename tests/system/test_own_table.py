@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from sets_guide import OWN_TABLE, block
+from sets_guide import OWN_TABLE, RESTRICT, block
 from system.box import wait_for
 from system.sets_host import GATEWAY, HOME, LATER, OTHER, SITES, USUAL, Host, commands_after
 from system.systemd import ROOT
@@ -99,7 +99,7 @@ def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     assert "would be allowed now" not in learned
     (rule,) = re.findall(r"(?m)^# +(ip daddr \S+ tcp dport 7 accept.*\n)", learned)
     if table == "own":
-        server.edit("/etc/nftables.conf", TOO_WIDE, rule + block(OWN_TABLE, "nft"))
+        server.edit("/etc/nftables.conf", TOO_WIDE, rule + block(RESTRICT, "nft"))
         server.sh("systemctl reload nftables")
     else:
         server.edit("/etc/dnsproxy-rules.nft", "# ip daddr 192.168.1.0/24 accept\n", rule)
