@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from dnsproxy.cache.leases import Lookup, Record
-from dnsproxy.cache.lookups import PAIRS_PER_NAME, UNLIMITED, LookupCache
+from dnsproxy.cache.lookups import PAIRS_PER_NAME, UNLIMITED, LookupCache, Reverse
 from dnsproxy.cache.schedule import MAX_WAIT
 from dnsproxy.wire.names import from_text
 
@@ -538,6 +538,103 @@ def test_many_names_on_one_address_leave_in_bounded_steps(names):
     assert max(step.spent for step in steps) <= 501
     assert sum(len(step.removed) for step in steps) == names
     assert list(this.holders(ONE)) == []
+
+
+@pytest.mark.parametrize("work", ["leases", "trimming", "drain"])
+def test_a_step_ends_with_the_name_that_exhausts_its_budget(work):
+    this = cache(addresses_per_name=2)
+    for name in (A, B, C):
+        this.learn(name, (ONE, TWO, THREE), 60, 0.0)
+    step = this.drain(5) if work == "drain" else this.collect(61.0 if work == "leases" else 1.0, 5)
+    assert (len({name for name, _ in step.removed}), step.more) == (2, True)
+
+
+@pytest.mark.parametrize("drains", [True, False])
+def test_work_is_left_while_pairs_wait_for_their_report(drains):
+    this = cache()
+    this.learn(A, (ONE, TWO), 60, 0.0)
+    this.force(A, inf)
+    steps = [this.drain(budget) if drains else this.collect(1.0, budget) for budget in (1, 10)]
+    assert [step.more for step in steps] == [True, False]
+
+
+def test_a_new_address_of_a_known_name_evicts_no_name_from_a_full_cache():
+    this = cache(max_names=2)
+    for name, address in ((A, ONE), (B, ONE), (B, TWO)):
+        this.learn(name, (address,), 60, 0.0)
+    assert set(leases(this)) == {(A, ONE), (B, ONE), (B, TWO)}
+
+
+def test_an_answer_that_would_exceed_the_bound_of_pairs_evicts_a_name():
+    this = cache(max_names=10, addresses_per_name=20)  # 120 pairs
+    for number, name in zip(range(7), fresh_names(), strict=False):
+        this.learn(name, tuple(map(address_of, range(20))), 60, float(number))
+    assert (len(this), this.pairs) == (6, 120)
+
+
+@pytest.mark.parametrize(("names", "left"), [(0, 1), (5, 4)])
+def test_if_zombies_take_all_the_room_an_answer_is_learned_and_evicts_only_a_few_names(names, left):
+    this = cache(max_addresses=10)
+    for _, name in zip(range(names), fresh_names(), strict=False):
+        this.learn(name, (ONE,), 60, 0.0)
+    this.zombies = 10
+    assert this.learn(A, (TWO,), 60, 1.0) == (TWO,)
+    assert len(this) == left
+
+
+def test_a_name_that_loses_nothing_is_not_stored_again():
+    this = cache()
+    this.learn(A, (ONE,), 60, 5.0)
+    this.changed = set()
+    this.force(A, 1.0)
+    assert this.changed == set()
+
+
+def test_a_value_that_is_linked_twice_is_there_once():
+    names, reverse = [name for name, _ in zip(fresh_names(), range(12), strict=False)], Reverse()
+    for number, name in enumerate(names, 1):
+        reverse.link([ONE], name)
+        reverse.link([ONE], bytes(bytearray(name)))  # equal, but another object
+        assert sorted(reverse.of(ONE)) == names[:number]
+
+
+def test_a_name_that_is_not_in_the_cache_has_no_lookup():
+    assert cache().lookup(A, ONE) is None
+
+
+def test_without_a_journal_no_extended_name_is_kept_for_it():
+    this = cache()
+    for now in (0.0, 1.0):
+        this.learn(A, (ONE,), 60, now)
+    assert this.extended == set()
+
+
+def test_an_address_counts_as_gained_until_its_last_name_leaves():
+    this = cache()
+    for name in (A, B):
+        this.learn(name, (ONE,), 60, 0.0)
+    this.force(A, inf)
+    assert this.gained == {ONE}
+    this.force(B, inf)
+    assert this.gained == set()
+
+
+def test_a_released_pair_leaves_without_a_report_and_its_name_with_the_last_one():
+    this = cache()
+    this.learn(A, (ONE, TWO), 60, 0.0)
+    assert [this.release(A, address) for address in (ONE, ONE, THREE)] == [True, False, False]
+    assert (this.addresses(A), collect(this, 1.0)) == ((TWO,), [])
+    assert this.release(A, TWO)
+    assert len(this) == 0
+    assert_consistent(this)
+
+
+def test_after_a_suspend_the_leases_end_earlier():
+    this = cache()
+    this.learn(A, (ONE,), 60, 0.0)
+    this.age(50.0, 1.0)
+    assert_consistent(this)
+    assert (collect(this, 10.0), collect(this, 11.0)) == ([], [(A, ONE)])
 
 
 def test_a_drained_cache_reports_everything():
