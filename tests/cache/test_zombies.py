@@ -6,6 +6,24 @@ import pytest
 from core import as_stored
 from hypothesis import given
 from hypothesis import strategies as st
+from zombie_world import (
+    ONE,
+    SIX,
+    THREE,
+    TWO,
+    A,
+    B,
+    C,
+    assert_consistent,
+    collect,
+    force,
+    gone,
+    mark,
+    numbered,
+    pairs,
+    scan,
+    zombies,
+)
 
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.zombies import (
@@ -20,54 +38,6 @@ from dnsproxy.cache.zombies import (
     ZombieRecord,
     Zombies,
 )
-from dnsproxy.wire.names import from_text
-
-A, B, C = map(from_text, ("a.example", "b.example", "c.example"))
-ONE, TWO, THREE, SIX = b"\xc0\x00\x02\x01", b"\xc0\x00\x02\x02", b"\xc0\x00\x02\x03", bytes(15) + b"\x06"
-
-
-def zombies(maximum=1000, per_name=1000, grace=0.0, unobserved=3600.0, chunk=CHUNK):
-    return Zombies(maximum, per_name, grace, unobserved, Passes(), chunk)
-
-
-def scan(these, at, *alive):
-    """Do one whole pass."""
-    serial = these.passes.begin()
-    mark(these, serial, at, *alive)
-    these.passes.complete(serial, at)
-
-
-def mark(these, serial, at, *alive):
-    for _ in these.mark(serial, at, set(alive)):
-        pass
-
-
-def collect(these, now, cache=None):
-    """Do one round; return what is gone."""
-    cache = LookupCache(0, 0, 1000) if cache is None else cache
-    gone = [pair for piece, _ in these.collect(now, cache) for pair in piece]
-    assert_consistent(these)
-    return set(gone)
-
-
-def force(these, now, *names):
-    return sum(these.expire(names.__contains__, now, connections=True))
-
-
-def pairs(these):
-    return {(name, zombie.address) for zombie in these for name in zombie.names}
-
-
-def gone(cause, *pairs_):
-    return {Gone(name, address, cause) for name, address in pairs_}
-
-
-def assert_consistent(these):
-    found = [(name, zombie.address) for zombie in these for name in zombie.names]
-    assert len(found) == these.pairs
-    assert {(name, address) for name in these._by_name for address in these.addresses(name)} == set(found)
-    assert all(these.of(zombie.address) is zombie and zombie.names for zombie in these)
-
 
 # Cilium's scenarios
 
@@ -536,10 +506,6 @@ def test_what_comes_alive_in_the_middle_of_a_round_is_not_given_up_any_further(m
 
 
 # Bounds (invariant 9)
-
-
-def numbered(number):
-    return b"\x06%06d\x07example\x00" % number
 
 
 def test_pairs_have_a_bound_and_the_oldest_names_of_the_greediest_go():
