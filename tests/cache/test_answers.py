@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import dns.edns
 import dns.flags
 import dns.message
@@ -12,8 +14,19 @@ from exchange_world import APART, CI, DOCUMENTS, NARROWER, OTHER, STRICT, WWW, W
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.cache.answers import Answers, Packets, packet_of, renewed
+from dnsproxy.cache.answers import (
+    ANSWER,
+    RETRY,
+    SILENCE,
+    STEP,
+    Answers,
+    Packets,
+    at_server,
+    packet_of,
+    renewed,
+)
 from dnsproxy.proxy.queries import Client, Query
+from dnsproxy.wire import message
 from dnsproxy.wire.addresses import from_text as packed
 from dnsproxy.wire.names import from_text
 
@@ -422,6 +435,185 @@ def test_a_client_with_many_answers_pushes_out_its_own():
         answers.keep(asked, answer_to(asked), 1.0)
     assert len(answers) <= 100
     assert all(answers.find(b"%d" % number, 2.0) for number in (*range(10), 999))
+
+
+def kept(answers, number=0, now=1.0, edit=lambda wire: wire, endpoint="default/ci", server=b""):
+    """Ask a question at `now`, give the cache an answer with a TTL of 60, and return the key."""
+    asked = query(number, endpoint)
+    asked.started = now
+    asked.key = message.question_key(asked.wire, asked.end, from_text(f"n{number}.example.com"))
+    if server:
+        asked.key = at_server(server, asked.key)
+    answers.keep(asked, edit(answer_to(asked)), now)
+    return asked.key
+
+
+def as_servfail(wire):
+    return wire[:3] + bytes([dns.rcode.SERVFAIL]) + wire[4:]
+
+
+def as_truncated(wire):
+    return wire[:2] + bytes([wire[2] | message.TRUNCATED]) + wire[3:]
+
+
+def with_ttl(ttl):
+    return lambda wire: wire[:-10] + ttl.to_bytes(4) + wire[-6:]
+
+
+def test_a_suspend_ages_the_answers_from_before_it_and_no_later_ones():
+    answers = Answers(10)
+    before = kept(answers, 0)
+    answers.age(20.0)
+    after = kept(answers, 1)
+    assert [answers.find(key, 11.0).left for key in (before, after)] == [30.0, 50.0]
+
+
+@pytest.mark.parametrize("suspended", [0.0, 20.0])
+def test_after_a_change_of_servers_only_answers_to_later_questions_are_fresh(suspended):
+    answers = Answers(10)
+    answers.age(suspended)
+    expired, former = kept(answers, 0, now=-100.0), kept(answers, 1, now=1.0)
+    answers.outdate(5.0)
+    late, later = kept(answers, 2, now=4.0), kept(answers, 3, now=6.0)
+    assert answers.find(late, 7.0) is None
+    assert [answers.find(key, 7.0).left for key in (expired, former, later)] == [-47.0, -2.0, 59.0]
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        pytest.param(kept, id="an answer"),
+        pytest.param(lambda answers: answers.outdate(1.0), id="other servers"),
+        pytest.param(lambda answers: answers.age(1.0), id="a suspend"),
+        pytest.param(lambda answers: list(answers.forget(lambda name: True)), id="cache clean"),
+    ],
+)
+def test_a_failure_is_remembered_until(event):
+    answers = Answers(10)
+    key = kept(answers, edit=as_servfail)
+    assert answers.failures.reason(key, 1.0) is not None
+    event(answers)
+    assert answers.failures.reason(key, 1.0) is None
+
+
+def test_a_truncated_answer_leaves_the_former_one_and_takes_no_room_itself():
+    answers = Answers(10)
+    key = kept(answers, 0)
+    kept(answers, 0, edit=as_truncated)
+    kept(answers, 1, edit=as_truncated)
+    assert (answers.find(key, 1.0).left, len(answers)) == (60.0, 1)
+
+
+def test_the_answer_to_a_query_without_a_key_is_not_kept():
+    answers, asked = Answers(10), query(0, "default/ci")
+    asked.key = b""
+    answers.keep(asked, answer_to(asked), 1.0)
+    assert len(answers) == 0
+
+
+def test_without_stale_answers_the_last_second_of_an_answer_does_not_count():
+    answers = Answers(10, stale=0)
+    key = kept(answers)
+    assert (answers.find(key, 60.0).left, answers.find(key, 60.5)) == (1.0, None)
+
+
+@pytest.mark.parametrize(("ttl", "margin"), [(8, 2), (60, 7), (600, 60)])
+def test_each_answer_is_refreshed_once_shortly_before_its_end(ttl, margin):
+    answers = Answers(10)
+    for start in (0.0, 1000.0):
+        key = kept(answers, now=start, edit=with_ttl(ttl))
+        times = [start + ttl - margin + offset for offset in (-0.1, 0.1, 0.2)]
+        assert [answers.may_refresh(key, answers.find(key, now), now) for now in times] == [
+            False,
+            True,
+            False,
+        ]
+
+
+@pytest.mark.parametrize(("back_off", "pauses"), [(False, [1] * 7), (True, [1, 2, 4, 7, 13, 25, 25])])
+def test_a_stale_answer_is_asked_for_again_after_pauses(back_off, pauses):
+    answers = Answers(10)
+    key, asked = kept(answers), []
+    for now in range(100, 200):
+        answers.note_silence(key, now)
+        if answers.may_refresh(key, answers.find(key, now), now, back_off=back_off):
+            asked.append(now)
+    assert [later - earlier for earlier, later in pairwise(asked)][:7] == pauses
+    now = asked[-1] + RETRY + 0.1
+    assert answers.may_refresh(key, answers.find(key, now), now), "an outage ends the back-off"
+
+
+def test_a_question_is_silent_for_a_while_or_until_its_answer_comes_or_is_dropped():
+    answers = Answers(10)
+    keys = [kept(answers, number) for number in range(3)]
+    for key in keys:
+        answers.note_silence(key, 100.0)
+    kept(answers, 0, now=101.0)
+    list(answers.forget(from_text("n1.example.com").__eq__))
+    assert [answers.is_silent(key, 102.0) for key in keys] == [False, False, True]
+    assert not answers.is_silent(keys[2], 100.0 + SILENCE)
+
+
+def test_forgetting_a_name_drops_its_answers_of_all_servers_and_frees_their_room():
+    answers = Answers(10)
+    other = kept(answers, 1)
+    octets = answers.octets
+    for server in (b"", packed("192.0.2.53"), packed("2001:db8::53")) * 2:
+        kept(answers, 0, server=server)
+    list(answers.forget(from_text("n0.example.com").__eq__))
+    assert (len(answers), answers.octets) == (1, octets)
+    assert answers.find(other, 1.0)
+
+
+def test_an_answer_that_was_forgotten_and_came_again_counts_as_new():
+    answers = Answers(2)
+    first, second = kept(answers, 0), kept(answers, 1)
+    list(answers.forget(from_text("n0.example.com").__eq__))
+    kept(answers, 0)
+    kept(answers, 2)
+    assert [bool(answers.find(key, 1.0)) for key in (first, second)] == [True, False]
+
+
+def test_a_cleanup_pauses_and_answers_may_be_evicted_meanwhile():
+    answers, asked = Answers(STEP + 10), query(0, "default/ci")
+    answer = answer_to(asked)
+
+    def keep(numbers):
+        for number in numbers:
+            asked.key = b"%d" % number
+            answers.keep(asked, answer, 1.0)
+
+    keep(range(STEP + 10))
+    cleanup = answers.drop_expired(10.0**6)
+    next(cleanup)
+    assert len(answers) == 10
+    keep(range(2 * STEP, 4 * STEP))
+    assert list(cleanup) == []
+    assert STEP < len(answers) <= STEP + 10
+
+
+def test_large_answers_are_limited_by_their_octets():
+    answers = Answers(10)
+    for number in range(10):
+        asked = query(number, "default/ci")
+        response = dns.message.make_response(dns.message.from_wire(asked.wire))
+        texts = (f"93.184.216.{last}" for last in range(100))
+        response.answer = [dns.rrset.from_text(response.question[0].name, 60, "IN", "A", *texts)]
+        answers.keep(asked, response.to_wire(), 1.0)
+    assert (len(answers), answers.octets <= 10 * ANSWER) == (3, True)
+
+
+def test_replaced_and_dropped_replies_leave_room_for_others():
+    packets, packet = Packets(), packet_of([b"ID"], 0.0, 0.0, ())
+    packets.most = 4
+    removed, emptied, staying = map(packets.of, ("default/removed", "default/emptied", "default/staying"))
+    packets.put(removed, b"0", packet)
+    packets.put(emptied, b"0", packet)
+    packets.forget("default/removed")
+    emptied.clear()
+    for number in (0, 1, 2, 2, 2, 2, 2, 3):
+        packets.put(staying, b"%d" % number, packet)
+    assert (len(removed), len(staying)) == (0, 4)
 
 
 def test_the_packet_caches_have_a_limit_and_the_largest_makes_room():

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from dnsproxy.cache.caches import Caches
+import pytest
+
+from dnsproxy.cache.caches import COUNT_RATE, Caches
+from dnsproxy.cache.leases import Lookup, Record
 from dnsproxy.wire.names import from_text
 
 A, B = map(from_text, ("a.example", "b.example"))
@@ -21,7 +24,7 @@ def test_an_endpoint_gets_its_cache_and_its_zombies_on_first_use_and_loses_both_
     assert (list(these.endpoints), list(these.zombies)) == (["one"], ["one"])
     these.drop("one")
     these.drop("one")
-    assert (these.endpoints, these.zombies) == ({}, {})
+    assert (these.endpoints, these.zombies, these.servers) == ({}, {}, {})
 
 
 def test_force_spares_what_came_after_it():
@@ -51,6 +54,62 @@ def test_the_global_cache_has_each_name_once_with_the_longest_lease_of_each_addr
     assert len(found) == 3
     list(these.count_global(0.0))
     assert (these.global_names, these.global_pairs) == (2, 3)
+
+
+def listed(these, matches=lambda name: True):
+    return [record for records in these.everywhere(matches) for record in records]
+
+
+@pytest.mark.parametrize(("next_pass", "until"), [(None, 5.0), (70.0, 70.0)])
+def test_the_global_cache_lists_a_zombie_without_a_ttl_unless_another_endpoint_has_a_lease(next_pass, until):
+    these = caches()
+    these.passes.next_at = next_pass
+    these.of("one").learn(A, (ONE,), 90, 0.0)
+    these.of("two").learn(A, (ONE,), 60, 0.0)
+    for name, address in ((A, ONE), (A, TWO), (B, ONE)):
+        these.zombies["two"].add(name, address, 5.0)
+    assert listed(these, B.__eq__) == [Record(B, Lookup(until, 5.0, 0), (ONE,))]
+    assert set(listed(these, A.__eq__)) == {
+        Record(A, Lookup(90.0, 0.0, 90), (ONE,)),
+        Record(A, Lookup(until, 5.0, 0), (TWO,)),
+    }
+
+
+def test_the_global_count_unites_the_addresses_of_all_endpoints_in_steps():
+    these = caches(chunk=2)
+    for number in range(4):
+        these.of(f"endpoint{number}").learn(A, (ONE, bytes((10, 0, 0, number))), 60, 0.0)
+    assert len(list(these.count_global(0.0))) == 2
+    assert (these.global_names, these.global_pairs) == (1, 5)
+
+
+def test_a_large_global_cache_is_counted_less_often():
+    these = caches(addresses_per_name=COUNT_RATE)
+    these.of("one").learn(A, tuple(number.to_bytes(4) for number in range(COUNT_RATE)), 60, 0.0)
+    list(these.count_global(10.0))
+    these.of("one").learn(B, (ONE,), 60, 10.0)
+    for now, names in ((10.5, 1), (11.0, 2)):
+        list(these.count_global(now))
+        assert these.global_names == names
+
+
+def test_force_pauses_even_if_no_name_matches():
+    these = caches(chunk=1)
+    for name in (A, B):
+        these.of("one").learn(name, (ONE,), 60, 0.0)
+    assert list(these.expire(lambda name: False, 1.0)) == [0, 0]
+
+
+def test_before_a_stop_the_pairs_that_left_and_did_not_return_become_zombies():
+    these = caches(renew=True)
+    cache = these.of("one")
+    cache.learn(A, (ONE, TWO), 60, 0.0)
+    cache.force(A, 1.0)
+    cache.learn(A, (TWO,), 60, 2.0)
+    assert these.has("one", A, ONE)
+    these.keep_departures(3.0)
+    zombies = these.zombies["one"]
+    assert (list(zombies.addresses(A)), zombies.renewals.ends) == ([ONE], {ONE: {A}})
 
 
 def test_a_cache_that_has_much_to_report_presses():
