@@ -279,14 +279,14 @@ class Machine(RuleBasedStateMachine):
 
     def note_turns(self, key):
         self.real.of(key)
-        put_up = self.real.zombies[key]._put_up
+        put_up = self.real.zombies[key]._add_names
 
         def noted(address, *others):
             self.turns[key, address] = len(self.order)
             self.order.append(address)
             put_up(address, *others)
 
-        self.real.zombies[key]._put_up = noted
+        self.real.zombies[key]._add_names = noted
 
     def learn(self, key, name, answer, ttl):
         self.real.of(key).learn(name, answer, ttl, self.now)
