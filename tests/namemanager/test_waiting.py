@@ -268,6 +268,17 @@ def test_an_answer_that_is_larger_than_the_bound_drives_no_other_out(more):
     assert list(world.waiting) == [other]
 
 
+def test_a_new_answer_is_refused_if_new_rules_have_made_the_others_exceed_the_bound():
+    world = World(queued=10)
+    grown = world.keep("a", 1, judge=lambda: tuple(map(element, range(11))))
+    world.take(10)
+    world.plan.edition += 1
+    world.waiting.judge(grown, 1.0)
+    new = world.keep("b", 20)
+    assert world.ends == {new: (b"no 20", "hold limit", 0.0)}
+    assert list(world.waiting) == [grown]
+
+
 STEPS = st.one_of(
     st.tuples(st.just("keep"), st.sampled_from("abc"), st.lists(st.integers(0, 9), max_size=6)),
     st.tuples(st.just("take"), st.integers(1, 5)),
