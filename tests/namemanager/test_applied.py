@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from copy import copy
+
 import pytest
 
 from dnsproxy.firewall.elements import Element, SetSpec
+from dnsproxy.firewall.user_sets import UserContent, successor, with_mark
 from dnsproxy.namemanager.applied import KEYS, Kernel
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.rules.policy import Grants
@@ -36,7 +39,7 @@ class World:
         return self.grants.open.get("default/ci", set())
 
     def found(self, spec, content, **more):
-        steps = self.kernel.found(spec, dict(content), **more)
+        steps = self.kernel.found(spec, copy(content), **more)
         while True:
             try:
                 next(steps)
@@ -93,6 +96,30 @@ def test_an_acknowledgement_from_before_a_change_by_others_does_not_count():
     assert list(world.kernel.elements()) == [(OURS, ONE)]
 
 
+def test_an_uncertain_write_of_an_element_that_counts_changes_nothing():
+    world = World(element(ONE))
+    world.kernel.acknowledged((), [element(ONE)], certain=False)
+    assert (world.kernel.has([element(ONE)]), world.kernel.in_doubt()) == (True, 0)
+
+
+def test_a_second_doubt_keeps_the_elements_of_the_first():
+    world = World(element(ONE), element(TWO))
+    world.kernel.doubt()
+    world.write(element(THREE))
+    assert world.kernel.size(OURS) == 3
+    world.kernel.doubt()
+    assert world.kernel.in_doubt() == 3
+    world.kernel.forget(OURS)
+    assert world.kernel.in_doubt() == 0
+
+
+@pytest.mark.parametrize(("spec", "relied_on"), [(OURS, False), (HUB, True)])
+def test_forgetting_a_set_that_no_answer_needs_keeps_the_open_addresses(spec, relied_on):
+    world = World(element(ONE))
+    world.kernel.forget(spec, relied_on=relied_on)
+    assert world.open() == {ONE}
+
+
 def test_all_elements_are_found_while_they_are_withdrawn():
     world = World(element(ONE), element(TWO), element(THREE))
     world.kernel.withdraw(OURS, TWO)
@@ -134,6 +161,31 @@ def test_a_write_during_a_read_is_newer_than_the_content():
         world.kernel.acknowledged([element(ONE)], [element(TWO)])
         assert world.found(OURS, content) == (0, 0)
     assert world.kernel.applied[OURS] == {TWO: "a.example.com."}
+
+
+def test_an_element_that_is_written_twice_during_a_read_keeps_its_first_name():
+    world = World()
+    with world.kernel.reading():
+        world.write(element(ONE), element(ONE, name="b.example.com."))
+        world.found(OURS, {})
+    assert world.kernel.name_of(OURS, ONE) == "a.example.com."
+
+
+def test_an_outdated_read_counts_no_element_as_missing():
+    world = World(element(ONE))
+    world.kernel.doubt()
+    assert world.found(OURS, {}, certain=False) == (0, 0)
+
+
+def test_an_element_that_is_deleted_between_the_steps_of_a_read_stays_deleted():
+    many = [element(number.to_bytes(4, "big")) for number in range(KEYS + 1)]
+    world = World(*many)
+    steps = world.kernel.found(OURS, {each.key: each.name for each in many})
+    next(steps)
+    world.kernel.acknowledged(many[-1:], ())
+    assert list(steps)
+    assert world.kernel.size(OURS) == KEYS
+    assert many[-1].key not in world.open()
 
 
 def test_an_abandoned_read_opens_no_address_that_it_did_not_compare():
@@ -201,6 +253,102 @@ def test_claims_and_sets_of_an_earlier_process_are_known_until_they_are_read():
     world.found(old, {ONE: "a.example.com.", TWO: "by hand"})
     world.found(gone, {ONE: "a.example.com."})
     assert list(world.kernel.elements()) == [(old, ONE), (gone, ONE)]
+
+
+@pytest.mark.parametrize("end", ["deleted", "missing", "set gone", "the user's"])
+def test_the_beginning_and_the_end_of_a_claim_are_reported_once(end):
+    world, claim = World(), (HUB, ONE, "a.example.com.")
+    assert world.kernel.take_changed_claims() == {}
+    world.write(element(ONE, HUB), element(ONE))
+    assert world.kernel.take_changed_claims() == {claim: True}
+    if end == "deleted":
+        world.kernel.acknowledged([element(ONE, HUB), element(ONE)], ())
+    elif end == "missing":
+        world.found(HUB, {})
+    elif end == "set gone":
+        world.kernel.forget(HUB)
+    else:
+        world.kernel.disclaim([element(ONE, HUB), element(TWO, HUB)])
+    assert world.kernel.take_changed_claims() == {claim: False}
+    assert (world.kernel.take_changed_claims(), list(world.kernel.claims())) == ({}, [])
+    world.kernel.restore([claim], ())
+    assert world.kernel.take_changed_claims() == {claim: True}
+
+
+def test_an_outdated_read_of_a_set_of_the_users_makes_no_element_count():
+    world = World(element(ONE, HUB))
+    world.kernel.doubt()
+    world.write(element(TWO, HUB))
+    world.found(HUB, {ONE: "a.example.com.", TWO: "a.example.com."}, certain=False)
+    assert (set(world.kernel.doubted[HUB]), set(world.kernel.applied[HUB])) == ({ONE}, {TWO})
+
+
+def test_a_claim_from_before_a_read_ends_with_it_even_after_an_earlier_read():
+    world = World()
+    with world.kernel.reading():
+        world.write(element(ONE, HUB))
+    world.write(element(TWO, HUB))
+    with world.kernel.reading():
+        assert world.found(HUB, {}) == (2, 0)
+    assert list(world.kernel.claims()) == []
+
+
+# Marks and ranges
+
+OWNER = "inet dnsproxy"
+
+
+def marked(name, *, as_range=False):
+    """Return the content of a set in which ONE has our mark."""
+    content, text = UserContent(OWNER), with_mark(name, OWNER, ONE)
+    if as_range:
+        content.add_range(ONE, successor(THREE), text)
+    else:
+        content.add_address(ONE, text)
+    return content
+
+
+@pytest.mark.parametrize("earlier", [[], [element(ONE, HUB, "other.example.com.")]])
+def test_a_marked_element_that_a_saved_ruleset_brings_back_is_ours(earlier):
+    world = World(*earlier)
+    assert world.found(HUB, marked("a.example.com.")) == (0, 1)
+    assert list(world.kernel.claims()) == [(HUB, ONE, "a.example.com.")]
+    assert world.found(HUB, marked("a.example.com.")) == (0, 0)
+    assert world.kernel.has([element(ONE, HUB)])
+
+
+def test_a_long_name_that_the_mark_has_shortened_keeps_its_claim():
+    name = f"{'a' * 60}.{'b' * 55}.test."
+    world = World(element(ONE, HUB, name))
+    assert world.found(HUB, marked(name)) == (0, 0)
+    assert world.kernel.name_of(HUB, ONE) == name
+
+
+@pytest.mark.parametrize("name", ["a.example.com.", f"{'a' * 60}.{'b' * 55}.test."])
+def test_an_element_that_was_merged_into_a_range_is_reported_and_never_deleted(name):
+    world = World(element(ONE, HUB, name))
+    world.found(HUB, marked(name, as_range=True))
+    assert list(world.kernel.elements()) == []
+    assert world.kernel.merged[HUB][ONE][1] == "93.0.0.1-93.0.0.3"
+    assert world.kernel.has_claim(element(ONE, HUB, world.kernel.merged[HUB][ONE][0]))
+    world.kernel.forget(HUB)
+    assert world.kernel.merged == {}
+
+
+@pytest.mark.parametrize(("owner", "sets"), [(OWNER, [HUB]), ("", [])])
+def test_a_set_that_no_rule_names_is_still_read_if_marked_elements_can_return(owner, sets):
+    world = World()
+    world.kernel.require([])
+    world.found(HUB, UserContent(owner))
+    assert world.kernel.sets() == sets
+
+
+def test_marks_and_ranges_of_a_large_set_are_compared_in_steps():
+    content = UserContent(OWNER)
+    for number in range(2 * KEYS):
+        content.add_address(number.to_bytes(4), with_mark("a.test.", OWNER, number.to_bytes(4)))
+    # There are two steps each for the marks, the ranges and the elements.
+    assert len(list(World().kernel.found(HUB, content))) == 6
 
 
 # Sets that fit

@@ -15,11 +15,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsproxy.cache.gc import Collector
-from dnsproxy.firewall.elements import SetSpec, comment, endpoint_set, key_of, key_text
+from dnsproxy.cache.zombies import Gone
+from dnsproxy.firewall.elements import SetSpec, comment, endpoint_set, key_of, key_text, split_end
 from dnsproxy.namemanager import plan as plan_module
 from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.pattern import match_pattern
-from dnsproxy.rules.peers import Rule
+from dnsproxy.rules.peers import EVERY_KIND, Rule
 from dnsproxy.rules.policy import Grant, Grants
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.addresses import from_text as address
@@ -165,6 +167,7 @@ def test_a_grant_that_ends_has_sets_of_its_own_unless_the_rules_are_the_users(go
     (element,) = world.opens("api.example.net", ONE)
     assert element.spec.name == f"ep.default.ci.{kind}"
     assert element.spec in world.plan.kernel.required
+    assert split_end(element.key) == (key_of(ONE, 6, 443), 500 if governs else 0)
     world.observe("api.example.net", ONE)
     assert world.changes() == [([], [element])]
     world.policy.grant({})
@@ -254,6 +257,77 @@ def test_what_is_learned_opens_nothing_for_another_endpoint():
         "ep.default.web.port4"
     }
     assert len(leases(world.plan.caches.of("default/web"))) == 1
+
+
+def test_the_latest_addresses_that_nothing_permits_are_remembered(monkeypatch):
+    monkeypatch.setattr(plan_module, "UNLEARNED", 2)
+    world, name = World(), from_text("www.example.com")
+    for now, last in enumerate((1, 2, 1, 3)):
+        world.observe("www.example.com", ONE, bytes((10, 0, 0, last)), now=now)
+    assert list(world.plan.unlearned.items()) == [
+        (("default/ci", address("10.0.0.1")), (2, name)),
+        (("default/ci", address("10.0.0.3")), (3, name)),
+    ]
+
+
+def test_a_range_that_one_rule_permits_is_permitted_for_its_name():
+    world = World()
+    assert world.plan.permits(world.view().grants(from_text("inside.example.org")), PRIVATE)
+    assert not world.plan.permits(world.view().grants(from_text("www.example.com")), PRIVATE)
+
+
+def test_only_an_own_name_opens_an_address_in_a_public_prefix_of_the_local_network():
+    world = World()
+    world.policy.set_own_names(frozenset({from_text("any.example.org")}))
+    world.enforce(replace(world.force, inside=(ip_network("2606:4700::/64"),)))
+    assert world.observe("www.example.com", SIX) == ()
+    assert len(world.observe("any.example.org", SIX)) == 1
+
+
+@pytest.mark.parametrize(
+    ("roles", "kind", "text", "is_permitted", "is_learned", "is_opened"),
+    [
+        ("", Kind.ADDRESSES, "93.184.216.35", True, True, True),
+        ("", Kind.ADDRESSES, "93.184.216.34", False, False, False),
+        ("", Kind.ADDRESSES, "64:ff9b::93.184.216.34", False, False, False),
+        ("", Kind.ADDRESSES, "64:ff9b::93.184.216.35", True, True, True),
+        ("unless_translated", Kind.ADDRESSES, "93.184.216.34", True, True, True),
+        ("unless_translated", Kind.ADDRESSES, "64:ff9b::93.184.216.34", False, False, False),
+        ("inert", Kind.ADDRESSES, "93.184.216.34", True, False, False),
+        ("inert", Kind.NETWORKS, "93.184.216.34", True, True, False),
+        ("inert", Kind.NETWORKS, "10.1.2.3", False, False, False),
+    ],
+)
+def test_an_address_in_an_excluded_group(roles, kind, text, is_permitted, is_learned, is_opened):
+    world, name = World(), from_text("any.example.org")
+    member = ONE if kind is Kind.ADDRESSES else (ip_network("93.184.216.34/32"), ())
+    groups = (Group("empty", ""), Group("excluded", "", kind, frozenset({member})))
+    grants = world.view().grants(name)
+    grants.grants = (replace(grants.grants[0], never=groups, **dict.fromkeys(roles.split(), groups)),)
+    grants.guarded = True
+    assert world.plan.permits(grants, address(text)) == is_permitted
+    assert bool(world.observe("any.example.org", address(text))) == is_opened
+    assert world.plan.places["default/ci"].holds(name, address(text)) == is_learned
+
+
+def test_an_evicted_name_holds_its_address_until_the_next_collection():
+    world, name = World(), from_text("www.example.com")
+    world.observe("www.example.com", ONE)
+    world.caches.of("default/ci").force(name, 1001.0)
+    assert world.plan.places["default/ci"].holds(name, ONE)
+    world.collect()
+    assert not world.plan.places["default/ci"].holds(name, ONE)
+
+
+def test_an_address_has_the_grants_of_the_names_that_hold_it():
+    world = World()
+    world.observe("any.example.org", ONE)
+    world.observe("plain.example.net", ONE)
+
+    def count(name=None):
+        return len(list(world.plan.grants_of("default/ci", ONE, name and from_text(name))))
+
+    assert (count(), count("any.example.org"), count("www.example.com")) == (2, 1, 0)
 
 
 # Applied, and open
@@ -383,6 +457,15 @@ def test_the_memory_of_what_grants_open_is_bounded():
     assert len(place._slots) == plan_module.TEMPLATES
 
 
+def test_the_memory_of_what_wide_grants_open_is_bounded():
+    world = World(POLICY.replace("443/TCP, 53/UDP", ranges(100)))
+    place, grants = world.plan.places["default/ci"], world.view().grants(from_text("both.example.com"))
+    assert place.slots(grants, 4) is place.slots(grants, 4)
+    for _ in range(4):
+        place.slots(replace(grants), 4)
+    assert len(place._slots) == 1
+
+
 # Wanted, and the difference
 
 
@@ -423,6 +506,23 @@ def test_the_name_that_an_element_has_stays_whoever_is_first_in_the_walk():
     world = World()
     world.observe("a.example.com", ONE)
     world.apply(world.observe("b.example.com", ONE))
+    assert world.changes() == []
+
+
+def test_a_shortened_name_stays_on_its_element_while_it_contributes():
+    world = World(POLICY.replace('"*.example.com"', '"**.example.com"'))
+    long_name = f"{'a' * 63}.{'b' * 63}.example.com"
+    world.observe("first.example.com", ONE)
+    world.apply(world.observe(long_name, ONE))
+    world.observe("last.example.com", ONE)
+    assert world.changes() == []
+
+
+def test_no_element_is_added_to_a_set_that_does_not_fit_or_waits_for_its_chain():
+    world = World()
+    port4, github4 = (each.spec for each in world.observe("set.example.org", ONE, who="web"))
+    world.plan.kernel.failed(github4)
+    world.plan.kernel.pending.add(port4)
     assert world.changes() == []
 
 
@@ -623,6 +723,55 @@ def test_cname_targets_beyond_the_bound_are_left_out():
     assert {each.key[:4] for each in elements} == {ONE}
 
 
+def test_cname_targets_that_are_left_out_are_counted_with_the_addresses():
+    wide = f'pattern: "*.tail.test", ports: [{ranges(4)}]'
+    world = World(POLICY.replace("name: tail.example.net, ports: [443/TCP]", wide))
+    targets = [f"n{number}.tail.test" for number in range(10)]
+    world.observe("www.example.com", ONE, TWO, cnames=targets[:1])
+    assert (world.plan.cut, world.plan.cut_of) == (0, ("", b""))
+    world.observe("www.example.com", ONE, TWO, cnames=targets)
+    assert world.plan.cut == 7 + 1
+
+
+# Room
+
+
+def test_a_full_set_lowers_the_limit_of_addresses_by_the_elements_of_each():
+    world = World()
+    cache = world.plan.caches.of("default/ci")
+    limit = cache.max_addresses
+    port4, addr4 = (endpoint_set(OURS, "default/ci", 4, ports=ports) for ports in (True, False))
+    world.plan.make_room(port4)  # It is empty.
+    world.apply(world.observe("both.example.com", ONE, TWO))
+    world.apply(world.observe("any.example.org", ONE))
+    world.plan.make_room(port4)
+    world.plan.make_room(addr4)
+    assert cache.max_addresses == limit // 3
+
+    world.apply(world.observe("set.example.org", ONE))
+    world.plan.make_room(HUB)  # It has no single endpoint.
+    assert world.plan.caches.passes.demanded
+
+
+def test_evicting_a_zombie_frees_its_elements_unless_a_lease_needs_them():
+    world = World(zombies_per_endpoint=10)
+    place, port4 = world.plan.places["default/ci"], endpoint_set(OURS, "default/ci", 4, ports=True)
+    for name in ("both.example.com", "set.example.org"):
+        world.observe(name, ONE)
+    world.collect(1100.0)
+    assert world.plan.elements_kept(place, port4, place.zombies.of(ONE)) == 4
+    world.observe("www.example.com", ONE, now=1100.0)
+    assert world.plan.elements_kept(place, port4, place.zombies.of(ONE)) == 0
+
+
+def test_a_shared_set_is_used_and_wanted_only_by_the_rules_that_name_it():
+    world = World()
+    world.observe("set.example.org", ONE)
+    world.observe("any.example.org", ONE, TWO)
+    assert [place.key for place in world.plan.users_of(HUB)] == ["default/ci"]
+    assert (world.plan.is_wanted(HUB, ONE), world.plan.is_wanted(HUB, TWO)) == (True, False)
+
+
 # What left
 
 
@@ -789,6 +938,57 @@ def test_other_permitted_ranges_are_new_rules():
     assert world.plan.edition == edition + 1
 
 
+@pytest.mark.parametrize(
+    ("change", "governs", "followed", "needs_repair"),
+    [
+        ("add", True, False, False),
+        ("remove", True, True, False),
+        ("remove", True, False, True),
+        ("remove", False, True, True),
+        ("replace", True, True, True),
+        ("return", True, True, True),
+    ],
+)
+def test_new_rules_need_a_repair_unless_the_firewall_does_all_the_work(
+    change, governs, followed, needs_repair
+):
+    world = World(ENDPOINTS.removesuffix("---\n"))
+    world.plan.governs = lambda _: governs
+    new = Endpoint("default", "new", {}, (ip_network("192.0.2.30"),))
+    world.policy.kinds = lambda _: EVERY_KIND
+    without, with_it = world.endpoints, world.endpoints.beside([new])
+    *earlier, last = {
+        "add": [with_it],
+        "remove": [with_it, without],
+        "replace": [with_it, without.beside([replace(new)])],
+        "return": [with_it, without, with_it],
+    }[change]
+    for table in earlier:
+        world.plan.enforce(InForce(world.policy, table))
+    assert world.plan.enforce(InForce(world.policy, last), followed=followed) is needs_repair
+
+
+def test_a_walk_skips_the_names_of_an_endpoint_that_was_removed_meanwhile():
+    for returns in (False, True):
+        world = World(names_per_endpoint=1_000)
+        for number in range(plan_module.STEP):
+            world.observe(f"n{number}.example.com", bytes((93, 0, 0, number)))
+        transactions = world.plan.additions(["default/ci"], 1000)
+        next(transactions)
+        world.swap(POLICY.replace("name: ci, labels", "name: other, labels"))
+        if returns:
+            world.swap(POLICY)
+        assert [adds for _, adds in transactions if adds] == []
+
+
+def test_an_answer_for_an_endpoint_that_is_gone_opens_nothing():
+    world, name = World(), from_text("www.example.com")
+    view = world.view()
+    world.swap(POLICY.replace("name: ci, labels", "name: other, labels"))
+    assert world.plan.observe_for(view, [(view.grants(name), name)], (ONE,), 0, 1000.0) == ()
+    assert collected(world, 2000.0) == []
+
+
 # Start
 
 
@@ -848,6 +1048,22 @@ def test_what_an_earlier_process_left_in_sets_that_nothing_names_any_more_goes()
     for spec in (old, gone):
         world.found(spec, {})
     assert not {old, gone} & set(world.plan.kernel.sets())
+
+
+def test_long_jobs_on_many_elements_work_in_steps():
+    world = World(addresses_per_name=1_000)
+    many = [bytes((93, 0, *divmod(number, 256))) for number in range(3 * plan_module.STEP)]
+    elements = world.observe("any.example.org", *many)
+    world.apply(elements)
+    name, plan = from_text("any.example.org"), world.plan
+    jobs = [
+        plan.adopt(elements[0].spec, dict.fromkeys(many, "any.example.org."), 1000.0),
+        plan.departed({"default/ci": [Gone(name, each, "idle") for each in many]}, {}),
+        plan.wanted({}),
+    ]
+    assert [len(list(job)) for job in jobs] == [3, 3, 3]
+    assert len(list(plan.review(plan.kernel.elements(), 1000))) == 4
+    assert len(list(plan.additions(plan.places, 1000))) == 4
 
 
 def test_a_shared_set_teaches_nothing_by_itself():
