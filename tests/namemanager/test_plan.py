@@ -604,7 +604,7 @@ def test_a_walk_is_cut_into_steps_and_survives_what_happens_between_them():
     for number in range(3 * plan_module.STEP):
         world.observe(f"n{number}.example.com", ONE)
     found, steps = set(), 0
-    for element in world.plan._wanted():
+    for element in world.plan._walk_wanted():
         if element is None:
             steps += 1
             world.observe(f"m{steps}.example.com", TWO)
