@@ -1143,7 +1143,7 @@ async def test_an_address_that_a_limit_cuts_off_is_named_once_a_minute():
     with capture_logs() as told:
         for wait in (0.0, SILENCE - 1, 1.0):
             await asyncio.sleep(wait)
-            manager._tell_of_evicted(removed)
+            manager._log_live_evictions(removed)
     assert [(each["endpoint"], each["name"], each["address"], each["others"]) for each in told] == [
         ("default/ci", "db.example.com.", "192.0.2.1", 1)
     ] * 2
