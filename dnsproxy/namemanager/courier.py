@@ -2,9 +2,8 @@
 
 *Group commit.* Answers that have to wait gather while a transaction is on its way, and the next transaction
 takes the elements of all of them. So its size follows the load, without a timer. No answer has a task of its
-own, and a client that gives up takes no write with it. After the write each answer is looked at: it leaves if
-all its elements count, else it gets another turn. An element is written even if its name has left the cache
-meanwhile, so the next collection looks at all that was `written`.
+own, so a client that gives up cancels no write. After the write, an answer is sent if the kernel has all its
+elements. Otherwise it returns to the queue.
 """
 
 from __future__ import annotations
@@ -31,12 +30,12 @@ if TYPE_CHECKING:
 
     T = TypeVar("T")
 
-TRANSACTION: Final = 1000  # elements in one transaction, 4 ms in the kernel
-HOLDS: Final = 100  # answers that end or are judged in one step, one to two milliseconds
+TRANSACTION: Final = 1000  # elements in one transaction, which takes 4 ms in the kernel
+HOLDS: Final = 100  # answers that end or are judged in one step, which takes one to two milliseconds
 
 
 class OutdatedError(Exception):
-    """Another instance keeps the firewall now, so a job has ended early."""
+    """A job has ended early, because another instance of the daemon has taken over the chains."""
 
 
 class Courier:
@@ -54,84 +53,93 @@ class Courier:
         self.waiting = waiting
         self.writer = writer
         self.governor = governor
+        # The elements written since the last collection, which checks whether a name still needs them.
         self.written: dict[tuple[SetSpec, bytes], None] = {}
-        self._kernel = kernel
+        self._kernel = kernel  # our record of the sets and their elements
         self._clock = clock
 
     async def judge_all(self) -> None:
-        """Judge all waiting answers by the rules in force."""
-        for at, hold in enumerate(self.waiting, 1):
+        """Judge all waiting answers by the current rules, in steps."""
+        for count, hold in enumerate(self.waiting, 1):
             self.waiting.judge(hold, self._clock())
-            if at % HOLDS == 0:
+            if count % HOLDS == 0:
                 await asyncio.sleep(0)
 
     async def write(self) -> None:
-        """Write one transaction of the elements that answers wait for, and let the answers go.
-
-        Sets that were failing before are written last, so that no other answer waits for them.
-        """
-        elements, left = self.waiting.take(TRANSACTION)
-        if pending := self._kernel.pending:
-            # These answers wait without a turn until their chain is in force.
+        """Write one transaction of the elements that answers wait for, and send the answers."""
+        elements, holds = self.waiting.take(TRANSACTION)
+        pending = self._kernel.pending
+        if pending:
+            # These sets wait for a new chain. Their answers stay out of the queue until the reconciler has
+            # loaded that chain, and puts them back.
             elements = [element for element in elements if element.spec not in pending]
-            left = [hold for hold in left if not any(element.spec in pending for element in hold.elements)]
+            holds = [hold for hold in holds if not any(element.spec in pending for element in hold.elements)]
+
+        # Sets that have failed before get a second transaction, so that they delay no other answer.
         failing = self.writer.failing
-        late = [element for element in elements if element.spec in failing] if failing else []
-        early = [element for element in elements if element.spec not in failing] if late else elements
+        first, second = elements, []
+        if failing:
+            first = [element for element in elements if element.spec not in failing]
+            second = [element for element in elements if element.spec in failing]
         try:
-            for adds in (early, late):
+            for adds in (first, second):
                 if adds:
                     await self.writer.write((), adds)
                     for spec, key, _ in adds:
+                        # A failing set may not have taken the element, and then there is nothing to collect.
                         if spec not in failing or self._kernel.name_of(spec, key) is not None:
                             self.written[spec, key] = None
-                left = await self._settle(left)
+                holds = await self._send_complete(holds)
         except BaseException:
-            self.waiting.put_back(left)
+            self.waiting.put_back(holds)
             raise
-        closed = self.writer.failing.keys() | self._kernel.unfit
-        if left and closed:
-            self.waiting.refuse_for(left, closed, self._clock())
-        if left:
-            self.waiting.put_back(left)
 
-    async def _settle(self, holds: Sequence[Hold]) -> list[Hold]:
-        """Release the answers that have all their elements, in steps; return the others."""
-        left: list[Hold] = []
-        for at in range(0, len(holds), HOLDS):
-            if at:
+        if holds:
+            # If a set has refused a write or failed its check, its answers need not wait for their deadline.
+            unusable = self.writer.failing.keys() | self._kernel.unfit
+            if unusable:
+                self.waiting.refuse_for(holds, unusable, self._clock())
+            self.waiting.put_back(holds)
+
+    async def _send_complete(self, holds: Sequence[Hold]) -> list[Hold]:
+        """Send the answers that have all their elements, in steps. Return the other answers."""
+        incomplete: list[Hold] = []
+        for start in range(0, len(holds), HOLDS):
+            if start > 0:
                 await asyncio.sleep(0)
-            left += self.waiting.settle(holds[at : at + HOLDS], self._clock())
-        return left
+            incomplete += self.waiting.settle(holds[start : start + HOLDS], self._clock())
+        return incomplete
 
     async def breathe(self) -> None:
-        """Between two steps of a job, let the loop turn and answers pass."""
+        """Between two steps of a job, let other tasks run, and write the elements of waiting answers."""
         await asyncio.sleep(0)
         if self.waiting.queued:
             await self.write()
-        if self.governor.paused:
+        if self.governor.paused:  # Another instance has taken over the chains.
             raise OutdatedError
 
     async def while_answers_pass(self, call: Coroutine[Any, Any, T]) -> T:
         """Wait for a long call, and write the elements of answers that come meanwhile."""
-        running = asyncio.get_running_loop().create_task(call)
-        running.add_done_callback(lambda _: self.wake.set())
+        task = asyncio.get_running_loop().create_task(call)
+        task.add_done_callback(lambda _: self.wake.set())
         try:
-            while not running.done():
+            while not task.done():
                 if self.waiting.queued:
                     await self.write()
-                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)  # A write may not suspend, and the call has to make progress.
                 else:
                     await self.wake.wait()
                     self.wake.clear()
-            return running.result()
+            return task.result()
         except (DnsproxyError, OSError):
-            return await running  # it may mend what made the write fail, and the answers get another turn
+            # If a write has failed, its answers are back in the queue, and the call may remove the cause. If
+            # the call itself has failed, this raises its error again.
+            return await task
         finally:
-            running.cancel()
+            task.cancel()
 
     async def stepwise(self, steps: Generator[None, None, T]) -> T:
-        """Work in steps, breathing between them; return their result. A failure abandons them."""
+        """Run a generator, with `breathe` between its steps, and return its result. An error closes it."""
         with closing(steps):
             while True:
                 try:
