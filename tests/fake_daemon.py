@@ -23,6 +23,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Say nothing."""
 
     def answer(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))  # An unread body would cause a reset.
         self.server.owner.asked.append(f"{self.command} {self.path}")
         status, body, whole = self.server.owner.find(self.command, self.path)
         self.send_response(status)

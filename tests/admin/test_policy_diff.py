@@ -1,14 +1,21 @@
 """What `/v1/policy/diff` calls lost, unknown and allowed."""
 
+from dataclasses import replace
+from math import inf
+
 import pytest
 from admin_world import World, plain
 from home import cilium, dns_rule, document, native
 
 from dnsproxy.admin import grants
 from dnsproxy.admin.policy_diff import compare
+from dnsproxy.cache.aliases import Alias
 from dnsproxy.config import read as read_settings
 from dnsproxy.errors import DocumentError
+from dnsproxy.rules.query_limits import QueryLimits
+from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.files import no_documents
+from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.sources.source import Contribution, FixedSource
 from dnsproxy.wire import addresses, names
@@ -204,3 +211,64 @@ async def test_the_daemon_opens_no_list(tmp_path):
     (tmp_path / "names.txt").write_text("a.test\n")
     with pytest.raises(DocumentError, match="not in the request"):
         await compare(World().state, {f"{tmp_path}/new.yaml": native("ci", {"file": "names.txt"})}, {})
+
+
+async def test_a_denial_of_a_cname_target_loses_the_name_that_leads_to_it():
+    world = await having_used(CI + native("ci", "a.test"))
+    world.exchange.aliases.add(
+        Alias("default/ci", names.from_text("cdn.test"), inf, names.from_text("a.test"))
+    )
+    assert "lost a.test" in await changes(world, CI + policy(allow=["a.test"], deny=["cdn.test"]))
+
+
+async def test_what_was_refused_and_would_pass_is_listed_once_and_the_latest_first():
+    world = await having_used(CI + native("ci", "a.test"))
+    for name in "b.test", "c.test", "d.test":
+        world.now += 1
+        world.ask(name, peer=PEER)
+    first = (await report(world, CI + native("ci", "a.test", "b.test", "c.test")))["endpoints"][0]
+    assert [(row["target"], row["entry"]["text"]) for row in first["allowed"]] == [
+        ("c.test", "c.test"),
+        ("b.test", "b.test"),
+    ]
+
+
+async def test_a_name_that_passed_in_an_audit_may_be_lost_without_an_entry():
+    world = World(CI + policy(allow=[], mode="audit"))
+    world.ask("a.test", peer=PEER)
+    assert "unknown a.test" in await changes(world, CI + native("ci"))
+
+
+async def test_a_name_whose_lease_has_ended_counts_while_its_address_is_open():
+    world = await having_used(CI + native("ci", "*.test"))
+    world.now += 400
+    world.collect()
+    assert "lost a.test" in await changes(world, CI + native("ci"))
+
+
+async def test_a_timed_audit_may_hide_a_loss():
+    world = await having_used(CI + native("ci", "a.test"))
+    await world.grants.add("default/ci", AUDIT, None, 600, "root")
+    world.policy.audit(world.endpoints.endpoints, world.grants.audits((), ()))
+    assert await changes(world, CI + native("ci")) == {"unknown None"}
+
+
+async def test_the_limits_of_the_settings_count_on_both_sides():
+    world = await having_used(CI + native("ci", "a.test"))
+    world.enforce(replace(world.force, dns=DnsSettings(limits=QueryLimits(budget=1024))))
+    looser = native("ci", "a.test").replace(
+        "metadata:", "metadata:\n  annotations: {dnsproxy/dns-budget: '4096'}"
+    )
+    assert await changes(world, CI + looser) == set()
+
+
+async def test_the_worst_endpoints_come_first_and_then_all_by_name():
+    others = "".join(document("Endpoint", name, addresses=[f"10.2.0.{ord(name)}"]) for name in "zba")
+    world = await having_used(others + CI + native("ci", "a.test") + native("z"))
+    rows = (await report(world, others + CI + native("ci")))["endpoints"]
+    assert [row["endpoint-id"].removeprefix("default/") for row in rows] == ["z", "ci", "a", "b", "host"]
+
+
+async def test_new_clients_have_no_former_endpoint():
+    rows = (await report(World(CI), CI + LAN))["endpoints"]
+    assert (None, "default/lan") in [(row["endpoint-id"], row["new-endpoint-id"]) for row in rows]

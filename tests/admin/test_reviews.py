@@ -1,14 +1,20 @@
-"""Reviews of endpoints whose rules are not in files. tests/e2e/test_review.py has the others."""
+"""The guards of a review, and its text to copy. tests/e2e/test_review.py has reviews with a real daemon."""
+
+from dataclasses import replace
 
 import pytest
-from admin_world import POLICY, World
+from admin_world import CI, POLICY, World
+from home import document, native
 
 from dnsproxy import config
 from dnsproxy.admin import reviews
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import learn_rules
 from dnsproxy.rules import containers
 from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.loading import load
+from dnsproxy.sources.grants import AUDIT
 
 LABELS = {containers.POLICY: "job", containers.NAME: "job", containers.ALLOW: "old.test"}
 
@@ -37,3 +43,89 @@ async def test_a_container_and_a_pod_get_a_text_to_copy(endpoint, text, step, is
     assert text in result.text
     assert step in result.instruction
     assert not path.exists()
+
+
+AUDIT_ALL = document("EgressPolicy", "audit", endpointSelector={}, mode="audit", allow=[])
+OTHER = document("Endpoint", "tv", addresses=["10.2.0.6"])
+
+
+class Site(World):
+    """A daemon whose endpoint `ci` has asked for two names."""
+
+    def __init__(self, folder, policies=AUDIT_ALL, addresses=("10.1.0.5",)):
+        documents = document("Endpoint", "ci", addresses=list(addresses)) + OTHER + policies
+        super().__init__(documents)
+        settings = config.read("policy: {saved: saved.d}", str(folder / "dnsproxy.yaml"))
+        self.folder, self.file = settings.policy.directory, settings.policy.saved / "reviewed_default_ci.yaml"
+        self.folder.mkdir()
+        (self.folder / "all.yaml").write_text(documents)
+        self.state.settings, self.state.saved_folder = settings, lambda: settings.policy.saved
+        self.state.cluster_domain = lambda: "cluster.local"
+        for name in "a.test", "b.test":
+            self.ask(name, peer=("10.1.0.5", 40_000))
+
+    async def open(self):
+        return await reviews.open_review(self.state, self.endpoint())
+
+    async def enforce_review(self, review, ticked=(0,), *, endpoint=None, is_confirmed=False):
+        endpoint = endpoint or self.endpoint()
+        return await reviews.enforce(
+            self.state, endpoint, review.review, ticked, "root", is_confirmed=is_confirmed
+        )
+
+
+@pytest.mark.parametrize("policies", ["", native("ci", "c.test")], ids=["free", "enforced"])
+async def test_without_an_audit_there_is_nothing_to_review(tmp_path, policies):
+    with pytest.raises(DnsproxyError, match="start an audit first"):
+        await Site(tmp_path, policies).open()
+
+
+async def test_a_review_of_a_whole_network_needs_a_confirmation(tmp_path):
+    site = Site(tmp_path, addresses=["10.1.0.0/24"])
+    review = await site.open()
+    assert "every device in 10.1.0.0/24" in review.caution
+    with pytest.raises(DnsproxyError, match="confirmed=true"):
+        await site.enforce_review(review)
+    assert not site.file.exists()
+    await site.enforce_review(review, is_confirmed=True)
+    assert "# left out: b.test" in site.file.read_text()
+
+
+async def test_only_the_last_reviews_stay_open(tmp_path):
+    site = Site(tmp_path)
+    oldest, second, *_ = [await site.open() for _ in range(reviews.KEPT + 1)]
+    with pytest.raises(DnsproxyError, match="out of date"):
+        await site.enforce_review(oldest)
+    assert (await site.enforce_review(second)).files == [str(site.file)]
+
+
+async def test_a_review_that_does_not_fit_any_more_saves_nothing(tmp_path):
+    site = Site(tmp_path)
+    review = await site.open()
+    with pytest.raises(DnsproxyError, match="no entry number 2"):
+        await site.enforce_review(review, [0, 2])
+    with pytest.raises(DnsproxyError, match="out of date, so"):
+        await site.enforce_review(review, endpoint=replace(site.endpoint(), labels={"app": "other"}))
+    denial = document("EgressPolicy", "no", endpointSelector={}, deny=["b.test"])
+    (site.folder / "deny.yaml").write_text(denial)
+    with pytest.raises(DnsproxyError, match="or its record has changed"):
+        await site.enforce_review(review, [0, 1])
+    assert not site.file.exists()
+
+
+async def test_a_review_ends_the_timed_audit_of_its_endpoint_and_no_other_grant(tmp_path):
+    site = Site(tmp_path)
+    for key, name in (CI, AUDIT), ("default/tv", AUDIT), (CI, "c.test"):
+        await site.grants.add(key, name, None, 600, "root")
+    await site.enforce_review(await site.open())
+    assert [(grant.endpoint, grant.name) for grant in site.grants] == [("default/tv", AUDIT), (CI, "c.test")]
+
+
+@pytest.mark.parametrize("selector", [{}, {"matchLabels": {"app": "tv"}}], ids=["shared", "for another"])
+async def test_a_file_of_reviews_that_root_has_turned_to_other_endpoints_is_left_alone(tmp_path, selector):
+    site = Site(tmp_path)
+    edited = document("EgressPolicy", "reviewed", endpointSelector=selector, mode="audit", allow=[])
+    endpoints, policy = load([("all.yaml", (site.folder / "all.yaml").read_text()), (str(site.file), edited)])
+    site.enforce(replace(site.force, policy=policy, endpoints=endpoints))
+    with pytest.raises(DnsproxyError, match="no longer selects default/ci alone"):
+        await site.open()

@@ -1,0 +1,287 @@
+"""Each situation gives its findings, with the codes and severities that scripts and alerts rely on."""
+
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+from admin_world import CI, World
+from home import document, native
+
+from dnsproxy import config
+from dnsproxy.admin.finders import findings
+from dnsproxy.errors import Problem
+from dnsproxy.explain.diagnosis.surroundings import Obstacle
+from dnsproxy.explain.findings import CLOSED, OPEN
+from dnsproxy.explain.outsiders import Outsider
+from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
+from dnsproxy.observe.losses import Loss
+from dnsproxy.proxy.servers import FAILURES, Routes, Server
+from dnsproxy.rules.loading import load
+from dnsproxy.sources.folder import SET_ASIDE
+
+ENDPOINT = document("Endpoint", "ci", addresses=["10.1.0.5"])
+OTHER = document("Endpoint", "tv", addresses=["10.1.0.6"])
+ALLOWING = ENDPOINT + native("ci", "a.test:443")
+USER_SET = "4#inet#mine#web"
+
+
+def policy(who="ci", **spec):
+    return document("EgressPolicy", who, endpointSelector={"matchLabels": {"app": who}}, **spec)
+
+
+def healthy(documents=ALLOWING, settings="", **replaced):
+    world = World(documents)
+    world.manager.ready.set()
+    world.domains = None
+    world.state.settings = config.read(settings, "dnsproxy.yaml")
+    vars(world.state).update(replaced)
+    return world
+
+
+def found(world):
+    return [f"{finding.severity} {finding.code}" for finding in findings(world.state)]
+
+
+def only_finding(world):
+    [finding] = findings(world.state)
+    return finding
+
+
+@pytest.mark.parametrize(
+    ("method", "result", "expected"),
+    [
+        ("awaited_sources", ["waiting for Kubernetes"], "error source-awaited"),
+        ("upstream_warnings", ["the previous servers are kept"], "warning upstream-kept"),
+        ("follow_warnings", ["a.test has no address"], "warning set-warning"),
+        ("needs_restart", ["listen"], "warning restart-needed"),
+        ("source_problems", ["unknown label"], "error source-error"),
+        ("broken", {"listen": "address in use"}, "critical task-failed"),
+        ("faults", {"settings": "a:1: x", "policies": "a:1: x"}, "critical file-error"),
+    ],
+)
+def test_what_a_part_of_the_daemon_reports(method, result, expected):
+    assert found(healthy(**{method: lambda: result})) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("evidence", "expected"),
+    [
+        ({}, []),
+        ({"rules": 3}, []),
+        ({"unused_sets": [(USER_SET,)]}, ["warning sets-unused"]),
+        ({"outsiders": {CI: Outsider(CI, bytes(4), "vlan7")}}, ["critical outside-firewall"]),
+        ({"bypass": "resolv.conf names another server"}, ["warning proxy-bypassed"]),
+        ({"obstacles": [Obstacle("forwarding is off", "turn it on")]}, ["warning forwarding-blocked"]),
+        ({"saved_copies": [Obstacle("it has our table", "remove it")]}, ["warning saved-ruleset"]),
+        ({"lacks_folder": True}, ["warning folder-missing"]),
+    ],
+)
+def test_what_the_survey_has_found(evidence, expected):
+    world = healthy()
+    world.state.survey = replace(world.state.survey, **evidence)
+    assert found(world) == expected
+
+
+def test_the_default_policy_folder_may_be_missing(tmp_path):
+    world = healthy()
+    world.state.survey.lacks_folder, world.folder = True, tmp_path / "policies.d"
+    assert found(world) == []
+
+
+def test_failures_of_single_parts():
+    world = healthy(user_rules=SimpleNamespace(problem="another program has the log group"))
+    world.state.surroundings.arrivals.losses.append(
+        Loss("br0", {"UDP"}, {4}, "ufw drops them", "ufw allow 53")
+    )
+    world.state.failed_hooks["notices.hook_url"] = "refused"
+    world.manager.governor.closed = {CI: "it has too many rules"}
+    world.manager.writer.failing["inet mine web"] = "it is full"
+    assert sorted(found(world)) == [
+        "critical queries-lost",
+        "error endpoint-closed",
+        "error set-failing",
+        "note connections-unrecorded",
+        "warning hook-failed",
+    ]
+    assert found(healthy(user_rules=SimpleNamespace(problem=""))) == []
+
+
+def test_a_firewall_that_is_not_in_place_has_a_fix_for_each_cause():
+    world = healthy(settings="firewall: {inside: [br0]}")
+    world.sets.enforces = False
+    assert found(world) == ["warning sets-only-shown"]
+    world.sets.enforces = True
+    world.manager.ready.clear()
+    assert found(world) == ["critical starting"]
+    assert "wait for the start" in only_finding(world).fix
+    world.manager.ready.set()
+    world.manager.problem = "the kernel refuses the rules"
+    assert found(world) == ["critical not-enforcing"]
+    assert "`firewall.inside` needs a restart" in only_finding(world).fix
+    world.manager.problem = None
+    world.plan.force = replace(world.plan.force, switched_off=True)
+    assert only_finding(world).fix == "dnsproxy firewall on"
+
+
+@pytest.mark.parametrize(
+    ("policies", "expected"),
+    [
+        ("", []),
+        (policy(resolve=["a.test"]), []),
+        (policy(allow=["a.test:443"]), ["error sets-unused"]),
+        (policy(set=USER_SET, allow=[]), ["error sets-unused"]),
+        (policy(set=USER_SET, allow=[], mode="audit"), ["warning sets-unused"]),
+        (
+            policy(set=USER_SET, allow=[], mode="audit") + policy("tv", set=USER_SET, allow=[]),
+            ["error sets-unused"],
+        ),
+    ],
+)
+def test_sets_that_no_rule_uses_matter_if_a_policy_relies_on_them(policies, expected):
+    world = healthy(ENDPOINT + OTHER + policies)
+    world.state.survey.rules = 0
+    assert found(world) == expected
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_governed", "has_judgement", "expected"),
+    [
+        ({"allow": ["a.test:443"]}, False, False, ["warning only-dns-filtered"]),
+        ({"allow": ["a.test:443"]}, True, False, []),
+        ({"allow": ["a.test:443"]}, False, True, []),
+        ({"allow": ["a.test:443"], "set": USER_SET}, False, False, []),
+        ({"allow": ["a.test:443"], "mode": "audit"}, False, False, []),
+        ({"resolve": ["a.test"]}, False, False, []),
+    ],
+)
+def test_an_endpoint_that_the_firewall_is_not_for(spec, is_governed, has_judgement, expected):
+    world = healthy(ENDPOINT + policy(**spec))
+    world.manager.governor.firewall, world.plan.governs = object(), lambda _: is_governed
+    if has_judgement:
+        used_sets = list(world.plan.places[CI].sets.values())
+        world.state.survey.own_rules = Report({CI: Judgement(CI, used_sets=used_sets)})
+    assert found(world) == expected
+
+
+OPEN_FAULT, CLOSED_FAULT = Fault(OPEN, CI, "all pass", "mend"), Fault(CLOSED, CI, "none passes", "mend")
+
+
+@pytest.mark.parametrize(
+    ("judgement", "rules", "expected"),
+    [
+        ({}, 1, []),
+        ({"faults": [OPEN_FAULT]}, 1, [f"error {OPEN}"]),
+        ({"faults": [OPEN_FAULT], "doubt": "a mark"}, 1, [f"error {OPEN}"]),
+        ({"doubt": "a mark"}, 1, ["note rules-unknown"]),
+        ({"is_web_open": True}, 1, ["note rules-exception"]),
+        # Without any rule for the sets, that is the one thing to say about addresses that pass.
+        ({"faults": [OPEN_FAULT]}, 0, ["error sets-unused"]),
+        ({"doubt": "a mark"}, 0, ["error sets-unused"]),
+        ({"faults": [CLOSED_FAULT]}, 0, ["error sets-unused", f"error {CLOSED}"]),
+    ],
+)
+def test_the_judgement_of_the_users_own_rules(judgement, rules, expected):
+    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), 'defaults: "0.7.0"')
+    world.state.survey.rules = rules
+    world.state.survey.own_rules = Report({CI: Judgement(CI, **judgement)})
+    assert found(world) == expected
+
+
+def test_with_older_defaults_a_fault_of_the_users_rules_is_only_a_warning():
+    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), 'defaults: "0.6.0"')
+    world.state.survey.own_rules = Report({CI: Judgement(CI, [OPEN_FAULT])})
+    assert found(world) == [f"warning {OPEN}"]
+
+
+@pytest.mark.parametrize(("others", "severity"), [("", "note"), (OTHER, "warning")])
+def test_a_policy_without_an_endpoint_is_suspect_beside_an_endpoint_without_a_policy(others, severity):
+    world = healthy(ALLOWING + others + native("typo", "a.test"))
+    world.state.file_statements = lambda: world.policy.statements
+    assert found(world) == [f"{severity} policy-unused"]
+
+
+def test_a_client_without_an_endpoint_is_noted_for_ten_minutes():
+    world = healthy()
+    for source in "10.9.0.1", "10.9.0.2":
+        world.now += 1
+        world.ask("a.test", source)
+    world.now += 599
+    assert found(world) == ["note unknown-client"]
+    assert only_finding(world).subject == "10.9.0.2"
+    world.now += 2
+    assert found(world) == []
+
+
+@pytest.mark.parametrize(
+    ("attributes", "message"),
+    [
+        ({}, None),
+        ({"failures": FAILURES - 1}, None),
+        ({"failures": FAILURES, "has_answered": True}, "fails: it does not answer"),
+        ({"problem": "wrong certificate"}, "fails: wrong certificate"),
+        ({"problem": "connection reset", "has_answered": True}, None),
+        ({"errors": 1}, "only with errors"),
+        ({"errors": 1, "has_answered": True}, None),
+        ({"declined_at": 990.0}, "rate limit"),
+    ],
+)
+def test_one_of_two_upstream_servers(attributes, message):
+    world = healthy()
+    world.routes = Routes([world.server, Server("192.0.2.54")], {})
+    vars(world.server).update(attributes)
+    assert found(world) == (["warning upstream-failing"] if message else [])
+    assert not message or message in only_finding(world).message
+
+
+def test_an_outage_of_all_servers_is_one_finding_with_their_problems():
+    world, other = healthy(), Server("192.0.2.54")
+    world.routes = Routes([world.server, other], {})
+    world.server.failures = other.failures = FAILURES
+    other.problem = "wrong certificate"
+    assert found(world) == ["critical no-upstream"]
+    assert only_finding(world).message.endswith(": 192.0.2.53:53, 192.0.2.54:53 (wrong certificate)")
+
+
+@pytest.mark.parametrize(
+    ("routes", "severity"), [({}, "critical"), ({b"\x04corp\x00": [Server("192.0.2.54")]}, "error")]
+)
+def test_a_missing_default_server_is_critical_unless_routes_work(routes, severity):
+    world = healthy(awaited_server=lambda: "waiting for a DNS server")
+    world.routes = Routes([world.server], routes)
+    assert found(world) == [f"{severity} no-upstream"]
+    assert only_finding(world).message == "waiting for a DNS server"
+
+
+def test_the_errors_of_files_differ_by_what_they_cost():
+    errors = [
+        Problem("backup.yaml", 0, 0, "", "is not read", SET_ASIDE),
+        Problem("policy.json", 1, 1, "", "unknown key"),
+        Problem("other.json", 1, 1, "", "is no policy"),
+    ]
+    world = healthy(
+        rulebook=SimpleNamespace(errors=lambda: errors),
+        source_problems=partial(map, str, errors),
+        left_out=lambda: ["policy.json"],
+    )
+    assert found(world) == ["note file-ignored", "critical policy-left-out", "error source-error"]
+
+
+@pytest.mark.parametrize(("settings", "step"), [("", "dnsproxy reload"), ("docker: {}", "recreated")])
+def test_the_fix_for_an_error_of_a_source_fits_the_installation(settings, step):
+    assert step in only_finding(healthy(settings=settings, source_problems=lambda: ["an error"])).fix
+
+
+def test_each_line_of_a_fault_is_a_finding_with_the_kinds_of_files_that_have_it():
+    world = healthy()
+    world.faults = {"settings": "first\nsecond", "policies": "first\nsecond", "upstreams": "third"}
+    subjects = [finding.subject for finding in findings(world.state)]
+    assert subjects == ["settings and policies", "settings and policies", "upstreams"]
+
+
+def test_skipped_lines_of_a_list():
+    world, lines = healthy(), "||a.test^\nb.test##.banner\n"
+    files = [("policies.yaml", ENDPOINT + policy(allow=["b.test"], deny=[{"file": "ads.txt"}]))]
+    endpoints, rules = load(files, read_list=lambda *_: lines)
+    world.enforce(replace(world.force, policy=rules, endpoints=endpoints))
+    assert found(world) == ["warning list-lines-skipped"]

@@ -1,0 +1,70 @@
+"""What the daemon reads for its findings, and how often."""
+
+import pytest
+from admin_world import World
+from home import document
+
+from dnsproxy import config
+from dnsproxy.explain.diagnosis import surroundings
+from dnsproxy.explain.diagnosis.surroundings import Obstacle
+
+ENDPOINT = document("Endpoint", "ci", addresses=["10.1.0.5"])
+USER_SET = "4#inet#mine#web"
+
+
+@pytest.fixture(autouse=True)
+def saved_copies(monkeypatch):
+    """What the files of nftables.service would give."""
+    found = []
+    monkeypatch.setattr(surroundings, "saved_table", lambda _table: found)
+    return found
+
+
+async def survey_of(world):
+    await world.state.refresh_survey()
+    return world.state.survey
+
+
+@pytest.mark.parametrize(
+    ("spec", "used_set", "is_unused"),
+    [
+        ({"set": USER_SET}, "other", True),
+        ({"set": USER_SET}, "web", False),
+        ({"set": USER_SET}, "ep.default.ci.addr4", False),
+        ({"set": USER_SET, "mode": "audit"}, "other", False),
+        ({"set": USER_SET, "mode": "sets"}, "other", False),
+        ({}, "other", False),
+    ],
+)
+async def test_the_sets_of_a_restricting_policy_that_no_rule_reads(spec, used_set, is_unused):
+    async def count_rules(specs=None):
+        return int(specs is None or any(each.name == used_set for each in specs))
+
+    world = World(ENDPOINT + document("EgressPolicy", "ci", endpointSelector={}, allow=["a.test"], **spec))
+    world.manager.ready.set()
+    world.sets.count_rules = count_rules
+    assert (await survey_of(world)).unused_sets == ([(USER_SET,)] if is_unused else [])
+
+
+@pytest.mark.parametrize(
+    ("settings", "folder", "is_lacking"),
+    [("docker: {}", "gone", True), ("docker: {}", "", False), ("", "gone", False)],
+)
+async def test_a_missing_policy_folder_is_looked_for_beside_a_container_engine(
+    tmp_path, settings, folder, is_lacking
+):
+    world = World()
+    world.state.settings, world.folder = config.read(settings, "dnsproxy.yaml"), tmp_path / folder
+    assert (await survey_of(world)).lacks_folder == is_lacking
+
+
+async def test_an_obstacle_is_looked_for_every_few_seconds_and_its_end_is_seen_at_once(saved_copies):
+    world = World()
+    await survey_of(world)
+    saved_copies.append(Obstacle("a file has our table", "remove it"))
+    world.now += 4
+    assert not (await survey_of(world)).saved_copies
+    world.now += 2
+    assert (await survey_of(world)).saved_copies
+    saved_copies.clear()
+    assert not (await survey_of(world)).saved_copies
