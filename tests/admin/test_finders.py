@@ -15,10 +15,14 @@ from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.findings import CLOSED, OPEN
 from dnsproxy.explain.outsiders import Outsider
 from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
+from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.losses import Loss
+from dnsproxy.proxy.floods import Flood
 from dnsproxy.proxy.servers import FAILURES, Routes, Server
 from dnsproxy.rules.loading import load
+from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.folder import SET_ASIDE
+from dnsproxy.sources.unit_work import Remark
 
 ENDPOINT = document("Endpoint", "ci", addresses=["10.1.0.5"])
 OTHER = document("Endpoint", "tv", addresses=["10.1.0.6"])
@@ -194,7 +198,10 @@ def test_with_older_defaults_a_fault_of_the_users_rules_is_only_a_warning():
     assert found(world) == [f"warning {OPEN}"]
 
 
-@pytest.mark.parametrize(("others", "severity"), [("", "note"), (OTHER, "warning")])
+@pytest.mark.parametrize(
+    ("others", "severity"),
+    [("", "note"), (OTHER, "warning"), (document("Endpoint", "lan", addresses=["10.2.0.0/24"]), "note")],
+)
 def test_a_policy_without_an_endpoint_is_suspect_beside_an_endpoint_without_a_policy(others, severity):
     world = healthy(ALLOWING + others + native("typo", "a.test"))
     world.state.file_statements = lambda: world.policy.statements
@@ -285,3 +292,89 @@ def test_skipped_lines_of_a_list():
     endpoints, rules = load(files, read_list=lambda *_: lines)
     world.enforce(replace(world.force, policy=rules, endpoints=endpoints))
     assert found(world) == ["warning list-lines-skipped"]
+
+
+def test_a_way_around_the_firewall_is_not_mended_by_a_resync():
+    world = healthy()
+    world.manager.governor.firewall, world.plan.governs = object(), lambda _: True
+    world.plan.force = replace(world.plan.force, gaps=("a bridge passes the firewall by",))
+    assert found(world) == ["critical not-enforcing"]
+    assert only_finding(world).fix.startswith("close the way around")
+
+
+def test_endpoints_that_lack_the_same_setting_share_a_finding():
+    world = healthy(ALLOWING + OTHER + native("tv", "a.test:443"))
+    world.manager.governor.firewall = object()
+    assert "the queries of default/ci and 1 more," in only_finding(world).message
+
+
+@pytest.mark.parametrize(
+    ("used_set", "expected"),
+    [("web", ["warning name-in-no-set"]), ("ep.default.ci.addr4", []), ("extra", [])],
+)
+def test_a_name_is_in_no_set_unless_the_users_rules_read_one_that_it_fills(used_set, expected):
+    entries = [{"name": "a.test", "set": USER_SET}, {"name": "b.test", "set": "extra"}]
+    world = healthy(ENDPOINT + policy(allow=entries))
+    specs = [*world.plan.shared_sets(), *world.plan.places[CI].sets.values()]
+    used_sets = [spec for spec in specs if spec.name in (used_set, f"{used_set}4")]
+    world.state.survey.own_rules = Report({CI: Judgement(CI, used_sets=used_sets), "gone": Judgement("gone")})
+    assert found(world) == expected
+
+
+@pytest.mark.parametrize(
+    ("age", "runs_vrrp", "expected"), [(4, True, ["warning vrrp-refused"]), (6, True, []), (4, False, [])]
+)
+def test_refused_vrrp_packets_count_while_they_come_and_this_host_runs_vrrp(age, runs_vrrp, expected):
+    packet = Refused("stranger", b"", bytes([10, 9, 0, 2]), bytes([224, 0, 0, 18]), 112, 0)
+    world = healthy(last_vrrp=lambda: (packet, world.now - age))
+    world.state.survey.runs_vrrp = runs_vrrp
+    assert found(world) == expected
+
+
+def test_no_policy_looks_unused_while_the_restrictions_are_switched_off():
+    world = healthy(ALLOWING + native("typo", "a.test"))
+    world.state.file_statements = lambda: world.policy.statements
+    world.plan.force = replace(world.plan.force, switched_off=True)
+    assert found(world) == ["critical not-enforcing"]
+
+
+@pytest.mark.parametrize(
+    ("certificate", "mode", "is_governed", "expected"),
+    [
+        ("dns.test", "audit", True, ["warning audit-unencrypted"]),
+        ("", "audit", True, []),
+        ("dns.test", "enforce", True, []),
+        ("dns.test", "audit", False, []),
+    ],
+)
+def test_an_audited_host_goes_around_an_encrypted_server(certificate, mode, is_governed, expected):
+    world = healthy(document("Endpoint", "host") + policy("host", allow=[], mode=mode))
+    world.plan.force = replace(world.plan.force, dns=DnsSettings(audit_only_observes=True))
+    world.server.certificate, world.plan.governs = certificate, lambda _: is_governed
+    assert found(world) == expected
+    assert not expected or only_finding(world).fix.endswith("enforce the policy")
+
+
+@pytest.mark.parametrize(("address", "client"), [(bytes([10, 1, 0, 5]), "10.1.0.5"), (b"", CI)])
+def test_the_fix_for_a_flood_names_its_sender_as_closely_as_it_is_known(address, client):
+    world = healthy()
+    world.exchange.floods.recent = lambda _now: [Flood("queries", CI, address)]
+    assert found(world) == ["warning flood"]
+    assert f"`dnsproxy monitor -e {client}`" in only_finding(world).fix
+
+
+@pytest.mark.parametrize(
+    ("restricted", "is_warning", "expected"),
+    [
+        ([], True, []),
+        (["alice"], True, [("warning", "default/alice starts jobs; stop it")]),
+        (["alice", "bob"], False, [("note", "each of default/alice, default/bob starts jobs; stop it")]),
+    ],
+)
+def test_a_remark_on_users_is_made_once_and_only_for_those_with_a_policy(restricted, is_warning, expected):
+    users = document("Endpoint", "alice", users=[54321]) + document("Endpoint", "bob", users=[54322])
+    units = SimpleNamespace(remarks=lambda _key: [Remark("starts jobs", "stop it", is_warning)])
+    world = healthy(
+        users + "".join(map(native, restricted)), rulebook=SimpleNamespace(errors=list, units=units)
+    )
+    assert [(each.severity, each.message) for each in findings(world.state)] == expected

@@ -272,3 +272,52 @@ async def test_the_worst_endpoints_come_first_and_then_all_by_name():
 async def test_new_clients_have_no_former_endpoint():
     rows = (await report(World(CI), CI + LAN))["endpoints"]
     assert (None, "default/lan") in [(row["endpoint-id"], row["new-endpoint-id"]) for row in rows]
+
+
+async def test_a_change_has_the_time_of_the_last_use_of_any_address():
+    world = await having_used(CI + native("ci", "a.test"))
+    world.now += 30
+    world.learn("default/ci", "a.test", "93.184.216.35")
+    [lost] = (await report(world, CI + native("ci")))["endpoints"][0]["lost"]
+    assert lost["last-seen"] == world.state.time(world.now)
+
+
+@pytest.mark.parametrize(("selector", "kind"), [({"matchLabels": {"app": "ci"}}, "lost"), ({}, "unknown")])
+async def test_the_record_of_a_shared_entry_does_not_tell_who_has_used_it(selector, kind):
+    def documents(*allow):
+        return CI + LAN + document("EgressPolicy", "p", endpointSelector=selector, allow=list(allow))
+
+    world = await having_used(documents("a.test", "forgotten.test"))
+    world.ask("forgotten.test", peer=PEER)
+    rows = (await report(world, documents("a.test")))["endpoints"]
+    [change] = next(row[kind] for row in rows if row["endpoint-id"] == "default/ci")
+    assert (change["target"], change["last-seen"]) == ("forgotten.test", world.state.time(world.now))
+
+
+@pytest.mark.parametrize(
+    ("firewall", "can_read_notes", "is_lost"),
+    [("{inside: [lan]}", True, False), ("{inside: [lan]}", False, True), ("{}", True, True)],
+)
+async def test_a_name_of_the_warm_up_counts_as_used_unless_all_connections_are_seen(
+    firewall, can_read_notes, is_lost
+):
+    async def last_uses(_key, _addresses):
+        if not can_read_notes:
+            raise OSError
+        return {}
+
+    world = World(CI + native("ci", "a.test"))
+    world.state.settings = read_settings(f"firewall: {firewall}", "dnsproxy.yaml")
+    world.tracker.last_uses, world.caches.passes.reads_notes = last_uses, True
+    await world.state.uses.update()
+    world.learn("default/ci", "a.test", ADDRESS)
+    assert ("lost a.test" in await changes(world, CI + native("ci"))) == is_lost
+
+
+async def test_connections_to_several_addresses_of_a_name_are_one_change():
+    world = await having_used(CI + policy(allow=[], mode="audit"))
+    for name, last_octet in ("a.test", 1), ("a.test", 2), ("b.test", 3):
+        target = bytes([93, 184, 216, last_octet]), 6, 443
+        world.exchange.seen.connection("default/ci", target, [names.from_text(name)], world.now, audited=True)
+    lost = (await report(world, CI + native("ci")))["endpoints"][0]["lost"]
+    assert sorted(change["target"] for change in lost if change["ports"]) == ["a.test", "b.test"]

@@ -129,3 +129,29 @@ async def test_a_file_of_reviews_that_root_has_turned_to_other_endpoints_is_left
     site.enforce(replace(site.force, policy=policy, endpoints=endpoints))
     with pytest.raises(DnsproxyError, match="no longer selects default/ci alone"):
         await site.open()
+
+
+async def test_a_review_offers_what_was_asked_for_and_says_what_stays_allowed(tmp_path):
+    site = Site(tmp_path)
+    review = await site.open()
+    assert [(offer.subject, offer.ticked) for offer in review.entries] == [("a.test", True), ("b.test", True)]
+    assert (review.caution, review.writable) == (None, True)
+    everything = document("EgressPolicy", "audit", endpointSelector={}, mode="audit", allow=["*.test"])
+    site.swap(document("Endpoint", "ci", addresses=["10.1.0.5"]) + everything)
+    [note] = (await site.enforce_review(review)).notes
+    assert note.startswith("b.test is still allowed by")
+
+
+async def test_without_a_folder_for_saved_rules_the_text_is_for_root_to_save(tmp_path):
+    site = Site(tmp_path)
+    site.state.saved_folder = lambda: None
+    result = await site.enforce_review(await site.open())
+    assert result.instruction == f"As root, save this text as {site.folder / site.file.name}."
+    assert [file.name for file in site.folder.iterdir()] == ["all.yaml"]
+
+
+async def test_a_review_without_entries_still_ends_the_audit(tmp_path):
+    site = Site(tmp_path)
+    review = await reviews.open_review(site.state, site.endpoint("tv"))
+    saved = await site.enforce_review(review, [], endpoint=site.endpoint("tv"))
+    assert (review.entries, saved.files) == ([], [str(site.file.with_name("reviewed_default_tv.yaml"))])

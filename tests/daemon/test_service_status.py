@@ -76,3 +76,23 @@ async def test_a_missing_default_server_is_shown_beside_working_routes(service):
     service.world.state.servers = lambda: Routes([], {b"\x04corp\x00": list(routes)})
     await service.skip(2)
     assert "waiting for a DNS server" in service.line
+
+
+async def test_the_line_has_only_critical_findings_and_quotes_no_file(service):
+    world = service.world
+    world.faults["policies"] = "policy.yaml:3:1: unknown key 'confidential'"
+    world.state.needs_restart = lambda: ["listen"]
+    world.manager.problem = "the kernel refuses the sets"
+    assert service_status.service_status(world.state) == (
+        "STATUS=not enforcing: the kernel refuses the sets; "
+        "keeping the previous configuration because of an error"
+    )
+
+
+async def test_a_busy_daemon_looks_for_findings_once_a_minute(service):
+    await service.skip(70)
+    service.surveys = 0
+    for _ in range(100):
+        service.world.ask("denied.test")
+        await service.skip(1)
+    assert service.surveys == 2
