@@ -23,7 +23,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Say nothing."""
 
     def answer(self):
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))  # An unread body would cause a reset.
+        self.server.owner.last_body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.owner.asked.append(f"{self.command} {self.path}")
         status, body, whole = self.server.owner.find(self.command, self.path)
         self.send_response(status)
@@ -46,6 +46,7 @@ class FakeDaemon:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.asked: list[str] = []
+        self.last_body = b""
         self._answers: dict[str, tuple[int, str, bool]] = {}
         self._server = ThreadingUnixStreamServer(str(path), _Handler)
         self._server.daemon_threads = True

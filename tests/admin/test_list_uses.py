@@ -137,15 +137,29 @@ async def test_new_lines_in_a_long_list_do_not_get_the_age_of_their_neighbours(l
     assert len(await router.listed(2)) == len(lines) - 4
 
 
-async def test_a_line_that_another_policy_uses_is_not_unused(lists):
-    lists["names.txt"] = [f"n{number}.test" for number in range(6)]
+def policies_with_the_same_list():
+    """Return the documents with the policy of `ci` alone, and those with a second one for `other`."""
     own, other = (
         policy({"file": "names.txt"}, name=app).replace(
             'Selector": {}', f'Selector": {{"matchLabels": {{"app": "{app}"}}}}'
         )
         for app in ("ci", "other")
     )
-    router = Router(f"{own}\n---\n{other.rpartition('---')[2]}")
+    return own, f"{own}\n---\n{other.rpartition('---')[2]}"
+
+
+async def test_no_line_is_unused_while_a_new_policy_has_not_watched_it_long_enough(lists):
+    lists["names.txt"] = [f"n{number}.test" for number in range(6)]
+    alone, both = policies_with_the_same_list()
+    router = Router(alone)
+    await router.watch(3)
+    router.swap(both)
+    assert await router.listed(2) == []
+
+
+async def test_a_line_that_another_policy_uses_is_not_unused(lists):
+    lists["names.txt"] = [f"n{number}.test" for number in range(6)]
+    router = Router(policies_with_the_same_list()[1])
     await router.watch(3)
     router.ask("n0.test", "10.1.0.6")
     assert await router.listed(2) == lists["names.txt"][1:]
@@ -180,3 +194,15 @@ async def test_tables_have_one_row_for_a_list(lists, capsys):
     print_unused({key: [row.as_json() for row in rows] for key, rows in summary.as_json().items()})
     _, line = capsys.readouterr().out.splitlines()
     assert "299 of 300 lines in names.txt (1 used)" in line
+
+
+@pytest.mark.parametrize("file", ["names.txt", "more.txt"])
+async def test_a_line_that_repeats_an_older_one_does_not_stand_for_its_new_neighbours(lists, file):
+    lists["names.txt"], lists["more.txt"] = ["old.test:22", "last.test:22"], ["other.test:22"]
+    documents = policy({"file": "names.txt"}, {"file": "more.txt"})
+    router = Router(documents)
+    await router.watch(3)
+    lists[file] += ["old.test:443", "new1.test:443", "new2.test:443", "new3.test:443"]
+    router.swap(documents)
+    summary = await unused(router.state, router.endpoint(), 2 * HOUR, summary=True)
+    assert sum(row.selected_lines or 1 for row in summary.too_new) == 3

@@ -1,5 +1,8 @@
 """What the daemon reads for its findings, and how often."""
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 from admin_world import World
 from home import document
@@ -66,5 +69,24 @@ async def test_an_obstacle_is_looked_for_every_few_seconds_and_its_end_is_seen_a
     assert not (await survey_of(world)).saved_copies
     world.now += 2
     assert (await survey_of(world)).saved_copies
+    assert (await survey_of(world)).saved_copies, "also in the very next survey"
     saved_copies.clear()
     assert not (await survey_of(world)).saved_copies
+
+
+@pytest.mark.parametrize(
+    ("settings", "has_firewall", "problems"),
+    [("", False, []), ("", True, ["certain"]), ("docker: {}", True, ["certain", "docker0"])],
+)
+async def test_certain_obstacles_to_forwarding_count_behind_our_firewall(
+    monkeypatch, settings, has_firewall, problems
+):
+    obstacles = [Obstacle("certain", ""), Obstacle("possible", "", certain=False)]
+    monkeypatch.setattr(surroundings, "of_forwarding", lambda *_: obstacles)
+    monkeypatch.setattr(surroundings, "forwarding_off", lambda _version, bridge: [Obstacle(bridge, "")])
+    world = World()
+    world.state.settings = config.read(settings, "dnsproxy.yaml")
+    world.manager.governor.firewall = object() if has_firewall else None
+    world.plan.force = replace(world.force, interfaces=(SimpleNamespace(name="docker0"),))
+    for _ in range(2):
+        assert [each.problem for each in (await survey_of(world)).obstacles] == problems

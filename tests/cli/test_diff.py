@@ -2,8 +2,10 @@
 
 import json
 import re
+from pathlib import Path
 
 import pytest
+from home import document, native
 
 from dnsproxy.cli.diff import SHOWN
 
@@ -23,9 +25,9 @@ UNCHANGED = {
 
 @pytest.fixture
 def diff(dnsproxy, daemon, folder):
-    def run(row, *options, unknown=()):
+    def run(row, *options, unknown=(), directory="policies.d"):
         daemon.says("POST /v1/policy/diff", {"endpoints": [UNCHANGED, UNCHANGED | row], "unknown": unknown})
-        code, out, _ = dnsproxy("diff", folder / "policies.d", "-c", folder / "dnsproxy.yaml", *options)
+        code, out, _ = dnsproxy("diff", folder / directory, "-c", folder / "dnsproxy.yaml", *options)
         return code, " ".join(out.split())
 
     return run
@@ -90,3 +92,24 @@ def test_a_policy_that_a_reload_would_leave_out_is_an_error(diff, daemon, folder
     policy = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "more"}}
     (folder / "policies.d" / "more.json").write_text(json.dumps(policy | {"spec": {"alow": []}}))
     assert (diff({})[0], daemon.asked) == (3, [])
+
+
+@pytest.mark.parametrize(("saved", "others"), [("saved", {"saved.yaml"}), ("policies.d", set())])
+def test_the_new_files_replace_the_policy_directory_and_secrets_are_not_sent(
+    diff, daemon, folder, saved, others
+):
+    (folder / "dnsproxy.yaml").write_text(f"upstream: {{servers: [192.0.2.53]}}\npolicy: {{saved: {saved}}}")
+    texts = {
+        "saved/saved.yaml": native("other", "b.test"),
+        "new/endpoint.yaml": document("Endpoint", "ci", addresses=["10.1.0.5"]),
+        "new/policy.yaml": native("ci", {"file": "names.txt"} if others else "a.test"),
+        "new/names.txt": "a.test\n",
+        "new/secret.yaml": "{apiVersion: v1, kind: Secret, metadata: {name: a}, stringData: {password: b}}",
+    }
+    for name, text in texts.items():
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_text(text)
+    assert diff({}, directory="new")[0] == 0
+    sent = json.loads(daemon.last_body)
+    assert {Path(file).name for file in sent["files"]} == {"endpoint.yaml", "policy.yaml"} | others
+    assert list(sent["lists"].values()) == (["a.test\n"] if others else []), "a saved file cannot name a list"
