@@ -541,6 +541,7 @@ def test_a_stale_answer_is_asked_for_again_after_pauses(back_off, pauses):
     assert [later - earlier for earlier, later in pairwise(asked)][:7] == pauses
     now = asked[-1] + RETRY + 0.1
     assert answers.may_refresh(key, answers.find(key, now), now), "an outage ends the back-off"
+    assert answers.may_refresh(key, answers.find(key, now), now + 1, back_off=True), "it begins anew"
 
 
 def test_a_question_is_silent_for_a_while_or_until_its_answer_comes_or_is_dropped():
@@ -593,13 +594,12 @@ def test_a_cleanup_pauses_and_answers_may_be_evicted_meanwhile():
 
 
 def test_large_answers_are_limited_by_their_octets():
+    def with_100_records(wire):
+        return wire[:7] + bytes([100]) + wire[8:] + wire[-16:] * 99
+
     answers = Answers(10)
     for number in range(10):
-        asked = query(number, "default/ci")
-        response = dns.message.make_response(dns.message.from_wire(asked.wire))
-        texts = (f"93.184.216.{last}" for last in range(100))
-        response.answer = [dns.rrset.from_text(response.question[0].name, 60, "IN", "A", *texts)]
-        answers.keep(asked, response.to_wire(), 1.0)
+        kept(answers, number, edit=with_100_records)
     assert (len(answers), answers.octets <= 10 * ANSWER) == (3, True)
 
 
@@ -639,6 +639,31 @@ def test_a_renewed_packet_has_no_more_orders_than_the_cache_has_counted():
     for orders in ([wire], [wire, wire[:-1] + b"x"]):
         packet = renewed(packet_of(orders, 0.0, 600.0, ()), query.to_wire(), 1.0)
         assert len({*packet[:4]}) == len(orders)
+
+
+@pytest.mark.parametrize("use_edns", [False, 0])
+@pytest.mark.parametrize(("left", "life"), [(3200, 100), (64, 5)])
+def test_a_renewed_reply_has_the_ttl_that_is_left_when_it_is_renewed_again(use_edns, left, life):
+    query = dns.message.make_query(NAME, "A", use_edns=use_edns)
+    reply = dns.message.make_response(query)
+    reply.answer = [dns.rrset.from_text(*WWW[0])]
+    packet = packet_of([reply.to_wire()], 0.0, 10.0 + left, ())
+    wire, *_, renew_at, _, _ = renewed(packet, query.to_wire(), 10.0)
+    assert (dns.message.from_wire(b"ID" + wire).answer[0].ttl, renew_at) == (left - life, 10.0 + life)
+    with_events = packet_of([reply.to_wire()], 0.0, 10.0 + left, ("an event with the old TTL",))
+    assert renewed(with_events, query.to_wire(), 10.0) is None
+
+
+@pytest.mark.parametrize("server", [b"", packed("192.0.2.53")])
+def test_an_answer_for_addresses_is_kept_without_its_authority_section(server):
+    def with_authority(wire):
+        response = dns.message.from_wire(wire)
+        response.authority = [dns.rrset.from_text("example.com.", 300, "IN", "NS", "ns.example.com.")]
+        return response.to_wire()
+
+    answers = Answers(10)
+    bare, full = kept(answers, 0, server=server), kept(answers, 1, edit=with_authority, server=server)
+    assert answers.find(full, 1.0).octets == answers.find(bare, 1.0).octets
 
 
 def test_large_replies_take_the_room_of_several():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import weakref
+
 import pytest
 
 from dnsproxy.cache.caches import COUNT_RATE, Caches
@@ -110,6 +112,23 @@ def test_before_a_stop_the_pairs_that_left_and_did_not_return_become_zombies():
     these.keep_departures(3.0)
     zombies = these.zombies["one"]
     assert (list(zombies.addresses(A)), zombies.renewals.ends) == ([ONE], {ONE: {A}})
+
+
+def test_an_endpoint_has_the_pairs_of_its_zombies_and_renews_them_only_if_asked_to():
+    these = caches()
+    these.of("one")
+    these.zombies["one"].add(A, ONE, 0.0)
+    assert (these.has("one", A, ONE), these.zombies["one"].renewals) == (True, None)
+
+
+def test_a_dropped_endpoint_does_not_keep_its_policy_in_memory():
+    these = caches()
+    these.of("one")
+    these.zombies["one"].spells_out = spells_out = lambda name: True
+    reference = weakref.ref(spells_out)
+    del spells_out
+    these.drop("one")
+    assert reference() is None
 
 
 def test_a_cache_that_has_much_to_report_presses():

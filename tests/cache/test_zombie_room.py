@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from zombie_world import ONE, THREE, TWO, A, B, C, collect, mark, numbered, scan, zombies
+from zombie_world import ONE, THREE, TWO, A, B, C, collect, gone, mark, numbered, scan, zombies
 
 from dnsproxy.cache.lookups import LookupCache
-from dnsproxy.cache.zombies import DEPARTED, NAMES, Shortage
+from dnsproxy.cache.zombies import DEPARTED, NAMES, OVERSHOOT, Shortage
 
 
 def idle(count, *, listed=0, **settings):
@@ -75,6 +75,13 @@ def test_a_shortage_spares_what_may_have_a_connection_and_asks_for_a_pass_if_tha
     assert is_pass_wanted(these) is has_new
 
 
+def test_a_shortage_spares_a_renewed_zombie_that_no_pass_has_looked_for():
+    these = zombies()
+    these.enable_renewals()
+    these.add(A, (0).to_bytes(4), 0.0)
+    assert relieve(these, shortage(1, is_urgent=True)) == [0]
+
+
 def test_without_conntrack_a_shortage_evicts_only_zombies_that_count_as_unused():
     these = zombies(unobserved=60.0)
     these.enable_renewals()
@@ -107,8 +114,8 @@ def test_a_zombie_may_be_forced_out_at_any_step_of_an_eviction(limit, moment):
     else:
         these._maximum = 1
     told = []
-    for step, (gone, _) in enumerate(these.collect(2.0, LookupCache(0, 0, 10))):
-        told += gone
+    for step, (removed, _) in enumerate(these.collect(2.0, LookupCache(0, 0, 10))):
+        told += removed
         if step == moment:
             these.forget(A, (1).to_bytes(4), 2.0)
     assert numbers(these) == ([] if limit == "shortage" else [3])
@@ -180,8 +187,8 @@ def test_a_zombie_that_is_added_again_while_it_is_evicted_is_ranked_anew():
     for name in (A, B, C):
         these.add(name, ONE, 0.0)
     these.add(A, TWO, 1.0)
-    for gone, _ in these.collect(2.0, LookupCache(0, 0, 10)):
-        if gone and gone[0].name == C:
+    for removed, _ in these.collect(2.0, LookupCache(0, 0, 10)):
+        if removed and removed[0].name == C:
             mark(these, these.passes.begin(), 2.0)
             these.add(A, ONE, 2.0)
     assert (list(these.of(ONE).names), these.of(TWO)) == ([A, B], None)
@@ -194,3 +201,82 @@ def test_only_zombies_above_an_equal_share_lose_names():
             these.add(numbered(number), address, 0.0)
     collect(these, 1.0)
     assert [len(zombie.names) for zombie in these] == [NAMES - 1, NAMES, NAMES + 1]
+
+
+def test_a_name_above_its_limit_is_shrunk_after_the_pass_although_its_zombies_sleep():
+    these = zombies(per_name=2, grace=1000.0)
+    these.passes.prompt = these.passes.reads_notes = True
+    for address in (ONE, TWO, THREE):
+        these.add(A, address, 0.0)
+    scan(these, 1.0)
+    assert collect(these, 2.0) == set()
+    for zombie in these.watched():
+        zombie.note_read = these.passes.completed
+    assert collect(these, 3.0) == gone("limit", (A, ONE))
+
+
+@pytest.mark.parametrize(
+    ("is_used", "is_listed", "is_connected", "victim"),
+    [
+        (True, False, False, TWO),
+        (False, True, False, TWO),
+        (False, True, True, ONE),
+        (False, False, False, ONE),
+    ],
+)
+def test_an_idle_zombie_that_was_used_or_has_a_listed_name_outlasts_a_younger_one(
+    is_used, is_listed, is_connected, victim
+):
+    these = zombies(maximum=1, grace=1000.0)
+    these.spells_out = lambda name: is_listed and name == B
+    these.add(A, ONE, 0.0)
+    these.add(B, ONE, 0.0)
+    these.add(C, TWO, 2.0)
+    if is_used:
+        these.note_use(ONE, 1.0)
+    scan(these, 3.0, *([ONE, TWO] if is_connected else []))
+    assert {pair.address for pair in collect(these, 4.0)} == {victim}
+
+
+def test_an_ordinary_idle_zombie_goes_at_once_although_new_ones_could_replace_it():
+    these = idle(2, maximum=2)
+    these.add(C, ONE, 1.5)
+    assert collect(these, 2.0) == gone("limit", (B, (0).to_bytes(4)))
+
+
+@pytest.mark.parametrize("moment", range(10))
+def test_a_zombie_whose_rank_changes_during_a_shortage_can_still_be_evicted(moment):
+    these = idle(3, listed=3, chunk=1)
+    these.shortages = [shortage(3)]
+    for step, _ in enumerate(these.collect(2.0, LookupCache(0, 0, 10))):
+        if step == moment:
+            these.note_use((2).to_bytes(4), 1.5)
+    assert len(these) == 0
+
+
+def test_a_name_may_be_forced_out_while_the_oldest_names_are_removed():
+    these = zombies(maximum=1, chunk=1)
+    for number in range(NAMES + 2):
+        these.add(numbered(number), ONE, 0.0)
+    for removed, _ in these.collect(1.0, LookupCache(0, 0, 10)):
+        if removed:
+            these.forget(numbered(1), ONE, 1.0)
+    assert these.pairs == len(these.of(ONE).names) == NAMES
+
+
+def test_too_many_names_make_the_zombies_overfull():
+    these = zombies(maximum=1)
+    for number in range(2 * NAMES + OVERSHOOT + 1):
+        assert not these.overfull
+        these.add(numbered(number), ONE, 0.0)
+    assert these.overfull
+
+
+@pytest.mark.parametrize("lack", [shortage(20, reserved=20), shortage(20, share=20)])
+def test_a_shortage_asks_for_one_size_in_each_step(lack):
+    these, asked = idle(20, listed=20), []
+    these.shortages = [lack._replace(size_of=lambda zombie: asked.append(zombie) or 1)]
+    for _ in these.collect(2.0, LookupCache(0, 0, 10)):
+        assert len(asked) <= 2
+        asked.clear()
+    assert len(these) == 20

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from zombie_world import ONE, SIX, TWO, A, B, collect, gone, mark, pairs, scan, zombies
+from zombie_world import ONE, SIX, TWO, A, B, assert_consistent, collect, gone, mark, pairs, scan, zombies
 
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.renewals import LIFE, Question
@@ -117,6 +117,55 @@ def test_a_sibling_goes_when_it_loses_the_name_that_it_shares():
     collect(these, 2 * GRACE)
     these.forget(A, TWO, 2 * GRACE)
     assert collect(these, 2 * GRACE) == gone("forced", (A, TWO)) | gone("idle", (B, TWO))
+
+
+def test_a_sibling_keeps_all_its_names_even_if_they_take_several_steps():
+    these = asleep((A, ONE), (A, TWO), (B, TWO), chunk=1)
+    scan(these, 4.0, ONE)
+    assert collect(these, 2 * GRACE) == set()
+
+
+def test_without_conntrack_a_sibling_stays_as_long_as_the_last_connection_counts():
+    these = asleep((A, ONE), (A, TWO), unobserved=60.0)
+    scan(these, 50.0, ONE)
+    these.passes.observing = False
+    for now in (51.0, 70.0, 109.0):
+        assert collect(these, now) == set()
+    assert collect(these, 110.0) == gone("unobserved", (A, ONE), (A, TWO))
+
+
+def test_a_pass_pauses_after_each_chunk_that_it_wakes_or_marks():
+    these = asleep((A, ONE), (B, TWO), chunk=1)
+    assert len(list(these.mark(these.passes.begin(), GRACE, {ONE, TWO}))) == 4
+
+
+@pytest.mark.parametrize("moment", range(8))
+@pytest.mark.parametrize("names", [[B], [A, B]])
+def test_names_may_be_forced_out_at_any_step_of_a_round(names, moment):
+    these, cache = asleep((A, ONE), (B, ONE), chunk=1), LookupCache(0, 0, 10)
+    cache.learn(B, (ONE,), 60, 4.0)
+    for step, _ in enumerate(these.collect(5.0, cache)):
+        for name in names if step == moment else ():
+            these.forget(name, ONE, 5.0)
+    assert_consistent(these)
+    assert watched(these) <= {zombie.address for zombie in these}
+    assert these.alive == len(these)
+
+
+@pytest.mark.parametrize("moment", range(6))
+def test_a_renewal_that_is_ended_at_any_step_of_a_round_is_not_slept_through(moment):
+    these = asleep((A, ONE), (B, ONE), renews=True, chunk=1)
+    for step, _ in enumerate(these.collect(GRACE, LookupCache(0, 0, 10))):
+        if step == moment:
+            these.end_renewal(A, ONE)
+    collect(these, GRACE + 1)
+    assert pairs(these) == {(B, ONE)}
+
+
+def test_without_renewals_there_is_none_to_end():
+    these = asleep()
+    these.end_renewal(A, ONE)
+    assert (collect(these, 4.0), watched(these)) == (set(), set())
 
 
 def test_the_counts_follow_the_zombies():
