@@ -122,6 +122,13 @@ def test_a_timed_audit_changes_only_its_endpoint_and_leaves_nothing_behind():
     assert policy.memo.count == count
 
 
+def test_a_change_reaches_an_endpoint_that_came_after_the_documents():
+    policy, late = Policy(STATEMENTS, TABLE, "default"), endpoint("late", "10.0.0.3")
+    assert policy.view(late).limits is None
+    policy.limit_queries(QueryLimits(budget=1000))
+    assert policy.view(late).limits.budget == 1000
+
+
 def test_a_forgotten_endpoint_leaves_nothing_behind():
     policy = Policy(STATEMENTS[:3], TABLE, "default")
     view = policy.view(BLUE)
@@ -138,6 +145,7 @@ def test_a_forgotten_endpoint_leaves_nothing_behind():
         (STATEMENTS[:1], "default", {}, True),
         (STATEMENTS[:1], "default", {"gap": True}, True),
         (STATEMENTS[:1], "default", {"shared": True}, True),
+        (STATEMENTS[:4], "default", {"shared": True}, True),
         (STATEMENTS[3:4], "default", {}, True),
         (STATEMENTS[3:4], "default", {"shared": True}, False),
         (
