@@ -120,6 +120,25 @@ def test_forgetting_a_set_that_no_answer_needs_keeps_the_open_addresses(spec, re
     assert world.open() == {ONE}
 
 
+def test_only_the_elements_of_a_set_that_waits_for_its_chain_stop_counting():
+    world = World(element(ONE), element(ONE, HUB))
+    world.kernel.pending.add(OURS)
+    assert (world.kernel.has([element(ONE)]), world.kernel.has([element(ONE, HUB)])) == (False, True)
+
+
+def test_an_address_is_not_open_after_the_deletion_of_its_element():
+    world = World(element(ONE), element(TWO))
+    world.kernel.acknowledged([element(ONE)], ())
+    assert world.open() == {TWO}
+
+
+def test_withdrawing_an_element_twice_keeps_its_name():
+    world = World(element(ONE))
+    for _ in range(2):
+        world.kernel.withdraw(OURS, ONE)
+    assert world.kernel.name_of(OURS, ONE) == "a.example.com."
+
+
 def test_all_elements_are_found_while_they_are_withdrawn():
     world = World(element(ONE), element(TWO), element(THREE))
     world.kernel.withdraw(OURS, TWO)
@@ -169,6 +188,24 @@ def test_an_element_that_is_written_twice_during_a_read_keeps_its_first_name():
         world.write(element(ONE), element(ONE, name="b.example.com."))
         world.found(OURS, {})
     assert world.kernel.name_of(OURS, ONE) == "a.example.com."
+
+
+def test_an_element_that_returns_after_its_deletion_is_unexpected():
+    world = World(element(ONE))
+    world.kernel.acknowledged([element(ONE)], ())
+    with world.kernel.reading():
+        assert world.found(OURS, {ONE: "a.example.com."}) == (0, 1)
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+def test_a_set_of_an_earlier_process_is_forgotten_when_it_is_empty_or_gone(is_gone):
+    world, old = World(), OURS._replace(name="old4")
+    world.kernel.restore((), [old])
+    if is_gone:
+        world.kernel.forget(old)
+    else:
+        world.found(old, {})
+    assert world.kernel.sets() == [OURS, HUB]
 
 
 def test_an_outdated_read_counts_no_element_as_missing():

@@ -1,12 +1,15 @@
 """When the manager repairs and collects, and what it reports about that."""
 
 import asyncio
+import re
 
 import pytest
 from fakes import FakeSets, Writer
 from home import document
 from structlog.testing import capture_logs
 
+from dnsproxy.cache.gc import Step
+from dnsproxy.cache.zombies import Gone
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, SetError
 from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.namemanager import room, sweep
@@ -61,6 +64,14 @@ async def test_a_request_is_cancelled_when_the_manager_stops(call):
         await asyncio.sleep(0.01)
     await asyncio.sleep(0.01)
     assert request.cancelled()
+
+
+async def test_new_rules_wake_the_manager():
+    async with Writer(rules("more.example")).running() as writer:
+        await learn(writer, "more.example", ONE)
+        writer.swap(rules())
+        await asyncio.sleep(0.01)
+        assert opened(writer) == set()
 
 
 async def test_the_end_of_a_take_over_repairs_and_collects_at_once():
@@ -145,7 +156,9 @@ async def test_each_long_period_of_doubt_is_logged_once():
                 await asyncio.sleep(LONG_DOUBT + 5)
                 writer.sets.rights = True
                 await asyncio.sleep(LONGEST_PAUSE + 2)
-        assert events(lines).count("cannot verify the contents of the sets") == 2
+        problems = [line["problem"] for line in lines if "cannot verify" in line["event"]]
+        assert len(problems) == 2
+        assert all(20 < int(re.search(r"for (\d+) s", problem)[1]) < 40 for problem in problems)
 
 
 # Collections
@@ -184,24 +197,70 @@ async def test_a_collection_reads_a_set_of_the_users_only_before_it_may_delete_f
     async with Writer(rules(TO_HUB), sets, **NO_TIMERS).running() as writer:
         await learn(writer, "www.test", TWO)
         reads = sets.reads
-        await writer.manager.collect()
-        assert sets.reads == reads
+        with capture_logs() as lines:
+            await writer.manager.collect()
+        assert (sets.reads, lines) == (reads, [])
         await learn(writer, "hub.example", ONE)
         await asyncio.sleep(100)
         await writer.manager.collect()
         assert sets.kernel[HUB] == {ONE: "by hand"}
 
 
-async def test_addresses_that_a_flood_drops_without_a_report_are_closed():
-    async with Writer(rules(), names_per_endpoint=4, **NO_TIMERS).running() as writer:
-        await learn(writer, "first.test", ONE)
-        await writer.manager.collect()
+async def test_addresses_that_a_flood_drops_without_a_report_are_closed_unless_they_are_the_users():
+    sets = FakeSets(kernel={HUB: {ONE: "by hand"}})
+    async with Writer(rules(TO_HUB), sets, names_per_endpoint=4, **NO_TIMERS).running() as writer:
+        await learn(writer, "other.test", TWO)
+        await asyncio.sleep(5)
+        await learn(writer, "hub.example", ONE)
         await asyncio.sleep(5)
         for number in range(100):
             writer.observe(f"n{number}.test", TWO)
-        assert not writer.plan.places[CI].holds(from_text("first.test"), ONE)
+        assert not writer.plan.places[CI].holds(from_text("hub.example"), ONE)
         await writer.manager.collect()
-        assert opened(writer) == {TWO}
+        assert (opened(writer), sets.kernel[HUB]) == ({TWO}, {ONE: "by hand"})
+
+
+async def test_a_collection_logs_a_live_eviction_and_has_its_connections_judged():
+    async with Writer(rules(), **NO_TIMERS).running() as writer:
+        writer.manager.rejudge.take()
+        pairs = [Gone(from_text("a.test"), ONE, "idle"), Gone(from_text("b.test"), TWO, "evicted live")]
+        writer.collector.step = lambda now: Step({CI: pairs}, done=True)
+        with capture_logs() as lines:
+            await writer.manager.collect()
+        assert [(line["address"], line["others"]) for line in lines] == [("20.0.0.2", 0)]
+        assert writer.manager.rejudge.take() == {CI}
+
+
+async def test_new_rules_do_not_wait_for_the_end_of_a_collection():
+    async with Writer(rules("more.example"), **NO_TIMERS).running() as writer:
+        await learn(writer, "more.example", ONE)
+        await writer.manager.collect()
+        seen = []
+
+        def step(now):
+            if not seen:
+                writer.swap(rules())
+            seen.append(opened(writer))
+            return Step(done=len(seen) == 2)
+
+        writer.collector.step = step
+        await writer.manager.collect()
+        assert seen == [{ONE}, set()]
+
+
+async def test_a_set_that_stays_nearly_full_limits_the_leases_only_while_it_grows(monkeypatch):
+    monkeypatch.setattr(room, "MANY_NAMES", 1)
+    async with Writer(rules("two.example:80-81/TCP"), **NO_TIMERS).running() as writer:
+        cache = writer.caches.of(CI)
+        limit = cache.max_addresses
+        await learn(writer, "two.example", ONE)
+        await writer.manager.collect()
+        monkeypatch.setattr(room, "URGENT", 1)
+        await writer.manager.collect()
+        assert cache.max_addresses == limit
+        await learn(writer, "two.example", TWO)
+        await writer.manager.collect()
+        assert cache.max_addresses == limit // 2
 
 
 async def test_a_full_set_gets_room_every_ten_seconds_and_no_extra_repairs():

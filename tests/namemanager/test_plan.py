@@ -248,6 +248,10 @@ def test_a_cname_target_counts_only_for_rules_that_say_so():
     assert set(cache.holders(ONE)) == {from_text("start.lookup.test"), from_text("tail.example.net")}
 
 
+def test_a_name_that_is_its_own_cname_target_counts_once():
+    assert len(World().observe("tail.example.net", ONE, cnames=["tail.example.net"])) == 1
+
+
 def test_what_is_learned_opens_nothing_for_another_endpoint():
     world = World()
     elements = world.observe("www.example.com", ONE)
@@ -507,6 +511,17 @@ def test_the_name_that_an_element_has_stays_whoever_is_first_in_the_walk():
     world.observe("a.example.com", ONE)
     world.apply(world.observe("b.example.com", ONE))
     assert world.changes() == []
+    world.observe("c.example.com", ONE)
+    assert [list(content.values()) for content in world.wanted().values()] == [["b.example.com."]]
+
+
+def test_a_walk_can_be_limited_to_additions_and_to_some_endpoints():
+    world = World()
+    world.apply(world.observe("any.example.org", ONE))
+    world.collect(2000.0)
+    elements = list(world.observe("www.example.com", ONE, who="web", now=2000.0))
+    assert list(world.plan.changes(1000, deletes=False)) == [([], elements)]
+    assert list(world.plan.additions(["default/ci"], 1000)) == [([], [])]
 
 
 def test_a_shortened_name_stays_on_its_element_while_it_contributes():
@@ -564,6 +579,26 @@ def test_an_address_that_an_answer_brings_during_the_search_of_its_many_names_st
     assert world.observe("any.example.org", ONE, now=2000.0) == ()
     world.collect(2061.5)
     assert [len(deletes) for deletes, _ in world.changes()] == [1]
+
+
+@pytest.mark.parametrize("event", ["answer with another address", "the needing name expires"])
+def test_an_element_goes_if_no_name_needs_it_at_the_end_of_a_long_search(event):
+    world = World(names_per_endpoint=1_000, zombies_per_endpoint=10)
+    world.apply(world.observe("www.example.com", ONE)[:1])
+    world.caches.of("default/ci").force(from_text("www.example.com"), 1001.0)
+    world.caches.of("default/ci").departures.take(10)
+    if event == "the needing name expires":
+        world.observe("other.example.com", ONE)
+        world.collect(1999.0)  # As a zombie, it comes last in the search.
+    for number in range(3 * plan_module.STEP):
+        world.observe(f"n{number}.lookup.test", ONE, now=1999.0)
+    changes = world.plan.review(list(world.plan.kernel.elements()), 1000)
+    assert [next(changes) for _ in range(2)] == [([], [])] * 2
+    world.observe("one.lookup.test", TWO, now=2000.0)
+    list(world.caches.expire(from_text("other.example.com").__eq__, 2000.0, connections=True))
+    world.collect(2000.0)
+    *_, (deletes, adds) = changes
+    assert (len(deletes), adds) == (1, [])
 
 
 def test_a_deletion_is_written_before_a_long_search_begins():
@@ -984,6 +1019,7 @@ def test_a_walk_skips_the_names_of_an_endpoint_that_was_removed_meanwhile():
 def test_an_answer_for_an_endpoint_that_is_gone_opens_nothing():
     world, name = World(), from_text("www.example.com")
     view = world.view()
+    world.observe("www.example.com", TWO)
     world.swap(POLICY.replace("name: ci, labels", "name: other, labels"))
     assert world.plan.observe_for(view, [(view.grants(name), name)], (ONE,), 0, 1000.0) == ()
     assert collected(world, 2000.0) == []

@@ -136,6 +136,35 @@ def test_an_answer_with_another_turn_is_taken_from_its_beginning():
     assert world.take(10) == ([1, 2], [one])
 
 
+def test_a_transaction_has_no_more_elements_than_asked_and_equal_shares_of_the_rest():
+    world = World()
+    world.keep("quiet", 1000)
+    for owner, first in (("a", 0), ("b", 100)):
+        for number in range(first, first + 20):
+            world.keep(owner, number)
+    assert sorted(world.take(9)[0]) == [0, 1, 2, 3, 100, 101, 102, 103, 1000]
+    assert len(world.take(9)[0]) == 9
+
+
+@pytest.mark.parametrize("size", [10, 2], ids=["all at once", "in turns"])
+@pytest.mark.parametrize(
+    ("events", "is_written"),
+    [("end", True), ("reload", True), ("end reload", False), ("reload judge end", True)],
+)
+def test_an_answer_that_has_ended_is_not_written_under_other_rules(events, is_written, size):
+    world = World()
+    world.plan.places["a"] = object()
+    one = world.keep("a", 1, 2, 3)
+    for event in events.split():
+        if event == "end":
+            world.waiting.expire(10.0, 100)
+        elif event == "reload":
+            world.plan.places["a"], world.plan.edition = object(), 2
+        else:
+            world.waiting.judge(one, 1.0)
+    assert world.take(size)[0] + world.take(size)[0] == ([1, 2, 3] if is_written else [])
+
+
 # Ends
 
 
@@ -184,7 +213,27 @@ def test_only_answers_that_miss_an_element_of_a_failing_set_are_refused():
     assert world.waiting.refused == 1
 
 
+def test_one_failing_set_is_enough_to_refuse_an_answer_and_it_ends_only_once():
+    world = World()
+    one = world.keep("a", 1, 2, now=3.0, judge=lambda: b"denial")
+    one.elements = (element(1), element(2, OTHER))
+    for _ in range(2):
+        world.waiting.refuse_for([one], {OTHER}, 4.0)
+    world.plan.edition += 1
+    world.waiting.judge(one, 5.0)
+    assert (world.sent, world.ends[one]) == ([(b"no 1", "a")], (b"no 1", "set refused", 1.0))
+
+
 # New rules
+
+
+def test_each_answer_is_judged_once_for_a_change_of_the_rules_and_counted():
+    world, results = World(), [b"denial", (), (element(3),)]
+    holds = [world.keep("a", number, judge=results.pop) for number in range(3)]
+    world.plan.edition += 1
+    for _ in range(2):
+        assert world.waiting.settle(holds, 1.0) == holds[:1]
+    assert (world.waiting.released, world.waiting.refused) == (1, 1)
 
 
 def test_an_answer_that_new_rules_deny_gets_the_denial():
@@ -247,7 +296,7 @@ def test_without_room_the_endpoint_with_most_elements_gives_up_its_newest_answer
     more = world.keep("loud", 9, 10, 11, 12)
     assert list(world.ends) == [new, more]
     assert world.causes() == ["hold limit"] * 2
-    assert world.waiting.queued == 7
+    assert (world.waiting.queued, world.waiting.refused) == (7, 2)
 
 
 def test_the_number_of_answers_is_bounded_too():
@@ -266,6 +315,19 @@ def test_an_answer_that_is_larger_than_the_bound_drives_no_other_out(more):
     large = world.keep("large", *range(100, 110 + more))
     assert list(world.ends) == [large]
     assert list(world.waiting) == [other]
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_answers_that_have_ended_take_room_until_they_are_written_or_dropped(is_taken):
+    world = World(answers=2)
+    world.keep("loud", 1, 2)
+    world.keep("loud", 3, 4)
+    world.waiting.expire(10.0, 100)
+    if is_taken:
+        world.take(10)
+    quiet = world.keep("quiet", 5, now=10.0)
+    assert world.take(10) == ([5] if is_taken else [1, 2, 5], [quiet])
+    assert world.waiting.refused == 0
 
 
 def test_a_new_answer_is_refused_if_new_rules_have_made_the_others_exceed_the_bound():
