@@ -108,6 +108,18 @@ async def test_missing_sets_are_a_warning_and_an_error_only_if_the_repair_fails_
         assert events(lines) == ["sets are missing; repairing", "not enforcing; retrying"]
 
 
+async def test_a_set_that_cannot_be_read_is_not_reported_as_missing():
+    async def read(spec):
+        raise SetError(Cause.OTHER, "out of memory")
+
+    async with Writer(rules(TO_HUB), FakeSets(kernel={HUB: {}})).running() as writer:
+        await learn(writer, "hub.example", ONE)
+        writer.sets.read = read
+        with capture_logs() as lines, pytest.raises(SetError):
+            await writer.manager.collect()
+        assert events(lines) == ["not enforcing; retrying"]
+
+
 async def test_an_instance_without_the_chains_pauses_between_writes_to_missing_sets():
     async with Writer(rules()).running() as writer:
         await writer.manager.governor.pause()
@@ -209,7 +221,8 @@ async def test_a_collection_reads_a_set_of_the_users_only_before_it_may_delete_f
 async def test_addresses_that_a_flood_drops_without_a_report_are_closed_unless_they_are_the_users():
     sets = FakeSets(kernel={HUB: {ONE: "by hand"}})
     async with Writer(rules(TO_HUB), sets, names_per_endpoint=4, **NO_TIMERS).running() as writer:
-        await learn(writer, "other.test", TWO)
+        await learn(writer, "first.test", bytes([20, 0, 0, 3]))
+        await writer.manager.collect()
         await asyncio.sleep(5)
         await learn(writer, "hub.example", ONE)
         await asyncio.sleep(5)

@@ -137,6 +137,12 @@ def test_a_rule_without_ports_opens_the_address_alone_in_its_family():
     }
 
 
+def test_an_answer_with_only_ipv6_addresses_fills_the_set_for_ipv6():
+    assert said(World().observe("any.example.org", SIX)) == {
+        "ep.default.ci.addr6 2606:4700::6810:1 any.example.org."
+    }
+
+
 def test_sets_that_a_rule_names_get_plain_addresses_of_their_family():
     elements = World().observe("set.example.org", ONE, SIX)
     assert {(str(each.spec), key_text(each.key), each.spec.ours) for each in elements} == {
@@ -321,6 +327,14 @@ def test_an_evicted_name_holds_its_address_until_the_next_collection():
     assert world.plan.places["default/ci"].holds(name, ONE)
     world.collect()
     assert not world.plan.places["default/ci"].holds(name, ONE)
+
+
+def test_a_zombie_in_a_range_that_is_permitted_for_all_keeps_the_grants_of_its_name():
+    world = World(private=(ip_network("10.0.0.0/8"),), zombies_per_endpoint=10)
+    world.observe("any.example.org", PRIVATE)
+    world.collect(1100.0)
+    for name in (None, from_text("any.example.org")):
+        assert len(list(world.plan.grants_of("default/ci", PRIVATE, name))) == 1
 
 
 def test_an_address_has_the_grants_of_the_names_that_hold_it():
