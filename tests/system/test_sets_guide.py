@@ -82,6 +82,7 @@ def test_the_guide_from_the_package_to_its_removal(box):
     assert "127.0.0.1" not in host.sh("resolvectl dns")
     assert "home.example.de" in host.sh("dnsproxy domains list")
     host.sh("dnsproxy uninstall --yes")
+    assert "dnsproxy" not in host.sh("nft list tables")
     assert host.sh(RESOLVER_FILES) == before
     assert host.sh("find /etc -name '*dnsproxy*' -not -path '*apparmor*'") == "/etc/dnsproxy-rules.nft\n"
     follow_the_dyndns_guide(host)
