@@ -159,6 +159,8 @@ def test_a_host_without_a_policy_may_ask_another_server(case, tmp_path, monkeypa
     assert results(checks.resolver(case)) == [OK]
     monkeypatch.setattr(case.policy, "restricts", lambda _: True)
     assert results(checks.resolver(case)) == [WARN]
+    case.policy = None  # A policy has an error.
+    assert results(checks.resolver(case)) == [OK]
 
 
 @pytest.mark.parametrize(("counted", "expected"), [(8, OK), (7, FAIL)])

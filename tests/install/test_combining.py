@@ -189,7 +189,7 @@ def test_a_further_interface_and_a_further_record_are_added(run, tmp_path):
 
 
 def test_of_the_unchanged_files_only_a_password_is_listed(run, tmp_path):
-    run("router")
+    assert "kept" not in run("router")
     assert "kept" not in run(USES[3])
     again = run(USES[3]).splitlines()
     assert "note    all files are in place already" in again

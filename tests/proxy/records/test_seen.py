@@ -41,7 +41,8 @@ def test_an_entry_has_its_first_and_last_time_its_count_and_the_last_verdict(see
 
 def test_the_question_of_the_doctor_is_no_refusal(seen):
     seen.query(CI, from_text("dnsproxy-doctor-1.invalid"), NO_RULE, 0.0)
-    assert seen.names(CI) == []
+    seen.connection(CI, (bytes((203, 0, 113, 1)), 17, 53), (), 0.0, audited=True)
+    assert seen.names(CI) == seen.connections(CI) == []
 
 
 def test_random_names_and_ports_drive_out_the_oldest_entries_of_their_own_endpoint_only(seen):
