@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from dnsproxy.cli.output import Columns, Row
 
 _FINDING = "finding the public address"
+_PHASES_IN_WORDS = {
+    "in-sync": "up to date",
+    "waiting-for-secret": "waiting for the password",
+    "waiting-for-address": "waiting for the public address",
+}
 
 
 def _of(section: str, key: str) -> Callable[[Row], object]:
@@ -39,12 +44,12 @@ def _address(row: Row) -> object:
 
 
 def _phase(status: Row) -> object:
-    """Return the phase of a record, in plain words where it only waits."""
+    """Return the phase of a record, in plain words where its name does not explain it."""
     if _is_finding_address(status):
         return _FINDING
     if status.get("phase") == "spaced" and status.get("nextRun"):
         return f"next update {moment(status['nextRun'])}"
-    return status.get("phase")
+    return _PHASES_IN_WORDS.get(status.get("phase", ""), status.get("phase"))
 
 
 LIST: Columns = {  # the printer columns of the original

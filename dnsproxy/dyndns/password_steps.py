@@ -27,5 +27,5 @@ def password_steps(source: Password | PasswordPlace | Missing) -> str:
     # systemd copies a credential when the service starts, so a changed file has no effect before that.
     file = f"the file of the unit's LoadCredential={source.name}"
     if source.name == _CREDENTIAL_OF_INIT:
-        file += f" (/etc/dnsproxy/{source.name} after `init`)"
+        file = f"/etc/dnsproxy/{source.name} (or {file}, if you have changed that)"
     return f"put the password in {file}, and run {_RESTART}"

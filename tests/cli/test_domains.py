@@ -66,6 +66,15 @@ def test_a_record_that_waits_says_for_what(dnsproxy, daemon):
     assert json.loads(dnsproxy("domains", "list", "-o", "json")[1]) == [waiting]
 
 
+@pytest.mark.parametrize(
+    ("phase", "words"), [("in-sync", "up to date"), ("waiting-for-secret", "waiting for the password")]
+)
+def test_the_state_is_in_plain_words(dnsproxy, daemon, phase, words):
+    daemon.says("GET /v1/domains/www.example.de", ROW | {"status": {"phase": phase}, "events": []})
+    assert words in dnsproxy("domains", "show", "www.example.de")[1]
+    assert phase in dnsproxy("domains", "show", "www.example.de", "-o", "json")[1]
+
+
 def test_an_event_does_not_repeat_the_state(dnsproxy, daemon):
     message = ROW["status"]["message"]
     daemon.says("GET /v1/domains/www.example.de", ROW | {"events": [EVENT | {"message": message}]})

@@ -60,7 +60,7 @@ def test_what_is_wrong_stands_out(dnsproxy, daemon):
     assert lines["store"] == "FAILING: disk full"
     assert lines["reload"].startswith("FAILED")
     assert "3 IN DOUBT" in lines["sets"]
-    assert "4 failed calls to the kernel" in lines["sets"]
+    assert "; since the start: 4 failed calls to the kernel" in lines["sets"]
 
 
 def test_it_fits_on_a_screen_and_has_no_raw_numbers(dnsproxy, daemon):
@@ -70,10 +70,10 @@ def test_it_fits_on_a_screen_and_has_no_raw_numbers(dnsproxy, daemon):
     _, lines = told(dnsproxy, daemon, conntrack=conntrack, store=store, queries=queries)
     lines = {word: line.strip() for word, line in lines.items()}
     assert len(lines) < 20
-    assert lines["connections"].startswith("17 observed, last scan ")
-    assert lines["store"] == "written 3 s ago"
+    assert lines["connections"].startswith("17 in the conntrack table, last read ")
+    assert lines["store"] == "state written to disk 3 s ago"
     assert lines["queries"] == "7 queries, 0 denied, 2 failed upstream"
-    assert lines["learned"].startswith("3 endpoints, ")
+    assert lines["remembered"].endswith(" for 3 endpoints")
     assert "strangers" not in lines
     _, lines = told(dnsproxy, daemon, queries=queries | {"strangers": 2})
     assert lines["strangers"].startswith("  2 queries refused to clients without an Endpoint")
@@ -88,7 +88,7 @@ def test_counters_that_also_grow_while_all_is_well_are_left_to_json(dnsproxy, da
     _, lines = told(dnsproxy, daemon, queries=queries, sets=FINE["sets"] | {"applied": 2, "drift": 4})
     lines = {word.strip(): line.strip() for word, line in lines.items()}
     assert lines["queries"] == "9 queries, 1 denied, 3 from the cache"
-    assert lines["sets"] == "2 elements applied"
+    assert lines["sets"] == "2 elements in the kernel"
 
 
 EVERYBODY = """
@@ -106,25 +106,31 @@ ROUTER, STRANGERS = "inside: [br0]", "; clients without an Endpoint are blocked"
 @pytest.mark.parametrize(
     ("documents", "firewall", "state", "first", "second"),
     [
-        (f"{POLICY}---{EVERYBODY}", ROUTER, "enforcing", "ENFORCING: ", "2 enforced, 0 audited, 2 free"),
-        (ONE_DENIES, ROUTER, "enforcing", "ENFORCING: ", f"2 enforced, 0 audited, 1 free{STRANGERS}"),
+        (
+            f"{POLICY}---{EVERYBODY}",
+            ROUTER,
+            "enforcing",
+            "ENFORCING: ",
+            "2 enforced, 0 audited, 2 unrestricted",
+        ),
+        (ONE_DENIES, ROUTER, "enforcing", "ENFORCING: ", f"2 enforced, 0 audited, 1 unrestricted{STRANGERS}"),
         (
             ONE_AUDITED,
             ROUTER,
             "auditing",
             "AUDITING: 1 endpoint is audited, and 1 is enforced",
-            f"1 enforced, 1 audited, 1 free{STRANGERS}",
+            f"1 enforced, 1 audited, 1 unrestricted{STRANGERS}",
         ),
-        (EVERYBODY, ROUTER, "enforcing", "NOTHING RESTRICTED: ", "0 enforced, 0 audited, 2 free"),
-        ("", ROUTER, "enforcing", "ENFORCING: ", f"0 enforced, 0 audited, 1 free{STRANGERS}"),
+        (EVERYBODY, ROUTER, "enforcing", "NOTHING RESTRICTED: ", "0 enforced, 0 audited, 2 unrestricted"),
+        ("", ROUTER, "enforcing", "ENFORCING: ", f"0 enforced, 0 audited, 1 unrestricted{STRANGERS}"),
         (
             POLICY,
             "host: true",
             "enforcing",
             "ENFORCING: ",
-            "0 enforced, 0 audited, 1 free, 2 with a policy but outside the firewall",
+            "0 enforced, 0 audited, 1 unrestricted, 2 with a policy but outside the firewall",
         ),
-        (POLICY, "", "sets only", "SETS ONLY: ", "2 with a policy to enforce, 0 audited, 1 free"),
+        (POLICY, "", "sets only", "SETS ONLY: ", "2 with a policy to enforce, 0 audited, 1 unrestricted"),
     ],
     ids=["router", "only deny", "mixed", "all free", "only strangers", "outside", "sets only"],
 )

@@ -42,7 +42,7 @@ def test_a_device_behind_an_unlisted_interface_is_outside_until_the_restart(rout
         assert (code, "behind the interface other" in text) == (1, True), text
     _, text = said(router, "status")
     assert text.startswith("state NOT ENFORCING: ")
-    assert "1 enforced, 0 audited, 1 free, 1 with a policy but outside the firewall" in text
+    assert "1 enforced, 0 audited, 1 unrestricted, 1 with a policy but outside the firewall" in text
     metrics = router.admin("GET", "/metrics")
     assert 'findings{code="outside-firewall",severity="critical"} 1' in metrics
     assert 'sets_state{state="not enforcing"} 1' in metrics

@@ -158,7 +158,7 @@ def test_passive_ftp_gets_a_warning_whose_command_lets_the_next_upload_pass(plac
 def test_an_empty_record_gets_a_warning_with_the_working_units(place):
     change(place, job=AUDIT | {"units": ["unattended-upgrades.service", f"{JOB}@.service"]}, host=FREE)
     said = command(place, "learn", JOB, "--apply").stdout
-    assert "Warning: the record is empty" in said
+    assert "Warning: the audit has seen nothing" in said
     assert "dnsproxy init unit apt-daily-upgrade.service apt-daily.service" in said
     assert "would be allowed now" not in said
     assert [reaches(program, "job.test") for program in (place.job, place.router)] == [False, True]
