@@ -206,3 +206,19 @@ async def test_a_line_that_repeats_an_older_one_does_not_stand_for_its_new_neigh
     router.swap(documents)
     summary = await unused(router.state, router.endpoint(), 2 * HOUR, summary=True)
     assert sum(row.selected_lines or 1 for row in summary.too_new) == 3
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "too_new"),
+    [
+        (["a.test", "b.test"], ["*.a.test", "*.b.test"], ["*.a.test", "*.b.test"]),
+        (["a.test", "*.b.test", "c.test"], ["a.test", "*.b.test", "*.c.test"], ["*.c.test"]),
+    ],
+)
+async def test_a_line_that_gets_a_star_is_new(lists, before, after, too_new):
+    lists["names.txt"] = before
+    router = Router(WITH_LIST)
+    await router.watch(3)
+    lists["names.txt"] = after
+    router.swap(WITH_LIST)
+    assert await router.listed(2, "too_new") == too_new

@@ -321,3 +321,10 @@ async def test_connections_to_several_addresses_of_a_name_are_one_change():
         world.exchange.seen.connection("default/ci", target, [names.from_text(name)], world.now, audited=True)
     lost = (await report(world, CI + native("ci")))["endpoints"][0]["lost"]
     assert sorted(change["target"] for change in lost if change["ports"]) == ["a.test", "b.test"]
+
+
+async def test_an_audit_whose_answers_would_change_proves_nothing():
+    world = await having_used(CI + policy(allow=["a.test"], mode="audit"))
+    assert await changes(world, CI + native("ci", "a.test")) == set()
+    world.exchange.seen.answers = lambda key: ["an address would be removed"] if key == "default/ci" else []
+    assert await changes(world, CI + native("ci", "a.test")) == {"unknown None"}

@@ -39,6 +39,16 @@ def test_later_changes_count_and_the_rows_of_an_endpoint_stay_together(history):
     assert list(table) == list(table), "a second reader gets all rows too"
 
 
+def test_an_endpoint_is_cleared_before_the_rows_that_were_packed_early():
+    key, older, newer = ENDPOINTS[0], journal.Batch(), journal.Batch()
+    older.tables["lookups"] = journal.Changes([], {(key, "old"): [(key, "old")]})
+    rows = [(key, number) for number in range(packing.PIECE)]
+    newer.tables["lookups"] = journal.Changes([key], {row: [row] for row in rows})
+    packing.pack_early(newer)
+    assert not newer.tables["lookups"].rows
+    assert list(packing.replay([*packing.pack(older), *packing.pack(newer)])["lookups"]) == rows
+
+
 class Memory:
     """The caches and aliases of a daemon."""
 

@@ -52,3 +52,21 @@ def test_a_busy_sender_is_no_flood_after_a_stall(line, piled_up):
 def test_a_flood_that_began_during_a_stall_is_found(line):
     assert not line.is_flooded_after(2000)
     assert any(map(line.is_flooded_after, [30] * 20))
+
+
+def test_each_dropped_query_is_counted_once(line):
+    line.is_flooded_after(2000)
+    assert line.gauge.lost == line.dropped() > 0
+    line.is_flooded_after(0)
+    assert line.gauge.lost == 0
+
+
+def test_a_burst_that_the_buffer_can_take_is_no_flood(line):
+    size = buffer_state(line.reader)[1]
+    while buffer_state(line.reader)[0] < size / 2:
+        assert not line.is_flooded_after(2 * TURN)
+
+
+def test_a_flood_is_not_reported_again_when_it_has_ended(line):
+    assert any(map(line.is_flooded_after, [50] * 500))
+    assert not line.is_flooded_after(TURN)

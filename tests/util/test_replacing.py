@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 
+import pytest
 from users import NOBODY, as_another_user, give
 
 from dnsproxy.util.replacing import encoded_like, replace_file
@@ -46,3 +47,38 @@ def test_a_member_of_the_group_keeps_the_group(tmp_path, monkeypatch):
     tmp_path.chmod(0o2755)  # New files start with the group of the folder.
     as_another_user(lambda: replace_file(path, b"new"))
     assert path.stat().st_gid == NOBODY
+
+
+@pytest.mark.parametrize(("mode", "expected"), [(None, 0o640), (0o600, 0o600), (0o644, 0o644)])
+def test_the_former_permissions_stay_unless_a_mode_is_given(tmp_path, mode, expected):
+    path = tmp_path / "file"
+    path.touch(0o640)
+    replace_file(path, b"new", mode)
+    assert path.stat().st_mode & 0o777 == expected
+
+
+def test_root_keeps_the_owner(tmp_path):
+    path = tmp_path / "file"
+    path.touch()
+    give(path, NOBODY, 4321)
+    replace_file(path, b"new")
+    assert (path.stat().st_uid, path.stat().st_gid) == (NOBODY, 4321)
+
+
+def test_the_whole_text_is_written_before_the_sync_and_a_failure_leaves_no_draft(tmp_path, monkeypatch):
+    def fail(descriptor):
+        raise OSError(f"the disk is full after {os.fstat(descriptor).st_size} octets")
+
+    path = tmp_path / "file"
+    path.write_text("old")
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(OSError, match="after 5 octets"):
+        replace_file(path, b"newer")
+    assert [each.read_text() for each in tmp_path.iterdir()] == ["old"]
+
+
+@pytest.mark.parametrize(("former", "expected"), [(None, b"b\n"), (b"a\n", b"b\n"), (b"a\r\n", b"b\r\n")])
+def test_the_line_ends_stay(tmp_path, former, expected):
+    if former is not None:
+        (tmp_path / "file").write_bytes(former)
+    assert encoded_like(tmp_path / "file", "b\n") == expected

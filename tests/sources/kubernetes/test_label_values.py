@@ -21,3 +21,9 @@ def test_an_impossible_value_is_a_warning(rules, value, warns):
     _, message, is_warning = outcome_of(policy)
     assert not policy.errors
     assert (is_warning and f"no label can have the value {value!r}" in message) == warns
+
+
+def test_the_key_of_an_expression_is_not_judged_as_a_value():
+    selector = "{matchExpressions: [{key: app.kubernetes.io/name, operator: Exists}]}"
+    _, message, _ = outcome_of(World(f"endpointSelector: {selector}, egress: [{{}}]").read)
+    assert "no label can have" not in message
