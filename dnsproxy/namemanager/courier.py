@@ -126,7 +126,7 @@ class Courier:
             while not task.done():
                 if self.waiting.queued:
                     await self.write()
-                    await asyncio.sleep(0)  # A write may not suspend, and the call has to make progress.
+                    await asyncio.sleep(0)  # Let the call make progress even if the write did not suspend.
                 else:
                     await self.wake.wait()
                     self.wake.clear()
