@@ -17,7 +17,7 @@ import random
 import signal
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -42,6 +42,7 @@ class Mutation:
     node: ast.stmt | ast.expr
     replacement: str
     lines: range  # Only a test that runs one of these lines can notice the fault.
+    function_lines: range
 
     def __str__(self) -> str:
         original = ast.unparse(self.node)
@@ -70,9 +71,13 @@ def find_mutations(path: Path) -> list[Mutation]:
                 continue  # Any test notices a missing attribute.
             for node in ast.walk(statement):
                 for target, replacement, reached in _faults_of(node):
-                    lines = range(reached.lineno, reached.end_lineno + 1)
-                    found[target, replacement] = Mutation(path, target, replacement, lines)
+                    mutation = Mutation(path, target, replacement, _lines_of(reached), _lines_of(function))
+                    found[target, replacement] = mutation
     return sorted(found.values(), key=lambda mutation: mutation.node.lineno)
+
+
+def _lines_of(node: ast.AST) -> range:
+    return range(node.lineno, node.end_lineno + 1)
 
 
 def _faults_of(node: ast.AST) -> Iterator[tuple[ast.AST, str, ast.AST]]:
@@ -125,7 +130,7 @@ def _in_child(work: Callable[[Connection], None]) -> list:
     receiver, sender = FORK.Pipe(duplex=False)
 
     def child() -> None:
-        os.setsid()
+        os.setpgid(0, 0)
         work(sender)
         os._exit(0)  # A faulty thread must not keep the process alive.
 
@@ -157,7 +162,7 @@ class Mutator:
         self.seconds: dict[int, float] = {}  # only of the tests that pass without a fault
         self.tests_by_line: dict[tuple[str, int], set[int]] = defaultdict(set)
         self.functions: dict[str, list[FunctionType]] = defaultdict(list)
-        self.kills: dict[int, int] = {}  # For each test, the number of the last mutation that it noticed.
+        self.killers: set[int] = set()  # the tests that have noticed a mutation
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self) -> None:
@@ -177,7 +182,7 @@ class Mutator:
         gc.freeze()  # A collection in a child would copy all of our memory.
         self._trace(paths)
 
-        for number, mutation in enumerate(self.mutations):
+        for mutation in self.mutations:
             reaching = self._tests_reaching(mutation)
             chosen = self._within_budget(reaching)
             killer = self._find_killer(mutation, chosen)
@@ -185,7 +190,7 @@ class Mutator:
                 self.survivors += 1
                 print(f"{mutation}  [passed {len(chosen)} of {len(reaching)} tests]", flush=True)
             else:
-                self.kills[killer] = number
+                self.killers.add(killer)
         return True
 
     def _find_functions(self, paths: set[Path]) -> None:
@@ -219,13 +224,22 @@ class Mutator:
         print(f"{len(self.seconds)} of {len(self.tests)} tests pass without a fault.", flush=True)
 
     def _tests_reaching(self, mutation: Mutation) -> list[int]:
-        """Return the tests that could notice a mutation: recent killers first, and then the quickest."""
+        """Return the tests that could notice a mutation, the most promising first."""
         name = str(mutation.path.resolve())
         reaching = set()
         for line in mutation.lines:
             reaching |= self.tests_by_line[name, line]
-        usable = reaching & self.seconds.keys()
-        return sorted(usable, key=lambda test: (-self.kills.get(test, -1), self.seconds[test]))
+
+        # Tests that run the same lines of the function tend to notice the same faults. So the quickest of
+        # each such group comes first, then the second of each, and so on.
+        turns = {}
+        group_sizes = Counter()
+        tests_of_lines = [self.tests_by_line[name, line] for line in mutation.function_lines]
+        for test in sorted(reaching & self.seconds.keys(), key=self.seconds.get):
+            group = tuple(test in tests for tests in tests_of_lines)
+            group_sizes[group] += 1
+            turns[test] = 0 if test in self.killers else group_sizes[group]
+        return sorted(turns, key=turns.get)
 
     def _within_budget(self, tests: list[int]) -> list[int]:
         chosen = []
@@ -240,7 +254,7 @@ class Mutator:
         """Return a test that fails with the mutation, and passes without it."""
         while tests:
             failed = self._first_failure(tests, mutation)
-            if failed is None or failed in self.kills or self._first_failure([failed], None) is None:
+            if failed is None or failed in self.killers or self._first_failure([failed], None) is None:
                 return failed
             del self.seconds[failed]  # It also fails without a fault, so it proves nothing.
             tests = tests[tests.index(failed) + 1 :]
