@@ -112,7 +112,8 @@ def _is_removable(statement: ast.stmt) -> bool:
     """Tell whether a statement only has an effect. Without one that binds a name, the code would crash."""
     match statement:
         case ast.Expr(value=value):
-            return not isinstance(value, ast.Constant)
+            # A function without its call of `super` has other free variables, and could not be swapped in.
+            return not isinstance(value, ast.Constant) and "super()" not in ast.unparse(value)
         case ast.Assign(targets=targets):
             return all(isinstance(target, ast.Attribute | ast.Subscript) for target in targets)
     return isinstance(statement, ast.AugAssign | ast.Delete)
@@ -162,7 +163,7 @@ class Mutator:
         self.seconds: dict[int, float] = {}  # only of the tests that pass without a fault
         self.tests_by_line: dict[tuple[str, int], set[int]] = defaultdict(set)
         self.functions: dict[str, list[FunctionType]] = defaultdict(list)
-        self.killers: set[int] = set()  # the tests that have noticed a mutation
+        self.killers: dict[int, tuple[Path, range]] = {}  # the function in which a test last found a fault
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self) -> None:
@@ -190,7 +191,7 @@ class Mutator:
                 self.survivors += 1
                 print(f"{mutation}  [passed {len(chosen)} of {len(reaching)} tests]", flush=True)
             else:
-                self.killers.add(killer)
+                self.killers[killer] = mutation.path, mutation.function_lines
         return True
 
     def _find_functions(self, paths: set[Path]) -> None:
@@ -238,7 +239,8 @@ class Mutator:
         for test in sorted(reaching & self.seconds.keys(), key=self.seconds.get):
             group = tuple(test in tests for tests in tests_of_lines)
             group_sizes[group] += 1
-            turns[test] = 0 if test in self.killers else group_sizes[group]
+            has_killed_here = self.killers.get(test) == (mutation.path, mutation.function_lines)
+            turns[test] = 0 if has_killed_here else group_sizes[group]
         return sorted(turns, key=turns.get)
 
     def _within_budget(self, tests: list[int]) -> list[int]:
