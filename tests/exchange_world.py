@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import dns.flags
 import dns.message
 import dns.name
@@ -11,6 +13,7 @@ import dns.rrset
 from core import Core, Held, Sent
 
 from dnsproxy.proxy.servers import Channel, Server
+from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.wire.addresses import from_text as address
 
 DOCUMENTS = """
@@ -48,6 +51,7 @@ spec:
 """
 APART = ("{name: strict, labels: {app: ci}}", "{name: strict, labels: {app: other}}")
 CI, STRICT, STRANGER = address("192.0.2.10"), address("192.0.2.20"), address("192.0.2.99")
+POD = {"managed": True, "source": "kubernetes"}
 
 
 class Line:
@@ -80,16 +84,42 @@ class World(Core):
             server.udp = [self.channel(server, stream=False) for _ in range(2)]
             server.tcp = [self.channel(server, stream=True) for _ in range(3)]
         self.exchange = self.make_exchange(self.servers, self.waiting, events=self.events, **settings)
+        self.flights.named.connect = self.add_server
+
+    def add_server(self, server):
+        """Give sockets to a server that a client has asked by its address."""
+        server.udp, server.tcp = [self.channel(server, stream=False)], [self.channel(server, stream=True)]
+        self.servers.append(server)
+
+    def configure(self, **settings):
+        """Change some settings of the rules in force."""
+        self.enforce(replace(self.force, **settings))
+
+    def change_endpoint(self, who="ci", **fields):
+        """Give an endpoint fields that no document can set, such as those of a pod."""
+        old, host = self.endpoint(who), self.endpoints.host
+        changed = [replace(old, **fields) if each is old else each for each in self.endpoints.endpoints]
+        self.configure(endpoints=EndpointTable(changed, host))
 
     def channel(self, server, *, stream):
         line = Line(self.log, self.probes)
         line.channel = Channel(server, line, stream=stream)
         return line.channel
 
-    def ask(self, text, qtype="A", source=CI, now=100.0, *, stream=False, **options):
+    def ask(self, text, qtype="A", source=CI, now=100.0, *, stream=False, at=b"", **options):
         query = dns.message.make_query(text, qtype, **options)
-        self.act(self.exchange.query(query.to_wire(), source, self.client, "peer", now, stream=stream))
+        self.receive(query.to_wire(), source, now, stream=stream, at=at)
         return query
+
+    def receive(self, wire, source=CI, now=100.0, *, stream=False, at=b""):
+        """Hand in a message that was sent to the server `at`, or else to the proxy."""
+        self.act(self.exchange.query(wire, source, self.client, "peer", now, stream=stream, server=at))
+
+    def ready_reply(self, text, qtype="A", source=CI, now=100.2, *, stream=False, at=b"", **options):
+        """Return the reply that a query would get without any check, or None."""
+        wire = dns.message.make_query(text, qtype, **options).to_wire()
+        replies, _, _ = self.exchange.ready([(wire, source + at, "peer")], now, stream=stream)
+        return dns.message.from_wire(replies[0]) if replies else None
 
     def act(self, *actions):
         """Carry out actions, as the sockets do."""
@@ -119,6 +149,15 @@ class World(Core):
         response.set_rcode(rcode)
         response.answer = [dns.rrset.from_text(*record) for record in records]
         self.act(self.exchange.answer(channel, edit(response.to_wire(max_size=65_535)), now))
+
+    def answer_last(self, records, **options):
+        """Answer the last question, whichever server has got it, and let the kernel confirm."""
+        channel, _ = self.log[-1]
+        self.answer(records, self.servers.index(channel.server), stream=channel.stream, **options)
+        self.acknowledge()
+
+    def counted(self):
+        return {name: count for name, count in self.exchange.counts.items() if count}
 
     def replies(self):
         return [dns.message.from_wire(wire) for wire, _ in self.client]

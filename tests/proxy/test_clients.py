@@ -1,0 +1,340 @@
+"""Which endpoint and which server a client has, and what is left of an endpoint after its removal."""
+
+import dns.message
+import dns.rcode
+import pytest
+from exchange_world import CI, DOCUMENTS, POD, STRANGER, STRICT, WWW, World
+from home import document, native, outcome
+
+from dnsproxy.cache.answers import Answers
+from dnsproxy.proxy import clients
+from dnsproxy.proxy.records import seen
+from dnsproxy.proxy.records.audit import open_ports_key, timed_key
+from dnsproxy.rules.endpoints import EndpointTable, ManagedInterface
+from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import from_text as packed
+
+KEY, NAME, DENIED, PUBLIC = "default/ci", "www.example.com", "denied.example.net", "93.184.216.34"
+WIRE_NAME = names.from_text(NAME)
+RED, BLUE, RED6 = packed("203.0.113.1"), packed("203.0.113.2"), packed("2001:db8::53")
+LOOPBACK, RESOLVED = packed("127.0.0.1"), packed("127.0.0.53")
+ENDPOINT = document("Endpoint", "ci", addresses=["192.0.2.10", "2001:db8::10"])
+NETWORK = document("Endpoint", "ci", addresses=["192.0.2.0/24"]) + native("ci", f"{NAME}:443")
+ALIAS = [("alias.example.com.", 60, "IN", "CNAME", "edge.example.net.")]
+EDGE = [("edge.example.net.", 60, "IN", "A", PUBLIC)]
+
+
+def world_with(documents=DOCUMENTS, *, options=None, **dns_settings):
+    world = World(1, documents, answers=Answers(100), **options or {})
+    world.configure(dns=DnsSettings(**dns_settings))
+    return world
+
+
+def last_outcome(world):
+    return outcome(world.replies()[-1])
+
+
+# -- unknown senders --------------------------------------------------------------------------------------
+
+
+def test_an_unknown_sender_is_refused_counted_logged_and_listed():
+    world = World()
+    world.ask(NAME, source=STRANGER)
+    world.ask(NAME)
+    assert last_outcome(world) == "REFUSED"
+    assert world.counted() == {"queries": 2, "strangers": 1, "forwarded": 1}
+    assert (world.events[0].client, world.events[0].outcome) == (STRANGER, "denied")
+    [stranger] = world.exchange.clients.of(None)
+    assert (stranger.source, stranger.refused) == (STRANGER, (100.0, WIRE_NAME))
+    assert [client.source for client in world.exchange.clients.of(world.endpoint())] == [CI]
+
+
+@pytest.mark.parametrize("cause", ["new container", "container in a known network", "MAC address"])
+def test_the_query_of_a_sender_that_may_become_known_waits_for_that(cause):
+    retries, neighbours, newcomers = [], {}, {STRANGER}
+    world = World(1, ask_machine=lambda _, retry: not retries.append(retry))
+    if cause == "MAC address":
+        world.change_endpoint(macs=(b"\2\0\0\0\0\1",))
+        table = EndpointTable(world.endpoints.endpoints, world.endpoints.host, neighbours=neighbours)
+        world.configure(endpoints=table)
+    else:
+        if cause == "container in a known network":
+            world.swap(NETWORK)
+            world.exchange.clients.is_newcomer = newcomers.__contains__
+        world.configure(interfaces=(ManagedInterface("veth*"),))
+
+    world.ask(NAME, source=STRANGER)
+    assert (world.client, world.log, world.counted()) == ([], [], {})
+
+    neighbours[STRANGER] = b"\2\0\0\0\0\1"
+    newcomers.clear()
+    if cause == "new container":
+        world.swap(NETWORK)
+    retries.pop()(100.05)
+    world.answer_last(WWW)
+    assert last_outcome(world) == PUBLIC
+    assert world.counted()["queries"] == 1
+
+
+@pytest.mark.parametrize(("interfaces", "has_room"), [((), True), ((ManagedInterface("veth*"),), False)])
+def test_an_unknown_sender_is_refused_at_once_if_it_cannot_wait(interfaces, has_room):
+    world = World(ask_machine=lambda *_: has_room)
+    world.configure(interfaces=interfaces)
+    world.ask(NAME, source=STRANGER)
+    assert last_outcome(world) == "REFUSED"
+
+
+def test_an_address_that_has_moved_to_another_machine_is_looked_up_again():
+    world, neighbours = world_with(servers=frozenset([RED])), {CI: b""}
+    world.change_endpoint("strict", macs=(b"\2\0\0\0\0\1",))
+    table = EndpointTable(world.endpoints.endpoints, world.endpoints.host, neighbours=neighbours)
+    world.configure(endpoints=table)
+
+    def denials():
+        world.client.clear()
+        for options in ({}, {"at": RED}, {"stream": True}):
+            world.ask(DENIED, **options)
+        return {outcome(reply) for reply in world.replies()}
+
+    assert denials() == {"NXDOMAIN"}
+    neighbours[CI] = b"\2\0\0\0\0\1"
+    world.exchange.clients.forget(CI)
+    assert not world.exchange.clients.only_server
+    assert denials() == {"REFUSED"}
+
+
+# -- the names of containers, and the daemon's own lookups ------------------------------------------------
+
+
+def test_a_container_gets_the_names_of_its_neighbours_without_a_policy():
+    world = World()
+    world.configure(hosts={CI: [{names.from_text("db"): [packed("10.89.0.3")]}]})
+    world.ask("db")
+    world.ask("db", source=STRICT)
+    world.ask(DENIED)
+    assert [outcome(reply) for reply in world.replies()] == ["10.89.0.3", "REFUSED", "NXDOMAIN"]
+    assert not world.log
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize(
+    ("source", "server", "is_daemon"),
+    [
+        (LOOPBACK, RESOLVED, True),
+        (CI, CI, True),  # a resolver on another address of this host
+        (CI, b"", False),
+        (STRICT, RESOLVED, False),
+    ],
+)
+def test_only_the_daemon_asks_outside_the_policy_and_opens_nothing(source, server, is_daemon, stream):
+    world = world_with(own_resolvers=frozenset([RESOLVED, CI]))
+    world.ask(DENIED, source=source, at=server, stream=stream)
+    assert bool(world.log) == is_daemon
+    if is_daemon:
+        world.answer_last([(f"{DENIED}.", 60, "IN", "A", "127.0.0.9")])
+        assert last_outcome(world) == "127.0.0.9"
+        assert not world.wanted()
+
+
+# -- servers ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("documents", "settings", "is_certain"),
+    [
+        (DOCUMENTS, {"servers": {RED}}, True),
+        (DOCUMENTS, {"servers": {RED, RED6}}, True),
+        (DOCUMENTS, {"servers": {RED, BLUE}}, False),
+        (DOCUMENTS, {"servers": {RED}, "any_server": True}, False),
+        (DOCUMENTS, {"servers": {RED}, "own_resolvers": {CI}}, False),
+        (ENDPOINT, {"servers": {RED}, "intercept_all": False}, False),
+    ],
+)
+def test_the_server_of_a_query_is_assumed_only_if_the_client_can_have_no_other(
+    documents, settings, is_certain
+):
+    frozen = {key: frozenset(value) if isinstance(value, set) else value for key, value in settings.items()}
+    world = world_with(documents, **frozen)
+    world.ask(NAME, at=RED)
+    assert world.exchange.clients.only_server == ({CI: CI + RED} if is_certain else {})
+    world.configure(dns=DnsSettings())
+    assert not world.exchange.clients.only_server
+
+
+@pytest.mark.parametrize(
+    ("fields", "asked", "usual", "for_own_lookups"),
+    [
+        ({}, [], "", ""),
+        ({}, ["203.0.113.1"], "203.0.113.1", "203.0.113.1"),
+        ({}, ["", "203.0.113.1"], "203.0.113.1", ""),
+        ({}, ["203.0.113.1", ""], "", ""),
+        ({}, ["203.0.113.9"], "203.0.113.9", ""),
+        ({}, ["203.0.113.1", "203.0.113.9"], "203.0.113.1", "203.0.113.1"),
+        ({"managed": True}, [], "10.96.0.10", "10.96.0.10"),
+        ({"managed": True}, [""], "", ""),
+        ({"managed": True}, ["10.96.0.11", ""], "10.96.0.11", "10.96.0.11"),
+        ({"managed": True}, ["203.0.113.9"], "203.0.113.9", "10.96.0.10"),
+    ],
+)
+def test_the_usual_server_of_an_endpoint_follows_from_those_that_it_has_asked(
+    fields, asked, usual, for_own_lookups
+):
+    def address(text):
+        return packed(text) if text else b""
+
+    # The operator has listed 203.0.113.1, and only the policy opens 203.0.113.9.
+    world = world_with(ENDPOINT + native("ci", f"{NAME}:443", "203.0.113.9:53"), servers=frozenset([RED]))
+    world.configure(dns_servers=frozenset(map(packed, ["10.96.0.11", "10.96.0.10"])))
+    world.change_endpoint(**fields)
+    for server in asked:
+        world.ask(NAME, at=address(server))
+    assert world.exchange.clients.usual_destination(world.endpoint()).server == address(usual)
+    assert world.exchange.clients.usual_server(world.endpoint()) == address(for_own_lookups)
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_server_that_is_allowed_by_name_gets_queries_once_that_name_leads_to_it(stream):
+    port = "53/TCP" if stream else "53/UDP"
+    world = world_with(ENDPOINT + native("ci", NAME, f"ns.example.net:{port}"), servers_by_name=True)
+
+    def server_for(name):
+        world.ask(name, at=packed(PUBLIC), stream=stream)
+        world.answer_last([])
+        return world.log[-1][0].server.address
+
+    assert server_for(NAME) == "198.51.100.1"
+    world.ask("ns.example.net")
+    world.answer_last([("ns.example.net.", 60, "IN", "A", PUBLIC)])
+    assert server_for(NAME) == PUBLIC
+
+
+def test_the_table_of_clients_has_a_limit_and_is_kept_below_it():
+    world = world_with(NETWORK, options={"clients": 3})
+    sizes = []
+    for number in range(1, 6):
+        world.ask(DENIED, source=packed(f"192.0.2.{number}"))
+        sizes.append(len(world.exchange.clients.of(world.endpoint())))
+    assert sizes == [1, 2, 3, 1, 2]
+
+
+# -- the devices of a network -----------------------------------------------------------------------------
+
+
+def test_the_last_queries_of_each_device_of_a_network_are_kept():
+    world = world_with(NETWORK)
+    world.ask(NAME)
+    world.answer_last(WWW)
+    world.ask(NAME, now=101.0, stream=True)
+    world.ask(NAME, now=102.0)
+    activity = world.exchange.clients.activity[CI]
+    assert (activity.last, activity.names()) == (102.0, {WIRE_NAME: 3})
+    assert world.ready_reply(NAME.upper(), now=103.0)
+    assert (activity.last, activity.names()) == (103.0, {WIRE_NAME: 4})
+
+    own_lookup = dns.message.make_query(NAME, "A").to_wire()
+    world.exchange.query(own_lookup, CI, world.client, None, 104.0, stream=False)
+    assert activity.last == 103.0
+
+    single = world_with()
+    single.ask(NAME)
+    assert not single.exchange.clients.activity
+
+
+def test_the_devices_that_were_silent_longest_make_room_for_new_ones(monkeypatch):
+    monkeypatch.setattr(clients, "CLIENTS", 4)
+    world = world_with(NETWORK)
+    known = world.exchange.clients
+
+    def ask(*numbers, now):
+        for number in numbers:
+            world.ask(DENIED, source=packed(f"192.0.2.{number}"), now=now)
+        return {source[-1]: activity.last for source, activity in known.activity.items()}
+
+    ask(1, 2, 3, now=100.0)
+    known.make_room()
+    assert ask(4, 5, now=101.0) == {1: 100.0, 2: 100.0, 3: 100.0, 4: 101.0}
+    world.swap(NETWORK)
+    assert ask(1, 5, now=102.0)[1] == 102.0
+    known.make_room()
+    assert ask(5, now=103.0) == {1: 102.0, 4: 101.0, 5: 103.0}
+
+
+# -- an endpoint is removed -------------------------------------------------------------------------------
+
+
+def test_an_endpoint_that_returns_inherits_nothing_that_its_answers_had_allowed():
+    world = world_with(servers=frozenset([RED]))
+    world.ask("alias.example.com", at=RED, want_dnssec=True)
+    world.answer_last(ALIAS + EDGE)
+
+    def forwarded():
+        world.log.clear()
+        world.ask("edge.example.net", "AAAA")
+        world.ask("example.net", "DNSKEY")
+        return len(world.log)
+
+    world.swap(DOCUMENTS)
+    assert forwarded() == 2
+    assert KEY in world.exchange.clients.heard
+    assert RED in world.exchange.clients.used_servers.of(KEY)
+
+    world.swap("")
+    assert not world.exchange.clients.heard
+    assert not world.exchange.clients.used_servers.of(KEY)
+    assert not list(world.exchange.links.last_answers.addresses(KEY, names.from_text("edge.example.net")))
+    world.swap(DOCUMENTS)
+    world.client.clear()
+    assert forwarded() == 0
+    assert [outcome(reply) for reply in world.replies()] == ["NXDOMAIN"] * 2
+
+
+@pytest.mark.parametrize(
+    ("fields", "stay"),
+    [({}, True), ({"source": "api"}, True), ({"managed": True, "source": "docker"}, True), (POD, False)],
+    ids=["file", "api", "container", "pod"],
+)
+def test_the_refused_names_of_a_removed_endpoint_stay_unless_it_was_a_pod(fields, stay):
+    world = World()
+    world.change_endpoint(**fields)
+    world.ask(DENIED)
+    records = world.exchange.seen
+    keys = KEY, timed_key(records, KEY), open_ports_key(records, KEY)
+    for key in keys[1:]:
+        records.query(key, WIRE_NAME, world.events[0].verdict, 100.0)
+    world.swap("")
+    assert [bool(records.names(key)) for key in keys] == [stay] * 3
+
+
+@pytest.mark.parametrize(("source", "stay"), [("api", False), ("files", True)])
+def test_of_endpoints_that_programs_add_and_remove_only_the_last_ones_keep_their_names(
+    monkeypatch, source, stay
+):
+    monkeypatch.setattr(seen, "RETIRED", 1)
+    world = World()
+    for who in ("ci", "strict"):
+        world.change_endpoint(who, source=source)
+    world.ask(DENIED)
+    world.swap("")
+    assert bool(world.exchange.seen.names(KEY)) == stay
+
+
+def test_an_own_lookup_for_a_removed_endpoint_opens_nothing():
+    world = World(1)
+    stand_in = world.exchange.clients.stand_in(world.endpoint(), b"", WIRE_NAME, CI)
+    wire = dns.message.make_query(NAME, "A").to_wire()
+    world.act(world.exchange.query(wire, CI, world.client, None, 100.0, stream=False, client=stand_in))
+    world.swap("")
+    world.answer_last(WWW)
+    assert world.replies()[-1].rcode() == dns.rcode.REFUSED
+    assert not world.wanted()
+
+
+def test_an_own_lookup_follows_the_rules_in_force():
+    world = World(1)
+    find = world.exchange.clients.stand_in
+    assert find(world.endpoint(), b"", WIRE_NAME).view.verdict(WIRE_NAME).allowed
+    assert find(world.endpoint(), packed("198.51.100.1"), WIRE_NAME), "that is the upstream server"
+    assert not find(world.endpoint(), RED, WIRE_NAME)
+    world.swap(ENDPOINT + native("ci", DENIED))
+    assert not find(world.endpoint(), b"", WIRE_NAME).view.verdict(WIRE_NAME).allowed
