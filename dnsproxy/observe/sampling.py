@@ -79,5 +79,5 @@ class SampledExchange(Exchange):
             return None
         verdict = client.view.verdict(name)
         if not verdict.allowed:
-            _, verdict = self._except(client.view, name, message.qtype(wire, end), verdict, now)
+            _, verdict = self._apply_exceptions(client.view, name, message.qtype(wire, end), verdict, now)
         return name, not (verdict.allowed or verdict.audited)
