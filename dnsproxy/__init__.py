@@ -1,4 +1,4 @@
-"""An asyncio DNS proxy that enforces names and opens nftables sets before an answer is released.
+"""An asyncio DNS proxy that enforces names and opens nftables sets before an answer is delivered.
 
 The names in `__all__` are the Python API, which docs/python.md describes. Each is imported at its first use,
 so that the commands start fast.

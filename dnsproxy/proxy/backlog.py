@@ -1,4 +1,4 @@
-"""Answers with very many records, read and released a few at a time.
+"""Answers with very many records, read and delivered a few at a time.
 
 An answer with 4,000 addresses takes milliseconds, and hundreds of them may arrive in one turn of the loop.
 Endpoints take turns, and a query keeps its place among those in flight until it has had its turn.
@@ -30,13 +30,13 @@ class Backlog:
     def __init__(
         self, release: Callable[[Query, Answer, float], Action], call_later: CallLater | None
     ) -> None:
-        self._release = release
+        self._deliver = release  # The argument keeps the name that it had in earlier releases.
         self._call_later = call_later
         self._queues: dict[str, deque[tuple[Query, Answer]]] = {}  # by endpoint, the next one first
         self._octets = 0
 
     def add(self, queries: Sequence[Query], answer: Answer) -> bool:
-        """Release an answer to its queries later. False: there is no room, so the caller has to do it."""
+        """Deliver an answer to its queries later. Return False if the caller has to do it now."""
         if self._call_later is None or self._octets >= OCTETS:
             return False
         if not self._queues:
@@ -48,7 +48,7 @@ class Backlog:
         return True
 
     def drain(self, now: float, keep: int = 0) -> list[Action]:
-        """Release answers until at most `keep` octets wait."""
+        """Deliver answers until at most `keep` octets wait."""
         actions = []
         while self._queues and self._octets > keep:
             endpoint = next(iter(self._queues))
@@ -58,7 +58,7 @@ class Backlog:
                 self._queues[endpoint] = queue
             query.client.occupy(-1)
             self._octets -= len(answer.wire)
-            actions.append(self._release(query, answer, now))
+            actions.append(self._deliver(query, answer, now))
         return actions
 
     def _step(self, now: float) -> None:
