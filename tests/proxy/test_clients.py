@@ -209,7 +209,7 @@ def test_a_server_that_is_allowed_by_name_gets_queries_once_that_name_leads_to_i
     assert server_for(NAME) == PUBLIC
 
 
-def test_the_table_of_clients_has_a_limit_and_is_kept_below_it():
+def test_the_table_of_clients_starts_again_when_it_is_full():
     world = world_with(NETWORK, options={"clients": 3})
     sizes = []
     for number in range(1, 6):
@@ -315,8 +315,10 @@ def test_of_endpoints_that_programs_add_and_remove_only_the_last_ones_keep_their
     for who in ("ci", "strict"):
         world.change_endpoint(who, source=source)
     world.ask(DENIED)
+    world.ask(DENIED, source=STRICT)
     world.swap("")
     assert bool(world.exchange.seen.names(KEY)) == stay
+    assert world.exchange.seen.names("default/strict")
 
 
 def test_an_own_lookup_for_a_removed_endpoint_opens_nothing():

@@ -1,4 +1,4 @@
-"""Queries are judged, answers are learned and released."""
+"""Queries are judged, answers are learned and delivered."""
 
 from __future__ import annotations
 
@@ -591,7 +591,7 @@ def test_a_held_answer_of_a_client_that_became_a_stranger_is_refused():
     assert dns.message.from_wire(hold.judge()).rcode() == dns.rcode.REFUSED
 
 
-def test_a_held_answer_that_a_new_policy_would_strip_is_not_released():
+def test_a_held_answer_that_a_new_policy_would_strip_is_not_delivered():
     world = World(strip=True)
     world.ask("inside.example.com")
     world.answer([("inside.example.com.", 60, "IN", "A", "10.1.2.3")])

@@ -48,7 +48,7 @@ def probed(world):
         (dns.rcode.REFUSED, "no answer yet", 1),
     ],
 )
-def test_only_an_answer_makes_a_server_ok_and_only_a_refusal_slows_our_lookups(rcode, health, refusals):
+def test_only_an_answer_makes_a_server_ok_and_a_refusal_counts_against_its_pace(rcode, health, refusals):
     world = World(1)
     world.ask(NAME)
     world.answer([], rcode=rcode)
@@ -66,6 +66,7 @@ def test_a_late_server_is_probed_at_intervals_until_it_answers_again():
     assert len(world.probes) == 1
     assert world.servers[0].pace.sent == 3, "two queries, and one repetition"
     world.tick(104.0)
+    assert len(world.probes) == 2
     assert not world.flights.waiting
     assert not world.flights.is_idle
     world.ask("b.lookup.test", now=104.0)
@@ -80,13 +81,17 @@ def test_the_timer_is_started_by_the_first_query_after_a_pause():
     world.ask("a.lookup.test")
     assert starts == [0]
     assert not world.flights.is_idle
+    world.tick(104.0)
+    world.ask(NAME, now=105.0)
+    assert starts == [0, 0]
 
 
 def test_only_the_server_that_was_asked_last_is_blamed_for_a_timeout():
     world = World(3, attempt=10.0, timeout=1.0)
     world.ask(NAME)
+    world.answer([], rcode=dns.rcode.SERVFAIL)
     world.tick(101.0)
-    assert [server.failures for server in world.servers] == [1, 0, 0]
+    assert [server.failures for server in world.servers] == [0, 1, 0]
 
 
 def test_a_flight_takes_no_new_query_after_its_first_one_has_timed_out():

@@ -96,7 +96,7 @@ def test_no_cookie_reaches_a_server_without_the_cache_either():
     assert (asked.edns, asked.options) == (0, ())
 
 
-def test_a_large_answer_is_released_in_steps_and_at_the_latest_when_the_proxy_stops():
+def test_a_large_answer_is_delivered_in_steps_and_at_the_latest_when_the_proxy_stops():
     steps = []
     world = World(call_later=lambda _, step: steps.append(step))
     addresses = [f"93.184.{number // 250}.{number % 250}" for number in range(600)]

@@ -109,7 +109,7 @@ def test_an_update_for_a_closed_server_is_recorded_as_a_refused_connection(optio
 @pytest.mark.parametrize(
     ("mode", "at", "may"), [("audit", RED, True), ("audit", b"", False), ("enforce", RED, False)]
 )
-def test_an_audit_lets_a_client_send_anything_to_a_server_of_its_choice(mode, at, may):
+def test_only_an_audited_client_with_its_own_server_may_send_more_than_queries(mode, at, may):
     world = world_with(
         ENDPOINT + policy(mode=mode, allow=[NAME]), audit_only_observes=True, servers=frozenset([RED])
     )
@@ -353,6 +353,7 @@ def test_an_audited_name_and_an_answer_with_the_addresses_of_targets_are_checked
     for name, qtype in ((DENIED, "A"), (NAME, "MX")):
         world.ask(name, qtype, now=100.2)
         assert not world.ready_reply(name, qtype)
+    assert world.exchange.counts["hits"] == 2
 
 
 def test_a_ready_reply_is_for_one_server_and_transport_and_never_outlives_its_lease():
