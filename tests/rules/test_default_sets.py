@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import yaml
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.entries import homes, saving
 from dnsproxy.explain.entries.proposal import Proposal
-from dnsproxy.rules.default_sets import default_sets, with_default_sets
+from dnsproxy.rules import containers
+from dnsproxy.rules.default_sets import DefaultSets, default_sets, with_default_sets
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.grants import TimedGrant
 from dnsproxy.wire import names
@@ -27,11 +30,13 @@ CASES = {
     "beside deny and resolve": ([WIDE, {"deny": ["b.test"]}, {"resolve": ["c.test"]}], {WEB}, ""),
     "beside mode sets": ([WIDE, {"mode": "sets", "set": SSH, "allow": ["b.test"]}], {WEB}, ""),
     "beside follow": ([WIDE, {"allow": [{"name": "b.test", "set": SSH, "follow": True}]}], {WEB}, ""),
+    "beside a name without ports": ([WIDE, {"allow": [{"name": "b.test", "ports": []}]}], {WEB}, ""),
     "no sets": ([{"allow": ["a.test"]}], set(), ""),
     "only mode sets": ([{"allow": []}, WIDE | {"mode": "sets"}], set(), ""),
     "single entries": ([{"allow": [{"name": "a.test", "set": WEB}]}], set(), "a set for all its names"),
     "different sets": ([WIDE, WIDE | {"set": SSH}], set(), "the same sets"),
     "a policy without sets": ([{"allow": ["b.test"]}, WIDE], set(), "the same sets"),
+    "a port without sets": ([WIDE, {"allow": ["b.test:443"]}], set(), "the same sets"),
     "a shared policy": ([WIDE | {"endpointSelector": {}}], set(), "default/other"),
     "another endpoint's policy": ([WIDE, WIDE | OTHER], set(), "default/other"),
     "another endpoint's entry": ([WIDE, OTHER | {"allow": [{"name": "b.test", "set": WEB}]}], set(), "other"),
@@ -78,6 +83,20 @@ def test_a_set_is_never_guessed(specs, sets, reason, tmp_path):
         grant = TimedGrant(1, key, "new.test", None, "", 900, 0, 0).for_policy()
         policy.grant(with_default_sets({key: (grant,)}, policy, table.endpoints))
         assert filled(table, policy) == sets
+
+
+def test_a_container_with_its_own_policy_gets_none_of_the_users_sets():
+    table, policy = load(list(files([WIDE]).items()))
+    endpoint = table.named("ci")
+    container = replace(endpoint, labels={**endpoint.labels, containers.POLICY: "ci"})
+    assert WEB in policy.selection(container).sets
+    assert default_sets(policy, container) == DefaultSets()
+
+
+def test_the_remark_names_the_sets_or_the_obstacle():
+    assert f"go into {WEB}" in DefaultSets((WEB,)).remark
+    assert "none of your sets, because they differ" in DefaultSets(obstacle="they differ").remark
+    assert not DefaultSets().remark
 
 
 @pytest.mark.parametrize(("key", "sets"), [(None, set()), ("default/ci", {WEB})])

@@ -8,7 +8,8 @@ from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain import list_notes
 from dnsproxy.explain.entries import overrides
-from dnsproxy.rules import loading
+from dnsproxy.rules import list_format, lists, loading
+from dnsproxy.rules.list_reader import read_table
 from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.options import Options
@@ -18,12 +19,13 @@ NAMES = "a.test", "x.a.test", "y.x.a.test"
 ONLY_NAME, BELOW, DOMAIN = list(NAMES[:1]), list(NAMES[1:]), list(NAMES)
 
 
-def load(text, key, *, denied_stars=False, **entry):
+def load(text, key, *, denied_stars=False, annotations=(), **entry):
     spec = {"endpointSelector": {"matchLabels": {"reserved:host": ""}}}
     if key == "sets":
         key, spec = "allow", spec | {"mode": "sets", "set": "4#inet#fw4#routed4"}
     spec[key] = [{"file": "list"} | entry]
-    document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "p"}, "spec": spec}
+    metadata = {"name": "p", "annotations": dict(annotations)}
+    document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": metadata, "spec": spec}
     return loading.load(
         [("p.yaml", json.dumps(document))], read_list=lambda *_: text, denied_stars=denied_stars
     )
@@ -56,6 +58,9 @@ def in_exec(tmp_path, text):
     [
         (".a.test", DOMAIN),
         (".A.Test.", DOMAIN),
+        ("a.test,", ONLY_NAME),
+        ("! a comment\na.test", ONLY_NAME),
+        ("payload:\n  - '.A.Test'", BELOW),
         ("domain:a.test", DOMAIN),
         ("domain:a.test @ads @!cn#why", DOMAIN),
         ("domain:a.test:@ads", DOMAIN),
@@ -115,6 +120,80 @@ def test_a_line_that_no_entry_can_express_is_skipped_with_one_warning(line, key)
     assert matched(text, key) == []
     (warning,) = warnings(text, key)
     assert warning.startswith(f"list:2:1: 2 lines are skipped, first {line!r}")
+
+
+def test_a_hosts_file_does_not_deny_localhost():
+    table, policy = load("127.0.0.1 localhost a.test", "deny")
+    assert policy.view(table.host).verdict(names.from_text("localhost")).allowed
+
+
+def test_a_star_in_another_programs_line_is_not_read_as_ours():
+    assert matched("other.test\nDOMAIN,*.a.test\n0.0.0.0 *.a.test", "deny") == []
+
+
+def test_the_addresses_of_a_block_list_are_denied_even_if_all_other_lines_are_skipped():
+    (statement,) = load("192.0.2.0/24\nkeyword:a\n2001:db8::1", "deny")[1].statements
+    denied = {access.rule.text: access.rule.place for access in statement.denials}
+    assert denied == {"192.0.2.0/24": "list:1", "2001:db8::1/128": "list:3"}
+
+
+@pytest.mark.parametrize("line", ["a.test", "*.a.test", "**.a.test", "**.x*.a.test"])
+def test_subdomains_widen_a_line_of_any_form_downwards_only(line):
+    found = matched(line, "allow", subdomains=True)
+    assert "y.x.a.test" in found
+    assert ("a.test" in found) == (line == "a.test")
+
+
+def test_a_bare_name_stays_exact_where_denied_stars_are_domains():
+    assert matched("a.test", "deny", denied_stars=True) == ONLY_NAME
+
+
+def test_a_port_on_a_line_cannot_open_another_protocol_than_its_entry():
+    (statement,) = load("a.test:443", "allow", ports=["443/TCP"])[1].statements
+    assert [set(grant.ports) for _, grant in statement.grants] == [{(6, 443)}]
+    with pytest.raises(DocumentError, match="lacks this port"):
+        load("a.test:443/UDP", "allow", ports=["443/TCP"])
+
+
+def test_an_entry_with_ports_denies_the_addresses_of_its_list_on_those_but_takes_no_name():
+    (statement,) = load("192.0.2.1", "deny", ports=["25/TCP"])[1].statements
+    assert [list(access.ports) for access in statement.denials] == [[(6, 25, 25)]]
+    with pytest.raises(DocumentError, match="list:1"):
+        load("a.test", "deny", ports=["25/TCP"])
+
+
+def test_a_line_may_open_only_quic_unless_the_policy_checks_names():
+    load("a.test:443/UDP", "allow")
+    with pytest.raises(DocumentError, match="would bypass"):
+        load("a.test:443/UDP", "allow", annotations={"dnsproxy/check-names": "true"})
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_LINES", 3), ("MAX_SIZE", 25)])
+def test_the_limits_count_all_lists_together_and_equal_ones_once(monkeypatch, limit, value):
+    monkeypatch.setattr(lists, limit, value)
+    with_both_lists("a.test\nb.test", "a.test\nb.test")
+    with pytest.raises(DocumentError, match="too large: all lists together"):
+        with_both_lists("a.test\nb.test", "c.test\nd.test")
+
+
+def test_each_line_of_a_long_list_is_read_whole_and_keeps_its_number():
+    lines = [f"n{number}.test" for number in range(8_000)]
+    assert list(list_format.entry_lines("\n".join(lines))) == list(enumerate(lines, 1))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_same"),
+    [
+        ("a.test\nb.test", "# a comment\na.test\n\nb.test", True),
+        ("a.test", "*.a.test", False),
+        ("a.test:443", "a.test:22", False),
+        ("a.test\n.b.test\nc.test", "a.test\n.b.test\n.c.test", False),
+    ],
+)
+def test_an_edit_that_keeps_the_names_can_still_change_the_meaning_of_a_list(old, new, is_same):
+    before, after = (read_table("list", text, denies=False) for text in (old, new))
+    assert (before.digest == after.digest) == is_same
+    assert (not before.rows_missing_in(after)) == is_same
 
 
 def test_the_star_of_clash_does_not_deny_every_name():

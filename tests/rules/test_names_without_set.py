@@ -1,27 +1,34 @@
-"""Which allowed names miss the sets by which the user's rules restrict an endpoint."""
+"""Whether the user's rules are meant to restrict an endpoint, and which allowed names miss their sets."""
 
 import pytest
 from admin_world import CI, POLICY, World
 
-from dnsproxy.rules.own_sets import names_without_set
+from dnsproxy.rules import own_sets
 
 ALLOWED = '"4#inet#t#allowed4"'
 FIRST = f"set: {ALLOWED}, allow: [a.example.com, '*.cdn.example.com']"
+ONE_ENTRY = f"allow: [{{name: a.example.com, set: {ALLOWED}}}]"
+OLD_RECIPE = f"{ONE_ENTRY}, resolve: ['*']"  # how 0.5.0 filled a set without restricting anything
 
 
-def missing(*specs):
+def policy_and_endpoint(*specs):
     text = POLICY.partition("---")[0]
     for number, spec in enumerate(specs):
         text += f"---\napiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {{name: p{number}}}\n"
         text += f"spec: {{endpointSelector: {{matchLabels: {{app: ci}}}}, {spec}}}\n"
     world = World(text)
-    return [grant.rule.text for _, grant in names_without_set(world.plan.policy, world.endpoints.named(CI))]
+    return world.plan.policy, world.endpoints.named(CI)
+
+
+def missing(*specs):
+    return [grant.rule.text for _, grant in own_sets.names_without_set(*policy_and_endpoint(*specs))]
 
 
 @pytest.mark.parametrize(
     "specs",
     [
         (FIRST, "allow: [b.example.com, c.example.com]"),
+        (FIRST, "allow: ['b.example.com:443']"),
         (FIRST, "set: allowed4, allow: [b.example.com]"),
         (f"allow: [{{name: a.example.com, set: {ALLOWED}}}, b.example.com]",),
         (FIRST, "allow: [b.example.com]", 'mode: sets, set: "4#inet#t#vpn", allow: [b.example.com]'),
@@ -46,3 +53,44 @@ def test_the_first_such_name_of_a_policy_is_reported(specs):
 )
 def test_other_names_are_not(specs):
     assert missing(*specs) == []
+
+
+@pytest.mark.parametrize(
+    ("specs", "expected"),
+    [
+        ([], set()),
+        ([FIRST], {"restriction", "user sets", "blocks names"}),
+        ([ONE_ENTRY], {"restriction", "user sets", "blocks names"}),
+        ([f"{FIRST}, resolve: ['*']"], {"restriction", "user sets"}),
+        ([f"{FIRST}, resolve: ['*']", "allow: [b.example.com]"], {"restriction", "user sets"}),
+        ([f"mode: audit, {FIRST}"], {"user sets", "audit"}),
+        ([f"mode: sets, {FIRST}"], set()),
+        ([OLD_RECIPE], set()),
+        ([OLD_RECIPE, "allow: [b.example.com]"], set()),
+        (["mode: audit, allow: [a.example.com]"], set()),
+        (["allow: [a.example.com]", "resolve: [b.example.com]"], {"restriction", "blocks names"}),
+        (["resolve: [a.example.com]"], {"blocks names"}),
+        (["deny: [a.example.com]"], {"blocks names"}),
+    ],
+)
+def test_what_the_policies_expect_of_the_users_rules(specs, expected):
+    questions = {
+        "restriction": own_sets.expects_restriction,
+        "user sets": own_sets.is_restricted_by_user_sets,
+        "audit": own_sets.is_audited_with_sets,
+        "blocks names": own_sets.blocks_names,
+    }
+    policy, endpoint = policy_and_endpoint(*specs)
+    assert {name for name, holds in questions.items() if holds(policy, endpoint)} == expected
+
+
+@pytest.mark.parametrize(
+    ("specs", "proposed"),
+    [
+        ((FIRST, "allow: [b.example.com]"), ALLOWED),
+        ((ONE_ENTRY,), "TABLE#SET"),
+        ((FIRST, 'set: "4#inet#t#other", allow: [b.example.com]'), "TABLE#SET"),
+    ],
+)
+def test_the_advice_names_only_a_set_on_which_whole_policies_agree(specs, proposed):
+    assert proposed in own_sets.advice_on_sets(*policy_and_endpoint(*specs))
