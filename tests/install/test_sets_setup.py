@@ -79,7 +79,10 @@ def test_the_settings_name_the_real_servers_and_have_no_firewall(run, tmp_path):
         ("", {"resolvers": ("100.100.100.100",)}, "upstream.routes"),
         ("", {"resolvers": ("127.0.2.1",)}, "that it forwards to"),
         ("", {"resolvers": ("127.0.0.53",)}, "--upstream"),
+        ("", {"resolvers": ("10.0.0.1", "100.100.100.100")}, "upstream.routes"),
         ("--upstream 127.0.0.53", RESOLVED, "that it forwards to"),
+        ("--upstream 100.100.100.100", {}, "that it forwards to"),
+        ("--upstream 192.168.1.1", {}, "that it forwards to"),  # an address of this machine
     ],
 )
 def test_a_host_that_would_lose_its_dns_gets_a_remedy(run, tmp_path, options, facts, remedy):
@@ -87,6 +90,28 @@ def test_a_host_that_would_lose_its_dns_gets_a_remedy(run, tmp_path, options, fa
     assert not contents(tmp_path)
     if remedy != "port=0":
         assert "Next" in run("sets --upstream tls://192.0.2.53#dns.example", **facts)
+
+
+@pytest.mark.parametrize("facts", [{}, {"has_ipv6": True, "dns_listeners": frozenset({"::1"})}])
+def test_the_proxy_does_not_listen_on_an_ipv6_address_that_is_missing_or_taken(run, tmp_path, facts):
+    said = run("sets", **facts)
+    assert inputs.settings(tmp_path / SETTINGS).listen == [("127.0.0.1", 53)]
+    assert ("another program has port 53 of ::1" in said) == bool(facts)
+
+
+def test_the_rules_need_a_mark_on_the_queries_of_the_proxy(run, tmp_path):
+    write(tmp_path, SETTINGS, "upstream: {mark: 0}\n")
+    before = contents(tmp_path)
+    assert "upstream.mark, which is 0" in run("sets")
+    assert contents(tmp_path) == before
+
+
+def test_the_steps_load_the_rules_and_keep_them_from_a_flush(run, tmp_path):
+    write(tmp_path, "etc/nftables.conf", "flush ruleset\n")
+    said = run("sets")
+    assert sets_setup.LOAD_RULES in said
+    assert ">>/etc/nftables.conf" in said
+    assert (tmp_path / RULES_UNIT).exists()
 
 
 def test_the_rules_stay_the_users(run, tmp_path):
@@ -317,10 +342,20 @@ def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
         assert line.partition("   #")[0] in template
 
 
-def test_a_file_of_rules_without_a_redirect_gets_none_from_the_service(run, tmp_path):
-    write(tmp_path, RULES, "# th dport 53 redirect\n")
+@pytest.mark.parametrize(
+    ("rules", "redirects"), [(None, True), ("th dport 53 redirect", True), ("# th dport 53 redirect", False)]
+)
+def test_the_service_redirects_only_if_the_file_of_rules_does(run, tmp_path, rules, redirects):
+    if rules:
+        write(tmp_path, RULES, rules)
     run("sets")
-    assert not (tmp_path / sets_setup.REDIRECT_DROP_IN).exists()
+    assert (tmp_path / sets_setup.REDIRECT_DROP_IN).exists() == redirects
+
+
+@pytest.mark.parametrize(("family", "matches"), [("inet", {"ip", "ip6"}), ("ip", {"ip"}), ("ip6", {"ip6"})])
+def test_the_lines_for_a_table_match_only_its_ip_versions(family, matches):
+    assert {rule.split()[0] for rule in rule_lines.redirected_queries(family)} == matches
+    assert ("ip6 daddr fe80::/10 accept" in rule_lines.redirecting_chain(family, 53)) == ("ip6" in matches)
 
 
 def test_only_a_file_of_0_6_0_lacks_lines(run, tmp_path):
@@ -331,8 +366,141 @@ def test_only_a_file_of_0_6_0_lacks_lines(run, tmp_path):
     for may_redirect in True, False:
         lines = "\n".join(sets_setup.missing_lines(tmp_path, 53, may_redirect=may_redirect))
         assert (rule_lines.REDIRECT in lines, rule_lines.REPORT in lines) == (may_redirect, True)
+        assert (rule_lines.redirected_queries("inet")[0] in lines) == may_redirect
 
 
 def test_one_set_cannot_take_both_ip_versions(run, tmp_path):
     assert "one IP version" in run("sets --set 4#inet#filter#allowed --set 6#inet#filter#allowed")
     assert contents(tmp_path) == {}
+
+
+@pytest.fixture
+def kernel(monkeypatch):
+    """What nft prints for each command. For any other one it prints nothing, as after an error."""
+    outputs = {}
+    monkeypatch.setattr(sets_setup, "_nft", lambda _root, command: outputs.get(command, ""))
+    return outputs
+
+
+def test_a_table_of_the_users_with_the_name_of_ours_is_not_replaced(run, tmp_path, kernel):
+    kernel["list table inet allowlist"] = "table inet allowlist { }"
+    assert "rename that table" in run("sets")
+    assert not contents(tmp_path)
+    write(tmp_path, RULES, "# left by an earlier set-up\n")
+    assert "Next" in run("sets")
+
+
+def test_an_own_table_is_told_only_what_it_lacks(run, kernel):
+    kernel["list set inet filter allowed4"] = "set allowed4 { }"
+    said = run(WITH_OWN_SETS)
+    assert "nft 'table inet filter { set allowed6 { type ipv6_addr; }; }'" in said
+    assert "set allowed4 { type ipv4_addr; }   # dnsproxy fills it" in said
+    assert rule_lines.REPORT in said
+
+    kernel["list set inet filter allowed6"] = "set allowed6 { }"
+    kernel["list table inet filter"] = "ip daddr @allowed4 accept"
+    said = run(WITH_OWN_SETS)
+    assert "Next" in said
+    assert not any(text in said for text in ("nft 'table", "Add this", rule_lines.REPORT))
+
+
+@pytest.mark.parametrize(
+    ("command", "table", "rules", "step"),
+    [
+        ("sets", "allowlist", "type filter hook output priority 0", "nft delete table inet allowlist"),
+        (WITH_OWN_SETS, "filter", "ip daddr @allowed4 accept", "what restricts this machine to @allowed4"),
+        (WITH_OWN_SETS, "filter", "th dport 53 redirect", "remove what redirects port 53"),
+    ],
+)
+def test_undo_waits_until_no_rule_in_the_kernel_needs_the_proxy(
+    run, tmp_path, kernel, command, table, rules, step
+):
+    run(command)
+    before = contents(tmp_path)
+    kernel[f"list table inet {table}"] = rules
+    assert step in run(f"{command} --undo")
+    assert contents(tmp_path) == before
+    kernel[f"list table inet {table}"] = "set allowed4 { type ipv4_addr; }"
+    assert "moved" in run(f"{command} --undo")
+
+
+@pytest.mark.parametrize(
+    ("text", "is_loaded"), [("flush ruleset\n", True), ("table inet filter {}\n", False)]
+)
+def test_the_way_out_loads_only_a_file_that_replaces_the_rules(run, tmp_path, kernel, text, is_loaded):
+    run(WITH_OWN_SETS)
+    write(tmp_path, "etc/sysconfig/nftables.conf", text)
+    kernel["list table inet filter"] = "ip daddr @allowed4 accept"
+    edit, load = sets_setup.way_out(tmp_path)
+    assert edit.startswith("editor /etc/sysconfig/nftables.conf")
+    assert (load == "nft -f /etc/sysconfig/nftables.conf") == is_loaded
+
+
+def test_without_the_set_up_a_resolver_on_the_loopback_is_left_alone(tmp_path):
+    write(tmp_path, "etc/resolv.conf", "nameserver 127.0.0.1\n")
+    assert sets_setup.way_out(tmp_path) == []
+
+
+def test_the_way_out_takes_back_what_was_done_to_other_programs(tmp_path):
+    write(tmp_path, "etc/resolv.conf", "nameserver 127.0.0.1\n")
+    for folder in "etc/NetworkManager/conf.d", "run/systemd/resolve":
+        (tmp_path / folder).mkdir(parents=True)
+    stop_rewriting, _reload = resolver_steps.to_proxy(tmp_path, nss.Helpers())
+    run_commands(tmp_path, f"Steps:\n{stop_rewriting}")
+    assert resolver_steps.to_proxy(tmp_path, nss.Helpers()) == []
+    commands = resolver_steps.from_proxy(tmp_path)
+    assert "rm /etc/NetworkManager/conf.d/zz-dnsproxy.conf" in commands
+    assert "systemctl try-restart systemd-resolved" in commands
+
+
+def policy_of_host(spec):
+    head = "apiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {name: mine}"
+    return f"{head}\nspec: {{endpointSelector: {{matchLabels: {{'reserved:host': ''}}}}, {spec}}}\n"
+
+
+IN_OWN_SET = "{name: a.test, set: '4#inet#t#own'}"
+
+
+@pytest.mark.parametrize(
+    ("spec", "stops"),
+    [
+        (f"allow: [{IN_OWN_SET}]", True),
+        (f"allow: [{IN_OWN_SET}, b.test], resolve: ['*']", True),
+        (f"allow: [{IN_OWN_SET}, b.test]", False),
+        (f"allow: [{IN_OWN_SET}], mode: audit", False),
+        ("allow: [192.0.2.1]", False),
+    ],
+)
+def test_init_host_stops_only_for_a_policy_that_is_meant_for_the_users_rules(run, tmp_path, spec, stops):
+    run("router")
+    write(tmp_path, f"{POLICIES}/mine.yaml", policy_of_host(spec))
+    assert ("nothing was written" in run("host")) == stops
+
+
+@pytest.mark.parametrize(
+    ("spec", "sets"),
+    [
+        (f"allow: [{IN_OWN_SET}]", {"4#inet#t#own"}),
+        (f"set: ['4#inet#t#all', bare], allow: [{IN_OWN_SET}]", {"4#inet#t#all"}),
+        (f"allow: [{IN_OWN_SET}], resolve: ['*']", set()),
+    ],
+)
+def test_a_set_that_may_be_for_routing_is_not_taken_for_the_hosts_rules(run, tmp_path, spec, sets):
+    run("router")
+    write(tmp_path, f"{POLICIES}/mine.yaml", policy_of_host(spec))
+    assert set(sets_setup.installed_sets(installed.find(tmp_path))) == sets
+
+
+def test_an_edited_drop_in_stays(run, tmp_path):
+    run("sets")
+    write(tmp_path, SETS_DROP_IN, "# mine\n")
+    run("sets")
+    assert (tmp_path / SETS_DROP_IN).read_text() == "# mine\n"
+
+
+def test_the_files_of_another_machine_leave_this_kernel_alone(tmp_path, monkeypatch):
+    write(tmp_path, "bin/nft", f"#!/bin/sh\n: >{tmp_path}/called\n")
+    (tmp_path / "bin/nft").chmod(0o755)
+    monkeypatch.setattr(service, "UNIT_PATH", str(tmp_path / "bin"))
+    sets_setup.delete_table(tmp_path)
+    assert not (tmp_path / "called").exists()
