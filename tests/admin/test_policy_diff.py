@@ -68,6 +68,16 @@ async def changes(world, documents):
         (["a.test", "192.0.2.1"], ["a.test"], {"unknown 192.0.2.1/32"}),
         (["a.test"], [{"name": "a.test", "set": "4#inet#own#typo"}], {"unknown None"}),
         (["a.test"], [{"name": "a.test", "set": "made_by_us"}], set()),
+        (["*"], ["a.test"], {"unknown *", "unknown None"}),
+        (["a.test", "192.0.2.1:443"], ["a.test", "192.0.2.2:443"], {"unknown 192.0.2.1/32"}),
+        (["a.test:443"], [{"name": "a.test", "ports": []}, f"{ADDRESS}:443"], set()),
+        (["a.test:443/TLS"], ["a.test:443/HTTP"], {"unknown a.test"}),
+        (["a.test"], ["a.test", {"name": "b.test", "cnames": False}], {"unknown None"}),
+        (
+            [{"name": "a.test", "set": "vpn", "follow": True}],
+            [{"name": "a.test", "set": "vpn"}],
+            {"unknown a.test"},
+        ),
     ],
 )
 async def test_an_edit_of_entries(old, new, expected):
@@ -295,18 +305,24 @@ async def test_the_record_of_a_shared_entry_does_not_tell_who_has_used_it(select
 
 
 @pytest.mark.parametrize(
-    ("firewall", "can_read_notes", "is_lost"),
-    [("{inside: [lan]}", True, False), ("{inside: [lan]}", False, True), ("{}", True, True)],
+    ("entry", "firewall", "can_read_notes", "is_lost"),
+    [
+        ("a.test", "{inside: [lan]}", True, False),
+        ("a.test", "{inside: [lan]}", False, True),
+        ("a.test", "{}", True, True),
+        ("*.test", "{inside: [lan]}", True, True),  # Only a client can have asked for this name.
+        ({"name": "a.test", "set": "vpn"}, "{inside: [lan]}", True, True),  # Other rules may use the set.
+    ],
 )
 async def test_a_name_of_the_warm_up_counts_as_used_unless_all_connections_are_seen(
-    firewall, can_read_notes, is_lost
+    entry, firewall, can_read_notes, is_lost
 ):
     async def last_uses(_key, _addresses):
         if not can_read_notes:
             raise OSError
         return {}
 
-    world = World(CI + native("ci", "a.test"))
+    world = World(CI + native("ci", entry))
     world.state.settings = read_settings(f"firewall: {firewall}", "dnsproxy.yaml")
     world.tracker.last_uses, world.caches.passes.reads_notes = last_uses, True
     await world.state.uses.update()
@@ -328,3 +344,159 @@ async def test_an_audit_whose_answers_would_change_proves_nothing():
     assert await changes(world, CI + native("ci", "a.test")) == set()
     world.exchange.seen.answers = lambda key: ["an address would be removed"] if key == "default/ci" else []
     assert await changes(world, CI + native("ci", "a.test")) == {"unknown None"}
+
+
+async def row_of_ci(world, documents):
+    rows = (await report(world, documents))["endpoints"]
+    return next(row for row in rows if row["endpoint-id"] == "default/ci")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "ports"),
+    [
+        ("a.test:80-90/TCP", "a.test:80-85/TCP", ["86-90/tcp"]),
+        ("a.test:443", "a.test:443/TCP", ["443/udp"]),
+    ],
+)
+async def test_exactly_the_ports_that_close_are_named(old, new, ports):
+    world = await having_used(CI + native("ci", old))
+    assert (await row_of_ci(world, CI + native("ci", new)))["unknown"][0]["ports"] == ports
+
+
+async def test_a_denial_in_the_middle_of_a_range_closes_those_ports():
+    world = await having_used(CI + native("ci", "a.test:80-90/TCP"))
+    row = await row_of_ci(world, CI + policy(allow=["a.test:80-90/TCP"], deny=[f"{ADDRESS}:85/TCP"]))
+    assert [change["ports"] for change in row["unknown"] if change["target"]] == [["85/tcp"]]
+
+
+async def test_a_port_is_not_surely_lost_while_another_name_opens_it_at_the_same_address():
+    world = await having_used(CI + native("ci", "a.test:443", "b.test:443"))
+    world.learn("default/ci", "b.test", ADDRESS)
+    assert await changes(world, CI + native("ci", "a.test:80", "b.test:443")) == {"unknown a.test"}
+
+
+async def test_a_name_is_not_surely_lost_while_one_of_its_addresses_stays_open():
+    world = await having_used(CI + native("ci", {"name": "a.test", "cidrs": ["10.9.0.0/16"]}))
+    world.learn("default/ci", "a.test", "10.9.0.1")
+    assert await changes(world, CI + native("ci", "a.test")) == {"unknown a.test"}
+
+
+async def test_an_entry_that_was_used_may_have_needed_its_cidrs():
+    world = await having_used(CI + native("ci", {"pattern": "*.test", "cidrs": ["10.9.0.0/16"]}))
+    assert await changes(world, CI + native("ci", "*.test")) == {"unknown *.test"}
+
+
+async def test_without_our_firewall_the_users_rules_decide_the_ports():
+    world = await having_used(CI + native("ci", "a.test:443"))
+    world.state.settings = read_settings("{}", "dnsproxy.yaml")
+    assert await changes(world, CI + native("ci", "a.test:80")) == {"unknown a.test"}
+
+
+@pytest.mark.parametrize(
+    ("spec", "kind"),
+    [
+        ({"allow": [{"name": "b.test", "cnames": True}]}, "unknown"),
+        ({"allow": [{"name": "b.test", "cnames": False}]}, "lost"),
+        ({"allow": [{"name": "b.test", "cnames": True}], "deny": ["a.test"]}, "lost"),
+        ({"allow": []}, "lost"),
+    ],
+)
+async def test_a_cname_target_is_not_surely_lost_while_its_alias_is_followed(spec, kind):
+    world = await having_used(CI + native("ci", "a.test", "b.test"))
+    world.learn("default/ci", "b.test", ADDRESS)
+    world.exchange.aliases.add(Alias("default/ci", names.from_text("a.test"), inf, names.from_text("b.test")))
+    found = await changes(world, CI + policy(**spec))
+    assert {change for change in found if change.endswith("a.test")} == {f"{kind} a.test"}
+
+
+async def test_an_entry_can_end_the_following_of_cnames_that_the_settings_turn_on():
+    world = await having_used(CI + native("ci", {"name": "a.test", "cnames": True}))
+    world.enforce(replace(world.force, follow_cnames=True))
+    assert await changes(world, CI + native("ci", "a.test")) == set()
+    assert "unknown a.test" in await changes(world, CI + native("ci", {"name": "a.test", "cnames": False}))
+
+
+async def test_audit_mode_loses_nothing_not_even_by_a_denial():
+    world = await having_used(CI + native("ci", {"name": "a.test", "cnames": True}, "192.0.2.1"))
+    world.exchange.aliases.add(
+        Alias("default/ci", names.from_text("cdn.test"), inf, names.from_text("a.test"))
+    )
+    assert await changes(world, CI + policy(allow=[], deny=["cdn.test"], mode="audit")) == set()
+
+
+async def test_a_new_denial_of_an_address_may_match_unrecorded_traffic():
+    world = await having_used(CI + native("ci", "a.test"))
+    assert await changes(world, CI + policy(allow=["a.test"], deny=["192.0.2.1"])) == {"unknown None"}
+
+
+async def test_an_entry_may_move_to_any_other_policy_of_its_endpoint():
+    world = World(CI + native("ci", "192.0.2.1", "192.0.2.2", "192.0.2.3"))
+    moved = native("ci", "192.0.2.1", "192.0.2.2") + policy("more", allow=["192.0.2.3"])
+    assert await changes(world, CI + moved) == set()
+
+
+async def test_a_removed_entry_under_resolve_is_judged_too():
+    world = World(CI + policy(allow=[], resolve=["a.test"]))
+    assert await changes(world, CI + policy(allow=[])) == {"unknown a.test"}
+
+
+@pytest.mark.parametrize(
+    ("is_audited", "new", "expected"),
+    [
+        (False, ["192.0.2.1:22"], {"allowed 192.0.2.1"}),
+        (False, ["192.0.2.1:23"], set()),
+        (True, ["192.0.2.1:22"], set()),
+        (True, ["192.0.2.1:23"], {"lost 192.0.2.1"}),
+    ],
+)
+async def test_a_recorded_connection_is_judged_by_its_port(is_audited, new, expected):
+    world = await having_used(CI + policy(allow=["a.test"], mode="audit" if is_audited else "enforce"))
+    target = addresses.from_text("192.0.2.1"), 6, 22
+    world.exchange.seen.connection("default/ci", target, [], world.now, audited=is_audited)
+    assert await changes(world, CI + native("ci", "a.test", *new)) == expected
+
+
+@pytest.mark.parametrize(
+    ("server_name", "expected"), [(None, {"unknown a.test"}), ("a.test", set()), ("b.test", {"lost a.test"})]
+)
+async def test_a_new_name_check_is_judged_by_the_name_that_the_connection_has_shown(server_name, expected):
+    world = await having_used(CI + policy(allow=[], mode="audit"))
+    target, known = (addresses.from_text(ADDRESS), 6, 443), [names.from_text("a.test")]
+    shown = server_name and names.from_text(server_name)
+    world.exchange.seen.connection("default/ci", target, known, world.now, audited=True, server_name=shown)
+    found = await changes(world, CI + native("ci", "a.test:443/TLS"))
+    assert {change.replace(ADDRESS, "a.test") for change in found} == expected
+
+
+async def reasons_of_doubt(world, documents):
+    return " ".join(change["reason"] for change in (await row_of_ci(world, documents))["unknown"])
+
+
+async def test_the_end_of_an_audit_is_unknown_where_its_record_has_gaps():
+    audited, enforced = CI + policy(allow=["a.test"], mode="audit"), CI + native("ci", "a.test")
+    world = World(audited)
+    assert "connections have not been recorded" in await reasons_of_doubt(world, enforced)
+    world.state.settings = read_settings("firewall: {inside: [lan]}", "dnsproxy.yaml")
+    assert "no history yet" in await reasons_of_doubt(world, enforced)
+
+
+async def test_the_end_of_free_lookups_is_unknown():
+    old = CI + policy(allow=["a.test"], resolve=["*"])
+    world = await having_used(old)
+    assert not await reasons_of_doubt(world, old)
+    assert "no longer look up every name" in await reasons_of_doubt(world, CI + native("ci", "a.test"))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "loses_policy"),
+    [
+        ("", "", False),
+        (policy(allow=[]), policy(deny=["a.test"]), True),
+        (policy(deny=["a.test"]), "", True),
+        (policy(deny=["a.test"]), policy(deny=["b.test"]), False),
+        (policy(allow=[]), policy("renamed", allow=[]), False),
+    ],
+    ids=["none", "only a denial is left", "a denial is deleted", "a denial is edited", "renamed"],
+)
+async def test_which_edit_leaves_an_endpoint_without_its_policy(old, new, loses_policy):
+    assert (await row_of_ci(World(CI + old), CI + new))["loses-policy"] is loses_policy

@@ -1,0 +1,26 @@
+"""The comments that keep `learn` from adding an entry which the user has left out."""
+
+import pytest
+from home import document, native
+
+from dnsproxy.explain.entries import left_out
+from dnsproxy.rules.loading import load
+
+CI = document("Endpoint", "ci", addresses=["10.1.0.5"])
+
+
+def test_a_subject_has_one_comment_until_it_is_taken_back():
+    text = left_out.marked("# mine\n", ["a.test", "b.test"])
+    assert left_out.marked(text, ["a.test"], taken_back=["b.test"]) == "# mine\n# left out: a.test\n"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_told"),
+    [([], ["*.test"], True), ([], ["b.test"], False), (["*.test"], ["*.test", "b.test"], False)],
+)
+def test_a_change_that_allows_a_left_out_name_says_so(before, after, is_told):
+    texts = {"ci.yaml": left_out.marked(CI + native("ci", *before), ["a.test", "192.0.2.1"])}
+    table, old = load(list(texts.items()))
+    _, new = load([("ci.yaml", CI + native("ci", *after))])
+    told = list(left_out.brought_back(texts, old, new, table.named("ci")))
+    assert told == ["this allows a.test, which was left out in ci.yaml"] * is_told

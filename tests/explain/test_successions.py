@@ -1,0 +1,36 @@
+"""Which endpoints get the clients of another one after an edit, for `dnsproxy diff`."""
+
+import pytest
+from home import document
+
+from dnsproxy.explain.diff.edits import successions
+from dnsproxy.rules.loading import load
+
+MAC = {"macs": ["02:00:00:00:00:05"]}
+EVERYBODY = {"addresses": ["0.0.0.0/0"]}
+
+
+def table(specs):
+    text = "".join(document("Endpoint", name, **spec) for name, spec in specs.items())
+    return load([("endpoints.yaml", text)])[0]
+
+
+@pytest.mark.parametrize(
+    ("spec", "new", "expected"),
+    [
+        ({"units": ["web.service"]}, {"new": {"units": ["web.service"]}}, {"new"}),
+        ({"units": ["web.service"]}, {"new": {"units": ["db.service"]}}, {"host"}),
+        ({"users": [1000]}, {"new": {"users": [1000]}}, {"new"}),
+        ({"users": [1000]}, {"new": {"users": [1001]}}, {"host"}),
+        (MAC, {"new": MAC, "all": EVERYBODY}, {"new"}),
+        (MAC, {"all": EVERYBODY}, {"all"}),
+        (MAC, {}, {None}),
+        ({"addresses": ["10.1.0.0/24"]}, {"new": {"addresses": ["10.1.0.0/32"]}}, {"new", None}),
+        ({"addresses": ["10.1.0.0/24"]}, {"new": {"addresses": ["10.0.0.0/8"]}}, {"new"}),
+        ({"addresses": ["10.1.0.5"]}, {"old": {"addresses": ["10.1.0.6"]}}, {"old", None}),
+    ],
+)
+def test_clients_go_to_whoever_claims_them_next(spec, new, expected):
+    before = table({"old": spec})
+    successors = successions(before, table(new))[before.named("old")]
+    assert {endpoint and endpoint.name for endpoint in successors} == expected
