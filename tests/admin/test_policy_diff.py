@@ -364,8 +364,8 @@ async def test_exactly_the_ports_that_close_are_named(old, new, ports):
 
 
 async def test_a_denial_in_the_middle_of_a_range_closes_those_ports():
-    world = await having_used(CI + native("ci", "a.test:80-90/TCP"))
-    row = await row_of_ci(world, CI + policy(allow=["a.test:80-90/TCP"], deny=[f"{ADDRESS}:85/TCP"]))
+    world = await having_used(CI + native("ci", "a.test"))
+    row = await row_of_ci(world, CI + policy(allow=["a.test"], deny=[f"{ADDRESS}:85/TCP"]))
     assert [change["ports"] for change in row["unknown"] if change["target"]] == [["85/tcp"]]
 
 
