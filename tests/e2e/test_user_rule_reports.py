@@ -208,3 +208,17 @@ def test_a_resolver_that_bypasses_the_proxy_is_reported_until_a_rule_redirects(h
 
     load(host, f"table inet mine {{ {rule_lines.redirecting_chain('inet', 53)}; }}")
     assert "proxy-bypassed" not in findings(host)
+
+
+def test_the_rule_for_a_packet_with_an_extension_header_admits_it(host):
+    start(host, ENFORCED, RULES)
+    host.await_refusal_log()
+    with host.router.call(lambda: socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)) as sender:
+        # Multicast listener reports have a hop-by-hop header too. This one holds only padding.
+        sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_HOPOPTS, bytes.fromhex("0000010400000000"))
+        with pytest.raises(PermissionError):
+            sender.sendto(b"x", (BARE6, 7))
+        await_record(host, BARE6)
+        rule = re.search("`(ip6 daddr .*)`", run(host, "why", "host"))[1]
+        host.router.run("nft", f"insert rule inet allowlist output {rule}")
+        assert sender.sendto(b"x", (BARE6, 7)) == 1

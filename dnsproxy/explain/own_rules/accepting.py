@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.firewall.elements import PROTOCOLS
 from dnsproxy.rules import icmp
 
 if TYPE_CHECKING:
     from dnsproxy.rules.compiled import Port
+
+_IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options
 
 
 def accepting_rule(address: str, port: Port | None) -> str:
@@ -19,6 +21,9 @@ def accepting_rule(address: str, port: Port | None) -> str:
         words.append(f"{'icmpv6' if is_ipv6 else 'icmp'} type echo-request")
     elif port and port[0] in PROTOCOLS:
         words.append(f"{PROTOCOLS[port[0]]} dport {port[1]}")
+    elif port and is_ipv6 and port[0] in _IPV6_EXTENSIONS:
+        # A report has the number of the first header, whereas `meta l4proto` skips extension headers.
+        words.append(f"ip6 nexthdr {port[0]}")
     elif port:
         words.append(f"meta l4proto {port[0]}")
     return " ".join([*words, "accept"])
