@@ -386,3 +386,23 @@ def test_why_names_the_chain_that_keeps_a_name_from_resolving(own_site, name):
     assert f"gets no answer: the chain {ruleset.chain}" in said["answer"]
     site.router.run("sh", "-ec", said["advice"])
     wait_for(lambda: why(site, NAMES[4])["answer"].endswith("accept it on port 443/tcp"), "an answer")
+
+
+@pytest.mark.parametrize(
+    "servers", [["192.0.2.53"], ["192.0.2.53", "2001:db8:53::53"]], ids=["all", "one of two"]
+)
+def test_a_cached_name_is_not_fine_if_the_rules_refuse_the_queries_to_all_servers(own_site, servers):
+    site, ruleset = own_site, RIGHT["a default of drop"]
+    site.router.run("sh", "-ec", ruleset.script)
+    site.write(policy(sets=ruleset.sets), listen=["127.0.0.1:53"], upstream={"servers": servers})
+    site.start()
+    resolve(site, "host")
+    assert "accept it on port 443/tcp" in why(site, NAMES[4])["answer"]
+
+    chain = "chain output { type filter hook output priority -10; ip daddr 192.0.2.53 reject; }"
+    site.router.run("nft", f"table inet more {{ {chain}; }}")
+    said = why(site, NAMES[4])
+
+    has_other_server = len(servers) > 1
+    assert ("still resolves, but that will not last" in said["answer"]) != has_other_server
+    assert ("accept it on port 443/tcp" in said["answer"]) == has_other_server

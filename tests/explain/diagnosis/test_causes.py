@@ -172,6 +172,10 @@ CASES = {
         {**OPEN, "shortage": Shortage(512, "2 min ago", "budget: 1024")},
         "api.example.com got no answer 2 min ago: default/ci had used up its DNS budget",
     ),
+    "_only_cached": (
+        {**OPEN, "blocked_upstream": Obstacle("a chain refuses the queries", "nft")},
+        "api.example.com still resolves, but that will not last: a chain refuses the queries",
+    ),
     "_missed_set": (
         {**OPEN, "missed_set": MissedSet("192.0.2.1", "no set takes its IPv4 address", "# add a set")},
         "default/ci may resolve api.example.com, but no set takes its IPv4 address",
