@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -88,7 +89,14 @@ def domains() -> None:
 def domains_list(admin: Admin, output: str) -> None:
     """List the records."""
     columns = WIDE if output == "wide" else LIST
-    show(admin.get("/v1/domains"), columns, "table" if output == "wide" else output)
+    rows = admin.get("/v1/domains")
+    show(rows, columns, "table" if output == "wide" else output)
+    if output != "table":  # The other formats have the cause of a failure.
+        return
+    for row in rows:
+        if row["spec"].get("enabled") and row["status"].get("lastResult") is False:
+            command = f"dnsproxy domains show {text(row['spec']['fqdn'])}"
+            print(f"note: for the cause, run `{command}`", file=sys.stderr)
 
 
 @domains.command("show")

@@ -111,6 +111,24 @@ def test_failures_of_single_parts():
     assert found(healthy(user_rules=SimpleNamespace(problem=""))) == []
 
 
+@pytest.mark.parametrize(
+    ("reason", "prefix"),
+    [
+        ("there is no set inet mine web: create it", ""),
+        (
+            "there is no table inet mine: load your rules, or run `nft add set inet mine web`",
+            "set inet mine web: ",
+        ),
+    ],
+)
+def test_a_missing_set_is_named_once_before_the_advice_and_its_fix_points_there(reason, prefix):
+    world = healthy()
+    world.manager.writer.failing["inet mine web"] = reason
+    finding = only_finding(world)
+    assert finding.message == prefix + reason
+    assert finding.fix.startswith("remove the cause that the message names; if the error stays,")
+
+
 def test_a_firewall_that_is_not_in_place_has_a_fix_for_each_cause():
     world = healthy(settings="firewall: {inside: [br0]}")
     world.sets.enforces = False
@@ -146,6 +164,12 @@ def test_sets_that_no_rule_uses_matter_if_a_policy_relies_on_them(policies, expe
     world = healthy(ENDPOINT + OTHER + policies)
     world.state.survey.rules = 0
     assert found(world) == expected
+
+
+def test_unused_sets_say_why_they_are_an_error_after_the_audit():
+    world = healthy(ENDPOINT + policy(set=USER_SET, allow=[]))
+    world.state.survey.rules = 0
+    assert only_finding(world).fix.endswith("a policy that is not in audit mode depends on them")
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 from admin_world import CI, World, plain, rows
+from home import document
 
 from dnsproxy.admin.sets import sets
 from dnsproxy.admin.status import MEANINGS, PartRow, ready, status
@@ -117,6 +118,12 @@ def test_the_state_is_explained_in_words(world, enforces, problem, rules, meanin
     world.manager.ready.set()
     world.sets.enforces, world.manager.problem = enforces, problem
     assert status(world.state, rules).meaning == meaning
+
+
+def test_the_state_speaks_of_no_unused_sets_if_there_are_none():
+    world = World(document("Endpoint", "ci", addresses=["10.1.0.5"]))
+    world.manager.ready.set()
+    assert status(world.state, 0).meaning == "no policy fills a set: dnsproxy blocks nothing"
 
 
 @pytest.mark.parametrize("kinds", [["settings"], ["policies"], ["settings", "policies"]])

@@ -41,6 +41,16 @@ def test_the_list_has_the_columns_of_the_original(dnsproxy, daemon):
     assert json.loads(dnsproxy("domains", "list", "-o", "json")[1]) == [ROW]
 
 
+def test_the_list_points_to_the_cause_of_a_failure(dnsproxy, daemon):
+    working = ROW | {"status": ROW["status"] | {"lastResult": True, "phase": "in-sync"}}
+    disabled = ROW | {"spec": ROW["spec"] | {"enabled": False}}
+    daemon.says("GET /v1/domains", [ROW, working, disabled])
+    assert (
+        dnsproxy("domains", "list")[2] == "note: for the cause, run `dnsproxy domains show www.example.de`\n"
+    )
+    assert dnsproxy("domains", "list", "-o", "json")[2] == ""
+
+
 def test_one_is_shown_with_its_events(dnsproxy, daemon):
     daemon.says("GET /v1/domains/www.example.de", ROW | {"events": [EVENT]})
     code, out, _ = dnsproxy("domains", "show", "www.example.de")

@@ -120,7 +120,7 @@ def follow(site, fix):
     elif fix.startswith("set `firewall.host` to `true`, and restart dnsproxy"):
         site.sh("echo 'firewall: {host: true}' >>dnsproxy.yaml")
         site.restart()
-    elif fix == "load your own rules that use the sets":
+    elif fix.startswith("load your own rules that use the sets"):
         site.sh("nft -f own.nft")
     elif setting := re.search(r"correct `(\w+)\.\w+`,? and run `dnsproxy reload`", fix):
         if fix.startswith("check the network"):

@@ -59,7 +59,17 @@ def in_words(senders: Iterable[Sender]) -> str:
     """Return some senders as a part of one line."""
     listed = list(dict.fromkeys(senders))
     more = f" and {len(listed) - SHOWN} more" if len(listed) > SHOWN else ""
-    return ", ".join(map(str, listed[:SHOWN])) + more
+    shown = listed[:SHOWN]
+    if any(sender.unit for sender in shown):
+        return ", ".join(map(_beside_units, shown)) + more
+    return ", ".join(map(str, shown)) + more
+
+
+def _beside_units(sender: Sender) -> str:
+    """Return a sender for a list with units, in which "the user root" would seem to describe the next one."""
+    if sender.user and not sender.unit:
+        return printable(f"an unknown program ({sender.user})")
+    return str(sender)
 
 
 def remember(senders: dict[Sender, float], sender: Sender, now: float) -> None:

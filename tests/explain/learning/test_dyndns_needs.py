@@ -29,13 +29,17 @@ spec:
 """
 
 
-def learned(folder, spec="", more_settings=""):
+def rules_for(folder, spec="", more_settings=""):
     (folder / "policies").mkdir()
     (folder / "policies/host.yaml").write_text(f"{FILE}  {spec}\n")
     (folder / "dnsproxy.yaml").write_text(f"policy: {{directory: policies}}\n{more_settings}")
     settings = inputs.settings(folder / "dnsproxy.yaml")
     table, _ = inputs.load(inputs.policies(settings), settings)
-    rules = learn_rules(settings, table.host, [Observation(("seen.test.",), 1)], is_audited=True)
+    return learn_rules(settings, table.host, [Observation(("seen.test.",), 1)], is_audited=True)
+
+
+def learned(folder, spec="", more_settings=""):
+    rules = rules_for(folder, spec, more_settings)
     return sorted(proposal.subject for proposal in rules.proposals), "\n".join(rules.warnings)
 
 
@@ -69,3 +73,7 @@ def test_built_in_sources_and_hooks_are_included(tmp_path):
 @pytest.mark.parametrize(("spec", "settings"), [("enabled: false", ""), ("", "firewall: {host: true}")])
 def test_a_disabled_record_or_our_own_firewall_needs_no_entry(tmp_path, spec, settings):
     assert learned(tmp_path, spec, settings)[0] == ["seen.test"]
+
+
+def test_the_entries_have_no_ports_because_the_users_rules_decide_those(tmp_path):
+    assert {proposal.ports for proposal in rules_for(tmp_path).proposals} == {None}

@@ -95,3 +95,9 @@ def test_a_flood_causes_few_lookups_and_leaves_room_for_other_names_and_endpoint
     assert queries.of("default/web", NAME, None, None, 1.9) == WEB
     assert queries.of(HOST, NAME, None, None, 2.0) == WEB
     assert queries.of("default/other", NAME, None, None, 2.0) is None
+
+
+def test_a_user_without_a_unit_does_not_read_like_the_user_of_the_next_unit():
+    root = Sender(user="root")
+    assert senders.in_words([root]) == "the user root"
+    assert senders.in_words([root, BACKUP]) == "an unknown program (root), backup.service (root)"
