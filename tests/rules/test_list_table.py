@@ -2,6 +2,7 @@
 
 import json
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -112,15 +113,31 @@ class Twin:
         facts = verdict.cnames, view.spells_out(name), view.is_above(name), view.denies_zone(name)
         return verdict.allowed, self.origin(verdict.rule), grants, facts
 
+    def entries_with_notes(self):
+        """The lines of a list share one note, whereas each entry that is written out has its own."""
+        found = set()
+        for number, statement in enumerate(self.policy.statements):
+            key = f"EgressPolicy default/p{number}"
+            for note in name_notes.notes(SimpleNamespace(statements=[statement]), private=False):
+                path, _ = self.places.get((key, note.path), (note.path, None))
+                found.add((key, path))
+        return found
+
     def whole(self):
         policy = self.policy
         grants = [[self.grant(grant) for _, grant in statement.grants] for statement in policy.statements]
-        notes = list(name_notes.notes(policy, private=False))
         denials = overrides.denied_entries(policy, self.table.endpoints)
         denied = {self.origin(rule) for _, rules in denials for rule in rules}
         selection = policy.selection(self.table.host)
         selectors = sorted(policy.selectors), len(policy.selectors)
-        return grants, len(notes), denied, selectors, selection.dns_server_names, selection.sets
+        return (
+            grants,
+            self.entries_with_notes(),
+            denied,
+            selectors,
+            selection.dns_server_names,
+            selection.sets,
+        )
 
     def lost_in(self, other):
         entries = Edits().narrowing(self.policy.statements, other.policy.statements)
