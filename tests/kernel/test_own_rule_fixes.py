@@ -1,0 +1,432 @@
+"""What the daemon says about the user's rules in the less common cases, and what its fixes open and close.
+
+No packet is sent here. tests/e2e/test_own_rules.py compares such verdicts with real packets.
+"""
+
+import asyncio
+import subprocess
+from ipaddress import ip_address
+from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
+
+import needs
+import pytest
+from admin_world import World
+from home import document
+from netns import network_namespace
+from own_rulesets import BASICS, BOTH, CLOSED, DOCKER, FIREWALLD, OPEN, QUERIES, SETS, UPSTREAM, by_hand, nft
+
+from dnsproxy import config
+from dnsproxy.explain.own_rules import inspection, questions, resolver
+from dnsproxy.explain.own_rules.report import Answer, Report
+from dnsproxy.rules.compiled import Destination, Flow
+
+pytestmark = pytest.mark.kernel
+
+ALLOWED, ALLOWED6 = "198.51.100.10", "2001:db8:1::10"
+STRANGER, STRANGER6 = "198.51.100.77", "2001:db8:1::77"
+HTTPS, SSH, PING = (IPPROTO_TCP, 443), (IPPROTO_TCP, 22), (IPPROTO_ICMP, 8)
+ROUTER = """
+ip -batch - <<'END'
+link add world type veth peer name client
+link set lo up
+link set world up
+link set client up
+address add 192.0.2.1/24 dev world
+address add 2001:db8:53::1/64 dev world nodad
+address add 10.1.0.1/24 dev client
+address add fd00:1::1/64 dev client nodad
+route add default via 192.0.2.53
+route add default via 2001:db8:53::53
+END
+"""
+FORWARDING = "echo {0} >/proc/sys/net/ipv4/ip_forward; echo {0} >/proc/sys/net/ipv6/conf/all/forwarding"
+CLIENTS = {
+    "device": {"addresses": ["10.1.0.5", "fd00:1::5"]},
+    "neighbour": {"addresses": ["10.1.0.6", "fd00:1::6"], "macs": ["02:00:00:00:00:06"]},
+    "network": {"addresses": ["10.1.0.128/25", "fd00:1::100/120"]},
+    "upstairs": {"addresses": ["192.0.2.7"]},  # on the link of the next router
+    "everybody": {"addresses": ["0.0.0.0/0"]},
+}
+FILL = nft(f"""add element inet filter allowed4 {{ {ALLOWED} }}
+    add element inet filter allowed6 {{ {ALLOWED6} }}""")
+RIGHT = by_hand(f"{BASICS}; {QUERIES}; {SETS}")
+OPEN_TO_ALL = by_hand(SETS, "accept")
+NO_QUERIES = by_hand(f"{BASICS}; {SETS}")
+
+
+def second_table(rules=QUERIES, hook="output", kind="filter", policy="drop"):
+    return nft(f"""table inet main {{
+        chain base {{ type {kind} hook {hook} priority 10; policy {policy}; {rules}; }}
+    }}""")
+
+
+REDIRECT = second_table("udp dport 53 redirect", kind="nat", policy="accept")
+
+
+def run(script):
+    subprocess.run(["sh", "-ec", script], check=True)
+
+
+class Router(World):
+    """A daemon without a firewall, whose policy puts the addresses of one endpoint into the user's sets."""
+
+    def __init__(self, script, who="host", settings="", **spec):
+        run(script)
+        self.who = who
+        labels = {"reserved:host": ""} if who == "host" else {"app": who}
+        spec = {"allow": ["www.example.com"], "set": list(BOTH)} | spec
+        endpoints = "".join(document("Endpoint", name, **client) for name, client in CLIENTS.items())
+        super().__init__(
+            endpoints + document("EgressPolicy", "p", endpointSelector={"matchLabels": labels}, **spec)
+        )
+        self.state.surroundings.has_kernel = True
+        self.state.settings = config.read(settings, "dnsproxy.yaml")
+
+    def report(self):
+        return asyncio.run(questions.about_everything(self.state))
+
+    def fault(self):
+        (fault,) = self.report().faults
+        return fault
+
+    def answer(self, address, port=HTTPS, who=None, *, local=False):
+        flow = Flow(Destination(ip_address(address).packed, port), local=local)
+        return asyncio.run(questions.about_connection(self.state, self.endpoint(who or self.who), flow))
+
+    def reached(self, port=HTTPS, who=None):
+        """Return those of the four addresses that the rules accept."""
+        addresses = ALLOWED, ALLOWED6, STRANGER, STRANGER6
+        return [address for address in addresses if self.answer(address, port, who).passes]
+
+
+@pytest.fixture(autouse=True)
+def _network():
+    needs.programs("ip", "nft")
+    with network_namespace():
+        run(ROUTER + FORWARDING.format(1))
+        yield
+
+
+def listing():
+    return subprocess.check_output(["nft", "list", "ruleset"], text=True)
+
+
+# -- rules that let too much pass
+
+
+@pytest.mark.parametrize(
+    ("script", "words"),
+    [
+        (OPEN_TO_ALL, "any address: no rule in the chain inet filter output refuses it"),
+        (by_hand(f"{QUERIES}; {SETS}; accept"), "in the chain inet filter output lets it pass"),
+        (by_hand(SETS, hook="forward"), "any address: no chain at the output hook checks that"),
+        (by_hand(SETS, "accept").replace("type filter", "type nat"), "any address: no chain at the output"),
+        (
+            by_hand(f"{QUERIES}; {SETS}", more="flags dormant"),
+            "any address: the table inet filter is dormant",
+        ),
+        (by_hand(f"{SETS}; meta l4proto tcp reject", "accept"), "any address over UDP: "),
+        (by_hand(f"{QUERIES}; {SETS}; meta nfproto ipv4 reject", "accept"), "any address over IPv6: "),
+    ],
+)
+def test_an_open_host_is_told_the_culprit_and_closed_by_the_fix(script, words):
+    router = Router(script + FILL)
+    fault = router.fault()
+    assert fault.code == OPEN
+    assert words in fault.message
+    assert fault.fix.endswith("without a name; make the same change in your file of rules")
+    run(fault.fix)
+    assert router.report().summary() == "your firewall rules restrict default/host"
+    assert router.reached() == [ALLOWED, ALLOWED6]
+
+
+@pytest.mark.parametrize(
+    ("culprit", "left"),
+    [("counter accept", ""), ("ct state new,established accept", "ct state established,related accept")],
+)
+def test_a_single_wrong_rule_is_removed_but_open_connections_stay(culprit, left):
+    router = Router(by_hand(f"{QUERIES}; {SETS}; {culprit}"))
+    run(router.fault().fix)
+    assert listing().partition("@allowed6 accept")[2].strip("\n\t}") == left
+
+
+def test_the_fix_for_an_open_host_keeps_what_the_host_needs():
+    run(Router(OPEN_TO_ALL).fault().fix)
+    assert "tcp flags" in listing()  # for an SSH session that is older than the rules
+    assert "68 . 67" in listing()
+    assert "fib daddr type != local" in listing()
+
+
+@pytest.mark.parametrize("who", ["device", "neighbour", "network"])
+@pytest.mark.parametrize(
+    ("rules", "policy"), [(SETS, "accept"), (f'{SETS}; iifname "client" accept', "drop")]
+)
+def test_the_fix_for_an_open_client_leaves_the_other_clients_alone(who, rules, policy):
+    router = Router(by_hand(rules, policy, "forward") + FILL, who)
+    run(router.fault().fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
+    assert ("ether saddr" in listing()) == (who == "neighbour")
+    if who != "neighbour":
+        assert router.reached(who="neighbour") == [ALLOWED, ALLOWED6, STRANGER, STRANGER6]
+
+
+@pytest.mark.parametrize("family", ["inet", "ip"])
+def test_an_ip_version_without_a_set_is_closed_and_the_other_one_stays_open(family):
+    script = nft(f"""table {family} four {{
+        set allowed {{ type ipv4_addr; elements = {{ {ALLOWED} }}; }}
+        chain output {{
+            type filter hook output priority 0; {QUERIES}; ip daddr != @allowed reject
+        }}
+    }}""")
+    router = Router(script, set=[f"4#{family}#four#allowed"])
+    run(router.fault().fix)
+    assert router.reached() == [ALLOWED]
+
+
+@pytest.mark.parametrize(
+    ("policy", "code", "ending"),
+    [("accept", OPEN, "so it can reach any address"), ("drop", CLOSED, "output refuses their addresses")],
+)
+def test_sets_that_no_rule_uses_get_no_command(policy, code, ending):
+    fault = Router(by_hand(QUERIES, policy)).fault()
+    assert (fault.code, fault.message.endswith(ending), "nft " in fault.fix) == (code, True, False)
+
+
+# -- rules that refuse what is allowed
+
+
+@pytest.mark.parametrize(
+    ("rules", "words"),
+    [
+        (f"reject; {SETS}", "refuses the addresses in"),
+        (f"meta nfproto ipv6 reject; {SETS}", "refuses the IPv6 addresses in"),
+        (SETS.replace("accept", "udp dport 53 accept"), "refuses the addresses in"),
+        (f"tcp dport 22 accept; reject; {SETS}", "refuses the addresses in"),
+    ],
+)
+def test_refused_sets_are_opened_on_every_port(rules, words):
+    router = Router(by_hand(f"{QUERIES}; {rules}") + FILL)
+    fault = router.fault()
+    assert fault.code == CLOSED
+    assert words in fault.message
+    run(fault.fix)
+    assert router.reached((IPPROTO_UDP, 123)) == [ALLOWED, ALLOWED6]
+
+
+@pytest.mark.parametrize("port", [HTTPS, PING])
+def test_the_fix_for_one_connection_opens_only_its_port(port):
+    router = Router(by_hand(f"{QUERIES}; ip daddr @allowed4 tcp dport 5432 accept") + FILL)
+    assert router.answer(ALLOWED, None) == Answer(passes=True, port=(IPPROTO_TCP, 5432))
+    run(router.answer(ALLOWED, port).fix)
+    assert (router.reached(port), router.reached(SSH)) == ([ALLOWED], [])
+
+
+def test_the_fix_for_an_address_outside_the_sets_opens_only_that_address():
+    router = Router(RIGHT)
+    run(router.answer(STRANGER).fix)
+    assert (router.reached(), router.reached(SSH)) == ([STRANGER], [])
+
+
+def test_a_set_with_ports_is_looked_up_with_the_port():
+    router = Router("", allow=["www.example.com:443/TCP"])
+    own_sets = router.plan.places["default/host"].sets.values()
+    (spec,) = (each for each in own_sets if each.ports and each.version == 4)
+    script = nft(f"""table {spec.family} {spec.table} {{
+        set {spec.name} {{
+            type ipv4_addr . inet_proto . inet_service; elements = {{ {ALLOWED} . tcp . 443 }}
+        }}
+        chain output {{
+            type filter hook output priority 0; reject; ip daddr . meta l4proto . th dport @{spec.name} accept
+        }}
+    }}""")
+    run(script)
+    fix = router.answer(ALLOWED).fix
+    assert f"@{spec.name}" in fix
+    run(fix)
+    assert (router.reached(), router.reached(SSH)) == ([ALLOWED], [])
+
+
+@pytest.mark.parametrize("script", [RIGHT, OPEN_TO_ALL], ids=["closed", "open"])
+def test_a_second_firewall_is_opened_only_behind_the_check_of_the_sets(script):
+    router = Router(script + FILL + second_table())
+    fix = router.fault().fix
+    assert "repeat that for other ports" in fix
+    assert ("reject" in fix) == (script != RIGHT)
+    assert "repeat" not in router.answer(ALLOWED).fix
+    run(fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
+
+
+@pytest.mark.parametrize(("who", "is_whole_interface"), [("device", False), ("network", True)])
+def test_a_second_firewall_forwards_a_device_on_one_port_and_a_network_on_all(who, is_whole_interface):
+    router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), who)
+    fix = router.fault().fix
+    assert ("repeat that for other ports" in fix) != is_whole_interface
+    run(fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
+    assert bool(router.reached(SSH)) == bool(router.reached(who="neighbour")) == is_whole_interface
+
+
+def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():
+    script = by_hand(SETS, hook="forward") + FILL + FIREWALLD.replace('"client"', '"other"')
+    router = Router(script, "device")
+    fix = router.fault().fix
+    assert "source address=10.1.0.5/32 accept" in fix
+    assert "your file of rules" not in fix
+    assert "--add-rich-rule" not in router.answer(STRANGER).fix
+
+
+def test_a_table_of_iptables_is_never_changed_with_nft():
+    needs.programs("iptables")
+    router = Router(RIGHT + DOCKER + "iptables -A OUTPUT -p udp -j DROP")
+    fault = router.fault()
+    assert fault.fix.startswith("iptables -I OUTPUT -d 192.0.2.53 ")
+    run(fault.fix)
+    assert router.report().faults == []
+
+
+# -- the queries of the daemon
+
+
+@pytest.mark.parametrize("mark", [53, 0])
+def test_refused_queries_are_admitted_and_nothing_else(mark):
+    router = Router(
+        NO_QUERIES + second_table("udp dport 53 drop", policy="accept"),
+        settings=f"upstream: {{mark: {mark}}}",
+    )
+    (fault,) = asyncio.run(questions.about_upstream(router.state, router.endpoint("host")))
+    assert (fault.code, fault.subject) == (UPSTREAM, "192.0.2.53:53")
+    run(fault.fix)
+    assert router.report().faults == []
+    assert router.answer("192.0.2.53", (IPPROTO_UDP, 53)).passes == (mark == 0)
+
+
+@pytest.mark.parametrize(("certificate", "codes"), [("", [UPSTREAM]), ("dns.example.com", [])])
+def test_an_encrypted_server_is_asked_over_tcp(certificate, codes):
+    router = Router(by_hand(f"meta mark 53 meta l4proto tcp accept; {SETS}"))
+    router.server.certificate = certificate
+    assert [fault.code for fault in router.report().upstream] == codes
+
+
+@pytest.mark.parametrize(
+    ("server", "listen", "is_loop"),
+    [
+        ("192.0.2.53", "127.0.0.1:53", True),
+        ("192.0.2.53", "0.0.0.0:53", True),
+        ("192.0.2.53", "127.0.0.1:5353", False),
+        ("192.0.2.53", "10.1.0.2:53", False),
+        ("2001:db8:53::53", "[::1]:53", True),
+        ("2001:db8:53::53", "127.0.0.1:53", False),
+        ("127.0.0.53", "127.0.0.1:53", False),
+    ],
+)
+def test_a_redirect_is_a_fault_only_if_it_leads_back_to_the_proxy(server, listen, is_loop):
+    router = Router(REDIRECT, settings=f'listen: ["10.1.0.1:53", "{listen}"]', mode="sets")
+    router.server.address = server
+    faults = router.report().faults
+    assert ["back to dnsproxy" in fault.message for fault in faults] == [True] * is_loop
+    for fault in faults:
+        run(fault.fix)
+    assert router.report().faults == []
+
+
+# -- what is not claimed
+
+
+@pytest.mark.parametrize(
+    ("script", "who", "doubt"),
+    [
+        ("ip route del default; ip -6 route del default", "host", "no route to the internet"),
+        ("ip route del default; ip -6 route del default", "device", "does not seem to forward"),
+        (FORWARDING.format(0), "device", "does not seem to forward"),
+        ("", "upstairs", "does not seem to forward"),
+        (by_hand(f"{QUERIES}; {SETS}; limit rate 1/second accept"), "host", "the chain inet filter output"),
+        (by_hand(f"{QUERIES}; {SETS.replace('accept', 'meta skuid 4711 accept')}"), "host", "the chain"),
+    ],
+)
+def test_a_doubt_is_no_fault(script, who, doubt):
+    judgement = Router(script, who).report().endpoints[f"default/{who}"]
+    assert doubt in judgement.doubt
+    assert judgement.faults == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "doubt"),
+    [("has_legacy_tables", lambda _: True, "iptables-legacy"), ("_MOST_WORK", 1, "too many rules")],
+)
+def test_rules_that_are_not_all_run_get_no_verdict(monkeypatch, name, value, doubt):
+    monkeypatch.setattr(inspection, name, value)
+    report = Router(OPEN_TO_ALL).report()
+    assert report.faults == []
+    assert doubt in report.endpoints["default/host"].doubt
+
+
+@pytest.mark.parametrize(
+    ("exception", "ending"),
+    [
+        ("tcp dport 443", "default/host, except on port 443"),
+        ("tcp dport 877", "default/host"),
+        ("ip daddr 131.0.0.0/8", "default/host"),
+    ],
+)
+def test_an_exception_is_no_fault(exception, ending):
+    report = Router(by_hand(f"{QUERIES}; {exception} accept; {SETS}")).report()
+    assert report.summary() == f"your firewall rules restrict {ending}"
+
+
+def test_a_connection_to_this_host_meets_the_input_chain():
+    router = Router(by_hand("tcp dport 22 accept", hook="input"), "device")
+    assert router.answer("10.1.0.1", SSH, local=True).passes
+    assert router.answer("10.1.0.1", local=True).refuser == "the chain inet filter input"
+
+
+@pytest.mark.parametrize("reason", ["our firewall filters it", "the sets are not in the kernel"])
+def test_rules_that_do_not_decide_are_not_judged(reason):
+    router = Router(NO_QUERIES)
+    if reason == "our firewall filters it":
+        router.plan.governs = lambda _: True
+    else:
+        router.state.surroundings.has_kernel = False
+    assert router.report() == Report()
+    assert router.answer(STRANGER) == Answer()
+    assert asyncio.run(questions.about_upstream(router.state, router.endpoint("host"))) == []
+
+
+def test_beside_our_firewall_only_endpoints_with_a_policy_are_left_to_the_rules():
+    router = Router(by_hand("", hook="forward"), "device", mode="sets")
+    router.manager.governor.firewall = object()
+    assert router.answer(STRANGER).refuser
+    assert router.answer(STRANGER, who="neighbour") == Answer()
+
+
+# -- lookups that bypass the proxy
+
+
+@pytest.mark.parametrize(
+    ("server", "script", "mode", "is_reported"),
+    [
+        ("192.0.2.53", "", "enforce", True),
+        ("192.0.2.53", "", "sets", False),
+        ("192.0.2.53", second_table("counter", kind="nat", policy="accept"), "enforce", True),
+        ("192.0.2.53", REDIRECT + OPEN_TO_ALL, "enforce", False),
+        ("192.0.2.53", REDIRECT.replace("udp", "ip daddr 192.0.2.53 udp"), "enforce", False),
+        ("127.0.0.1", "", "enforce", False),
+        ("127.0.0.53", "", "enforce", True),
+        ("127.0.0.53", REDIRECT, "enforce", False),
+        ("127.0.0.53", "ip route del default", "enforce", False),
+        ("10.1.0.1", "", "enforce", True),
+        ("fe80::1%world", REDIRECT.replace("udp", "meta nfproto ipv4 udp"), "enforce", False),
+    ],
+)
+def test_a_server_in_resolv_conf_is_reported_unless_its_queries_reach_the_proxy(
+    tmp_path, server, script, mode, is_reported
+):
+    path = tmp_path / "resolv.conf"
+    path.write_text(f"nameserver {server}\n")
+    router = Router(script, settings=f"listen: [127.0.0.1:53]\nupstream: {{resolv_conf: {path}}}", mode=mode)
+    assert bool(asyncio.run(questions.about_resolver(router.state))) == is_reported
+
+
+def test_without_resolv_conf_no_bypass_is_claimed():
+    settings = config.read("upstream: {servers: [192.0.2.53], resolv_conf: null}", "dnsproxy.yaml")
+    assert resolver.bypass(settings, ()) == ""
