@@ -257,6 +257,12 @@ def test_a_second_firewall_is_opened_only_behind_the_check_of_the_sets(script):
     assert router.reached() == [ALLOWED, ALLOWED6]
 
 
+def test_a_rule_is_not_deleted_in_place_of_a_refusal_that_only_the_second_firewall_has():
+    router = Router(by_hand(f"{SETS}; tcp dport {{ 80, 443 }} accept", "accept") + FILL + second_table())
+    run(router.fault().fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
+
+
 @pytest.mark.parametrize(("who", "is_whole_interface"), [("device", False), ("network", True)])
 def test_a_second_firewall_forwards_a_device_on_one_port_and_a_network_on_all(who, is_whole_interface):
     router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), who)
