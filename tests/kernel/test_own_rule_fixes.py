@@ -263,6 +263,33 @@ def test_a_rule_is_not_deleted_in_place_of_a_refusal_that_only_the_second_firewa
     assert router.reached() == [ALLOWED, ALLOWED6]
 
 
+@pytest.mark.parametrize(("who", "hook"), [("host", "output"), ("network", "forward")])
+@pytest.mark.parametrize("address", [ALLOWED, ALLOWED6])
+@pytest.mark.parametrize("policy", ["accept", "drop"])
+def test_a_fix_for_one_ip_version_opens_no_stranger_of_the_other(who, hook, address, policy):
+    router = Router(by_hand(SETS, policy, hook) + FILL + second_table(hook=hook), who)
+    fix = router.answer(address).fix
+    assert ("reject" in fix) == (policy == "accept")
+    run(fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
+
+
+@pytest.mark.parametrize("policy", ["accept", "drop"])
+def test_an_ip_version_without_a_set_stays_closed_when_a_second_firewall_is_opened(policy):
+    script = by_hand(f"{QUERIES}; ip daddr @allowed4 accept", policy) + FILL + second_table()
+    router = Router(script, set=[BOTH[0]])
+    fix = router.fault().fix
+    assert ("reject" in fix) == (policy == "accept")
+    run(fix)
+    assert router.reached() == [ALLOWED]
+
+
+def test_an_ip_version_that_no_firewall_refuses_is_not_closed_by_a_fix_for_the_other():
+    router = Router(OPEN_TO_ALL + FILL + second_table().replace("inet main", "ip main"))
+    run(router.answer(ALLOWED).fix)
+    assert router.reached() == [ALLOWED, ALLOWED6, STRANGER6]
+
+
 @pytest.mark.parametrize(("who", "is_whole_interface"), [("device", False), ("network", True)])
 def test_a_second_firewall_forwards_a_device_on_one_port_and_a_network_on_all(who, is_whole_interface):
     router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), who)
