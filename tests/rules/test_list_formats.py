@@ -343,6 +343,16 @@ def test_a_miss_that_nobody_would_see_gets_a_note_until_the_entry_decides(text, 
 def test_denied_stars_with_older_defaults_get_a_note_on_them():
     (note,) = notes("*.a.test", "deny", "0.6.0", subdomains=True)
     assert 'set `defaults: "0.7.0"`' in note
+    assert "despite `subdomains`" in note
+    (note,) = notes("*.a.test", "deny", "0.6.0")
+    assert "deeper names. If" in note
+    assert 'add `subdomains: true` and set `defaults: "0.7.0"`' in note
+
+
+@pytest.mark.parametrize(("text", "has_stars"), [("*.a.test", True), ("a.test", False)])
+def test_the_note_is_about_the_kind_of_rows_that_the_list_has(text, has_stars):
+    (note,) = list_notes.notes(load(text, "deny")[1], None)
+    assert ("`*.NAME`" in note.message) == has_stars
 
 
 @pytest.mark.parametrize(

@@ -77,3 +77,22 @@ def test_a_disabled_record_or_our_own_firewall_needs_no_entry(tmp_path, spec, se
 
 def test_the_entries_have_no_ports_because_the_users_rules_decide_those(tmp_path):
     assert {proposal.ports for proposal in rules_for(tmp_path).proposals} == {None}
+
+
+def test_built_in_dns_sources_need_no_rule(tmp_path):
+    _, warnings = learned(tmp_path)
+    assert "the default gateway" in warnings
+    assert "port 53" not in warnings
+
+
+@pytest.mark.parametrize("name", ["listed.test", "seen.test"])
+def test_a_router_gets_the_private_networks_although_its_name_is_known(tmp_path, name):
+    proposals = rules_for(tmp_path, f'sources: {{ipv4: ["fritzbox:{name}"]}}').proposals
+    assert any("192.168.0.0/16" in each.cidrs for each in proposals if each.subject == name)
+
+
+def test_an_ipv6_address_is_no_name(tmp_path):
+    spec = 'families: [ipv6]\n  sources: {ipv6: ["https://[2001:db8::7]/ip"]}'
+    subjects, warnings = learned(tmp_path, spec)
+    assert "2001:db8::7" in warnings
+    assert "2001:db8::7" not in subjects

@@ -270,6 +270,11 @@ def test_a_port_that_was_only_seen_at_a_shared_address_is_marked_as_a_guess():
     }
 
 
+def test_a_ping_of_a_shared_address_is_a_guess():
+    record = [Observation(("a.test.", "b.test."), 1, "93.184.216.34", (1, 8))]
+    assert PortGuesses(record).about(["a.test."], ("ping",)).startswith("; ping is a guess")
+
+
 def test_a_search_for_open_ports_is_not_learned(job):
     job.use("www.example.org", *((port, 6) for port in range(1, 100)))
     job.connect("93.184.216.99", (0, 47))
