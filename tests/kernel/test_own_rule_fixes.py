@@ -151,7 +151,9 @@ def test_a_single_wrong_rule_is_removed_but_open_connections_stay(culprit, left)
 
 
 def test_the_fix_for_an_open_host_keeps_what_the_host_needs():
-    run(Router(OPEN_TO_ALL).fault().fix)
+    router = Router(by_hand(f"tcp dport 22 accept; {SETS}", "accept"))
+    run(router.fault().fix)
+    assert router.answer(STRANGER, SSH).passes
     assert "tcp flags" in listing()  # for an SSH session that is older than the rules
     assert "68 . 67" in listing()
     assert "fib daddr type != local" in listing()
@@ -165,6 +167,7 @@ def test_the_fix_for_an_open_client_leaves_the_other_clients_alone(who, rules, p
     router = Router(by_hand(rules, policy, "forward") + FILL, who)
     run(router.fault().fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
+    assert "tcp flags" not in listing(), "only the host keeps its older connections"
     assert ("ether saddr" in listing()) == (who == "neighbour")
     if who != "neighbour":
         assert router.reached(who="neighbour") == [ALLOWED, ALLOWED6, STRANGER, STRANGER6]
@@ -282,6 +285,12 @@ def test_an_ip_version_without_a_set_stays_closed_when_a_second_firewall_is_open
     assert ("reject" in fix) == (policy == "accept")
     run(fix)
     assert router.reached() == [ALLOWED]
+
+
+def test_the_sets_of_the_other_ip_version_stay_open_if_no_rule_accepts_them():
+    router = Router(by_hand(SETS.replace("accept", "counter"), "accept") + FILL + second_table())
+    run(router.answer(ALLOWED).fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
 
 
 def test_an_ip_version_that_no_firewall_refuses_is_not_closed_by_a_fix_for_the_other():
@@ -405,6 +414,17 @@ def test_rules_that_are_not_all_run_get_no_verdict(monkeypatch, name, value, dou
 def test_an_exception_is_no_fault(exception, ending):
     report = Router(by_hand(f"{QUERIES}; {exception} accept; {SETS}")).report()
     assert report.summary() == f"your firewall rules restrict {ending}"
+
+
+def test_rules_for_a_mac_address_are_run_for_the_device_that_has_it():
+    rules = f"ether saddr != {CLIENTS['neighbour']['macs'][0]} accept; {SETS}"
+    report = Router(by_hand(rules, hook="forward"), "neighbour").report()
+    assert report.summary() == "your firewall rules restrict default/neighbour"
+
+
+@pytest.mark.parametrize("mode", ["sets", "audit"])
+def test_open_rules_are_no_fault_if_the_policy_restricts_nothing(mode):
+    assert Router(OPEN_TO_ALL, mode=mode).report() == Report()
 
 
 def test_a_connection_to_this_host_meets_the_input_chain():
