@@ -15,6 +15,7 @@ from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.findings import CLOSED, OPEN
 from dnsproxy.explain.outsiders import Outsider
 from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
+from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.losses import Loss
 from dnsproxy.proxy.floods import Flood
@@ -402,3 +403,16 @@ def test_a_remark_on_users_is_made_once_and_only_for_those_with_a_policy(restric
         users + "".join(map(native, restricted)), rulebook=SimpleNamespace(errors=list, units=units)
     )
     assert [(each.severity, each.message) for each in findings(world.state)] == expected
+
+
+def test_an_address_that_stays_in_a_merged_range_comes_with_the_command_that_removes_it():
+    world = healthy()
+    spec = SetSpec("inet", "mine", "web", 4, ports=False, ours=False)
+    world.plan.kernel.merged[spec] = {bytes([20, 0, 0, 2]): ("old.test.", "20.0.0.1-20.0.0.4")}
+    finding = only_finding(world)
+    assert (finding.severity, finding.code) == ("warning", "set-warning")
+    assert finding.message.startswith("20.0.0.2 (old.test) stays in the set")
+    assert finding.fix == (
+        "nft delete element inet mine web '{ 20.0.0.1-20.0.0.4 }' && "
+        "nft add element inet mine web '{ 20.0.0.1, 20.0.0.3-20.0.0.4 }'"
+    )

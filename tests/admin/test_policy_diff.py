@@ -1,6 +1,7 @@
 """What `/v1/policy/diff` calls lost, unknown and allowed."""
 
 from dataclasses import replace
+from ipaddress import ip_network
 from math import inf
 
 import pytest
@@ -92,6 +93,23 @@ async def test_a_private_address_needs_its_cidrs():
     assert await changes(world, CI + native("ci", "a.test")) == {"lost a.test"}
 
 
+async def test_without_our_firewall_a_private_address_may_still_need_its_cidrs():
+    entry = {"name": "a.test", "cidrs": ["10.9.0.0/16"]}
+    world = await having_used(CI + policy(allow=[entry], mode="sets", set="vpn"), address="10.9.0.1")
+    world.state.settings = read_settings("{}", "dnsproxy.yaml")
+    assert not await reasons_of_doubt(world, CI + policy(allow=[entry], mode="sets", set="vpn"))
+    without_cidrs = CI + policy(allow=["a.test"], mode="sets", set="vpn")
+    assert "no entry would have its private address" in await reasons_of_doubt(world, without_cidrs)
+
+
+async def test_the_name_of_a_dyndns_record_needs_no_cidrs_for_an_inside_network():
+    world = await having_used(CI + native("ci", {"name": "a.test", "cidrs": [f"{ADDRESS}/32"]}))
+    world.enforce(replace(world.force, inside=(ip_network("93.184.216.0/24"),)))
+    assert await changes(world, CI + native("ci", "a.test")) == {"lost a.test"}
+    world.enforce(replace(world.force, own_names=frozenset([names.from_text("a.test")])))
+    assert "lost a.test" not in await changes(world, CI + native("ci", "a.test"))
+
+
 async def test_the_record_of_an_entry_outlasts_the_caches():
     world = await having_used(CI + native("ci", "a.test", "forgotten.test"))
     world.ask("forgotten.test", peer=PEER)
@@ -151,6 +169,15 @@ async def test_another_dns_server_is_unknown():
     world = await having_used(CI + cilium("ci", dns_rule("192.0.2.53")), "a.good.test")
     assert await changes(world, CI + cilium("ci", dns_rule("192.0.2.53"))) == set()
     assert await changes(world, CI + cilium("ci", dns_rule("192.0.2.54"))) == {"unknown *.good.test"}
+
+
+async def test_a_name_is_judged_at_the_server_that_has_answered_it():
+    world = await having_used(CI + cilium("ci", dns_rule("192.0.2.53", "192.0.2.54")), "a.good.test")
+    name, server = names.from_text("a.good.test"), addresses.from_text("192.0.2.54")
+    world.caches.servers["default/ci"].note(name, server, by_client=True)
+    for kept, narrowed, is_lost in ("192.0.2.53", "192.0.2.54", True), ("192.0.2.54", "192.0.2.53", False):
+        new = CI + cilium("ci", dns_rule(kept), dns_rule(narrowed, names="other.test"))
+        assert ("lost a.good.test" in await changes(world, new)) == is_lost
 
 
 async def test_clients_are_followed_to_their_new_endpoint():

@@ -12,7 +12,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import learn_rules
 from dnsproxy.rules import containers
-from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.endpoints import Caveat, Endpoint
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.grants import AUDIT
 
@@ -155,3 +155,17 @@ async def test_a_review_without_entries_still_ends_the_audit(tmp_path):
     review = await reviews.open_review(site.state, site.endpoint("tv"))
     saved = await site.enforce_review(review, [], endpoint=site.endpoint("tv"))
     assert (review.entries, saved.files) == ([], [str(site.file.with_name("reviewed_default_tv.yaml"))])
+
+
+async def test_a_review_leaves_out_a_name_that_only_the_search_list_has_made(tmp_path):
+    site = Site(tmp_path)
+    for name in "c.test.corp.example", "c.test":
+        site.now += 0.01
+        site.ask(name, peer=("10.1.0.5", 40_000))
+    assert {entry.subject for entry in (await site.open()).entries} == {"a.test", "b.test", "c.test"}
+
+
+async def test_a_review_warns_if_the_packets_of_its_endpoint_go_around_the_policy(tmp_path):
+    site = Site(tmp_path)
+    endpoint = replace(site.endpoint(), caveat=Caveat("is on a macvlan network", "use a bridge"))
+    assert "default/ci is on a macvlan network" in (await reviews.open_review(site.state, endpoint)).warnings

@@ -34,3 +34,10 @@ def test_clients_go_to_whoever_claims_them_next(spec, new, expected):
     before = table({"old": spec})
     successors = successions(before, table(new))[before.named("old")]
     assert {endpoint and endpoint.name for endpoint in successors} == expected
+
+
+def test_a_device_that_is_no_longer_named_by_its_mac_goes_to_the_network_that_it_is_in():
+    neighbours = {bytes([10, 1, 0, 5]): bytes.fromhex("020000000005")}
+    before = table({"old": MAC}).on_host((), neighbours)
+    after = table({"lan": {"addresses": ["10.1.0.0/24"]}, "all": EVERYBODY}).on_host_of(before)
+    assert successions(before, after)[before.named("old")] == {after.named("lan")}
