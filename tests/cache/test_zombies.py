@@ -371,6 +371,12 @@ def test_listed_names_beyond_the_limit_do_not_wait_for_a_scan_that_cannot_save_t
     assert collect(these, 4.0) == gone("limit", (A, ONE))
 
 
+def test_a_listed_name_does_not_wait_for_a_scan_of_addresses_that_are_listed_too():
+    these = with_listed_names(2, unscanned=0)
+    these.add(A, THREE, 3.0)
+    assert collect(these, 4.0) == gone("limit", (A, ONE))
+
+
 def test_the_names_of_a_zombie_are_a_dict_as_released():
     these = zombies()
     these.add(A, ONE, 0.0)

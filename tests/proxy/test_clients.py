@@ -137,6 +137,17 @@ def test_only_the_daemon_asks_outside_the_policy_and_opens_nothing(source, serve
         assert not world.wanted()
 
 
+def test_the_daemon_asks_systemd_resolved_only_for_what_the_host_may_ask_on_that_transport():
+    over_udp = {"ports": [{"port": "53", "protocol": "UDP"}], "rules": {"dns": [{"matchName": NAME}]}}
+    rule = {"toEntities": ["all"], "toPorts": [over_udp]}
+    policy = document("CiliumNetworkPolicy", "host", endpointSelector={}, egress=[rule])
+    documents = document("Endpoint", "host") + policy
+    world = world_with(documents, own_resolvers=frozenset([RESOLVED]), upstream_mark=53)
+    world.ask(NAME, source=LOOPBACK, at=RESOLVED)
+    world.ask(NAME, source=LOOPBACK, at=RESOLVED, stream=True)
+    assert [channel.server.address for channel, _ in world.log] == ["127.0.0.53", "198.51.100.1"]
+
+
 # -- servers ----------------------------------------------------------------------------------------------
 
 

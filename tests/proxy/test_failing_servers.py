@@ -280,6 +280,38 @@ def test_a_stray_message_is_not_taken_for_the_answer_to_a_probe():
     assert not world.servers[0].failures
 
 
+def test_a_connection_that_has_answered_only_a_probe_may_close_without_blame():
+    world = World(1)
+    [server] = world.servers
+    server.udp = []
+    del server.tcp[1:]
+    server.failed(99.0)
+    world.tick(99.0)
+    channel, probe = world.probes[-1]
+    world.exchange.answer(channel, dns.message.make_response(probe).to_wire(), 99.1)
+    world.ask(NAME)
+    world.lose(channel)
+    assert (server.failures, len(world.log)) == (0, 2)
+
+
+def test_a_refresh_that_fails_is_not_counted_or_logged_as_a_reply():
+    world = cached()
+    world.ask(NAME)
+    world.answer_last(WWW)
+    world.ask(NAME, now=158.0)
+    counts, events = world.counted(), len(world.events)
+    assert counts["refreshes"] == 1
+    world.lose(world.log[-1][0], now=158.1)
+    assert (world.counted(), len(world.events)) == (counts, events)
+
+
+def test_a_malformed_datagram_is_counted_and_asked_for_again_over_tcp():
+    world = World(1)
+    world.ask(NAME)
+    world.answer(WWW, edit=lambda wire: wire[:-1])
+    assert (world.exchange.counts["broken"], asked_servers(world)) == (1, [(0, False), (0, True)])
+
+
 # -- a server without EDNS --------------------------------------------------------------------------------
 
 
@@ -300,6 +332,17 @@ def test_a_server_is_asked_once_without_edns_if_we_have_added_that(is_strict, rc
         world.answer_last([], rcode=rcode)
     assert asked_servers(world)[-1] == (1, False)
     assert world.exchange.counts["retries"] == len(world.log) - 1
+
+
+def test_the_answer_of_an_earlier_server_counts_after_the_next_one_is_asked_without_edns():
+    world, limits = World(2), QueryLimits(strict=True)
+    world.policy.limit_queries(limits)
+    world.configure(dns=DnsSettings(limits=limits))
+    world.ask("a.lookup.test")
+    world.tick(101.0)
+    world.answer([], server=1, rcode=dns.rcode.FORMERR, now=101.1)
+    world.answer([("a.lookup.test.", 60, "IN", "A", PUBLIC)], server=0, now=101.2)
+    assert outcomes(world) == [PUBLIC]
 
 
 # -- loops ------------------------------------------------------------------------------------------------

@@ -166,6 +166,14 @@ async def test_only_the_names_of_a_default_server_follow_to_the_next_one(sender)
     assert (world.ports(FIRST), world.ports(SECOND)) == (set(), {443})
 
 
+async def test_a_name_stays_with_a_default_server_that_can_still_be_asked():
+    world = TwoServers(dns=BOTH_LISTED)
+    world.look_up(PUBLIC, server=packed(UPSTREAM))
+    known = world.exchange.servers_of("default/ci")
+    servers = world.exchange.clients.servers_for(world.endpoint(), names.from_text(PUBLIC), known)
+    assert servers == (packed(UPSTREAM),)
+
+
 async def test_a_name_with_a_private_address_does_not_follow_to_the_next_network():
     spec = f"  allow: [{{name: {INTERNAL}, ports: [443], cidrs: [10.0.0.0/8]}}]"
     before = TwoServers(spec, dns=BOTH_LISTED)
