@@ -30,7 +30,9 @@ SOURCE_PORTS = count(20_000)  # With that of an earlier packet, a new one would 
 UFW = """ufw() {
     case "$*" in
     "allow out to any port 443 proto tcp") rule="user-output -p tcp --dport 443";;
-    "route allow in on client out on world") rule="before-forward -i client -o world";;
+    "route allow in on client out on world from "*" to any port 443 proto tcp")
+        case "${10}" in *:*) tool=ip6tables chain=ufw6;; *) tool=iptables chain=ufw;; esac
+        $tool -A $chain-before-forward -i client -o world -s "${10}" -p tcp --dport 443 -j ACCEPT; return;;
     *) return 1;;
     esac
     iptables -A ufw-$rule -j ACCEPT && ip6tables -A ufw6-$rule -j ACCEPT

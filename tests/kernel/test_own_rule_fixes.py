@@ -274,7 +274,8 @@ def test_a_fix_for_one_ip_version_opens_no_stranger_of_the_other(who, hook, addr
     fix = router.answer(address).fix
     assert ("reject" in fix) == (policy == "accept")
     run(fix)
-    assert router.reached() == [ALLOWED, ALLOWED6]
+    # The rule for a network has its addresses, and so is for one IP version. That for the host has a port.
+    assert router.reached() == ([ALLOWED, ALLOWED6] if who == "host" else [address])
 
 
 @pytest.mark.parametrize("policy", ["accept", "drop"])
@@ -299,14 +300,14 @@ def test_an_ip_version_that_no_firewall_refuses_is_not_closed_by_a_fix_for_the_o
     assert router.reached() == [ALLOWED, ALLOWED6, STRANGER6]
 
 
-@pytest.mark.parametrize(("who", "is_whole_interface"), [("device", False), ("network", True)])
-def test_a_second_firewall_forwards_a_device_on_one_port_and_a_network_on_all(who, is_whole_interface):
+@pytest.mark.parametrize("who", ["device", "network"])
+def test_a_second_firewall_is_opened_for_one_port_of_the_endpoint_and_not_for_its_neighbours(who):
     router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), who)
     fix = router.fault().fix
-    assert ("repeat that for other ports" in fix) != is_whole_interface
+    assert "repeat that for other ports" in fix
     run(fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
-    assert bool(router.reached(SSH)) == bool(router.reached(who="neighbour")) == is_whole_interface
+    assert router.reached(SSH) == router.reached(who="neighbour") == []
 
 
 def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():

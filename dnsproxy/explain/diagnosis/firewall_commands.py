@@ -33,6 +33,13 @@ class Scope(NamedTuple):
 
     source: bytes = b""
     targets: tuple[bytes, ...] = ()
+    prefix_length: int | None = None  # With it, `source` is the first address of a network.
+
+    @property
+    def source_text(self) -> str:
+        """The source as all firewalls write it."""
+        address = to_text(self.source)
+        return address if self.prefix_length is None else f"{address}/{self.prefix_length}"
 
 
 WHOLE_INTERFACE: Final = Scope()
@@ -74,7 +81,7 @@ def ufw(opening: Opening) -> str:
     if opening.has_every_port:
         return shlex.join(words)
     if scope.source:
-        words += ["from", to_text(scope.source)]
+        words += ["from", scope.source_text]
     services = [["port", str(port)] for port in opening.dns_ports]
     if not services and packet.port:
         services = [["port", str(packet.port), "proto", PROTOCOLS[packet.protocol]]]
@@ -136,7 +143,7 @@ def _firewalld_clients(opening: Opening) -> list[str]:
     """Return the parts of rich rules that match the addresses of the packets."""
     scope = opening.scope
     if scope.source:
-        source = f"family=ipv{opening.packet.version} source address={to_text(scope.source)}"
+        source = f"family=ipv{opening.packet.version} source address={scope.source_text}"
         return [f"{source} destination address={to_text(target)}" for target in scope.targets] or [source]
     names, clients = dict(socket.if_nameindex()), []
     for entry in rtnetlink.addresses():
@@ -157,7 +164,7 @@ def nft(chain: str, opening: Opening) -> str:
     if opening.is_forwarded and packet.outgoing:
         rule.append(f'oifname "{packet.outgoing}"')
     if scope.source:
-        rule.append(f"{ip} saddr {to_text(scope.source)}")
+        rule.append(f"{ip} saddr {scope.source_text}")
     if scope.targets:
         rule.append(f"{ip} daddr {{ {', '.join(map(to_text, scope.targets))} }}")
     if opening.dns_ports:
@@ -167,7 +174,7 @@ def nft(chain: str, opening: Opening) -> str:
         rule.append(service or f"meta l4proto {packet.protocol}")
     rules = [" ".join(rule)]
     if opening.is_forwarded:
-        client = f" {ip} daddr {to_text(scope.source)}" if scope.source else ""
+        client = f" {ip} daddr {scope.source_text}" if scope.source else ""
         rules.append(f'oifname "{packet.incoming}"{client} ct state established,related')
     elif opening.dns_ports:  # for the replies of the upstream servers, or those of the proxy
         rules.append("ct state established,related")
@@ -181,7 +188,7 @@ def iptables(tool: str, chain: str, opening: Opening) -> str:
     if opening.is_forwarded and packet.outgoing:
         rule += ["-o", packet.outgoing]
     if scope.source:
-        rule += ["-s", to_text(scope.source)]
+        rule += ["-s", scope.source_text]
     if scope.targets:
         rule += ["-d", ",".join(map(to_text, scope.targets))]
     if ports:
@@ -193,7 +200,7 @@ def iptables(tool: str, chain: str, opening: Opening) -> str:
         port = ["--dport", str(packet.port)] if packet.port else []
         rules = [[*rule, "-p", PROTOCOLS.get(packet.protocol, str(packet.protocol)), *port]]
     if opening.is_forwarded:
-        client = ["-d", to_text(scope.source)] if scope.source else []
+        client = ["-d", scope.source_text] if scope.source else []
         rules.append(["-o", opening.incoming, *client, *_ESTABLISHED])
     elif ports:  # for the replies of the upstream servers, or those of the proxy
         rules.append([*_ESTABLISHED])
