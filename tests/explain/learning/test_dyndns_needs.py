@@ -29,9 +29,9 @@ spec:
 """
 
 
-def rules_for(folder, spec="", more_settings=""):
+def rules_for(folder, spec="", more_settings="", file=FILE):
     (folder / "policies").mkdir()
-    (folder / "policies/host.yaml").write_text(f"{FILE}  {spec}\n")
+    (folder / "policies/host.yaml").write_text(f"{file}  {spec}\n")
     (folder / "dnsproxy.yaml").write_text(f"policy: {{directory: policies}}\n{more_settings}")
     settings = inputs.settings(folder / "dnsproxy.yaml")
     table, _ = inputs.load(inputs.policies(settings), settings)
@@ -77,6 +77,13 @@ def test_a_disabled_record_or_our_own_firewall_needs_no_entry(tmp_path, spec, se
 
 def test_the_entries_have_no_ports_because_the_users_rules_decide_those(tmp_path):
     assert {proposal.ports for proposal in rules_for(tmp_path).proposals} == {None}
+
+
+def test_without_named_sets_an_entry_opens_only_the_port_of_its_url(tmp_path):
+    spec = 'sources: {ipv4: ["https://echo.test:8443/ip"]}'
+    proposals = rules_for(tmp_path, spec, file=FILE.replace("  set: mine\n", "")).proposals
+    ports = {proposal.subject: proposal.ports for proposal in proposals}
+    assert (ports["echo.test"], ports["provider.test"]) == (("8443/TCP",), ("443/TCP",))
 
 
 def test_built_in_dns_sources_need_no_rule(tmp_path):
