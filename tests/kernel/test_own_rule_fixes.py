@@ -19,6 +19,7 @@ from dnsproxy import config
 from dnsproxy.explain.own_rules import inspection, questions, resolver
 from dnsproxy.explain.own_rules.report import Answer, Report
 from dnsproxy.rules.compiled import Destination, Flow
+from dnsproxy.rules.endpoints import EndpointTable
 
 pytestmark = pytest.mark.kernel
 
@@ -308,6 +309,30 @@ def test_a_second_firewall_is_opened_for_one_port_of_the_endpoint_and_not_for_it
     run(fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
     assert router.reached(SSH) == router.reached(who="neighbour") == []
+
+
+def test_a_fix_for_everybody_over_ipv4_opens_nothing_over_ipv6(monkeypatch):
+    router = Router(by_hand(SETS, "accept", "forward") + FILL + second_table(hook="forward"), "everybody")
+    monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address("10.1.0.9").packed])
+    run(router.answer(ALLOWED).fix)
+    assert router.reached() == [ALLOWED]
+    assert router.reached(SSH) == []
+    assert not {ALLOWED6, STRANGER6} & set(router.reached(who="device"))
+
+
+def test_a_fix_for_one_ip_version_of_a_network_closes_nothing_of_the_other():
+    second = second_table("meta nfproto ipv6 tcp dport 22 accept", hook="forward")
+    router = Router(by_hand(SETS, "accept", "forward") + FILL + second, "network")
+    run(router.answer(ALLOWED).fix)
+    assert router.reached() == [ALLOWED]
+    assert router.reached(SSH) == [ALLOWED6, STRANGER6]
+
+
+def test_firewalld_is_not_told_to_forward_from_every_address(monkeypatch):
+    script = by_hand(SETS, hook="forward") + FILL + FIREWALLD.replace('"client"', '"other"')
+    router = Router(script, "everybody")
+    monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address("10.1.0.9").packed])
+    assert "firewall-cmd --list-all-policies" in router.answer(ALLOWED).fix
 
 
 def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():
