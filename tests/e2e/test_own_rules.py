@@ -199,7 +199,8 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     load(site, ruleset)
     assert real_faults(site, ruleset) == set(ruleset.faults)
     (finding,) = alarms(site)
-    assert (finding["code"], finding["severity"]) == (*ruleset.faults, "error")
+    severity = "error" if site.defaults else "warning"
+    assert (finding["code"], finding["severity"]) == (*ruleset.faults, severity)
     assert ruleset.chain in finding["message"]
     assert site.admin("GET", "/v1/status")["headline"]["tone"] == "warn"
     if UPSTREAM not in ruleset.faults:
