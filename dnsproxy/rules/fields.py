@@ -181,12 +181,12 @@ _MEANT_CHECKS = {"HTTPS": "TLS", "SSL": "TLS", "SNI": "TLS"}
 
 def _native_ports(value: object) -> tuple[PortRange, ...]:
     if isinstance(value, int | str) and not isinstance(value, bool):
-        return _ports_of(str(value))
+        return parse_ports(str(value))
     raise ValueError(f"expected {_A_PORT}")
 
 
 @lru_cache(1024)
-def _ports_of(text: str) -> tuple[PortRange, ...]:
+def parse_ports(text: str) -> tuple[PortRange, ...]:
     """Read 443, 443/TCP, 443/TLS, 8000-8010/udp or ping. A number without a protocol means TCP and UDP."""
     if text == PING:
         return tuple(PortRange(protocol, number, number) for protocol, number in icmp.PINGS)

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
+from dnsproxy.explain.entries.proposal import Proposal
+from dnsproxy.explain.learning.dyndns_needs import DynDnsNeeds
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import learn_rules
 from dnsproxy.sources import inputs
@@ -29,13 +33,18 @@ spec:
 """
 
 
-def rules_for(folder, spec="", more_settings="", file=FILE):
+def load(folder, spec="", more_settings="", file=FILE):
     (folder / "policies").mkdir()
     (folder / "policies/host.yaml").write_text(f"{file}  {spec}\n")
     (folder / "dnsproxy.yaml").write_text(f"policy: {{directory: policies}}\n{more_settings}")
     settings = inputs.settings(folder / "dnsproxy.yaml")
-    table, _ = inputs.load(inputs.policies(settings), settings)
-    return learn_rules(settings, table.host, [Observation(("seen.test.",), 1)], is_audited=True)
+    table, policy = inputs.load(inputs.policies(settings), settings)
+    return settings, table.host, policy
+
+
+def rules_for(folder, spec="", more_settings="", file=FILE):
+    settings, host, _ = load(folder, spec, more_settings, file)
+    return learn_rules(settings, host, [Observation(("seen.test.",), 1)], is_audited=True)
 
 
 def learned(folder, spec="", more_settings=""):
@@ -84,6 +93,31 @@ def test_without_named_sets_an_entry_opens_only_the_port_of_its_url(tmp_path):
     proposals = rules_for(tmp_path, spec, file=FILE.replace("  set: mine\n", "")).proposals
     ports = {proposal.subject: proposal.ports for proposal in proposals}
     assert (ports["echo.test"], ports["provider.test"]) == (("8443/TCP",), ("443/TCP",))
+
+
+@pytest.mark.parametrize(
+    ("allowed", "sources", "added"),
+    [
+        ("listed.test:443", ["https://listed.test:8443"], [("8443/TCP",)]),
+        ("listed.test:8443/UDP", ["https://listed.test:8443"], [("8443/TCP",)]),
+        ("listed.test:8400-8500", ["https://listed.test:8443"], []),
+        ("listed.test:443", ["https://listed.test", "https://listed.test:8443"], [("8443/TCP",)]),
+        ("other.test", ["https://listed.test", "https://listed.test:8443"], [("443/TCP", "8443/TCP")]),
+    ],
+)
+def test_a_name_gets_one_entry_with_the_ports_that_it_lacks(tmp_path, allowed, sources, added):
+    file = FILE.replace("  set: mine\n", "").replace("[listed.test]", f'["{allowed}"]')
+    proposals = rules_for(tmp_path, f"sources: {{ipv4: {json.dumps(sources)}}}", file=file).proposals
+    assert [each.ports for each in proposals if each.subject == "listed.test"] == added
+
+
+@pytest.mark.parametrize(("seen", "added"), [("443/TCP", [("8443/TCP",)]), ("8400-8500", [])])
+def test_a_learned_entry_covers_only_its_own_ports(tmp_path, seen, added):
+    file = FILE.replace("  set: mine\n", "")
+    settings, host, policy = load(tmp_path, 'sources: {ipv4: ["https://seen.test:8443"]}', file=file)
+    needs = DynDnsNeeds.of(settings, dict(inputs.policies(settings)))
+    missing = needs.missing(policy, host, [Proposal(subject="seen.test", ports=(seen,))])
+    assert [each.ports for each, _ in missing if each.subject == "seen.test"] == added
 
 
 def test_built_in_dns_sources_need_no_rule(tmp_path):
