@@ -274,6 +274,14 @@ def test_at_an_obstacle_nothing_changes(run, tmp_path, files, command, message):
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize(("use", "facts"), [("sets", {}), ("router", DNSMASQ), ("host", {})])
+def test_the_upstream_servers_of_dyndns_alone_stay_when_a_proxy_is_added(run, tmp_path, use, facts):
+    run(USES[-1])
+    with (tmp_path / SETTINGS).open("a") as settings:
+        settings.write("upstream: {servers: [192.0.2.1]}\n")
+    assert "it forwards to 192.0.2.1" in run(use, **facts)
+
+
 def test_a_full_disk_at_the_last_file_undoes_the_others(run, tmp_path, monkeypatch):
     write(tmp_path, RELEASED["router"])
     before = contents(tmp_path)
