@@ -45,6 +45,7 @@ CLIENTS = {
     "device": {"addresses": ["10.1.0.5", "fd00:1::5"]},
     "neighbour": {"addresses": ["10.1.0.6", "fd00:1::6"], "macs": ["02:00:00:00:00:06"]},
     "network": {"addresses": ["10.1.0.128/25", "fd00:1::100/120"]},
+    "two": {"addresses": ["10.1.0.32/28", "10.1.0.64/28"]},
     "upstairs": {"addresses": ["192.0.2.7"]},  # on the link of the next router
     "everybody": {"addresses": ["0.0.0.0/0"]},
 }
@@ -254,7 +255,7 @@ def test_a_set_with_ports_is_looked_up_with_the_port():
 def test_a_second_firewall_is_opened_only_behind_the_check_of_the_sets(script):
     router = Router(script + FILL + second_table())
     fix = router.fault().fix
-    assert "repeat that for other ports" in fix
+    assert "opens only port 443" in fix
     assert ("reject" in fix) == (script != RIGHT)
     assert "repeat" not in router.answer(ALLOWED).fix
     run(fix)
@@ -305,7 +306,7 @@ def test_an_ip_version_that_no_firewall_refuses_is_not_closed_by_a_fix_for_the_o
 def test_a_second_firewall_is_opened_for_one_port_of_the_endpoint_and_not_for_its_neighbours(who):
     router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), who)
     fix = router.fault().fix
-    assert "repeat that for other ports" in fix
+    assert "opens only port 443" in fix
     run(fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
     assert router.reached(SSH) == router.reached(who="neighbour") == []
@@ -332,7 +333,49 @@ def test_firewalld_is_not_told_to_forward_from_every_address(monkeypatch):
     script = by_hand(SETS, hook="forward") + FILL + FIREWALLD.replace('"client"', '"other"')
     router = Router(script, "everybody")
     monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address("10.1.0.9").packed])
-    assert "firewall-cmd --list-all-policies" in router.answer(ALLOWED).fix
+    fix = router.answer(ALLOWED, port=None).fix
+    assert "firewall-cmd --list-all-policies" in fix
+    assert "repeat" not in fix
+
+
+@pytest.mark.parametrize(("client", "source"), [("10.1.0.9", "10.1.0.0/24"), ("10.2.0.9", "10.2.0.9")])
+def test_firewalld_admits_everybody_only_to_the_address_that_was_asked_for(monkeypatch, client, source):
+    refusing = nft("table inet firewalld { chain input { type filter hook input priority 10; reject; }; }")
+    router = Router("ip route add 10.2.0.0/24 via 10.1.0.2\n" + refusing, "everybody")
+    monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address(client).packed])
+    fix = router.answer("10.1.0.1", SSH, local=True).fix
+    assert f"source address={source} destination address=10.1.0.1 port port=22" in fix
+    assert fix.count("--add-rich-rule") == 1
+
+
+def test_repeating_a_fix_for_another_port_opens_no_stranger():
+    router = Router(by_hand(f"{SETS}; tcp dport {{ 80, 443 }} reject", "accept") + FILL + second_table())
+    fix = router.fault().fix
+    run(fix)
+    run(fix.replace("dport 443", "dport 22"))
+    assert router.reached() == router.reached(SSH) == [ALLOWED, ALLOWED6]
+
+
+@pytest.mark.parametrize("script", [RIGHT, OPEN_TO_ALL], ids=["closed", "open"])
+def test_a_fix_that_also_closes_something_says_so(script):
+    router = Router(script + FILL + second_table(f"{QUERIES}; tcp dport 22 accept"))
+    assert ("what is needed without a name" in router.answer(ALLOWED).fix) == (script != RIGHT)
+
+
+def test_a_second_firewall_is_opened_for_all_networks_of_an_endpoint():
+    router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), "two")
+    run(router.fault().fix)
+    assert "ip saddr 10.1.0.32/28 tcp dport 443 accept" in listing()
+    assert "ip saddr 10.1.0.64/28 tcp dport 443 accept" in listing()
+    assert router.reached(who="device") == []
+
+
+@pytest.mark.parametrize("policy", ["accept", "drop"])
+def test_a_fix_for_a_network_names_the_endpoints_inside_it(monkeypatch, policy):
+    monkeypatch.setitem(CLIENTS, "printer", {"addresses": ["10.1.0.130"]})
+    script = by_hand(SETS, "accept", "forward") + FILL + second_table(hook="forward", policy=policy)
+    assert "also applies to default/printer;" in Router(script, "network").fault().fix
+    assert "also applies" not in Router("", "device").fault().fix
 
 
 def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import socket
-from ipaddress import ip_interface
+from ipaddress import ip_address, ip_interface
 from itertools import product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -13,7 +13,8 @@ from dnsproxy.linux import interfaces, rtnetlink
 from dnsproxy.wire.addresses import DNS_PORT, to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
+    from ipaddress import IPv4Interface, IPv6Interface
 
     from dnsproxy.nftables.foreign import Packet
     from dnsproxy.wire.addresses import Network
@@ -141,19 +142,36 @@ def firewalld_policy(packet: Packet, sources: Sequence[Network]) -> str:
 
 def _firewalld_clients(opening: Opening) -> list[str]:
     """Return the parts of rich rules that match the addresses of the packets."""
-    scope = opening.scope
+    packet, scope = opening.packet, opening.scope
     if scope.source:
-        source = f"family=ipv{opening.packet.version} source address={scope.source_text}"
+        # A rich rule names no interface, so 0.0.0.0/0 would include the outside.
+        client = _network_of_source(packet) if scope.prefix_length == 0 else scope.source_text
+        source = f"family=ipv{packet.version} source address={client}"
         return [f"{source} destination address={to_text(target)}" for target in scope.targets] or [source]
-    names, clients = dict(socket.if_nameindex()), []
-    for entry in rtnetlink.addresses():
-        if interfaces.matches(names.get(entry.link, ""), [opening.packet.incoming]):
-            own = ip_interface((entry.address, entry.prefix_length))
-            match = f"family=ipv{own.version} source address={own.network}"
-            if own.is_link_local:  # every link has this network
-                match += f" destination address={own.ip}"
-            clients.append(match)
+    clients = []
+    for own in _own_addresses(packet.incoming):
+        match = f"family=ipv{own.version} source address={own.network}"
+        if own.is_link_local:  # every link has this network
+            match += f" destination address={own.ip}"
+        clients.append(match)
     return list(dict.fromkeys(clients))
+
+
+def _network_of_source(packet: Packet) -> str:
+    """Return the network of the link that a packet comes from, or its source if that is behind a router."""
+    source = ip_address(packet.source)
+    for own in _own_addresses(packet.incoming):
+        if source in own.network:
+            return str(own.network)
+    return str(source)
+
+
+def _own_addresses(pattern: str) -> Iterator[IPv4Interface | IPv6Interface]:
+    """Yield the addresses of this host on the interfaces that a pattern matches."""
+    names = dict(socket.if_nameindex())
+    for entry in rtnetlink.addresses():
+        if interfaces.matches(names.get(entry.link, ""), [pattern]):
+            yield ip_interface((entry.address, entry.prefix_length))
 
 
 def nft(chain: str, opening: Opening) -> str:
