@@ -45,7 +45,6 @@ CLIENTS = {
     "device": {"addresses": ["10.1.0.5", "fd00:1::5"]},
     "neighbour": {"addresses": ["10.1.0.6", "fd00:1::6"], "macs": ["02:00:00:00:00:06"]},
     "network": {"addresses": ["10.1.0.128/25", "fd00:1::100/120"]},
-    "two": {"addresses": ["10.1.0.32/28", "10.1.0.64/28"]},
     "upstairs": {"addresses": ["192.0.2.7"]},  # on the link of the next router
     "everybody": {"addresses": ["0.0.0.0/0"]},
 }
@@ -362,20 +361,39 @@ def test_a_fix_that_also_closes_something_says_so(script):
     assert ("what is needed without a name" in router.answer(ALLOWED).fix) == (script != RIGHT)
 
 
-def test_a_second_firewall_is_opened_for_all_networks_of_an_endpoint():
-    router = Router(by_hand(SETS, hook="forward") + FILL + second_table(hook="forward"), "two")
-    run(router.fault().fix)
-    assert "ip saddr 10.1.0.32/28 tcp dport 443 accept" in listing()
-    assert "ip saddr 10.1.0.64/28 tcp dport 443 accept" in listing()
-    assert router.reached(who="device") == []
+@pytest.mark.parametrize(("who", "hook"), [("host", "output"), ("device", "forward")])
+@pytest.mark.parametrize("rule", ["udp dport 10000-30000 accept", "tcp dport 1024-65535 accept"])
+def test_a_range_of_ports_that_the_user_has_opened_stays_open(who, hook, rule):
+    router = Router(by_hand(f"{QUERIES}; {rule}; {SETS}", hook=hook) + FILL + second_table(hook=hook), who)
+    assert "inet filter" not in router.fault().fix
+
+
+@pytest.mark.parametrize(("client", "network"), [("10.1.0.70", "10.1.0.64/28"), ("10.2.0.9", "10.2.0.0/24")])
+def test_each_network_of_an_endpoint_is_opened_on_its_link_and_only_for_the_sets(
+    monkeypatch, client, network
+):
+    run("ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper")
+    monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.1.0.32/28", network]})
+    checking_one = by_hand(f"{SETS}; ip saddr 10.1.0.32/28 reject", "accept", "forward")
+    run(Router(checking_one + FILL + second_table(hook="forward"), "two").fault().fix)
+    monkeypatch.setitem(CLIENTS, "two", {"addresses": [client]})
+    assert Router("", "two").reached() == [ALLOWED]
+
+
+@pytest.mark.parametrize("rules", [SETS, f"drop; {SETS}"], ids=["open", "closed"])
+def test_the_table_with_the_sets_is_corrected_for_each_link_of_an_endpoint(monkeypatch, rules):
+    run("ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper")
+    monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.1.0.32/28", "10.2.0.0/24"]})
+    run(Router(by_hand(rules, "accept", "forward") + FILL, "two").fault().fix)
+    monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.2.0.9"]})
+    assert Router("", "two").reached() == [ALLOWED]
 
 
 @pytest.mark.parametrize("policy", ["accept", "drop"])
-def test_a_fix_for_a_network_names_the_endpoints_inside_it(monkeypatch, policy):
-    monkeypatch.setitem(CLIENTS, "printer", {"addresses": ["10.1.0.130"]})
+def test_a_fix_for_a_network_says_that_it_applies_to_the_endpoints_inside_it(policy):
     script = by_hand(SETS, "accept", "forward") + FILL + second_table(hook="forward", policy=policy)
-    assert "also applies to default/printer;" in Router(script, "network").fault().fix
-    assert "also applies" not in Router("", "device").fault().fix
+    assert "any other endpoint inside" in Router(script, "network").fault().fix
+    assert "any other endpoint inside" not in Router("", "device").fault().fix
 
 
 def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():
