@@ -120,6 +120,26 @@ def test_a_learned_entry_covers_only_its_own_ports(tmp_path, seen, added):
     assert [each.ports for each, _ in missing if each.subject == "seen.test"] == added
 
 
+@pytest.mark.parametrize(
+    ("port", "source", "added"),
+    [
+        (443, "fritzbox:nas.test", [("49000/TCP",)]),
+        (49000, "fritzbox:nas.test", []),
+        (443, "fritzbox:nas.test:8080", [("8080/TCP",)]),
+        (443, "fritzbox:nas.test:99999", []),
+        (49000, "igd:nas.test", [None]),
+        (443, "http://nas.test:8123", [("8123/TCP",)]),
+    ],
+)
+def test_a_further_port_of_a_private_name_is_permitted_to_be_private(tmp_path, port, source, added):
+    entry = f"{{name: nas.test, ports: [{port}], cidrs: [192.168.0.0/16]}}"
+    file = FILE.replace("  set: mine\n", "").replace("listed.test", entry)
+    proposals = rules_for(tmp_path, f'sources: {{ipv4: ["{source}"]}}', file=file).proposals
+    of_name = [each for each in proposals if each.subject == "nas.test"]
+    assert [each.ports for each in of_name] == added
+    assert all("192.168.0.0/16" in each.cidrs for each in of_name)
+
+
 def test_built_in_dns_sources_need_no_rule(tmp_path):
     _, warnings = learned(tmp_path)
     assert "the default gateway" in warnings
