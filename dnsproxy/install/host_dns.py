@@ -46,6 +46,11 @@ def choose(machine: Machine, given: Sequence[str]) -> HostDns:
             "--upstream: the queries of Tailscale's server would loop through the proxy: omit the option, or "
             "pass the server that it forwards to"
         )
+    if any(server in TAILSCALE for server in addresses_of(machine.upstream_servers)):
+        raise ChoiceError(
+            "the queries of Tailscale's server would loop through the proxy: replace it in upstream.servers "
+            "with the server that it forwards to"
+        )
 
     users: list[str | int] = []
     local = [server for server in (*asked, *current) if machine.is_local_resolver(server)]

@@ -282,6 +282,20 @@ def test_the_upstream_servers_of_dyndns_alone_stay_when_a_proxy_is_added(run, tm
     assert "it forwards to 192.0.2.1" in run(use, **facts)
 
 
+@pytest.mark.parametrize(
+    ("upstream", "use", "words"),
+    [
+        ("{servers: [100.100.100.100]}", "host", "replace it in upstream.servers"),
+        ("{resolv_conf: /run/other.conf}", "sets", "it forwards to 192.0.2.7"),
+    ],
+)
+def test_the_upstream_of_dyndns_alone_is_not_taken_over_if_it_would_loop(run, tmp_path, upstream, use, words):
+    run(USES[-1])
+    with (tmp_path / SETTINGS).open("a") as settings:
+        settings.write(f"upstream: {upstream}\n")
+    assert words in run(use, resolvers=("192.0.2.7",))
+
+
 def test_a_full_disk_at_the_last_file_undoes_the_others(run, tmp_path, monkeypatch):
     write(tmp_path, RELEASED["router"])
     before = contents(tmp_path)
