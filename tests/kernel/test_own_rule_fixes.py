@@ -380,6 +380,19 @@ def test_each_network_of_an_endpoint_is_opened_on_its_link_and_only_for_the_sets
     assert Router("", "two").reached() == [ALLOWED]
 
 
+def test_a_network_without_a_route_is_not_opened_on_the_uplink(monkeypatch):
+    monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.1.0.32/28", "10.8.0.0/24"]})
+    fix = Router(second_table(hook="input"), "two").answer("10.1.0.1", SSH, local=True).fix
+    assert 'iifname "client"' in fix
+    assert "world" not in fix
+
+
+@pytest.mark.parametrize("rule", ["meta skuid 123 accept", "meta l4proto udp accept"])
+def test_an_exception_for_a_user_or_another_protocol_is_left_alone(rule):
+    router = Router(by_hand(f"{QUERIES}; {rule}; {SETS}") + FILL + second_table())
+    assert "inet filter" not in router.fault().fix
+
+
 @pytest.mark.parametrize("rules", [SETS, f"drop; {SETS}"], ids=["open", "closed"])
 def test_the_table_with_the_sets_is_corrected_for_each_link_of_an_endpoint(monkeypatch, rules):
     run("ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper")
