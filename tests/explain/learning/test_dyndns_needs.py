@@ -137,7 +137,13 @@ def test_a_further_port_of_a_private_name_is_permitted_to_be_private(tmp_path, p
     proposals = rules_for(tmp_path, f'sources: {{ipv4: ["{source}"]}}', file=file).proposals
     of_name = [each for each in proposals if each.subject == "nas.test"]
     assert [each.ports for each in of_name] == added
-    assert all("192.168.0.0/16" in each.cidrs for each in of_name)
+    assert all(each.cidrs == ("192.168.0.0/16",) for each in of_name)
+
+
+@pytest.mark.parametrize("sources", ["[fritzbox, 'igd:fritz.box']", "['igd:fritz.box', fritzbox]"])
+def test_a_need_for_every_port_includes_that_for_one(tmp_path, sources):
+    rules = rules_for(tmp_path, f"sources: {{ipv4: {sources}}}", file=FILE.replace("  set: mine\n", ""))
+    assert [each.ports for each in rules.proposals if each.subject == "fritz.box"] == [None]
 
 
 def test_built_in_dns_sources_need_no_rule(tmp_path):
