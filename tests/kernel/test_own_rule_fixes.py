@@ -393,6 +393,13 @@ def test_an_exception_for_a_user_or_another_protocol_is_left_alone(rule):
     assert "inet filter" not in router.fault().fix
 
 
+def test_a_rule_that_restricts_only_one_user_is_not_deleted():
+    router = Router(by_hand(f"{QUERIES}; meta skuid != 1000 accept; {SETS}") + FILL + second_table())
+    for fix in router.answer(ALLOWED).fix, router.fault().fix:
+        run(fix)
+        assert "meta skuid != 1000 accept" in listing()
+
+
 @pytest.mark.parametrize("rules", [SETS, f"drop; {SETS}"], ids=["open", "closed"])
 def test_the_table_with_the_sets_is_corrected_for_each_link_of_an_endpoint(monkeypatch, rules):
     run("ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper")
