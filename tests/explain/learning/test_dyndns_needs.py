@@ -131,13 +131,21 @@ def test_a_learned_entry_covers_only_its_own_ports(tmp_path, seen, added):
         (443, "http://nas.test:8123", [("8123/TCP",)]),
     ],
 )
-def test_a_further_port_of_a_private_name_is_permitted_to_be_private(tmp_path, port, source, added):
+def test_a_further_port_of_a_private_name_keeps_the_networks_of_its_entry(tmp_path, port, source, added):
     entry = f"{{name: nas.test, ports: [{port}], cidrs: [192.168.0.0/16]}}"
     file = FILE.replace("  set: mine\n", "").replace("listed.test", entry)
     proposals = rules_for(tmp_path, f'sources: {{ipv4: ["{source}"]}}', file=file).proposals
     of_name = [each for each in proposals if each.subject == "nas.test"]
     assert [each.ports for each in of_name] == added
     assert all(each.cidrs == ("192.168.0.0/16",) for each in of_name)
+
+
+@pytest.mark.parametrize("port", [443, 49000])
+def test_a_router_is_asked_over_ipv4_so_a_network_of_ipv6_does_not_cover_it(tmp_path, port):
+    entry = f"{{name: fritz.box, ports: [{port}], cidrs: ['fd00::/8']}}"
+    file = FILE.replace("  set: mine\n", "").replace("listed.test", entry)
+    proposals = rules_for(tmp_path, "sources: {ipv4: [fritzbox]}", file=file).proposals
+    assert any("192.168.0.0/16" in each.cidrs for each in proposals if each.subject == "fritz.box")
 
 
 @pytest.mark.parametrize("sources", ["[fritzbox, 'igd:fritz.box']", "['igd:fritz.box', fritzbox]"])
