@@ -33,6 +33,12 @@ def kernel():
         command(f"create a {kind} link", "unshare", "--net", "ip", "link", "add", "type", kind)
 
 
+def rule(text, hook):
+    """Skip if this kernel is too old for a rule of nftables."""
+    table = f"table inet probe {{ chain probe {{ type filter hook {hook} priority 0; {text}; }}; }}"
+    command(f"use `{text}` at the hook {hook}", "unshare", "--net", "nft", table)
+
+
 def sandbox():
     """The namespaces of `dnsproxy exec`."""
     options = "--user", "--map-root-user", "--net", "--pid", "--fork", "--mount-proc"

@@ -90,6 +90,8 @@ def outcome_of(ruleset, packet=HTTPS, without=None):
 )
 def test_a_condition_is_decided_only_by_what_is_known(ruleset, condition, facts, holds):
     packet = HTTPS._replace(**facts)
+    if "iif oif" in condition:
+        needs.rule("fib saddr . iif oif exists", packet.hook)
     load(f"{condition} accept", packet.hook)
     expected = {True: {ACCEPT}, False: {DROP}, None: {ACCEPT, DROP}}
     assert outcome_of(ruleset, packet).verdicts == expected[holds]
