@@ -296,6 +296,14 @@ def test_the_upstream_of_dyndns_alone_is_not_taken_over_if_it_would_loop(run, tm
     assert words in run(use, resolvers=("192.0.2.7",))
 
 
+@pytest.mark.parametrize("earlier", ["router", "docker"])
+def test_a_host_is_not_added_while_the_upstream_is_the_server_of_tailscale(run, tmp_path, earlier):
+    run(f"{earlier} --upstream 100.100.100.100")
+    before = contents(tmp_path)
+    assert "replace it in upstream.servers" in run("host")
+    assert contents(tmp_path) == before
+
+
 def test_a_full_disk_at_the_last_file_undoes_the_others(run, tmp_path, monkeypatch):
     write(tmp_path, RELEASED["router"])
     before = contents(tmp_path)
