@@ -193,6 +193,14 @@ def ask(ns, address, kind="tcp", port=80, *, source=""):
         return _refused(error)
 
 
+def send_igmp_report(ns, interface):
+    """Send what the kernel sends for the members of multicast groups. OSError if a rule refuses it."""
+    empty_report = bytes([0x22, 0, 0xDD, 0xFF, 0, 0, 0, 0])  # RFC 3376, with its checksum
+    with ns.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IGMP)) as raw:
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+        raw.sendto(empty_report, ("224.0.0.22", 0))
+
+
 def connected(ns, address, kind="tcp", port=80, *, source=""):
     """Return a socket in a namespace that is connected."""
     made = ns.call(lambda: socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, KINDS[kind]))

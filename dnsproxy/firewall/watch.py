@@ -59,4 +59,5 @@ def _without_destination(mark: int) -> list[Rule]:
         matches.append((Match("meta mark", str(mark)),))
     matches += [(Match("udp sport", source), Match("udp dport", target)) for source, target in _DHCP_PORTS]
     matches += [(Match("icmpv6 type", message),) for message in _NEIGHBOUR_MESSAGES]
+    matches.append((Match("meta l4proto", "igmp"),))
     return matches

@@ -2,6 +2,7 @@
 
 import pytest
 from e2e.test_firewall import reaches
+from firewall_world import send_igmp_report
 from patience import wait_for
 from sets_guide import RESTRICT, block
 from sites import site
@@ -68,3 +69,10 @@ def test_other_translated_connections_stay_closed(host):
     host.router.run("nft", f"table ip other {{ {other_nat}; }}")
     with host.serve():
         assert not reaches(host.router, "198.51.100.3")
+
+
+def test_the_host_stays_in_its_multicast_groups(host):
+    counting = "chain out { type filter hook postrouting priority 0; meta l4proto igmp counter; }"
+    host.router.run("nft", f"table ip other {{ {counting}; }}")
+    send_igmp_report(host.router, "world")
+    assert "counter packets 0 " not in host.router.run("nft", "list table ip other").stdout

@@ -5,7 +5,7 @@ import time
 from contextlib import closing, suppress
 
 import pytest
-from firewall_world import SERVER, world
+from firewall_world import SERVER, send_igmp_report, world
 
 from dnsproxy.firewall import watch
 from dnsproxy.firewall.maps import WATCHED
@@ -81,6 +81,12 @@ def test_a_series_of_pings_is_reported_once(host, new_reports):
 
 def test_neighbour_discovery_is_not_reported(host, new_reports):
     send_icmpv6(host, NEIGHBOUR_SOLICITATION)
+    assert new_reports() == 0
+
+
+def test_joining_a_multicast_group_is_not_reported(host, new_reports):
+    """A bridge joins one by itself, soon after it has come up."""
+    send_igmp_report(host, "br0")
     assert new_reports() == 0
 
 
