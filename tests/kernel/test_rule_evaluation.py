@@ -90,7 +90,7 @@ def outcome_of(ruleset, packet=HTTPS, without=None):
 )
 def test_a_condition_is_decided_only_by_what_is_known(ruleset, condition, facts, holds):
     packet = HTTPS._replace(**facts)
-    if "iif oif" in condition:
+    if "iif oif" in condition:  # Linux 5.10 has this only before routing.
         needs.rule("fib saddr . iif oif exists", packet.hook)
     load(f"{condition} accept", packet.hook)
     expected = {True: {ACCEPT}, False: {DROP}, None: {ACCEPT, DROP}}
