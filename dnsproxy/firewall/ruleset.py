@@ -333,6 +333,10 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
     One of them switches: it changes the maps and the chains with hooks. Before it come sets and chains that
     nothing leads to yet, and other rules for an endpoint. After it go those that nothing leads to. So an
     endpoint is governed from its first packet on. Chains that the endpoints share come first and go last.
+
+    The switch itself neither creates nor removes a chain that a map leads to. A packet that is on its way
+    during a commit can see the rules from one side of it and the maps from the other. It would find such a
+    chain empty, and pass.
     """
     made = [name for name in goal.maps if name not in there.maps]
     unmade = [name for name in there.maps if name not in goal.maps]
@@ -365,17 +369,18 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
     after[-1] = after[-1] + old_shared
     for portion in before[:-1]:
         yield Change(filled=portion)
+    new = [name for name in before[-1] if name not in there.chains and name not in early]
+    if new:
+        yield Change(filled=new)
     switch = Change(
         unhooked=[*old_hooks, *(name for name in hooks if name in there.chains)],
         unmapped=[element for element in extra if element[0] not in unfinished],
-        filled=before[-1] + hooks,
+        filled=[name for name in before[-1] if name not in new] + hooks,
         mapped=[element for element in missing if element[0] not in unfinished],
-        removed=after[0],
     )
     if any(switch):
         yield switch
-    for portion in after[1:]:
-        yield Change(removed=portion)
+    yield from (Change(removed=portion) for portion in after if portion)
     yield from (Change(unmade=names) for names in _portions(unmade, _SETS))
 
 

@@ -221,9 +221,12 @@ def applied(there, goal, change):
     for name, key in change.mapped:
         assert key not in maps[name], "the kernel refuses a key twice"
         assert goal.maps[name][key] in {"", *chains}, "the kernel refuses an element that leads to nothing"
+        assert goal.maps[name][key] in {"", *there.chains}, "a packet on its way finds the new chain empty"
         maps[name][key] = goal.maps[name][key]
     for name in change.removed:
         assert not any(name in elements.values() for elements in maps.values()), "the kernel says: busy"
+        was_in_use = any(name in elements.values() for elements in there.maps.values())
+        assert not was_in_use, "a packet on its way finds the old chain empty"
         del chains[name]
     for name in change.unmade:
         del maps[name]
@@ -262,12 +265,12 @@ def test_no_change_is_no_transaction():
     assert list(changes(found, wanted(force(TV), INSIDE))) == []
 
 
-def test_one_more_endpoint_is_one_transaction():
+def test_one_more_endpoint_gets_its_chain_and_then_its_addresses():
     before, after = wanted(force(TV), INSIDE), wanted(force(TV, CI), INSIDE)
-    (change,) = changes(before, after)
-    assert change.filled == ["ep.default/ci"]
-    assert [name for name, _ in change.mapped] == [*CLIENTS.values(), *map(DNS_MAPS.get, CLIENTS.values())]
-    assert not any((change.unhooked, change.unmapped, change.removed))
+    preparation, switch = changes(before, after)
+    assert preparation.filled == ["ep.default/ci"]
+    assert [name for name, _ in switch.mapped] == [*CLIENTS.values(), *map(DNS_MAPS.get, CLIENTS.values())]
+    assert not any((switch.unhooked, switch.unmapped, switch.filled, switch.removed))
 
 
 def test_many_endpoints_are_made_before_anything_leads_to_them():

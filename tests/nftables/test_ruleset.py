@@ -20,9 +20,9 @@ CI = endpoint("ci", "10.0.0.1")
 
 
 def kinds(there, goal):
-    """Return the kinds of requests in the one transaction between two firewalls, without repetitions."""
-    (change,) = changes(there, goal)
-    return list(dict.fromkeys(each.kind for each in ruleset._requests(there, goal, change)))
+    """Return the kinds of requests in the transactions between two firewalls, without repetitions."""
+    requests = (each for change in changes(there, goal) for each in ruleset._requests(there, goal, change))
+    return list(dict.fromkeys(each.kind for each in requests))
 
 
 def test_an_endpoint_is_made_from_the_inside_and_removed_from_the_outside():
