@@ -369,6 +369,7 @@ def changes(there: Firewall, goal: Firewall, size: int = 50) -> Iterator[Change]
     after[-1] = after[-1] + old_shared
     for portion in before[:-1]:
         yield Change(filled=portion)
+    # The early hooks would act at once, so they stay with the changed chains that they jump to.
     new = [name for name in before[-1] if name not in there.chains and name not in early]
     if new:
         yield Change(filled=new)
