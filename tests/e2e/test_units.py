@@ -32,6 +32,8 @@ from dnsproxy.rules.units import source_prefixes
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
+FREE_PORT = 20_053  # below the ports that the kernel hands out, so no socket of the daemon has it
+
 KINDS = {4: "A", 6: "AAAA"}
 # The rules of `ufw default deny outgoing` with two open ports, and the widest masquerading.
 STRICT_FIREWALL = """table inet strict {
@@ -123,10 +125,10 @@ def test_the_c_library_finds_a_name_for_a_unit(place):
 def test_the_port_of_another_endpoints_query_lends_nothing(place):
     turns = [("web", place.web), ("job", place.job), ("alice", place.alice), ("web", place.web)]
     for (owner, program), name in product(turns, ("web", "job", "alice")):
-        answer = look_up(program, f"{name}.test", source_port=40_053)
+        answer = look_up(program, f"{name}.test", source_port=FREE_PORT)
         assert answer == (ADDRESS[name][4] if name == owner else "NXDOMAIN")
     expected = "NXDOMAIN" if place.has_host else ADDRESS["job"][4]
-    assert look_up(place.router, "job.test", source_port=40_053) == expected
+    assert look_up(place.router, "job.test", source_port=FREE_PORT) == expected
 
 
 def test_the_address_of_another_endpoint_cannot_be_borrowed(place):
@@ -203,7 +205,7 @@ def test_what_a_user_has_written_arrives_after_the_socket_is_closed(place):
 def test_the_last_packets_of_a_users_dns_stream_stay_on_this_host(place):
     counting = "chain c { type filter hook input priority 0; tcp sport 40054 counter; }"
     place.world.run("nft", f"table inet seen {{ {counting}; }}")
-    look_up(place.alice, "alice.test", tcp=True, source_port=40_054)
+    look_up(place.alice, "alice.test", tcp=True, source_port=FREE_PORT)
     wait_for(lambda: ":40054" not in place.router.run("ss", "-Htn").stdout, "the proxy's side to close")
     assert "packets 0" in place.world.run("nft", "list table inet seen").stdout
 
