@@ -203,10 +203,12 @@ def test_what_a_user_has_written_arrives_after_the_socket_is_closed(place):
 
 
 def test_the_last_packets_of_a_users_dns_stream_stay_on_this_host(place):
-    counting = "chain c { type filter hook input priority 0; tcp sport 40054 counter; }"
+    counting = f"chain c {{ type filter hook input priority 0; tcp sport {FREE_PORT} counter; }}"
     place.world.run("nft", f"table inet seen {{ {counting}; }}")
     look_up(place.alice, "alice.test", tcp=True, source_port=FREE_PORT)
-    wait_for(lambda: ":40054" not in place.router.run("ss", "-Htn").stdout, "the proxy's side to close")
+    wait_for(
+        lambda: f":{FREE_PORT}" not in place.router.run("ss", "-Htn").stdout, "the proxy's side to close"
+    )
     assert "packets 0" in place.world.run("nft", "list table inet seen").stdout
 
 
