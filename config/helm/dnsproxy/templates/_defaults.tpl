@@ -18,6 +18,8 @@
 0.5.0
 {{- else if regexMatch "^v?0\\.6\\." (toString .Values.image.tag) -}}
 0.6.0
+{{- else if regexMatch "^v?0\\.7\\." (toString .Values.image.tag) -}}
+0.7.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
