@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall import arrivals, intercept, ipvs, managed, units
+from dnsproxy.firewall import arrivals, intercept, ipvs, managed, units, upkeep
 from dnsproxy.firewall.chains import (
     ACCEPT,
     DROP,
@@ -80,24 +80,20 @@ REPLY: Rule = (
 )
 _FORGED: Rule = (Mark(UNROUTABLE), _goto("forged"))
 _NOTE_ORIGINAL: Rule = (*BEHIND_DNAT, Verdict("jump", "dnsproxy/original"))
-_DISCOVERY = ("nd-neighbor-solicit", "nd-neighbor-advert", "nd-router-solicit")
-_LISTENERS = ("mld-listener-report", "mld-listener-done", "mld2-listener-report")
-_DHCP = (("68", "67"), ("67", "68"), ("546", "547"), ("547", "546"))  # as a client and as a server
 _ERRORS = ("destination-unreachable", "time-exceeded", "parameter-problem")
 
 # What every client may send to this host.
 FROM_ANY_ADDRESS = (
     *_accept("udp dport", "67", "547"),  # a client without an address sends from 0.0.0.0 or ::
-    *_accept("icmpv6 type", *_DISCOVERY, *_LISTENERS),
+    *_accept("icmpv6 type", *upkeep.CLIENT_DISCOVERY, *upkeep.LISTENERS),
     *_accept("meta l4proto", "igmp"),
 )
 PINGS = *_accept("icmp type", "echo-request"), *_accept("icmpv6 type", "echo-request")
 # What a restricted host has to send to stay in its network.
 HOST_UPKEEP = (
-    *((Match("udp sport", own), Match("udp dport", other), ACCEPT) for own, other in _DHCP),
-    *_accept("icmpv6 type", *_DISCOVERY, "nd-router-advert", *_LISTENERS, *_ERRORS, "packet-too-big"),
+    *((*match, ACCEPT) for match in upkeep.MATCHES),
+    *_accept("icmpv6 type", *_ERRORS, "packet-too-big"),
     *_accept("icmp type", *_ERRORS),
-    *_accept("meta l4proto", "igmp"),
 )
 
 
@@ -185,7 +181,7 @@ def _inside(settings: Settings) -> dict[str, Chain]:
     """Return the chains that see packets of clients."""
     bridges = [managed.arrives(interface) for interface in settings.managed if interface.between_ports]
     between_ports = (
-        *_accept("icmpv6 type", *_DISCOVERY, *_LISTENERS),
+        *_accept("icmpv6 type", *upkeep.CLIENT_DISCOVERY, *upkeep.LISTENERS),
         *_accept("meta l4proto", "igmp"),
         PICKED_UP,
         (_goto("clients"),),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.firewall import upkeep
 from dnsproxy.firewall.chains import RETURN, Chain, Hook, Limit, Log, Lookup, Match, Update
 from dnsproxy.firewall.endpoint import IP, LOG_GROUP
 from dnsproxy.firewall.maps import WATCHED
@@ -24,11 +25,6 @@ USER_REPORT: Final = ""  # The user's rule has none.
 _HOOK: Final = Hook("filter", "output", 200)  # after NAT and the user's filters, so it sees what has passed
 _LIMIT: Final = Limit(100, 1_000, over=True)
 _NO_PORTS: Final = tuple(Match("meta l4proto", name, differs=True) for name in ("tcp", "udp", "sctp"))
-_DHCP_PORTS: Final = ("68", "67"), ("67", "68"), ("546", "547"), ("547", "546")
-_NEIGHBOUR_MESSAGES: Final = (
-    "nd-router-solicit", "nd-router-advert", "nd-neighbor-solicit", "nd-neighbor-advert",
-    "mld-listener-report", "mld-listener-done", "mld2-listener-report",
-)  # fmt: skip
 
 
 def chain(mark: int) -> Chain:
@@ -57,7 +53,4 @@ def _without_destination(mark: int) -> list[Rule]:
     ]
     if mark:
         matches.append((Match("meta mark", str(mark)),))
-    matches += [(Match("udp sport", source), Match("udp dport", target)) for source, target in _DHCP_PORTS]
-    matches += [(Match("icmpv6 type", message),) for message in _NEIGHBOUR_MESSAGES]
-    matches.append((Match("meta l4proto", "igmp"),))
-    return matches
+    return [*matches, *upkeep.MATCHES]

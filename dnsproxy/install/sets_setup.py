@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.daemon.closing.boot import SETS_DROP_IN
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.firewall import watch
-from dnsproxy.install import host_dns, installed, resolver_steps, rule_lines, service, set_conflicts, setups
+from dnsproxy.firewall import rule_lines, watch
+from dnsproxy.install import host_dns, installed, resolver_steps, service, set_conflicts, setups
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.resolver_steps import BACKUP_SUFFIX, PROXY, RESOLV_CONF, text_of
 from dnsproxy.install.resolvers import TAILSCALE

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from dnsproxy.doctor import checks
-from dnsproxy.install import machine, rule_lines, setups
+from dnsproxy.firewall import rule_lines
+from dnsproxy.install import machine, setups
 from dnsproxy.install.sets_setup import RULES
 
 RELEASED = json.loads((Path(__file__).parents[1] / "releases/8ebb1947/init.json").read_text())["sets"]

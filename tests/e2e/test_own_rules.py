@@ -14,7 +14,7 @@ from home import document
 from own_rulesets import BASICS, BOTH, CLOSED, OPEN, QUERIES, RIGHT, SETS, UPSTREAM, WRONG, Ruleset, by_hand
 from patience import wait_for
 
-from dnsproxy.install import rule_lines
+from dnsproxy.firewall import rule_lines
 
 pytestmark = pytest.mark.kernel
 

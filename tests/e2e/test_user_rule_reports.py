@@ -9,7 +9,8 @@ from e2e.test_firewall import reaches
 from patience import wait_for
 
 from dnsproxy.defaults import LATEST
-from dnsproxy.install import rule_lines, setups
+from dnsproxy.firewall import rule_lines
+from dnsproxy.install import setups
 from dnsproxy.nftables import nflog
 
 pytestmark = pytest.mark.kernel

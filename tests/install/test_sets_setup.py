@@ -7,7 +7,8 @@ import pytest
 import yaml
 from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
 
-from dnsproxy.install import engines, installed, resolver_steps, rule_lines, service, sets_setup, setups
+from dnsproxy.firewall import rule_lines
+from dnsproxy.install import engines, installed, resolver_steps, service, sets_setup, setups
 from dnsproxy.install.sets_setup import RULES, RULES_UNIT, SETS_DROP_IN
 from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS
 from dnsproxy.linux import cgroups, nss

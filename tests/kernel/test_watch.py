@@ -3,12 +3,15 @@
 import socket
 import time
 from contextlib import closing, suppress
+from itertools import product
 
 import pytest
 from firewall_world import SERVER, send_igmp_report, world
+from sets_guide import RESTRICT, block
 
-from dnsproxy.firewall import watch
+from dnsproxy.firewall import rule_lines, watch
 from dnsproxy.firewall.maps import WATCHED
+from dnsproxy.install import setups
 from dnsproxy.linux.netlink import messages
 from dnsproxy.nftables import nflog, packing
 from dnsproxy.nftables.connection import Connection
@@ -16,7 +19,7 @@ from dnsproxy.nftables.connection import Connection
 pytestmark = pytest.mark.kernel
 
 MARK = 53
-NEIGHBOUR_SOLICITATION, ECHO_REQUEST = 135, 128
+ROUTER_ADVERTISEMENT, NEIGHBOUR_SOLICITATION, ECHO_REQUEST = 134, 135, 128
 
 
 @pytest.fixture(scope="module")
@@ -115,3 +118,59 @@ def test_many_destinations_bring_a_thousand_reports_and_then_a_hundred_a_second(
             sender.sendto(b"hello", (SERVER[4], port))
             reported += new_reports()
     assert 1_000 <= reported <= 1_001 + 100 * (time.monotonic() - began)
+
+
+def in_output_chain(lines, family="inet"):
+    rules = "\n".join(['oifname "lo" accept', *lines])
+    return f"table {family} mine {{ chain output {{ type filter hook output priority 0\n{rules}\n}}; }}\n"
+
+
+RESTRICTING = {
+    "the file": setups.fill("dnsproxy-rules.nft", mark=MARK),
+    "the guide": in_output_chain(block(RESTRICT, "nft").splitlines()),
+    "printed": in_output_chain(rule_lines.end_of_output("inet")),
+    "printed for two tables": "".join(
+        in_output_chain(rule_lines.end_of_output(family), family) for family in ("ip", "ip6")
+    ),
+}
+
+
+def send_udp(host, version, source, target):
+    with udp_socket(host, version) as sender:
+        sender.bind(("", source))
+        sender.sendto(b"hello", (SERVER[version], target))
+
+
+@pytest.mark.parametrize("rules", RESTRICTING.values(), ids=RESTRICTING)
+def test_the_rules_admit_all_that_the_audit_hides(host, new_reports, rules):
+    dhcp_ports = 67, 68, 546, 547
+    packets = [(send_udp, *each) for each in product((4, 6), dhcp_ports, dhcp_ports)]
+    packets += [(send_icmpv6, kind) for kind in (ECHO_REQUEST, *range(130, 137), 143)]
+    packets.append((send_igmp_report, "br0"))
+    forget = "; ".join(f"flush set {' '.join(watch.TABLE)} {name}" for name in WATCHED.values())
+    hidden = []
+    for send, *arguments in packets:
+        send(host, *arguments)
+        if new_reports():
+            host.run("nft", forget)  # A destination is reported only once.
+        else:
+            hidden.append((send, *arguments))
+    assert {(send_udp, 4, 67, 68), (send_icmpv6, ROUTER_ADVERTISEMENT)} <= set(hidden)
+
+    host.run("conntrack", "-F")
+    host.run("nft", "-f", "-", stdin=rules)
+    for send, *arguments in hidden:
+        send(host, *arguments)
+        assert new_reports() == 0, arguments  # The rules report all that they refuse.
+    with pytest.raises(PermissionError):
+        send_udp(host, 4, 7000, 7000)
+    assert new_reports() == 1
+
+
+@pytest.mark.parametrize("rules", RESTRICTING.values(), ids=RESTRICTING)
+def test_the_rules_refuse_tcp_with_a_reset(host, rules):
+    counting = "chain in { type filter hook input priority 0; iifname lo tcp flags rst counter; }"
+    host.run("nft", "-f", "-", stdin=f"{rules}table inet other {{ {counting}; }}")
+    with pytest.raises(ConnectionRefusedError):
+        host.call(lambda: socket.create_connection((SERVER[4], 7000), timeout=30))
+    assert "counter packets 1 " in host.run("nft", "list table inet other").stdout

@@ -1,15 +1,18 @@
-"""The lines that a table of the user's needs for dnsproxy. files/dnsproxy-rules.nft has the same ones."""
+"""The lines that a table of the user's needs. install/files/dnsproxy-rules.nft has the same ones."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.firewall import upkeep
 from dnsproxy.firewall.endpoint import LOG_GROUP
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
+# Without the reset, a program of this host would notice the refusal only after a second.
+REFUSAL: Final = REPORT, "meta l4proto tcp reject with tcp reset", "reject"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
@@ -67,6 +70,22 @@ def for_table(sets: Sequence[UserSet], mark: int) -> dict[str, list[str]]:
             *admitted,
         ],
     }
+
+
+def end_of_output(family: str) -> list[str]:
+    """Return the last rules of a chain that restricts this host, as docs/sets.md has them."""
+    dhcp = ", ".join(f"{source} . {target}" for source, target in upkeep.DHCP_PORTS)
+    admitted = [
+        "ct state established,related",
+        # The kernel takes a connection for new if it is older than the rules, such as an SSH session.
+        "ct state new tcp flags & (syn | ack) == ack",
+        f"udp sport . udp dport {{ {dhcp} }}",
+    ]
+    if family != "ip":
+        admitted += [f"icmpv6 type {{ {', '.join(each)} }}" for each in (upkeep.DISCOVERY, upkeep.LISTENERS)]
+    if family != "ip6":
+        admitted.append(str(upkeep.IGMP))
+    return [*(f"{match} accept" for match in admitted), *REFUSAL]
 
 
 def redirecting_chain(family: str, mark: int) -> str:
