@@ -98,6 +98,8 @@ class Behaviour(Enum):
     DENIED_STARS = "0.7.0", "with `subdomains`, `*.NAME` in a list under `deny` also denies NAME itself"
     OWN_RULES_REPORTS = "0.7.0", "`why` and `learn` see connections under your own firewall rules"
 
+    OPEN_RULES_FAIL = "0.8.0", "status fails while your own rules are gone, or leave an endpoint open"
+
     def __init__(self, version: str, gain: str) -> None:
         self.version = version
         self.gain = gain

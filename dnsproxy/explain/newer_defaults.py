@@ -44,6 +44,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.LAST_SERVERS: not is_agent,
         Behaviour.OWN_RULES_ERRORS: may_have_own_rules,
         Behaviour.OWN_RULES_REPORTS: may_have_own_rules,
+        Behaviour.OPEN_RULES_FAIL: may_have_own_rules,
         Behaviour.DENIED_STARS: not is_agent,
         Behaviour.SET_MARKS: not is_agent,
         Behaviour.INSIDE_PREFIXES: bool(firewall.inside) or not firewall.has_clients,

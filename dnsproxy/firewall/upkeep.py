@@ -5,7 +5,7 @@ Our firewall admits them, an audit does not report them, and the lines for the u
 
 from typing import Final
 
-from dnsproxy.firewall.chains import Match
+from dnsproxy.firewall.chains import Match, Rule
 
 # The source and the destination port, as a client and as a server, for IPv4 and IPv6.
 DHCP_PORTS: Final = ("68", "67"), ("67", "68"), ("546", "547"), ("547", "546")
@@ -15,7 +15,7 @@ DISCOVERY: Final = *CLIENT_DISCOVERY, "nd-router-advert"
 LISTENERS: Final = "mld-listener-report", "mld-listener-done", "mld2-listener-report"
 IGMP: Final = Match("meta l4proto", "igmp")
 
-MATCHES: Final[tuple[tuple[Match, ...], ...]] = (
+MATCHES: Final[tuple[Rule, ...]] = (
     *((Match("udp sport", source), Match("udp dport", target)) for source, target in DHCP_PORTS),
     *((Match("icmpv6 type", message),) for message in (*DISCOVERY, *LISTENERS)),
     (IGMP,),

@@ -18,7 +18,7 @@ from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.resolver_steps import BACKUP_SUFFIX, PROXY, RESOLV_CONF, text_of
 from dnsproxy.install.resolvers import TAILSCALE
 from dnsproxy.rules.grants import has_user_set
-from dnsproxy.rules.own_sets import lacks_sets_mode
+from dnsproxy.rules.own_sets import lacks_sets_mode, restriction_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -105,12 +105,12 @@ def uses_our_file(sets: Collection[str]) -> bool:
 
 def sets_of_host(policy: Policy, host: Endpoint) -> dict[str, str]:
     """Return the user's sets through which the host is restricted, each with a file that names it."""
-    found = {}
+    restricting, found = restriction_of(policy, host).sets, {}
     for statement in set_conflicts.restricting_with_sets(policy, host):
-        if not lacks_sets_mode(statement):
+        if statement.sets or not lacks_sets_mode(statement):
             # The set of a single entry may be for routing. It counts only if the policy has no other.
             for name in statement.sets or policy.sets_of(statement):
-                if has_user_set([name]):
+                if name in restricting and has_user_set([name]):
                     found[name] = statement.place.file
     return found
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import Problem
 from dnsproxy.rules.default_sets import opens_names
@@ -12,7 +12,7 @@ from dnsproxy.rules.lint import example_name
 from dnsproxy.rules.listed import expanded
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.grants import Grant
@@ -34,14 +34,41 @@ def lacks_sets_mode(statement: Statement) -> bool:
     )
 
 
+class Restriction(NamedTuple):
+    """Whether the policies mean an endpoint to reach only the addresses in some sets, and which sets."""
+
+    # The sets that its policies name for this. Without any, rules can still use the endpoint's sets `ep.*`.
+    sets: Sequence[str] = ()
+    in_user_table: bool = False  # Otherwise, all the sets are in the table of dnsproxy.
+    is_audited: bool = False  # The restriction begins when its policies leave audit mode.
+    is_due: bool = False  # Rules should refuse all other addresses now. A timed audit suspends that too.
+
+
+def restriction_of(policy: Policy, endpoint: Endpoint) -> Restriction:
+    """Return what the policies expect of the rules that filter an endpoint."""
+    selection = policy.selection(endpoint)
+    if not selection.restricted:
+        return Restriction()
+    has_set_for_all_names = any(statement.sets for statement in selection.deciding)
+    if not has_set_for_all_names:
+        # The set of a single entry may route into a VPN, and that of a followed name may admit SSH.
+        only_fills_sets = any(map(lacks_sets_mode, selection.deciding))
+        if only_fills_sets or not any(map(opens_names, selection.deciding)):
+            return Restriction()
+    sets = restricting_sets(policy, endpoint)
+    in_user_table = has_user_set(sets)
+    return Restriction(
+        # If only single entries name sets in our table, the rules there need `ep.*` for the other names.
+        sets=sets if has_set_for_all_names or in_user_table else (),
+        in_user_table=in_user_table,
+        is_audited=selection.audited,
+        is_due=not selection.only_records,
+    )
+
+
 def expects_restriction(policy: Policy, endpoint: Endpoint) -> bool:
     """Tell whether the policies mean an endpoint to reach the addresses in its sets, and no others."""
-    selection = policy.selection(endpoint)
-    if not selection.restricted or selection.only_records:
-        return False
-    if any(statement.sets for statement in selection.deciding):
-        return True
-    return any(map(opens_names, selection.deciding)) and not any(map(lacks_sets_mode, selection.deciding))
+    return restriction_of(policy, endpoint).is_due
 
 
 def restricting_sets(policy: Policy, endpoint: Endpoint) -> list[str]:
@@ -51,15 +78,16 @@ def restricting_sets(policy: Policy, endpoint: Endpoint) -> list[str]:
 
 def is_restricted_by_user_sets(policy: Policy, endpoint: Endpoint) -> bool:
     """Tell whether the policies restrict an endpoint to the user's sets, or will when its audit ends."""
-    selection = policy.selection(endpoint)
-    if not (selection.restricted and has_user_set(restricting_sets(policy, endpoint))):
-        return False
-    return any(each.sets for each in selection.deciding) or not any(map(lacks_sets_mode, selection.deciding))
+    return restriction_of(policy, endpoint).in_user_table
 
 
 def is_audited_with_sets(policy: Policy, endpoint: Endpoint) -> bool:
-    """Tell whether an endpoint is in the audit that comes before its restriction to the user's sets."""
-    return policy.selection(endpoint).audited and is_restricted_by_user_sets(policy, endpoint)
+    """Tell whether an endpoint is in the audit that comes before its restriction to named sets.
+
+    Without a named set, nothing shows that rules will follow. The audit may be meant only for DNS.
+    """
+    restriction = restriction_of(policy, endpoint)
+    return restriction.is_audited and bool(restriction.sets)
 
 
 def blocks_names(policy: Policy, endpoint: Endpoint) -> bool:
@@ -71,9 +99,10 @@ def blocks_names(policy: Policy, endpoint: Endpoint) -> bool:
 
 def misses_user_sets(policy: Policy, endpoint: Endpoint, grants: Iterable[Grant]) -> bool:
     """Tell whether an endpoint is restricted by sets of the user's, and some grants fill none of them."""
-    wanted = {name for name in restricting_sets(policy, endpoint) if has_user_set([name])}
+    restriction = restriction_of(policy, endpoint)
+    wanted = {name for name in restriction.sets if has_user_set([name])}
     filled = chain.from_iterable(grant.sets for grant in grants)
-    return bool(wanted) and wanted.isdisjoint(filled) and expects_restriction(policy, endpoint)
+    return restriction.is_due and bool(wanted) and wanted.isdisjoint(filled)
 
 
 def names_without_set(policy: Policy, endpoint: Endpoint) -> Iterator[tuple[Problem, Grant]]:

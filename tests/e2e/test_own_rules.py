@@ -200,9 +200,13 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     assert real_faults(site, ruleset) == set(ruleset.faults)
     (finding,) = alarms(site)
     severity = "error" if site.defaults else "warning"
+    if site.defaults and OPEN in ruleset.faults:
+        severity = "critical"
     assert (finding["code"], finding["severity"]) == (*ruleset.faults, severity)
     assert ruleset.chain in finding["message"]
-    assert site.admin("GET", "/v1/status")["headline"]["tone"] == "warn"
+    assert site.admin("GET", "/v1/status")["headline"]["tone"] == (
+        "bad" if severity == "critical" else "warn"
+    )
     if UPSTREAM not in ruleset.faults:
         assert_why_agrees(site, ruleset)
 

@@ -154,7 +154,7 @@ def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site):
     assert "no firewall rule" not in said(site, "status")
     site.router.run("nft", "flush chain inet jobs forward")
     status = command(site, "status")
-    assert status.returncode == 0
+    assert status.returncode == (1 if site.defaults else 0)
     assert "no firewall rule uses 4#inet#jobs#allowed4 or 6#inet#jobs#allowed6" in status.stdout
 
 

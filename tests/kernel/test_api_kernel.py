@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from embedded_router import API, TENANT, WWW, policy_text
+from home import document
 from patience import soon, until
 
 from dnsproxy import DnsproxyError, Endpoint, Policies, serve
@@ -94,6 +95,26 @@ def test_a_restricted_device_outside_the_firewall_is_not_enforcing(router, monke
         assert not proxy.enforcing
 
     run(router, scenario, firewall={"inside": ["server"]})
+
+
+def test_a_host_that_its_own_rules_leave_open_is_not_enforcing(router, monkeypatch):
+    monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_PERIOD", 0.05)
+    monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_SHARE", 1.0)
+    host = {"matchLabels": {"reserved:host": ""}}
+    policy = document(
+        "EgressPolicy", "host", endpointSelector=host, set="4#inet#mine#web", allow=["www.test"]
+    )
+    chain = "chain out { type filter hook output priority 0; oifname lo accept; ip daddr @web accept; }"
+    router.namespace.run("nft", f"table inet mine {{ set web {{ type ipv4_addr; }}; {chain}; }}")
+    router.namespace.run("ip", "route", "replace", "default", "dev", "server")
+
+    async def scenario(proxy):
+        await proxy.set_policies(Policies.from_text(policy))
+        assert (proxy.enforcing, proxy.problem) == (False, "your firewall rules do not restrict default/host")
+        router.namespace.run("nft", "add rule inet mine out reject")
+        await until(lambda: proxy.enforcing)
+
+    run(router, scenario)
 
 
 def test_a_change_that_the_kernel_refuses_is_an_error(router, monkeypatch):

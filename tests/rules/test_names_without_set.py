@@ -3,6 +3,7 @@
 import pytest
 from admin_world import CI, POLICY, World
 
+from dnsproxy.install import set_conflicts, sets_setup
 from dnsproxy.rules import own_sets
 
 ALLOWED = '"4#inet#t#allowed4"'
@@ -55,29 +56,43 @@ def test_other_names_are_not(specs):
     assert missing(*specs) == []
 
 
+FOLLOWED = f"allow: [{{name: a.example.com, set: {ALLOWED}, follow: true}}]"
+IN_USER_TABLE = {"named", "user table", "init takes over", "conflicts"}
+
+
 @pytest.mark.parametrize(
     ("specs", "expected"),
     [
         ([], set()),
-        ([FIRST], {"restriction", "user sets", "blocks names"}),
-        ([ONE_ENTRY], {"restriction", "user sets", "blocks names"}),
-        ([f"{FIRST}, resolve: ['*']"], {"restriction", "user sets"}),
-        ([f"{FIRST}, resolve: ['*']", "allow: [b.example.com]"], {"restriction", "user sets"}),
-        ([f"mode: audit, {FIRST}"], {"user sets", "audit"}),
-        ([f"mode: sets, {FIRST}"], set()),
-        ([OLD_RECIPE], set()),
-        ([OLD_RECIPE, "allow: [b.example.com]"], set()),
+        ([FIRST], {"due", "blocks names", *IN_USER_TABLE}),
+        ([ONE_ENTRY], {"due", "blocks names", *IN_USER_TABLE}),
+        ([f"{FIRST}, resolve: ['*']"], {"due", *IN_USER_TABLE}),
+        ([f"{FIRST}, resolve: ['*']", "allow: [b.example.com]"], {"due", *IN_USER_TABLE}),
+        ([f"mode: audit, {FIRST}"], {"watched", *IN_USER_TABLE}),
+        # A bare name is a set in our table, which `init` has nothing to do with.
+        (["set: web, allow: [a.example.com]"], {"due", "named", "blocks names"}),
+        (["mode: audit, set: web, allow: []"], {"watched", "named"}),
+        # Rules can use the sets `ep.*`. But during an audit, nothing shows that there will be any rules.
+        (["allow: [a.example.com]", "resolve: [b.example.com]"], {"due", "blocks names"}),
+        (["allow: [{name: a.example.com, set: web}, b.example.com]"], {"due", "blocks names"}),
         (["mode: audit, allow: [a.example.com]"], set()),
-        (["allow: [a.example.com]", "resolve: [b.example.com]"], {"restriction", "blocks names"}),
+        # These only fill sets. Without `mode: sets`, our firewall would take them for a restriction.
+        ([f"mode: sets, {FIRST}"], set()),
+        ([OLD_RECIPE], {"conflicts"}),
+        ([OLD_RECIPE, "allow: [b.example.com]"], {"conflicts"}),
+        ([FOLLOWED], {"conflicts", "blocks names"}),
         (["resolve: [a.example.com]"], {"blocks names"}),
         (["deny: [a.example.com]"], {"blocks names"}),
     ],
 )
 def test_what_the_policies_expect_of_the_users_rules(specs, expected):
     questions = {
-        "restriction": own_sets.expects_restriction,
-        "user sets": own_sets.is_restricted_by_user_sets,
-        "audit": own_sets.is_audited_with_sets,
+        "due": own_sets.expects_restriction,
+        "named": lambda *arguments: own_sets.restriction_of(*arguments).sets,
+        "user table": own_sets.is_restricted_by_user_sets,
+        "watched": own_sets.is_audited_with_sets,
+        "init takes over": sets_setup.sets_of_host,
+        "conflicts": set_conflicts.restricting_with_sets,
         "blocks names": own_sets.blocks_names,
     }
     policy, endpoint = policy_and_endpoint(*specs)

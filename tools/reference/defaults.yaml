@@ -91,6 +91,9 @@ OWN_RULES_REPORTS: >-
 OWN_RULES_ERRORS: >-
   The findings about your own rules, and about a name that fills none of your sets, are only warnings
   ([more](troubleshooting.md#findings)).
+OPEN_RULES_FAIL: >-
+  `status` exits with 0 in the states `sets only` and `auditing`, whatever your rules do
+  ([more](troubleshooting.md#findings)).
 DENIED_STARS: >-
   Such a line denies the names below NAME, but NAME still resolves
   ([more](policy.md#lists-in-files)).

@@ -1,0 +1,57 @@
+"""The state and the exit code of `status` while the user's rules do not restrict the host."""
+
+import json
+
+import pytest
+import sites
+from e2e.test_firewall import reaches
+from e2e.test_user_rule_reports import BARE, ENFORCED, RULES, SERVER, SETS, load, start
+from patience import wait_for
+
+pytestmark = pytest.mark.kernel
+
+OPENING = "insert rule inet allowlist output accept"
+REMOVAL = "delete table inet allowlist"
+UNCERTAIN = "table inet other { chain out { type filter hook output priority 5; meta random 1 drop; }; }"
+
+
+@pytest.fixture
+def host():
+    with sites.site() as made, made.serve():
+        made.router.route("default", SERVER)
+        made.nsd(sites.ROOT_ZONE)
+        yield made
+
+
+def status(host):
+    done = host.dnsproxy("status", "-o", "json", "--config", host.config, check=False)
+    return json.loads(done.stdout)["state"], done.returncode
+
+
+@pytest.mark.parametrize(
+    ("defaults", "inside", "expected"),
+    [
+        ("0.7.0", [], ("sets only", 0)),
+        ("0.8.0", [], ("sets only", 1)),
+        ("0.6.0", ["client"], ("not enforcing", 1)),
+    ],
+)
+def test_rules_that_are_open_or_gone(host, defaults, inside, expected):
+    host.defaults = defaults
+    start(host, ENFORCED, RULES, inside)
+    for change in OPENING, f"{REMOVAL}; {SETS}", REMOVAL:
+        load(host, change)
+        assert reaches(host.router, BARE)
+        wait_for(lambda: status(host) == expected, change)
+        assert host.admin("GET", "/readyz")["status"] == "ok"
+
+    load(host, RULES)
+    assert not reaches(host.router, BARE)
+    wait_for(lambda: status(host) == ("enforcing" if inside else "sets only", 0), "the restriction")
+
+
+@pytest.mark.parametrize("inside", [[], ["client"]])
+def test_missing_rules_count_even_if_another_table_cannot_be_judged(host, inside):
+    host.defaults = "0.8.0"
+    start(host, ENFORCED, f"{SETS}; {UNCERTAIN}", inside)
+    assert status(host) == ("not enforcing" if inside else "sets only", 1)
