@@ -6,7 +6,9 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
+
+    from dnsproxy.rules.snapshot import InForce
 
 MOST: Final = 1_000  # keys that are kept; without a firewall, nobody takes them
 
@@ -17,6 +19,8 @@ class Rejudge(asyncio.Event):
     def __init__(self) -> None:
         super().__init__()
         self._keys: frozenset[str] | None = frozenset()
+        # This is called with the former and the new rules whenever the kernel has got other chains.
+        self.on_switch: Callable[[InForce, InForce], None] = lambda _before, _after: None
 
     def set(self) -> None:
         """Have the connections of all endpoints judged again."""
