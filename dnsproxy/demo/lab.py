@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from ipaddress import ip_interface
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -42,6 +43,7 @@ PACKAGES = {
     "nsenter": "util-linux",
     "unshare": "util-linux",
 }  # program -> its Debian package
+_RTF_LOCAL = 0x8000_0000
 _GRACE = 3.0  # seconds between SIGTERM and SIGKILL for a process of the lab
 _PATH = os.pathsep.join((os.environ.get("PATH", ""), "/usr/sbin", "/sbin"))  # a user's own lacks the last two
 
@@ -54,6 +56,27 @@ def wait_for(predicate: Callable[[], T], timeout: float = 5.0, what: str = "a co
             raise DnsproxyError(f"timed out after {timeout:g} s waiting for {what}")
         time.sleep(0.01)
     return found
+
+
+def wait_until_local(*addresses: str) -> None:
+    """Wait until this thread's network namespace takes packets for its new addresses.
+
+    Even with `nodad`, the kernel adds the local route of an IPv6 address only after `ip` has returned. Until
+    then, a program can send from the address, but gets no reply.
+    """
+    wanted = {ip_interface(text).packed.hex() for text in addresses if ":" in text}
+    if wanted:
+        wait_for(lambda: wanted <= _local_routes(), 60.0, f"the local routes to {', '.join(addresses)}")
+
+
+def _local_routes() -> set[str]:
+    """Return the destinations of the local IPv6 routes, as hexadecimal digits."""
+    destinations = set()
+    for line in Path("/proc/thread-self/net/ipv6_route").read_text().splitlines():
+        destination, *_, flags, _interface = line.split()
+        if int(flags, 16) & _RTF_LOCAL:
+            destinations.add(destination)
+    return destinations
 
 
 def require(*programs: str) -> None:
@@ -161,9 +184,10 @@ class Namespace:
         self.run("ip", "-6" if ":" in via else "-4", "route", "add", destination, "via", via)
 
     def address(self, interface: str, *addresses: str) -> None:
-        """Add addresses with their prefix lengths to an interface; they are usable at once."""
+        """Add addresses with their prefix lengths to an interface; return when they are usable."""
         flags = {address: ["nodad"] if ":" in address else [] for address in addresses}
         self.batch(" ".join(["address add", text, "dev", interface, *flags[text]]) for text in addresses)
+        self.call(lambda: wait_until_local(*addresses))
 
     def batch(self, lines: Iterable[str]) -> None:
         """Run several `ip` commands as one process."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import dnsproxy
-from dnsproxy.demo.lab import Lab, as_root, require, wait_for
+from dnsproxy.demo.lab import Lab, as_root, require, wait_for, wait_until_local
 from dnsproxy.errors import DnsproxyError
 
 if TYPE_CHECKING:
@@ -247,6 +247,7 @@ def _denied(walk: Walk) -> None:
 def _another_address(walk: Walk) -> None:
     walk.step("With another address it is still the television")
     walk.run(walk.tv, f"ip address add {ANOTHER}/64 dev router")
+    walk.tv.call(lambda: wait_until_local(ANOTHER))
     done = walk.run(walk.tv, f"curl -sS --interface {ANOTHER} http://[{ADS6}]/")
     walk.expect(done.returncode == CURL_REFUSED, "its policy follows its MAC address")
 

@@ -5,7 +5,9 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from patience import PATIENCE, wait_for
@@ -83,6 +85,30 @@ def test_a_namespace_sees_its_own_resolver_only():
         own = first.run("cat", "/etc/resolv.conf").stdout
         assert own.splitlines()[:2] == ["nameserver 10.1.0.1", "nameserver fd00:1::1"]
         assert second.run("cat", "/etc/resolv.conf").stdout == Path("/etc/resolv.conf").read_text()
+
+
+@kernel
+def test_a_new_ipv6_address_takes_packets_although_its_route_comes_late(monkeypatch):
+    route = "local fd00::1 dev wan table local"
+    with Lab() as made:
+        host = made.namespace("host")
+        made.link(host, made.namespace("wan"), [], [])
+        batch = host.batch
+
+        def add_without_route(lines):
+            batch(lines)
+            wait_for(
+                lambda: host.run("ip", "-6", "route", "del", *route.split(), check=False).returncode == 0
+            )
+            # The route comes back only if somebody waits for it.
+            late_clock = SimpleNamespace(
+                monotonic=time.monotonic, sleep=lambda _: batch([f"route add {route}"])
+            )
+            monkeypatch.setattr(lab, "time", late_clock)
+
+        monkeypatch.setattr(host, "batch", add_without_route)
+        host.address("wan", "fd00::1/64")
+        assert host.run("ip", "route", "get", "fd00::1").stdout.startswith("local")
 
 
 @kernel

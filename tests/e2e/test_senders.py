@@ -101,7 +101,7 @@ def running_host(directory, policy):
             made.nsd({"open.test": numbered(9), "closed.test": numbered(9, 20) + "\ntwin A 198.51.100.28"})
             firewall = {"inside": ["client"], "host": True, "log_rate": 100}
             made.write(policy=policy, listen=["0.0.0.0:5353", "[::]:5353"], firewall=firewall)
-            made.router.run("ip", "address", "add", "fe80::1/64", "dev", "world", "nodad")
+            made.router.address("world", "fe80::1/64")
             made.start(group)
             with made.serve():
                 host = Host(made, tree)

@@ -54,6 +54,7 @@ STRICT_FIREWALL = """table inet strict {
 def shared(request, tmp_path_factory):
     with unit_site(tmp_path_factory.mktemp("groups"), host=request.param) as made:
         made.has_host = request.param
+        made.router.address("world", "fe80::1/64")  # The link's automatic address can take a second.
         yield made
 
 
@@ -113,7 +114,6 @@ def test_a_server_on_the_link_is_intercepted_too(place, transport):
     def dig(name):
         return place.alice.run("dig", "+short", "+tries=1", transport, "@fe80::53%world", name).stdout.strip()
 
-    place.router.run("ip", "address", "replace", "fe80::1/64", "dev", "world", "nodad")
     assert [dig("alice.test"), dig("web.test")] == [ADDRESS["alice"][4], ""]
 
 

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 from netns import linux_from, network_namespace
-from patience import wait_for
 
+from dnsproxy.demo.lab import wait_until_local
 from dnsproxy.linux import conntrack, flows
 from dnsproxy.wire.addresses import from_text, to_text
 
@@ -21,9 +21,7 @@ def one_flow_of_each_client():
     with network_namespace():
         setup = "link set lo up\naddress add fd00::2 dev lo nodad\naddress add fd00::3 dev lo nodad"
         subprocess.run(["ip", "-batch", "-"], input=setup, text=True, check=True)
-        # Also with nodad, the kernel adds the route to an IPv6 address later. Until then no flow is tracked.
-        routes = ["ip", "-6", "route", "show", "table", "local"]
-        wait_for(lambda: subprocess.check_output(routes, text=True).count("fd00::") == 2, "the local routes")
+        wait_until_local("fd00::2", "fd00::3")
         subprocess.run(["nft", TRACK], check=True)
         for client in CLIENTS:
             with socket.socket(

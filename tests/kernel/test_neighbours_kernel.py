@@ -8,8 +8,9 @@ from contextlib import contextmanager
 
 import needs
 import pytest
-from netns import network_namespace
+from netns import entered, network_namespace
 
+from dnsproxy.demo.lab import wait_until_local
 from dnsproxy.linux.neighbours import Neighbours
 from dnsproxy.wire.addresses import NOBODY
 from dnsproxy.wire.addresses import from_text as address
@@ -55,6 +56,9 @@ def cable():
                     [*inside, "address", "add", where, "dev", "far", *NO_DAD[":" in where]], check=True
                 )
                 ip("address", "add", where.replace("5/", "1/"), "dev", "near", *NO_DAD[":" in where])
+            wait_until_local("2001:db8::1")
+            with entered(f"/proc/{peer.pid}/ns/net"):
+                wait_until_local("2001:db8::5")
             ip("link", "add", "tunnel", "type", "veth", "peer", "name", "end")
             ip("address", "add", "203.0.113.1/24", "dev", "tunnel")
             ip("link", "set", "tunnel", "arp", "off", "up")  # as in a tunnel, machines have no MAC address
