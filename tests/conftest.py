@@ -10,12 +10,15 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from asyncio import AbstractEventLoop, SelectorEventLoop
+from collections import Counter
 from functools import wraps
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
+import daemon_logs
 import needs
 import pytest
 import uvloop
@@ -73,6 +76,23 @@ def _skip_when_a_lab_lacks_a_program():
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _watch_the_logs_of_a_lab():
+    """Most daemons are a `Program`, which registers its log itself. These are the others."""
+    popen = Namespace.popen
+
+    @wraps(popen)
+    def popen_and_watch(namespace, *command, log=None, **options):
+        process = popen(namespace, *command, log=log, **options)
+        if log is not None and sys.executable in command:
+            daemon_logs.watch(process, log)
+        return process
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Namespace, "popen", popen_and_watch)
+        yield
+
+
 @pytest.fixture
 def public_path():
     """A temporary folder that other users can reach, unlike `tmp_path`."""
@@ -115,14 +135,33 @@ _EXCUSES = ("needs Linux", "needs the history")
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Fail a skipped test where all are required, unless it is deep or needs what no package gives."""
     report = yield
+    _fail_if_required(item, report)
+    if report.failed:
+        report.sections.extend(daemon_logs.ends().items())
+    if report.when == "teardown":
+        daemon_logs.forget()
+    return report
+
+
+def pytest_sessionfinish() -> None:
+    daemon_logs.forget(also_running=True)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Give each reason for skipping once. pytest's own summary repeats it for each line that skips."""
+    reasons = Counter(_reason(report.longrepr) for report in terminalreporter.stats.get("skipped", ()))
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"SKIPPED [{count}] {reason.removeprefix('Skipped: ')}")
+
+
+def _fail_if_required(item: pytest.Item, report: pytest.TestReport) -> None:
+    """Fail a skipped test where all are required, unless it is deep or needs what no package gives."""
     required = os.environ.get("DNSPROXY_KERNEL_TESTS") == "required" and not item.get_closest_marker("deep")
     skipped = report.skipped and not hasattr(report, "wasxfail")
     if required and skipped and not any(excuse in _reason(report.longrepr) for excuse in _EXCUSES):
         report.outcome = "failed"
         report.longrepr = f"a test was skipped where all are required: {_reason(report.longrepr)}"
-    return report
 
 
 def _reason(longrepr: Any) -> str:

@@ -21,6 +21,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+import daemon_logs
 from patience import PATIENCE
 
 
@@ -65,6 +66,8 @@ class Program:
         self._process = _starter().Process(target=_main, args=details, daemon=True)
         self._process.start()
         self.pid = self._process.pid
+        if {"run", "dyndns", "controller"}.intersection(arguments[:1]):
+            daemon_logs.watch(self, error)
 
     @property
     def returncode(self):
