@@ -99,6 +99,8 @@ class Behaviour(Enum):
     OWN_RULES_REPORTS = "0.7.0", "`why` and `learn` see connections under your own firewall rules"
 
     OPEN_RULES_FAIL = "0.8.0", "status fails while your own rules are gone, or leave an endpoint open"
+    DYNDNS_CHECKS_DNS = "0.8.0", "a DynDNS record that is wrong in DNS is reported, and repaired once"
+    DYNDNS_STABLE_IPV6 = "0.8.0", "DynDNS publishes this host's stable IPv6 address"
 
     def __init__(self, version: str, gain: str) -> None:
         self.version = version

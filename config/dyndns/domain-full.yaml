@@ -26,6 +26,7 @@ spec:
   endpoint: https://dyndns.strato.com/nic/update
   refreshDays: 30                 # resend an unchanged record after this many days; off by default
   afterAbuse: stop                # wait (an hour or longer) or stop (until `domains resume`)
+  checkDns: true                  # false: do not look the record up, because DNS differs on purpose
 ---
 # yaml-language-server: $schema=../schemas/documents.json
 apiVersion: dyndns.contrib.strato.com/v1alpha1

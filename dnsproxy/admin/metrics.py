@@ -372,11 +372,14 @@ def of_records(sync: Sync | None) -> Iterator[Metric]:
     seconds = HistogramMetricFamily(PREFIX + "dyndns_request_seconds", "duration of requests to the provider")
     seconds.add_metric([], _buckets(sync.seconds), sync.seconds.sum)
     yield seconds
-    records = [({"host": view.domain.hostname}, shown) for view, shown in sync.views()]
+    views = sync.views()
+    records = [({"host": view.domain.hostname}, shown) for view, shown in views]
     failed = [(host, shown.consecutive_failures) for host, shown in records]
     yield _gauge("dyndns_consecutive_failures", "requests that failed in a row", failed)
     well = [(host, shown.last_result is True) for host, shown in records]
     yield _gauge("dyndns_in_sync", "whether the record is up to date", well)
+    wrong = [({"host": view.domain.hostname}, bool(view.state.dns.mismatches)) for view, _ in views]
+    yield _gauge("dyndns_dns_mismatch", "whether DNS keeps answering without the accepted address", wrong)
     tried = [(host, _seconds(shown.last_attempt)) for host, shown in records if shown.last_attempt]
     yield _gauge("dyndns_last_attempt_timestamp_seconds", "time of the last request", tried)
     done = [(host, _seconds(shown.last_success)) for host, shown in records if shown.last_success]

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 _FINDING = "finding the public address"
 _PHASES_IN_WORDS = {
     "in-sync": "up to date",
+    "dns-mismatch": "wrong in DNS",
     "waiting-for-secret": "waiting for the password",
     "waiting-for-address": "waiting for the public address",
 }
@@ -129,6 +130,9 @@ def _summary(fqdn: str, status: Row) -> dict[str, object]:
         "last update": moment(status.get("lastSuccess")) or "never",
         "last check": moment(status.get("lastLoop")) or "never",
     }
+    if status.get("lastLookup"):
+        lines["last lookup"] = moment(status["lastLookup"])
+        lines["in DNS"] = _lookup_result(status)
     if status.get("heldUntil"):
         lines["hold ends"] = moment(status["heldUntil"])
     if status.get("phase") == "halted" and status.get("heldReason") == "badauth":
@@ -140,6 +144,15 @@ def _summary(fqdn: str, status: Row) -> dict[str, object]:
     else:
         lines["next check"] = moment(status.get("nextRun"))
     return lines
+
+
+def _lookup_result(status: Row) -> str:
+    parts = []
+    if status.get("dnsAddresses") is not None:
+        parts.append(", ".join(status["dnsAddresses"]) or "no address")
+    if status.get("lookupProblem"):
+        parts.append(status["lookupProblem"])
+    return "; ".join(parts)
 
 
 def _joined(status: Row, keys: tuple[str, ...], separator: str) -> str:

@@ -124,6 +124,10 @@ def _lines(view: RecordView, shown: DomainStatus, unsent: str | None) -> Iterato
             yield f"  {family}: {to_text(finding.address)} ({', '.join(finding.sources)})"
         elif isinstance(finding, Unavailable):
             yield f"  {family}: {finding.reason}"
+    if shown.dns_addresses is not None:
+        yield f"  in DNS: {', '.join(shown.dns_addresses) or 'no address'} ({shown.last_lookup})"
+    if shown.lookup_problem:
+        yield f"  in DNS: {shown.lookup_problem}"
     if unsent is not None:
         yield f"  would be sent: {unsent}"
         return

@@ -32,14 +32,14 @@ class Announcer:
         self._on_event = on_event
         self._queue: asyncio.Queue[Event] = asyncio.Queue(EVENTS_KEPT)
 
-    def announce(self, event: Event) -> None:
-        """Keep and log an event, and queue it for the hook."""
+    def announce(self, event: Event, *, hooked: bool = False) -> None:
+        """Keep and log an event, and queue it for the hook if it is `hooked` or its reason always is."""
         self.events.append(event)
         level = log.warning if event.type == "Warning" else log.info
         level("dyndns", reason=event.reason, object=event.object, fqdn=event.fqdn, message=event.message)
         if self._on_event is not None:
             self._on_event(event)
-        if event.reason in HOOKED and not self._queue.full():
+        if (hooked or event.reason in HOOKED) and not self._queue.full():
             self._queue.put_nowait(event)
 
     async def run(self) -> None:

@@ -80,9 +80,11 @@ class Detector:
         cafile: str | None = None,
         kept: float = ANSWER_KEPT,
         explain_denial: ExplainDenial | None = None,
+        stable_ipv6: bool = False,
     ) -> None:
         self._limits, self._built_in, self._services, self._cafile = limits, built_in, services, cafile
         self._kept = kept
+        self._stable_ipv6 = stable_ipv6
         self._explain_denial = explain_denial
         self._standing = {length: Standing() for length in agreement.FAMILIES}
         self._heard: dict[tuple[int, str], _Heard] = {}
@@ -169,7 +171,11 @@ class Detector:
     async def _asked(self, length: int, source: str) -> Answer:
         try:
             async with asyncio.timeout(self._limits.total):
-                return await self._ask(length, source)
+                answer = await self._ask(length, source)
+                if self._stable_ipv6 and isinstance(answer, bytes) and len(answer) == 16:
+                    # This comes before the vote, so that a service outside agrees with an interface.
+                    return await interface.stable_address(answer)
+                return answer
         except TimeoutError:
             return Fault(f"no response within {self._limits.total:g} s", unreachable=True)
         except UnreachableError as error:

@@ -250,6 +250,9 @@ class DomainSpec(CamelModel):
         "wait",
         description="What to do after an abuse response: wait an hour or longer, or stop until resumed.",
     )
+    check_dns: bool | None = Field(
+        None, description="Set it to false if DNS differs on purpose, so that the record is not looked up."
+    )
 
     @model_validator(mode="after")
     def _fits(self) -> Self:

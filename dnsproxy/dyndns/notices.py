@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from dnsproxy.dyndns.outcomes import Code, printable
 from dnsproxy.dyndns.plan import LOST_AFTER, NOCHG_MOST, RULES, Kind
-from dnsproxy.dyndns.status import advice
+from dnsproxy.dyndns.status import advice, mismatch_message
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -33,6 +33,8 @@ HOOKED: Final = {
     "DynDnsUpdateCompleted", "DynDnsUpdateHalted", "DynDnsUpdateBlocked", "SecretMissing", "IpAddressLost",
     "DynDnsRecovered",
 }  # fmt: skip
+# The hook also hears this topic, but not the DnsMismatch that only quotes a reply of the provider.
+MISMATCH: Final = "mismatch"
 
 
 class Notice(NamedTuple):
@@ -92,6 +94,15 @@ def of_no_update(target: Target) -> Notice:
     return Notice("skip", text, "DynDnsUpdateSkipped", "Normal", text)
 
 
+def of_mismatch(state: RecordState, domain: Domain) -> Notice:
+    """Return the notice that DNS does not have the accepted addresses."""
+    # The other addresses are no part of the key, because a CDN has new ones in each answer.
+    key = ", ".join(family.ours for family in state.dns.mismatches)
+    if not key:
+        return Notice(MISMATCH)
+    return Notice(MISMATCH, key, "DnsMismatch", "Warning", mismatch_message(state, domain))
+
+
 def of_recovery(told: Mapping[str, str], target: Target) -> Iterator[Notice]:
     """Yield the notice that the record is right again without an update, if the hook heard of a trouble."""
     if "trouble" in told:
@@ -146,6 +157,7 @@ def of_hold(hold: UpdateHold, text: str, domain: Domain | None = None) -> Notice
 def _of_success(state: RecordState, target: Target, reply: Reply) -> Iterator[Notice]:
     yield Notice("hold")
     yield Notice("trouble")
+    yield Notice(MISMATCH)
     told = f"{', '.join(target.addresses)} ({reply.code.value})"
     yield Notice("", "", "DynDnsUpdateCompleted", "Normal", told)
     if reply.stored and not set(reply.stored) & set(target.packed):

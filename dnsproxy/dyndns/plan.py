@@ -1,8 +1,8 @@
 """When a record may be updated, and how a reply changes that.
 
 Before each update there is one question: does the provider hold the addresses that we want? It holds those
-that it *accepted* last. Nothing else is proof, least of all a DNS lookup. A request is sent if the wanted
-target differs from the accepted one and nothing forbids it:
+that it *accepted* last. A DNS lookup is no proof, and justifies only a single repair (verification.py). A
+request is sent if the wanted target differs from the accepted one and nothing forbids it:
 
     spacing   300 s between two requests for a host, also across restarts; an hour while the address changes
               back and forth, as with two lines in turn
@@ -31,7 +31,9 @@ from dataclasses import asdict, dataclass, field, replace
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from dnsproxy.dyndns import verification
 from dnsproxy.dyndns.outcomes import Code, Found, Known, Password, Reply, Request, Unavailable, Why, printable
+from dnsproxy.dyndns.verification import DnsCheck, RepairStage
 from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire.addresses import from_text, to_text
 
@@ -193,6 +195,7 @@ class RecordState:
     returns: tuple[float, ...] = ()  # when a former one was accepted again
     missing_since: float | None = None  # an address
     told: Mapping[str, str] = field(default_factory=dict)
+    dns: DnsCheck = field(default_factory=DnsCheck)
 
 
 class Phase(Enum):
@@ -208,6 +211,7 @@ class Phase(Enum):
     NO_SECRET = "waiting-for-secret"
     NO_ADDRESS = "waiting-for-address"
     DISABLED = "disabled"
+    MISMATCH = "dns-mismatch"
 
 
 class Rest(NamedTuple):
@@ -280,12 +284,23 @@ def forced(state: RecordState, now: float) -> RecordState | str:
         return f"updates are on hold after {state.hold.code.value}: fix the cause, then resume the record"
     if state.forced_at is not None and (left := state.forced_at + FORCE_SPACING - now) > 0:
         return f"an update was forced less than an hour ago: try again in {left / 60:.0f} minutes"
-    return replace(state, force=True, forced_at=now)
+    return replace(state, force=True, forced_at=now, dns=verification.with_new_repair(state.dns))
 
 
-def decide(state: RecordState, target: Target, now: float, refresh: float | None = None) -> Decision:
-    """Decide whether to send a target. An unchanged one is sent again after `refresh` seconds."""
-    if not _is_due(state, target, now, refresh):
+def is_repair_due(state: RecordState, target: Target, found: Found, now: float) -> bool:
+    """Tell whether the accepted target should be sent again, only because DNS has another address."""
+    if _is_due(state, target, now, None) or _has_many_nochg(state, now):
+        return False
+    # The target keeps the address of a family that was not detected. DNS may know better in that case.
+    detected = tuple(finding.address for finding in (found.ipv4, found.ipv6) if isinstance(finding, Known))
+    return detected == target.packed and verification.wants_repair(state.dns, now)
+
+
+def decide(
+    state: RecordState, target: Target, now: float, refresh: float | None = None, *, repair: bool = False
+) -> Decision:
+    """Decide whether to send a target. An unchanged one is sent after `refresh` seconds, or as a repair."""
+    if not repair and not _is_due(state, target, now, refresh):
         return Rest(Phase.IN_SYNC)
     hold = state.hold
     if hold is not None and not _is_over(hold, now):
@@ -328,19 +343,27 @@ def _recent(times: tuple[float, ...], now: float) -> tuple[float, ...]:
 # --- a request
 
 
-def begin(state: RecordState, now: float) -> RecordState:
+def begin(state: RecordState, now: float, *, repair: bool = False) -> RecordState:
     """Return the state at the start of a request, to be stored before it leaves."""
+    if repair:
+        state = replace(state, dns=replace(state.dns, repair=RepairStage.SENT))
     return replace(state, attempt_at=now, pending=True, force=False)
 
 
 def settle(
-    state: RecordState, target: Target, reply: Reply, now: float, *, stop_on_abuse: bool = False
+    state: RecordState,
+    target: Target,
+    reply: Reply,
+    now: float,
+    *,
+    stop_on_abuse: bool = False,
+    repair: bool = False,
 ) -> RecordState:
     """Return the state after a reply to a request for `target`."""
     rule = RULES[reply.code]
     state = replace(state, pending=False, text=printable(reply.text))
     if rule.kind is Kind.SUCCESS:
-        return _accepted(state, target, reply, now)
+        return _accepted(state, target, reply, now, repair=repair)
     previous = state.hold.code if state.hold else state.code  # An unsent attempt changes only `code`.
     again = state.failures and previous is not None and RULES[previous].kind is rule.kind
     strikes = state.strikes + 1 if again else 1
@@ -363,16 +386,18 @@ def take_back(state: RecordState, before: RecordState, reply: Reply) -> RecordSt
         attempt_at=before.attempt_at,
         pending=before.pending,
         force=state.force or before.force,
+        dns=verification.with_new_repair(before.dns) if state.force else before.dns,
         code=reply.code,
         text=printable(reply.text),
         failures=state.failures + 1,
     )
 
 
-def _accepted(state: RecordState, target: Target, reply: Reply, now: float) -> RecordState:
+def _accepted(state: RecordState, target: Target, reply: Reply, now: float, *, repair: bool) -> RecordState:
     changed = state.accepted is None or state.accepted.addresses != target.addresses
     nochg, returns = _recent(state.nochg, now), _recent(state.returns, now)
     former = state.former
+    needless_repair = repair and reply.code is Code.NOCHG
     if changed and state.accepted is not None:
         # Only new addresses count: the other family may stay or change.
         new = set(target.addresses).difference(state.accepted.addresses)
@@ -391,6 +416,7 @@ def _accepted(state: RecordState, target: Target, reply: Reply, now: float) -> R
         nochg=(*nochg, now)[-NOCHG_MOST:] if reply.code is Code.NOCHG else nochg,
         former=former,
         returns=returns,
+        dns=verification.after_update(state.dns, changed=changed, needless_repair=needless_repair),
     )
 
 
@@ -418,6 +444,9 @@ def retry_check(tries: int, interval: float, now: float) -> float:
 
 # In a row, this follows the boot ID. Releases up to 0.4.0 would discard a row that has a new key.
 _SYNCHRONISED: Final = " synchronised"
+# The key of `RecordState.dns` inside `told`. Releases up to 0.7.0 discard a row that has a new field, but
+# keep any key there. In the same row, a repair and its attempt are stored together or not at all.
+_DNS_KEY: Final = "dns-check"
 
 
 @new_fields_from("synchronised")
@@ -439,6 +468,9 @@ def to_row(state: RecordState, clock: Clock) -> bytes:
     }
     if state.hold is not None:
         row["hold"]["code"] = state.hold.code.value
+    del row["dns"]
+    if state.dns != DnsCheck():
+        row["told"] = {**state.told, _DNS_KEY: verification.dump(state.dns, clock.now)}
     return json.dumps(row).encode()
 
 
@@ -475,8 +507,11 @@ def parse_row(text: bytes, clock: Clock, proven: float | None = None) -> RecordS
     def moved(time: float, shift: float = limit_shift) -> float:
         return min(float(time) + shift, clock.now)
 
+    def moved_event(time: float) -> float:
+        return moved(time, min(wall_shift, limit_shift))
+
     for key in ("accepted_at", "changed_at", "missing_since"):
-        row[key] = None if row.get(key) is None else moved(row[key], min(wall_shift, limit_shift))
+        row[key] = None if row.get(key) is None else moved_event(row[key])
     for key in ("attempt_at", "forced_at"):
         row[key] = None if row.get(key) is None else moved(row[key])
     if not same and proven is None and row["attempt_at"] is not None:
@@ -487,7 +522,10 @@ def parse_row(text: bytes, clock: Clock, proven: float | None = None) -> RecordS
     row["code"] = Code(row["code"]) if row["code"] else None
     row["accepted"] = _target(row["accepted"]) if row["accepted"] else None
     row["hold"] = _hold(row["hold"], moved(row["hold"]["since"])) if row["hold"] else None
-    state = RecordState(**row)
+    dns = DnsCheck()
+    if _DNS_KEY in row.get("told", ()):
+        dns = verification.load(row["told"].pop(_DNS_KEY), written.now, moved_event)
+    state = RecordState(**row, dns=dns)
     if not state.pending:
         return state
     return replace(state, pending=False, doubtful=True, attempt_at=clock.now)  # it may have left just now

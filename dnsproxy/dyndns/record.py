@@ -6,6 +6,8 @@ A pass takes these steps and returns the time of the next pass:
 
 `plan.py` decides. The attempt is on disk before the request leaves. If it cannot be stored, nothing is sent:
 after a crash the next process would know nothing of the request, and repeat it.
+
+Between two passes, the record is looked up in DNS. A mismatch starts a pass, which reports or repairs it.
 """
 
 from __future__ import annotations
@@ -19,11 +21,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import structlog
 
-from dnsproxy.dyndns import notices, pacing, plan
+from dnsproxy.dyndns import lookup, notices, pacing, plan, verification
 from dnsproxy.dyndns.documents import Missing
 from dnsproxy.dyndns.outcomes import Code
 from dnsproxy.dyndns.plan import Phase, Rest, Target
-from dnsproxy.dyndns.status import Event, advice, trouble
+from dnsproxy.dyndns.status import Event, advice, mismatch_message, trouble
 from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
@@ -81,6 +83,7 @@ class Shared(NamedTuple):
     looked: asyncio.Event
     on_pass: Callable[[RecordView], None] | None = None
     explain_denial: ExplainDenial | None = None
+    ask_dns: lookup.AskDns | None = None
 
 
 class Record:
@@ -171,6 +174,7 @@ class Record:
     async def once(self) -> None:
         """Make one pass, and a second one if the first search missed an address."""
         self._waits_for_families = False
+        await self._check_dns()
         for _ in range(2):
             self._show(next_run=await self._pass())
             await self._store()
@@ -178,13 +182,13 @@ class Record:
                 return
 
     async def _sleep(self, until: float) -> None:
-        """Sleep until a time, until woken, or until a suspend or a time service has changed the clock."""
+        """Sleep until a time, until woken, until the clock has jumped, or until a lookup needs a pass."""
         before = self._shared.clocks.read()
         while self._now() < until and not self._wake.is_set():
             step = LONGEST_SLEEP
             if self._pacing.is_polling(self._now()) and self.view.phase is not Phase.IN_SYNC:
                 step = pacing.POLL_INTERVAL  # It may be waiting for the clock.
-            left = max(min(until, self._next_checkpoint()) - self._now(), SHORTEST_SLEEP)
+            left = max(min(until, self._next_checkpoint(), self._next_lookup()) - self._now(), SHORTEST_SLEEP)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, step)):
                     await self._wake.wait()
@@ -194,6 +198,32 @@ class Record:
             gained = (clock.wall - clock.now) - (before.wall - before.now)
             if self._count_downtime() or abs(gained) > SUSPENDED:
                 return
+            if not self._wake.is_set() and await self._check_dns():
+                return
+
+    def _checks_dns(self) -> bool:
+        return self._shared.ask_dns is not None and self.view.domain.enabled and self.view.domain.check_dns
+
+    def _next_lookup(self) -> float:
+        state = self.view.state
+        if not self._checks_dns() or state.accepted is None or state.accepted_at is None:
+            return inf
+        if state.doubtful:  # We do not know which address the provider has.
+            return inf
+        return verification.next_lookup(state.dns, state.accepted_at)
+
+    async def _check_dns(self) -> bool:
+        """Look the record up if that is due. Return whether there is a mismatch, or one has just ended."""
+        ask, accepted = self._shared.ask_dns, self.view.state.accepted
+        if ask is None or accepted is None or self._now() < self._next_lookup():
+            return False
+        lookups = [lookup.look_up(ask, self.view.domain.hostname, ours) for ours in accepted.addresses]
+        answers = dict(zip(accepted.addresses, await asyncio.gather(*lookups), strict=True))
+        before = self.view.state.dns
+        after = verification.after_lookup(before, answers, self._now())
+        self._show(state=replace(self.view.state, dns=after))
+        await self._store()
+        return bool(before.mismatches or after.mismatches)
 
     def _next_checkpoint(self) -> float:
         time = self._shared.states.next_checkpoint(self.view.domain.hostname, self.view.state)
@@ -211,6 +241,8 @@ class Record:
         domain = self.view.domain
         self._show(last_loop=self._now())
         self._count_downtime()
+        if not self._checks_dns():  # No lookup would ever end a mismatch from before.
+            self._show(state=replace(self.view.state, dns=self.view.state.dns.without_lookups()))
         self._tell([notices.of_enabled(enabled=domain.enabled)])
         if not domain.enabled:
             return self._rest_disabled()
@@ -256,7 +288,7 @@ class Record:
         if not addresses:
             return self._rest_without_address(found)
         target = Target(domain.endpoint, domain.hostname, domain.username, addresses)
-        upcoming = await self._reach(target, password)
+        upcoming = await self._reach(target, found, password)
         lacks_family = self.view.phase is Phase.IN_SYNC and self.view.problem
         if lacks_family and self._pacing.is_polling(self._now()) and not found.online:
             return self._now() + pacing.POLL_INTERVAL
@@ -283,19 +315,23 @@ class Record:
             return None
         return self._pacing.wait_for_family(self._now())
 
-    async def _reach(self, target: Target, password: Password) -> float:
+    async def _reach(self, target: Target, found: Found, password: Password) -> float:
         """Publish the target if that is due and allowed; return the time of the next pass."""
         domain = self.view.domain
         flapping = plan.is_flapping(self.view.state, self._now())
         self._tell(
             [notices.of_target(self.view.state.accepted, target), notices.of_flapping(flapping=flapping)]
         )
-        decision = plan.decide(self.view.state, target, self._now(), domain.refresh)
+        if target == self.view.state.accepted:  # Otherwise, DNS was compared with an outdated address.
+            self._tell([notices.of_mismatch(self.view.state, domain)])
+        repair = plan.is_repair_due(self.view.state, target, found, self._now())
+        decision = plan.decide(self.view.state, target, self._now(), domain.refresh, repair=repair)
         next_search = self._wait_for_family()  # This wait runs beside the spacing or a hold.
         if isinstance(decision, Rest):
             self._pacing.succeeded()
             if decision.phase is Phase.IN_SYNC:
                 self._pacing.end_family_wait()
+            if decision.phase is Phase.IN_SYNC and not self.view.state.dns.mismatches:
                 self._tell([notices.of_no_update(target)])
                 if self.view.state.missing_since is None:
                     self._tell(notices.of_recovery(self.view.state.told, target))
@@ -304,12 +340,12 @@ class Record:
             return self._rest(Rest(Phase.SPACED, next_search))
         if (turn := self._shared.turns.take(self._now())) is not None:
             return self._rest(Rest(Phase.SPACED, turn))
-        return await self._publish(target, password)
+        return await self._publish(target, password, repair=repair)
 
-    async def _publish(self, target: Target, password: Password) -> float:
+    async def _publish(self, target: Target, password: Password, *, repair: bool) -> float:
         """Make one attempt; return the time of the next pass."""
         domain, before = self.view.domain, self.view.state
-        if not await self._store_attempt():
+        if not await self._store_attempt(repair=repair):
             problem = f"no update is sent, because the attempt cannot be saved: {self._shared.states.problem}"
             self._show(phase=Phase.PENDING, problem=problem)
             return self._now() + plan.SPACING
@@ -318,7 +354,9 @@ class Record:
             self._show(state=plan.take_back(self.view.state, before, reply))
             return self._rest_unsent(reply)
         self._pacing.succeeded()
-        state = plan.settle(self.view.state, target, reply, self._now(), stop_on_abuse=domain.stop_on_abuse)
+        state = plan.settle(
+            self.view.state, target, reply, self._now(), stop_on_abuse=domain.stop_on_abuse, repair=repair
+        )
         state = replace(state, attempt_at=self._now())  # a slow request may have arrived only now
         if (refusal := plan.refusal(state)) is not None:
             self._refused = password
@@ -331,12 +369,14 @@ class Record:
         after = plan.decide(self.view.state, target, self._now(), domain.refresh)
         return self._rest(after) if isinstance(after, Rest) else self._now() + plan.SPACING
 
-    async def _store_attempt(self) -> bool:
+    async def _store_attempt(self, *, repair: bool) -> bool:
         """Store that a request is sent now; return whether the next process will know of it."""
-        self._stored = begun = plan.begin(self.view.state, self._now())
+        self._stored = begun = plan.begin(self.view.state, self._now(), repair=repair)
         if not await self._shared.states.save(self.view.domain.hostname, begun):
             return False  # `_store` then takes the attempt back
-        self._show(state=plan.begin(self.view.state, self._now()))  # a slow disk makes it later
+        self._show(
+            state=plan.begin(self.view.state, self._now(), repair=repair)
+        )  # a slow disk makes it later
         return True
 
     async def _store(self) -> None:
@@ -371,6 +411,9 @@ class Record:
         why = trouble(found, self.view.state.accepted) if found and rest.phase is not Phase.HALTED else None
         problem = notices.FLAPS if rest.phase is Phase.FLAPPING else why.reason if why else ""
         self._show(phase=rest.phase, problem=problem)
+        if self.view.state.dns.mismatches and rest.phase in (Phase.IN_SYNC, Phase.SPACED):
+            # Readers take these two phases as healthy. Any other one has a more urgent message.
+            self._show(phase=Phase.MISMATCH, problem=mismatch_message(self.view.state, self.view.domain))
         return plan.next_check(rest, self.view.domain.interval, self._now(), self._shared.chance())
 
     def _report_bug(self, error: Exception) -> float:
@@ -401,10 +444,11 @@ class Record:
                 continue
             if reason and (key or not topic):
                 wall = self._shared.clocks.wall()
+                hooked = reason in notices.HOOKED or topic == notices.MISMATCH
                 self._shared.announcer.announce(
-                    Event(wall, type_, reason, domain.title, domain.fqdn, message)
+                    Event(wall, type_, reason, domain.title, domain.fqdn, message), hooked=hooked
                 )
-                if type_ == "Warning" and reason in notices.HOOKED:
+                if type_ == "Warning" and hooked:
                     self._is_news("trouble", reason)
 
     def _is_news(self, topic: str, key: str) -> bool:

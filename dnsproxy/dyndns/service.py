@@ -7,7 +7,9 @@ imported with the first Domain document, because most users have none.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from ipaddress import ip_address
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -112,6 +114,7 @@ def make_sync(
 ) -> Sync:
     """Return the records with their connections to the world. `publisher` and `parts` replace usual ones."""
     from dnsproxy.dyndns.detect import Detector  # noqa: PLC0415 - 10 MB that most do without
+    from dnsproxy.dyndns.lookup import ask_resolver  # noqa: PLC0415
     from dnsproxy.dyndns.passwords import Passwords  # noqa: PLC0415
     from dnsproxy.dyndns.states import Clocks  # noqa: PLC0415
     from dnsproxy.dyndns.sync import Sync  # noqa: PLC0415
@@ -124,11 +127,16 @@ def make_sync(
         hook = Hook(section.hook_command, section.hook_url, folder=config.folder, failures=failed_hooks)
     heartbeat = Heartbeat(section.heartbeat_url, failures=failed_hooks) if section.heartbeat_url else None
     usual = {
-        "detector": Detector(explain_denial=parts.get("explain_denial")),
+        "detector": Detector(
+            explain_denial=parts.get("explain_denial"), stable_ipv6=config.has(Behaviour.DYNDNS_STABLE_IPV6)
+        ),
+        "ask_dns": partial(ask_resolver, config.upstream.resolv_conf or Path("/etc/resolv.conf")),
         "read_password": Passwords().read,
         "clocks": Clocks(boot=times.boot(), is_synchronised=is_synchronised),
     }
     arguments: dict[str, Any] = usual | parts
+    if not config.has(Behaviour.DYNDNS_CHECKS_DNS):
+        arguments["ask_dns"] = None
     return Sync(
         publisher=publisher or make_provider(config),
         storage=storage,

@@ -14,6 +14,7 @@ from pydantic import ConfigDict, Field
 from dnsproxy.dyndns.outcomes import Code, Found, Known, Unavailable
 from dnsproxy.dyndns.password_steps import password_steps
 from dnsproxy.dyndns.plan import RULES, Kind, Phase
+from dnsproxy.dyndns.verification import RepairStage
 from dnsproxy.util import times
 from dnsproxy.util.yamldoc import CamelModel
 
@@ -54,6 +55,9 @@ class DomainStatus(CamelModel):
     observed_generation: int | None = None
     sources: list[str] = Field([], description="The sources that reported the addresses.")
     cgnat: bool = Field(False, description="Whether carrier-grade NAT blocks inbound IPv4.")
+    last_lookup: Time | None = Field(None, description="When DNS was last asked, since the last update.")
+    dns_addresses: list[str] | None = Field(None, description="The addresses that DNS had at that lookup.")
+    lookup_problem: str | None = Field(None, description="Why that lookup could not check an address.")
 
 
 class Event(NamedTuple):
@@ -90,6 +94,10 @@ def status(view: RecordView, clock: Clock) -> DomainStatus:
     domain, state = view.domain, view.state
     held = state.accepted.by_length if state.accepted else {}
     hold = _hold(state, clock.now)
+    answered = [family for family in state.dns.families if not family.problem]
+    unchecked = [
+        f"could not check {family.ours}: {family.problem}" for family in state.dns.families if family.problem
+    ]
     return DomainStatus(
         enabled=domain.enabled,
         ip_address=held.get(4) or held.get(16),
@@ -111,6 +119,9 @@ def status(view: RecordView, clock: Clock) -> DomainStatus:
         observed_generation=domain.generation,
         sources=_sources(view.found),
         cgnat=view.found is not None and view.found.cgnat,
+        last_lookup=_time(state.dns.looked_up_at, clock),
+        dns_addresses=[address for family in answered for address in family.found] if answered else None,
+        lookup_problem="; ".join(unchecked) or None,
     )
 
 
@@ -137,6 +148,38 @@ def advice(code: Code, text: str, domain: Domain | None = None) -> str:
     if domain is not None and code in _ABOUT_PASSWORD:
         return f"{said}: {RULES[code].advice}; to change the password, {password_steps(domain.password)}"
     return f"{said}: {RULES[code].advice}" if RULES[code].advice else said
+
+
+def mismatch_message(state: RecordState, domain: Domain) -> str:
+    """Return what DNS has instead of our addresses, the likely causes, and what to do."""
+    differences = " and ".join(
+        f"{', '.join(family.found) or 'no address'} instead of {family.ours}"
+        for family in state.dns.mismatches
+    )
+    return (
+        f"DNS has {differences}. {_mismatch_cause(state)}. To send our address again, run `dnsproxy domains "
+        f"force {domain.hostname}`. If the record differs on purpose, set `checkDns: false` in the Domain"
+    )
+
+
+def _mismatch_cause(state: RecordState) -> str:
+    elsewhere = "the domain may use other name servers than the provider's, or the resolver may override it"
+    if state.failures and state.code is not None:
+        return f"The last update has failed ({advice(state.code, state.text)})"
+    if state.dns.repair is RepairStage.NEEDLESS:
+        return f"The provider says that it has our address, so {elsewhere}"
+    if not any(family.found for family in state.dns.mismatches):
+        return f"The record may have been deleted, {elsewhere}"
+    if state.dns.repair is RepairStage.SENT:
+        return (
+            "Another client, such as a router, seems to update this record: turn that client off. dnsproxy "
+            "has repaired the record once, and now only reports it"
+        )
+    if any(family.was_right and family.found for family in state.dns.mismatches):
+        return (
+            "A person or another client, such as a router, has probably changed it; dnsproxy repairs it once"
+        )
+    return f"No lookup has shown our last update: another client may have overwritten it, {elsewhere}"
 
 
 def _hold(state: RecordState, now: float) -> UpdateHold | None:

@@ -40,6 +40,8 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.SHORT_CONNECTIONS: firewall.governs and not settings.cache.renew,
         Behaviour.EARLY_START: bool(firewall.inside) or firewall.host,
         Behaviour.DYNDNS_ERROR_PAGES: not is_agent,
+        Behaviour.DYNDNS_CHECKS_DNS: not is_agent,
+        Behaviour.DYNDNS_STABLE_IPV6: not is_agent,
         Behaviour.LATE_RESOLVER_USERS: bool(firewall.resolver_users),
         Behaviour.LAST_SERVERS: not is_agent,
         Behaviour.OWN_RULES_ERRORS: may_have_own_rules,

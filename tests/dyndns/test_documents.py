@@ -238,3 +238,8 @@ def test_a_line_end_inside_a_password_is_refused(password):
     secret = f'apiVersion: v1\nkind: Secret\nmetadata: {{name: s}}\nstringData: {{password: "{password}"}}'
     (error,) = faults(secret, document(password="{name: s}"))
     assert "the Secret default/s has a line break in" in error
+
+
+def test_a_domain_for_each_family_is_pointed_to_families():
+    first, _ = faults(document(), document("six", fqdn="www.example.de", families="[ipv6]"))
+    assert "`families: [ipv4, ipv6]`" in first

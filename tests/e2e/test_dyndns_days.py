@@ -7,19 +7,22 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 import time
 from collections import defaultdict
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 
+import needs
 import pytest
 import yaml
+from netns import network_namespace
 from patience import PATIENCE, wait_for
-from sites import ask_admin
+from sites import NSD, ask_admin
 from web_server import authority, reply, serving
 
 LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
@@ -47,7 +50,7 @@ class Line:
         (folder / "dnsproxy.yaml").write_text(yaml.safe_dump(settings))
         (folder / "password").write_text(SECRET)
         (folder / "clock").write_text("+0")
-        self._environment = os.environ | {
+        self.environment = os.environ | {
             "PYTHONPATH": os.pathsep.join(sys.path), "SSL_CERT_FILE": ca.cafile, "DNSPROXY_LOOP": "asyncio",
             "LD_PRELOAD": str(LIBRARY), "FAKETIME_NO_CACHE": "1",
             "FAKETIME_TIMESTAMP_FILE": str(folder / "clock"),
@@ -74,12 +77,12 @@ class Line:
         (self.folder / f"{host}.ipv6").write_text(ipv6 or "")
 
     @asynccontextmanager
-    async def running(self, *wrapper):
-        command = [*wrapper, sys.executable, "-m", "dnsproxy", "dyndns"]
+    async def running(self, *wrapper, program="dyndns"):
+        command = [*wrapper, sys.executable, "-m", "dnsproxy", program]
         with (self.folder / "log").open("w") as log:
             process = subprocess.Popen(  # noqa: ASYNC220 - it takes a moment
                 [*command, "--config", self.folder / "dnsproxy.yaml"],
-                env=self._environment,
+                env=self.environment,
                 stdout=log,
                 stderr=log,
             )
@@ -93,6 +96,14 @@ class Line:
             for name in ("faketime_shm", "sem.faketime_sem"):
                 Path(f"/dev/shm/{name}_{process.pid}").unlink(missing_ok=True)  # noqa: ASYNC240 - in memory
         assert code == 0, self.said()
+
+    def amend(self, **settings):
+        with (self.folder / "dnsproxy.yaml").open("a") as file:
+            yaml.safe_dump(settings, file)
+
+    def command(self, *words):
+        command = [sys.executable, "-m", "dnsproxy", *words, "--config", self.folder / "dnsproxy.yaml"]
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE)
 
     def said(self):
         return (self.folder / "log").read_text()
@@ -229,3 +240,91 @@ async def test_after_a_start_of_the_host_nothing_is_sent_for_five_minutes(tmp_pa
             await line.pass_time(1 * MINUTE)
     assert sent == [IPV4]
     assert [address for _, address in requests["www"]] == [IPV4, OTHER]
+
+
+class Zone:
+    """The provider's zone in NSD, behind Unbound. Unbound's cache runs on the clock of the line."""
+
+    SERVER, RESOLVER = "127.0.0.2", "127.0.0.3"
+
+    def __init__(self, line, stack):
+        self._file, nsd, unbound = (line.folder / name for name in ("zone", "nsd.conf", "unbound.conf"))
+        self._write(OTHER)
+        zones = f'zone:\n  name: example.de\n  zonefile: "{self._file}"'
+        listen = f"  ip-address: {self.SERVER}"
+        nsd.write_text(NSD.format(directory=line.folder, zones=zones, addresses=listen, nsid="zone"))
+        unbound.write_text(
+            f'server: username: "" chroot: "" pidfile: "" use-syslog: no interface: {self.RESOLVER}\n'
+            'module-config: "iterator" do-not-query-localhost: no\n'
+            f'forward-zone: name: "." forward-addr: {self.SERVER}\n'
+        )
+        self._nsd = stack.enter_context(subprocess.Popen(["nsd", "-d", "-c", nsd]))
+        stack.callback(self._nsd.terminate)
+        wait_for(lambda: self.address_at(self.SERVER) == OTHER, "NSD")
+        resolver = stack.enter_context(
+            subprocess.Popen(["unbound", "-d", "-c", unbound], env=line.environment)
+        )
+        stack.callback(resolver.terminate)
+        wait_for(lambda: self.address_at(self.RESOLVER) == OTHER, "Unbound")
+
+    def _write(self, address):
+        self._file.write_text(f"$TTL 600\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\nwww A {address}\n")
+
+    def set(self, address):
+        self._write(address)
+        self._nsd.send_signal(signal.SIGHUP)
+        wait_for(lambda: self.address_at(self.SERVER) == address, "the new zone")
+
+    def address_at(self, server):
+        command = ["dig", "+short", "+tries=1", "+time=1", f"@{server}", "www.example.de"]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+
+@pytest.fixture
+def own_network():
+    needs.programs("nsd", "unbound", "dig")
+    with network_namespace(), ExitStack() as stack:
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        yield stack
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("program", ["dyndns", "run"])
+async def test_a_changed_record_is_right_again_within_two_hours(tmp_path, ca, own_network, program):
+    updates = []
+
+    def answer(seen):
+        updates.append(seen.query["myip"])
+        zone.set(updates[-1])
+        return reply(200, f"good {updates[-1]}")
+
+    async def pass_minutes(count):
+        for _ in range(count // 5):
+            await line.pass_time(5 * MINUTE)
+
+    async with serving(answer, ca.context) as web:
+        line = Line(tmp_path, web.port, ca)
+        zone = Zone(line, own_network)
+        (tmp_path / "resolv.conf").write_text(f"nameserver {zone.RESOLVER}\n")
+        # The proxy has no policy for the name, and must not need a resolv.conf.
+        upstream = {"servers": [zone.RESOLVER]} if program == "run" else {"resolv_conf": "resolv.conf"}
+        line.amend(defaults="0.8.0", upstream=upstream, listen=["127.0.0.1:5353"], sets={"backend": "show"})
+        line.add("www")
+        async with line.running(program=program):
+            await pass_minutes(20)
+            assert line.records()["www"]["dnsAddresses"] == [IPV4]
+            assert "DnsMismatch" not in line.said(), "the cache had the former address at first"
+
+            zone.set(OTHER)
+            await pass_minutes(120)
+            assert zone.address_at(zone.RESOLVER) == IPV4
+            assert line.records()["www"]["lastResult"] is True
+
+            zone.set(OTHER)
+            await pass_minutes(120)
+            shown, doctor = line.command("domains", "show", "www.example.de"), line.command("doctor")
+    assert updates == [IPV4, IPV4]
+    assert f"wrong in DNS: DNS has {OTHER} instead of {IPV4}. Another client" in shown.stdout
+    assert f"in DNS       {OTHER}" in shown.stdout
+    assert f"DNS has {OTHER}" in " ".join(doctor.stdout.split())
+    assert doctor.returncode == 1

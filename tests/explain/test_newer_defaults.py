@@ -14,7 +14,7 @@ from dnsproxy.wire import addresses, names
 
 ADDRESS = "93.184.216.34"
 
-LATEST_GAINS = "start, DynDNS, resolv, own, list, see connections, status fails"
+LATEST_GAINS = "start, DynDNS, resolv, own, list, see connections, status fails, repaired, stable"
 
 
 def doctor(text):

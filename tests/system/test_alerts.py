@@ -21,6 +21,7 @@ ALERTS = {
     "DnsproxyStateNotSaved": ("agent", "dnsproxy_store_problem", 0, 1),
     "DnsproxyControllerDown": ("controller", "up", 1, 0),
     "DnsproxyRecordOutOfDate": ("controller", "dnsproxy_dyndns_in_sync", 1, 0),
+    "DnsproxyRecordWrongInDns": ("controller", "dnsproxy_dyndns_dns_mismatch", 0, 1),
 }
 
 

@@ -74,6 +74,12 @@ WAITING_START: >-
 DYNDNS_ERROR_PAGES: >-
   One page with HTTP 403, 404, 405 or 410 halts a record until you resume it
   ([more](dyndns.md#updates)).
+DYNDNS_CHECKS_DNS: >-
+  A record is never looked up, and counts as up to date once the provider has accepted its address
+  ([more](dyndns.md#the-check-in-dns)).
+DYNDNS_STABLE_IPV6: >-
+  With privacy extensions, the record gets the temporary address that outside services see
+  ([more](dyndns.md#the-address)).
 LATE_RESOLVER_USERS: >-
   The daemon exits with code 3 if such a user does not exist yet, as with `DynamicUser=`
   ([more](boot.md#what-a-start-waits-for)).

@@ -67,6 +67,7 @@ const waitsForTurn = status => status.phase === "spaced" && !status.message;
 function phaseOf(status) {
   if (status.phase === "spaced" && status.nextRun) return `next update at ${hours.format(new Date(status.nextRun))}`;
   if (status.phase === "pending" && status.mode === "Dynamic" && !status.message) return "finding the public address";
+  if (status.phase === "dns-mismatch") return "wrong in DNS";
   return status.phase;
 }
 

@@ -58,7 +58,10 @@ def of_rejected(item: DomainObject) -> Report:
     phase, reason, message = "invalid", "ConfigInvalid", item.error
     if item.domain is not None:
         phase, reason = "conflict", "Conflict"
-        message = f"another Domain manages {item.domain.hostname}: delete one (see `kubectl get domains -A`)"
+        message = (
+            f"another Domain manages {item.domain.hostname}: delete one (see `kubectl get domains -A`). "
+            "One Domain can update both addresses, with `families: [ipv4, ipv6]`"
+        )
     fields = {"lastResult": False, "phase": phase, "message": message, "observedGeneration": item.generation}
     return Report(DomainStatus.model_validate(fields), reason, message)
 

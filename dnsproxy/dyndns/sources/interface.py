@@ -47,6 +47,22 @@ async def ask(name: str, length: int) -> bytes:
     return best
 
 
+async def stable_address(address: bytes) -> bytes:
+    """Return the stable address of the same prefix if an IPv6 address is a temporary one of this host."""
+    try:
+        entries = await asyncio.to_thread(_entries)
+    except OSError:  # A sandbox may forbid netlink. The detected address is better than none.
+        return address
+    if not any(entry.address == address and entry.flags & TEMPORARY for entry in entries):
+        return address
+    same_prefix = [entry for entry in entries if entry.address[:8] == address[:8]]  # SLAAC needs a /64.
+    stable = [entry for entry in same_prefix if not entry.flags & (TEMPORARY | UNSURE)]
+    if not stable:
+        return address
+    # While the whole prefix is deprecated, a change to its temporary address would only cost an update.
+    return choose(stable, 16) or max(stable, key=_rank).address
+
+
 def choose(entries: Iterable[Entry], length: int) -> bytes | None:
     """Return the address that is best published; one that is not public only if there is no other."""
     family = [entry for entry in entries if len(entry.address) == length]
@@ -84,10 +100,15 @@ def _read(name: str) -> list[Entry]:
     except OSError as error:  # Some versions of Python give this error no number and no `strerror`.
         raise SourceError(f"cannot be read: {error.strerror or 'there is no such interface'}") from None
     try:
-        return [
-            Entry(entry.address, entry.prefix_length, entry.flags, entry.preferred_seconds, entry.created)
-            for entry in rtnetlink.addresses()
-            if entry.link == link
-        ]
+        return _entries(link)
     except OSError as error:
         raise SourceError(f"cannot be read: {error.strerror or error}") from None
+
+
+def _entries(link: int | None = None) -> list[Entry]:
+    """Return the addresses of one interface, or of all."""
+    return [
+        Entry(entry.address, entry.prefix_length, entry.flags, entry.preferred_seconds, entry.created)
+        for entry in rtnetlink.addresses()
+        if link in (None, entry.link)
+    ]

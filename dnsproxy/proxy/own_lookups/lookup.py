@@ -8,10 +8,11 @@ nothing is learned or recorded, and the caller has to make sure that the policy 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from dnsproxy.proxy.flights import OwnQueryError
-from dnsproxy.proxy.queries import Query
+from dnsproxy.proxy.queries import Query, StandIn
+from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.wire.actions import EACH
 from dnsproxy.wire.message import SIZE, TRUNCATED
 
@@ -20,7 +21,10 @@ if TYPE_CHECKING:
 
     from dnsproxy.proxy.flights import Flights
     from dnsproxy.proxy.queries import Client
+    from dnsproxy.rules.snapshot import InForce
     from dnsproxy.wire.actions import Action, Sink
+
+_FOR_DAEMON: Final = Verdict(True, None, "the daemon asks for itself", Grants(), cnames=False)
 
 
 class QueryHandler(Protocol):
@@ -84,6 +88,27 @@ def look_up(
             return None
 
     Lookup(ask, done, stand_in.stream).start()
+
+
+def look_up_upstream(
+    flights: Flights,
+    rules: InForce,
+    name: bytes,
+    qtype: int,
+    clock: Callable[[], float],
+    done: Callable[[bytes], object],
+) -> None:
+    """Ask the upstream servers for no endpoint. No policy or cache applies, and the answer opens nothing."""
+
+    def ask(sink: Sink, *, stream: bool) -> Action | None:
+        nobody = StandIn(source=b"", stream=stream, force=rules, view=None)
+        wire, end, now = query(0, name, qtype), end_of_question(name), clock()
+        try:
+            return flights.ask(Query(wire, end, name, name, _FOR_DAEMON, nobody, sink, None, now), now)
+        except OwnQueryError:
+            return None
+
+    Lookup(ask, done).start()
 
 
 def routed_query(client: Client, name: bytes, qtype: int, now: float, sink: Sink = EACH) -> Query:

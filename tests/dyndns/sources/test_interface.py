@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from netns import network_namespace
 
+from dnsproxy.dyndns.detect import Detector
+from dnsproxy.dyndns.outcomes import Search, Wanted
 from dnsproxy.dyndns.sources import SourceError, interface
 from dnsproxy.dyndns.sources.interface import DEPRECATED, FOREVER, TEMPORARY, Entry, choose
-from dnsproxy.wire.addresses import from_text
+from dnsproxy.wire.addresses import from_text, to_text
 
 
 def entry(text, flags=0, bits=64, preferred=3600, created=0):
@@ -122,3 +125,29 @@ def test_a_lease_from_a_deprecated_prefix_comes_after_the_new_prefix():
 def test_a_lease_keeps_its_rank_while_its_prefix_lives():
     lease, worn_out = entry("2a01:238:1::77", bits=128), entry("2a01:238:1::5", TEMPORARY | DEPRECATED)
     assert choose([STABLE._replace(created=360_000), worn_out, lease], 16) == lease.address
+
+
+@pytest.mark.kernel
+async def test_a_temporary_address_of_this_host_gives_way_to_the_stable_one_of_its_prefix(tmp_path):
+    async def detected(address, *, stable_ipv6=True):
+        (tmp_path / "seen").write_text(address)
+        search = Search(None, Wanted((f"file:{tmp_path}/seen",)), quorum=1)
+        return to_text((await Detector(stable_ipv6=stable_ipv6).find(search)).ipv6.address)
+
+    with network_namespace():
+        temporary = add_temporary_address("2a01:238:1::1")
+        ip("address add 2a01:238:2::1/64 dev wan nodad")
+        assert await detected(temporary) == "2a01:238:1::1"
+        assert await detected(temporary, stable_ipv6=False) == temporary
+        assert await detected("2a01:238:1::99") == "2a01:238:1::99"  # another machine's
+        ip("address change 2a01:238:1::1/64 dev wan nodad mngtmpaddr valid_lft 900 preferred_lft 0")
+        assert await detected(temporary) == "2a01:238:1::1"
+
+
+def add_temporary_address(stable):
+    """Create the interface `wan` with privacy extensions, and return the address that the kernel makes up."""
+    ip("link add wan type veth peer name other", "link set wan up", "link set other up")
+    Path("/proc/sys/net/ipv6/conf/wan/use_tempaddr").write_text("2")
+    ip(f"address add {stable}/64 dev wan nodad mngtmpaddr")
+    listed = subprocess.check_output(["ip", "-6", "-o", "address", "show", "temporary"], text=True)
+    return listed.split()[3].removesuffix("/64")

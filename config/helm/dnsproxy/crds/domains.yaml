@@ -148,6 +148,10 @@ spec:
                 - wait
                 - stop
                 type: string
+              checkDns:
+                description: Set it to false if DNS differs on purpose, so that the record is not looked
+                  up.
+                type: boolean
             required:
             - fqdn
             - password
@@ -222,6 +226,18 @@ spec:
               cgnat:
                 description: Whether carrier-grade NAT blocks inbound IPv4.
                 type: boolean
+              lastLookup:
+                description: When DNS was last asked, since the last update.
+                format: date-time
+                type: string
+              dnsAddresses:
+                description: The addresses that DNS had at that lookup.
+                items:
+                  type: string
+                type: array
+              lookupProblem:
+                description: Why that lookup could not check an address.
+                type: string
               conditions:
                 type: array
                 items:

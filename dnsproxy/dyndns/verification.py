@@ -1,0 +1,204 @@
+"""Whether DNS has the addresses that the provider has accepted, and whether a wrong record may be repaired.
+
+A lookup is weak evidence: caches lag, and resolvers filter or override names. So a wrong answer becomes a
+*mismatch* only if it lasts, and a mismatch leads to one *repair* at most. docs/design/record-check.md has the
+reasons. As in `plan.py`, states are values, and times are monotonic.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from enum import Enum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pydantic import FiniteFloat, TypeAdapter
+
+from dnsproxy.dyndns.agreement import is_publishable
+from dnsproxy.wire.addresses import from_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+# All in seconds.
+SHORT_PAUSE: Final = 300.0  # before the lookup that follows an update, or a new wrong answer
+LONG_PAUSE: Final = 3600.0  # before any other lookup
+MISMATCH_AFTER: Final = 900.0
+TTL_ROUNDING: Final = 2.0  # Caches count in whole seconds, and may still serve an answer whose TTL is 0.
+WEEK: Final = 7 * 86_400.0
+
+ADDRESSES_KEPT: Final = 4  # of one answer, since the state has to fit into an annotation
+
+
+class DnsAnswer(NamedTuple):
+    """The result of a lookup for one family. With a `problem`, it says nothing about the record."""
+
+    addresses: tuple[str, ...] = ()
+    ttl: float = 0.0
+    problem: str = ""
+
+
+class RepairStage(Enum):
+    """Whether the one repair has been used. The values are stored."""
+
+    AVAILABLE = "available"
+    SENT = "sent"  # until the record has been right for a week, or the user forces an update
+    NEEDLESS = "needless"  # The provider has answered `nochg`. This lasts until our address changes.
+
+
+@dataclass(frozen=True, slots=True)
+class FamilyCheck:
+    """What the lookups since the last update have shown for one published address."""
+
+    ours: str
+    found: tuple[str, ...] = ()  # in the last usable answer
+    problem: str = ""  # why the last lookup had no usable answer
+    was_right: bool = False  # An answer has had our address, so this resolver does see our updates.
+    wrong_since: FiniteFloat | None = None
+    ttl: FiniteFloat = 0.0  # the longest of the wrong answers
+    is_mismatch: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DnsCheck:
+    """What is known about a record in DNS."""
+
+    looked_up_at: FiniteFloat | None = None  # None if there was no lookup since the last update
+    families: tuple[FamilyCheck, ...] = ()
+    repair: RepairStage = RepairStage.AVAILABLE
+    right_for: FiniteFloat = 0.0  # seconds of the week that follows a repair
+
+    @property
+    def mismatches(self) -> list[FamilyCheck]:
+        """The families whose wrong answers have lasted."""
+        return [family for family in self.families if family.is_mismatch]
+
+    @property
+    def is_right(self) -> bool:
+        """Whether the last lookup had an address of ours, and no family is in doubt."""
+        has_answer = any(not family.problem for family in self.families)
+        return has_answer and all(family.wrong_since is None for family in self.families)
+
+    def without_lookups(self) -> DnsCheck:
+        """Return only what limits the repairs."""
+        return replace(self, looked_up_at=None, families=())
+
+
+# --- lookups
+
+
+def next_lookup(check: DnsCheck, accepted_at: float) -> float:
+    """Return the time of the next lookup."""
+    if check.looked_up_at is None:
+        return accepted_at + SHORT_PAUSE
+    due = check.looked_up_at + LONG_PAUSE
+    for family in check.families:
+        if family.wrong_since is not None and not family.is_mismatch and not family.problem:
+            due = min(due, family.wrong_since + family.ttl)  # Until then, a cache would repeat its answer.
+    return max(due, check.looked_up_at + SHORT_PAUSE)
+
+
+def after_lookup(check: DnsCheck, answers: Mapping[str, DnsAnswer], now: float) -> DnsCheck:
+    """Return the state after a lookup. `answers` has the answer for the family of each published address."""
+    previous_lookup = now if check.looked_up_at is None else check.looked_up_at
+    earlier = {family.ours: family for family in check.families}
+    families = []
+    for ours, answer in answers.items():
+        family = earlier.get(ours, FamilyCheck(ours))
+        if problem := answer.problem or _local_cause(ours, answers):
+            families.append(replace(family, problem=problem))  # This neither begins nor ends a mismatch.
+        else:
+            families.append(_compare(family, answer, previous_lookup, now))
+    after = replace(check, looked_up_at=now, families=tuple(families))
+
+    if after.mismatches:
+        return replace(after, right_for=0.0)
+    if check.repair is RepairStage.SENT and check.is_right and after.is_right:
+        # A long gap, as when the machine was off or its clock has jumped, says little about the record.
+        watched = min(now - previous_lookup, 2 * LONG_PAUSE)
+        after = replace(after, right_for=check.right_for + watched)
+    return with_new_repair(after) if after.right_for >= WEEK else after
+
+
+def _local_cause(ours: str, answers: Mapping[str, DnsAnswer]) -> str:
+    """Return why the answer for an address seems to be the resolver's own, or else an empty text."""
+    found = answers[ours].addresses
+    if ours in found or any(map(_is_public, found)):
+        return ""
+    if found:
+        return f"{found[0]} is not public, and probably comes from a local override"
+    if not _is_public(ours):  # It is published through `allowRanges`.
+        return "many resolvers remove private addresses from their answers"
+    for published, answer in answers.items():
+        # A resolver that overrides one family of a name usually has no address for the other.
+        if any(address != published and not _is_public(address) for address in answer.addresses):
+            return "the name seems to have a local override"
+    return ""
+
+
+def _is_public(address: str) -> bool:
+    return is_publishable(from_text(address))
+
+
+def _compare(family: FamilyCheck, answer: DnsAnswer, previous_lookup: float, now: float) -> FamilyCheck:
+    found = tuple(sorted(answer.addresses)[:ADDRESSES_KEPT])
+    if family.ours in answer.addresses:
+        return FamilyCheck(family.ours, found, was_right=True)
+    since = now if family.wrong_since is None else family.wrong_since
+    ttl = max(family.ttl, answer.ttl + TTL_ROUNDING)
+    # Some caches serve an expired answer once more while they fetch the new one. So the TTL must have been
+    # over at the previous lookup already.
+    has_lasted = now >= since + MISMATCH_AFTER and previous_lookup >= since + ttl
+    is_mismatch = family.is_mismatch or has_lasted
+    return replace(family, found=found, problem="", wrong_since=since, ttl=ttl, is_mismatch=is_mismatch)
+
+
+# --- repairs
+
+
+def wants_repair(check: DnsCheck, now: float) -> bool:
+    """Tell whether a recent lookup shows that our address was replaced, and the repair is still unused."""
+    is_recent = check.looked_up_at is not None and now < check.looked_up_at + LONG_PAUSE
+    is_replaced = any(family.was_right and family.found and not family.problem for family in check.mismatches)
+    return check.repair is RepairStage.AVAILABLE and is_recent and is_replaced
+
+
+def with_new_repair(check: DnsCheck) -> DnsCheck:
+    """Allow one more repair, unless the provider has called the last one needless."""
+    if check.repair is RepairStage.NEEDLESS:
+        return check
+    return replace(check, repair=RepairStage.AVAILABLE, right_for=0.0)
+
+
+def after_update(check: DnsCheck, *, changed: bool, needless_repair: bool) -> DnsCheck:
+    """Return the state after the provider has accepted an update. `changed` means other addresses."""
+    if needless_repair:
+        return DnsCheck(repair=RepairStage.NEEDLESS)
+    if changed and check.repair is RepairStage.NEEDLESS:
+        return DnsCheck()
+    return check.without_lookups()
+
+
+# --- the stored form
+
+_STORED: Final = TypeAdapter(tuple[float, DnsCheck])
+
+
+def dump(check: DnsCheck, row_time: float) -> str:
+    """Return a state as text, for a row that is written at `row_time`."""
+    return _STORED.dump_json((row_time, check)).decode()
+
+
+def load(text: str, row_time: float, moved: Callable[[float], float]) -> DnsCheck:
+    """Return the state in a text. `moved` converts a time of its row to the present clock."""
+    try:
+        written_at, check = _STORED.validate_json(text)
+    except ValueError:  # The damage may hide a repair. It must not cost the row its halt.
+        return DnsCheck(repair=RepairStage.SENT)
+    # An older release copies this text into its own rows, also after an update or a reboot.
+    if written_at != row_time or check.looked_up_at is None:
+        return check.without_lookups()
+    families = []
+    for family in check.families:
+        since = None if family.wrong_since is None else moved(family.wrong_since)
+        families.append(replace(family, wrong_since=since))
+    return replace(check, looked_up_at=moved(check.looked_up_at), families=tuple(families))
