@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 NAMES = 120_000
 ROUNDS = 3  # of which the median counts
+UNKNOWN = 8  # the exit code of `diff` if an endpoint has no history
 FIGURES = {  # -> the figure of dnsmasq that it is compared with
     "memory, MB": "memory, MB",
     "peak memory, MB": "memory, MB",
@@ -41,6 +42,7 @@ FIGURES = {  # -> the figure of dnsmasq that it is compared with
     "reload of one line, CPU s": "restart, CPU s",
     "`check`, CPU s": "restart, CPU s",
     "`diff`, CPU s of command and daemon": "restart, CPU s",
+    "`diff` without the list's lines, CPU s": "restart, CPU s",
 }
 WAIT = "longest wait of a client during a reload, s"
 _unused_numbers = count(10**7, 2)
@@ -106,7 +108,7 @@ def _run(site: Site, *arguments: str, asks: bool = False) -> tuple[float, float]
             site.ask([(0, query(name_of(next(_unused_numbers)), A))])
             longest = max(longest, time.monotonic() - began)
             time.sleep(0.01)
-    if process.returncode:
+    if process.returncode not in (0, UNKNOWN):
         raise SystemExit(f"`dnsproxy {arguments[0]}` has failed with the exit code {process.returncode}")
     return sum(os.times()[2:4]) - before, longest
 
@@ -146,6 +148,9 @@ def of_dnsproxy(endpoints: int, names: int) -> Iterator[tuple[str, float]]:
             (new / path.name).write_text(list_of(names, version + 1) + "one-more.test\n")
             before = site.cpu()
             yield "`diff`, CPU s of command and daemon", _run(site, "diff", "new")[0] + site.cpu() - before
+            (new / path.name).write_text(list_of(1, version + 1))
+            before = site.cpu()
+            yield "`diff` without the list's lines, CPU s", _run(site, "diff", "new")[0] + site.cpu() - before
         _stop(site)
 
 

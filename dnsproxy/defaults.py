@@ -101,6 +101,8 @@ class Behaviour(Enum):
     OPEN_RULES_FAIL = "0.8.0", "status fails while your own rules are gone, or leave an endpoint open"
     DYNDNS_CHECKS_DNS = "0.8.0", "a DynDNS record that is wrong in DNS is reported, and repaired once"
     DYNDNS_STABLE_IPV6 = "0.8.0", "DynDNS publishes this host's stable IPv6 address"
+    TOLERANT_LISTS = "0.8.0", "a list may have a few invalid lines, and more lines of AdGuard and dnsmasq"
+    CUT_LISTS = "0.8.0", "a list that has lost most of its names waits for `dnsproxy reload`"
 
     def __init__(self, version: str, gain: str) -> None:
         self.version = version

@@ -87,6 +87,17 @@ class OfFiles(Parameters):
     lists: dict[str, str] | None = None
 
 
+class OfReload(Parameters):
+    """What a reload applies."""
+
+    lists: Annotated[
+        Literal["all", "complete"],
+        Field(
+            description="with `complete`, a list that has lost most of its names keeps its previous version"
+        ),
+    ] = "all"
+
+
 class OfEndpoint(Parameters):
     """One endpoint, or all of them."""
 

@@ -117,12 +117,15 @@ def reload(admin: Admin) -> None:
     with 3. It exits with 1 if the kernel rejects the new rules. An error in a DynDNS document does not fail
     the proxy's reload; `dnsproxy check` finds it.
     """
-    if settings := admin.post("/v1/reload").get("needs-restart"):
+    reloaded = admin.post("/v1/reload")
+    if settings := reloaded.get("needs-restart"):
         print(
             f"reloaded: the policies are in effect, but these settings need a restart: {', '.join(settings)}"
         )
     else:
         print("reloaded: the settings and policies are in effect")
+    for note in reloaded.get("notes", ()):
+        print(f"note: {note}")
 
 
 # -- endpoints

@@ -111,10 +111,13 @@ class Reloader:
         self._due.add(kind)
         self._told.set()
 
-    async def now(self) -> list[str]:
-        """Read everything again, and return the faults that this found; none means that it is in force."""
+    async def now(self, *, holds_cut_lists: bool = False) -> list[str]:
+        """Read everything again, and return the faults that this found; none means that it is in force.
+
+        A command that only wants its own edit applied passes `holds_cut_lists`.
+        """
         async with self._one:
-            await self._announced(["settings"])
+            await self._announced(["settings"], holds_cut_lists=holds_cut_lists)
         return [text for kind, text in self.faults.items() if kind == "settings"]
 
     async def catch_up(self) -> None:
@@ -142,12 +145,12 @@ class Reloader:
             return watched(self.config) + watched_lists(self.loaded, self.problems)
         return self._upstream.watched(self.config)
 
-    async def _announced(self, kinds: list[str]) -> None:
+    async def _announced(self, kinds: list[str], *, holds_cut_lists: bool = False) -> None:
         tells_systemd = self._tells_systemd and not self.is_starting
         if tells_systemd:
             notify("RELOADING=1", f"MONOTONIC_USEC={clock_gettime_ns(CLOCK_MONOTONIC) // 1000}")
         for kind in kinds:
-            await self._reload(kind, asked=kind == "settings")
+            await self._reload(kind, asked=kind == "settings", holds_cut_lists=holds_cut_lists)
         if "settings" in self.faults and "settings" not in kinds:
             await self._reload("settings", asked=False)  # its fault may have been in a file that has changed
         if self._applied is not None:
@@ -158,11 +161,11 @@ class Reloader:
         if tells_systemd:
             notify("READY=1")
 
-    async def _reload(self, kind: str, *, asked: bool) -> None:
+    async def _reload(self, kind: str, *, asked: bool, holds_cut_lists: bool = False) -> None:
         """Read and check all that is due; then swap all of it, or keep all as it is."""
         try:
             config = await asyncio.to_thread(self._reread) if kind == "settings" else self.config
-            loaded = await self._load(config, asked) if kind != "upstreams" else None
+            loaded = await self._load(config, asked, holds_cut_lists) if kind != "upstreams" else None
             routes = await asyncio.to_thread(self._upstream.routes, config) if kind != "policies" else None
         except DocumentError as error:
             self._keep(kind, error)
@@ -180,9 +183,11 @@ class Reloader:
         if routes is not None:
             self._ask(routes)
 
-    async def _load(self, config: Config, asked: bool) -> Loaded:
+    async def _load(self, config: Config, asked: bool, holds_cut_lists: bool) -> Loaded:
         """Read and check all documents; only a reload that was asked for may open an endpoint."""
-        loaded = await asyncio.to_thread(load_documents, config, self.loaded)
+        loaded = await asyncio.to_thread(
+            load_documents, config, self.loaded, holds_cut_lists=holds_cut_lists or not asked
+        )
         if errors := dropped(self.loaded, loaded) or unusable(config, loaded.endpoints, os.geteuid()):
             raise DocumentError(errors)
         if errors := await asyncio.to_thread(
@@ -220,6 +225,9 @@ class Reloader:
 
 
 def _warn(loaded: Loaded) -> None:
+    for cut in loaded.cut_lists:
+        outcome = "keeping its previous version" if cut.is_held else "applied on request"
+        log.warning(f"a list may have been cut off; {outcome}", problem=str(cut))
     for problem in loaded.missing:
         log.error("a policy is not in effect", error=str(problem))
     for problem in loaded.warnings:

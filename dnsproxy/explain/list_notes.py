@@ -28,7 +28,7 @@ def notes(policy: Policy, settings: Config | None) -> Iterator[Problem]:
             if rule.path.startswith("spec.deny"):
                 messages.append(_about_stars(listed, settings) or _about_bare_names(listed, "are not denied"))
             elif statement.only_sets:
-                messages.append(_about_bare_names(listed, "fill no set"))
+                messages.append(_about_stars_for_sets(listed) or _about_bare_names(listed, "fill no set"))
             for message in filter(None, messages):
                 yield Problem(rule.file, rule.line, rule.column, rule.path, message)
 
@@ -61,6 +61,15 @@ def _about_stars(listed: Listed, settings: Config | None) -> str:
     return (
         f"`*.NAME` in {listed.path} does not deny {missed}. If the list means whole domains, as many block "
         f"lists do, {' and '.join(steps)}"
+    )
+
+
+def _about_stars_for_sets(listed: Listed) -> str:
+    if listed.subdomains is not None or not _has_rows(listed, "*."):
+        return ""
+    return (
+        f"`*.NAME` in {listed.path} fills no set for NAME itself or deeper names. If the list means all "
+        "names below NAME, add `subdomains: true`; NAME itself needs a line or an entry of its own"
     )
 
 

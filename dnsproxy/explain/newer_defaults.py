@@ -48,6 +48,8 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.OWN_RULES_REPORTS: may_have_own_rules,
         Behaviour.OPEN_RULES_FAIL: may_have_own_rules,
         Behaviour.DENIED_STARS: not is_agent,
+        Behaviour.TOLERANT_LISTS: not is_agent,
+        Behaviour.CUT_LISTS: not is_agent,
         Behaviour.SET_MARKS: not is_agent,
         Behaviour.INSIDE_PREFIXES: bool(firewall.inside) or not firewall.has_clients,
         Behaviour.HOSTS_FILE: firewall.host or firewall.units,

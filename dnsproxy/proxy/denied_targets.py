@@ -56,5 +56,5 @@ def as_alias(own: Verdict, target: bytes, denial: Verdict) -> Verdict:
     """Return what becomes of the `own` verdict of a name whose CNAME target has a `denial`."""
     reason = f"it is an alias of {names.to_text(target).removesuffix('.')}, which a deny entry matches"
     if denial.audited:  # the answer passes, and opens what it would without the entry
-        return replace(denial, reason=reason, grants=own.grants, cnames=own.cnames)
-    return replace(denial, reason=reason)
+        return replace(denial, reason=reason, denied_target=target, grants=own.grants, cnames=own.cnames)
+    return replace(denial, reason=reason, denied_target=target)

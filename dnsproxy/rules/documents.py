@@ -129,6 +129,12 @@ def _list_file(path: str) -> str:
     return path
 
 
+def _excepted_name(pattern: Pattern) -> Pattern:
+    if no_name(pattern.written) is not None:
+        raise ValueError(f"{pattern.written!r} is not a name: `except` takes only names and patterns")
+    return pattern
+
+
 class _Entry(CamelModel):
     """What the entries of `resolve`, `allow` and `deny` have in common."""
 
@@ -136,12 +142,17 @@ class _Entry(CamelModel):
     pattern: NamePattern | None = Field(None, validation_alias=AliasChoices("pattern", "matchPattern"))
     file: Annotated[str, AfterValidator(_list_file)] | None = None
     subdomains: bool = False
+    exceptions: list[Annotated[NamePattern, AfterValidator(_excepted_name)]] | None = Field(
+        None, alias="except"
+    )
 
     @model_validator(mode="after")
-    def _subdomains_of_a_list(self) -> Self:
+    def _keys_of_a_list(self) -> Self:
         if self.subdomains and self.file is None:
             message = 'only valid with `file`: for the names below one name, add the pattern "**.NAME"'
             raise FaultError(message, "subdomains")
+        if self.exceptions is not None and self.file is None:
+            raise FaultError("only valid with `file`, since it takes names out of a list", "except")
         return self
 
     @model_validator(mode="before")

@@ -20,7 +20,7 @@ _WITH_PORT = re.compile(r"([^:]+):([-\w/]*)").fullmatch
 _LIKE_IPV4 = re.compile(r"(?:\*\.){0,3}\d+(?:\.(?:[\d*][-\d* ]*|[xX]+))+\.?(?:/[\d.]*)?").fullmatch
 _STARRED_IPV4 = re.compile(r"((?:\d+\.){1,3})[*xX](?:\.[*xX]){0,2}").fullmatch
 _HAS_SECOND_ENTRY = re.compile(r""" - +["'*A-Za-z]""").search
-_PATH = "has a path, but only hosts and ports can be enforced: remove the path to allow the whole host"
+_PATH = "has a path, but only hosts and ports can be enforced: remove the path to match the whole host"
 
 
 class Entry(NamedTuple):

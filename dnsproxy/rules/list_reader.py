@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -11,7 +12,7 @@ from dnsproxy.rules import list_format
 from dnsproxy.rules.documents import Allow
 from dnsproxy.rules.entries import almost_address, split_entry
 from dnsproxy.rules.list_format import LineForm, Scope
-from dnsproxy.rules.list_table import ListLine, ListTable, RowKind
+from dnsproxy.rules.list_table import ListLine, ListTable, RowKind, SkippedLines
 from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.util.yamldoc import Document, check
 from dnsproxy.util.yamlparse import MAX_ENTRIES
@@ -24,25 +25,38 @@ TOO_MANY_ENTRIES: Final = (
     f"too large: all policies together can have {MAX_ENTRIES:,} entries, and the addresses of a list and its "
     "patterns with an inner star count for each entry that names it. Shorten the list"
 )
+MAY_BE_CUT: Final = (
+    "the last line has no line end and would allow a whole public suffix, so the download may have been cut "
+    "off. If the line is complete, add a line end"
+)
+_NEWER_DAEMON: Final = 'a daemon with `defaults: "0.8.0"`'
 
 _MOST_NAMES: Final = 4_000_000  # of one list, whose lines can each have many
-_MANY_ERRORS: Final = 10  # So many invalid lines are not typing errors, however long the list is.
+_MANY_ERRORS: Final = 10  # If a list is refused with so many invalid lines, they get one message.
+_LINES_FOR_ONE_ERROR: Final = 100  # One invalid line in so many is skipped.
 _MOST_SETS: Final = 20  # that are remembered of a file for dnsmasq
 _QUOTED: Final = 60  # characters of a line in a message
+_LONGEST_REASON: Final = 300  # characters; an error can quote its whole line
 _LONGEST_NAME: Final = 200  # A name of this length has room for any stars in front.
 _PLAIN_NAME: Final = re.compile(r"(?:[-_a-z0-9]{1,63}+\.)*+[a-z][-_a-z0-9]{0,62}+").fullmatch
 _PLAIN_KINDS: Final = {scope: RowKind("", scope, "") for scope in Scope} | {
     Scope.BELOW: RowKind("**.", Scope.EXACT, "")
 }
+_IMPORTANT_KINDS: Final = {scope: kind._replace(is_important=True) for scope, kind in _PLAIN_KINDS.items()}
 
-_tables: WeakValueDictionary[tuple[str, bool], ListTable] = WeakValueDictionary()
+_tables: WeakValueDictionary[tuple[str, bool, bool], ListTable] = WeakValueDictionary()
 
 
-def read_table(path: str, text: str, *, denies: bool) -> ListTable:
-    """Return the table of a list, which is shared for as long as anybody uses it. DocumentError if bad."""
-    table = _tables.get((text, denies))
+def read_table(path: str, text: str, *, denies: bool, tolerant: bool = False) -> ListTable:
+    """Return the table of a list, which is shared for as long as anybody uses it. DocumentError if bad.
+
+    A `tolerant` reading is that of `defaults: "0.8.0"`. It knows more forms, and skips a few invalid lines
+    and a last line that may have been cut off.
+    """
+    key = text, denies, tolerant
+    table = _tables.get(key)
     if table is None:
-        table = _tables[text, denies] = _Reader(path, text, denies=denies).read()
+        table = _tables[key] = _Reader(path, text, denies=denies, tolerant=tolerant).read()
     return table
 
 
@@ -54,12 +68,19 @@ def list_error(path: str, line: int, message: str) -> DocumentError:
 class _Reader:
     """Reads one list, for entries that deny or for entries that allow."""
 
-    def __init__(self, path: str, text: str, *, denies: bool) -> None:
+    def __init__(self, path: str, text: str, *, denies: bool, tolerant: bool) -> None:
+        self._tolerant = tolerant
         self._path = path
         self._table = ListTable(text)
         self._side = "deny" if denies else "allow"
         self._forms: tuple[LineForm, ...] = list_format.FORMS
+        last_line = text.count("\n") + 1  # It is empty if the text ends with a line end.
+        self._doubtful_line = last_line if tolerant and not denies else 0
+        # The real limit leaves out the comments, and is known only at the end.
+        self._most_errors = last_line // _LINES_FOR_ONE_ERROR if tolerant else 0
         self._errors: list[Problem] = []
+        self._first_invalid: ListLine | None = None
+        self._sign_of_other_format: Problem | None = None
         self._rare_subjects: set[tuple[str, str]] = set()  # each with its line, so that repeats are left out
 
     def read(self) -> ListTable:
@@ -67,52 +88,94 @@ class _Reader:
         table, count = self._table, 0
         for number, line in list_format.entry_lines(table.text):
             count += 1
-            if _is_plain_name(line):
+            if _is_plain_name(line) and number != self._doubtful_line:
                 table.add(line, _PLAIN_KINDS[Scope.BARE], number, line)
                 continue
             try:
                 self._read_line(number, line)
             except ValueError as error:
-                self._note_error(number, line, str(error))
-            if len(self._errors) == _MANY_ERRORS:
-                raise self._other_format()
+                self._note_error(ListLine(number, line), str(error), count)
 
-        if len(self._errors) > max(MAX_ERRORS, count // 3):
-            raise self._other_format()
-        if self._errors:
-            raise DocumentError(self._errors[:MAX_ERRORS])
-        if table.first_skipped and not (table.lines or table.addresses or table.catch_alls):
-            reasons = "; ".join(table.reasons_to_skip)
-            message = f"this file has another format, and none of its lines can be used here: {reasons}"
-            raise list_error(self._path, table.first_skipped.number, message)
+        if self._tolerant:
+            table.tolerance = count // _LINES_FOR_ONE_ERROR
+        if len(self._errors) > table.tolerance:
+            raise self._refusal(count)
+        if self._first_invalid:
+            table.tolerance -= len(self._errors)
+            table.skipped.add(self._first_invalid, self._errors[0].message, len(self._errors))
+        if not (table.lines or table.addresses or table.catch_alls):
+            self._refuse_useless_lines()
         table.finish(with_parents=self._side == "allow")
+        if table.exceptions:
+            table.exceptions.finish(with_parents=True)
         return table
+
+    def _refuse_useless_lines(self) -> None:
+        """Raise DocumentError if a list has no names because it was written for another purpose."""
+        skipped, exceptions = self._table.skipped, self._table.exceptions
+        if exceptions:
+            message = "this list has only exceptions, which deny nothing: name it under `allow` instead"
+            raise list_error(self._path, exceptions.lines[0], message)
+        if skipped.first and skipped.reasons != (MAY_BE_CUT,):
+            reasons = "; ".join(skipped.reasons)
+            message = f"this file has another format, and none of its lines can be used here: {reasons}"
+            raise list_error(self._path, skipped.first.number, message)
 
     def _read_line(self, number: int, line: str) -> None:
         """Add what a line says. ValueError if it is invalid."""
         for form in self._forms:
             if found := form.regex.fullmatch(line):
-                self._read_form(form, found, number)
+                if form.scope is not None and form.only_for in (None, self._side):
+                    self._read_form(form, found, number, _PLAIN_KINDS[form.scope], self._table)
+                elif form.reason:
+                    self._read_newer_form(number, line, form.reason)
+                else:  # The line is a header.
+                    self._forms = list_format.FORMS_BELOW.get(form, self._forms)
                 return
-        self._add_entry(line, Scope.BARE, number, line)
+        form = list_format.NAME_WITH_COMMENT
+        if self._tolerant and "#" in line and (found := form.regex.fullmatch(line)):
+            self._read_form(form, found, number, _PLAIN_KINDS[Scope.BARE], self._table)
+        else:
+            self._add_entry(line, _PLAIN_KINDS[Scope.BARE], number, line, self._table)
 
-    def _read_form(self, form: LineForm, found: re.Match[str], number: int) -> None:
-        table, line = self._table, found.string
-        if form.scope is None or form.only_for not in (None, self._side):
-            if form.reason:
-                self._skip(number, line, form.reason)
-            else:
-                self._forms = list_format.FORMS_BELOW.get(form, self._forms)
-            return
+    def _read_newer_form(self, number: int, line: str, reason: str) -> None:
+        """Add a line that has one of the newer forms, and skip any other line for the given `reason`."""
+        for form in list_format.NEWER_FORMS:
+            if found := form.regex.fullmatch(line):
+                break
+        if found is None or form.scope is None:
+            self._skip(number, line, reason)
+        elif form.only_for not in (None, self._side):
+            self._skip(number, line, form.reason)
+        elif not self._tolerant:
+            self._skip(number, line, f"only {_NEWER_DAEMON} can use such lines")
+        else:
+            is_important = self._side == "deny" and found.lastgroup == "important"
+            kinds = _IMPORTANT_KINDS if is_important else _PLAIN_KINDS
+            self._read_form(form, found, number, kinds[form.scope], self._table_for(form))
 
+    def _table_for(self, form: LineForm) -> ListTable:
+        table = self._table
+        if (
+            not form.is_exception or self._side == "allow"
+        ):  # An allow list for AdGuard consists of such lines.
+            return table
+        if table.exceptions is None:
+            table.exceptions = ListTable("", expected=table.text.count("@@"))
+        return table.exceptions
+
+    def _read_form(
+        self, form: LineForm, found: re.Match[str], number: int, kind: RowKind, table: ListTable
+    ) -> None:
+        line = found.string
         if form is list_format.DNSMASQ_SETS and len(table.dnsmasq_sets) < _MOST_SETS:
             table.dnsmasq_sets[found["sets"]] = None
         is_complete = True
         for subject in list_format.subjects(form, found):
-            if _is_plain_name(subject):
-                table.add(subject, _PLAIN_KINDS[form.scope], number, line)
+            if _is_plain_name(subject) and number != self._doubtful_line:
+                table.add(subject, kind, number, line)
             elif form is list_format.DNSMASQ_SETS or _is_one_name(subject):
-                self._add_entry(subject, form.scope, number, line)
+                self._add_entry(kind.stars + subject, kind, number, line, table)
             else:
                 is_complete = False
         if not is_complete:
@@ -120,9 +183,8 @@ class _Reader:
         if len(table.lines) > _MOST_NAMES:
             raise list_error(self._path, number, f"too large: a list can have {_MOST_NAMES:,} names")
 
-    def _add_entry(self, text: str, scope: Scope, number: int, line: str) -> None:
+    def _add_entry(self, text: str, kind: RowKind, number: int, line: str, table: ListTable) -> None:
         """Add one of our own short entries, such as `*.Example.com.:443`. ValueError if it is invalid."""
-        table = self._table
         subject, ports, is_address = split_entry(text)
         if is_address:
             if self._is_new(text, number, line):
@@ -137,19 +199,22 @@ class _Reader:
                 table.catch_alls.append(ListLine(number, text))
             return
 
+        written = pattern.written.lower().removesuffix(".") or "."
+        may_be_cut = number == self._doubtful_line and _is_public_suffix(written.lstrip("*."))
+        # A bare name covers the suffix only for an entry with `subdomains`, so its row just gets a mark.
+        if may_be_cut and ("*" in written or kind.scope is Scope.DOMAIN):
+            self._skip(number, line, MAY_BE_CUT)
+            return
+
         if ports:
             table.first_with_ports.setdefault(ports, ListLine(number, text))
-        written = pattern.written.lower().removesuffix(".") or "."
-        if scope is Scope.BELOW:
-            written, scope = f"**.{written}", Scope.EXACT
-            pattern = match_pattern(written)
         stars, name = _split_stars(written)
+        kind = RowKind(stars, kind.scope, ports, is_important=kind.is_important, may_be_cut=may_be_cut)
         if "*" not in name and name != "." and len(name) <= _LONGEST_NAME:
-            table.add(name, RowKind(stars, scope, ports), number, line)
+            table.add(name, kind, number, line)
         elif self._is_new(text, number, line):
-            if not _has_names_below(pattern):
-                scope = Scope.EXACT
-            table.add(written, RowKind("", scope, ports), number, line, is_regular=False)
+            scope = kind.scope if _has_names_below(pattern) else Scope.EXACT
+            table.add(written, kind._replace(stars="", scope=scope), number, line, is_regular=False)
 
     def _is_new(self, subject: str, number: int, line: str) -> bool:
         """Count a subject that takes as much memory as an entry of a policy. Return False for a repeat."""
@@ -161,18 +226,33 @@ class _Reader:
         return True
 
     def _skip(self, number: int, line: str, reason: str) -> None:
-        table = self._table
-        table.skipped += 1
-        table.first_skipped = table.first_skipped or ListLine(number, line[:_QUOTED])
-        table.reasons_to_skip[reason] = None
+        self._table.skipped.add(ListLine(number, line), reason)
 
-    def _note_error(self, number: int, line: str, message: str) -> None:
-        if other_format := list_format.other_format(line):
-            raise list_error(self._path, number, other_format)
-        self._errors.append(Problem(self._path, number, 1, "", message, LIST_ERROR))
+    def _note_error(self, line: ListLine, message: str, count: int) -> None:
+        """Note that the last of `count` lines is invalid. DocumentError if it is no use to read on."""
+        error = Problem(self._path, line.number, 1, "", message, LIST_ERROR)
+        self._errors.append(error)
+        self._first_invalid = self._first_invalid or line
+        if self._sign_of_other_format is None and (other_format := list_format.other_format(line.text)):
+            self._sign_of_other_format = replace(error, message=other_format)
 
-    def _other_format(self) -> DocumentError:
-        """Return one error for many invalid lines, since advice about a single line would mislead."""
+        is_error_page = count == 1 and list_format.begins_error_page(line.text)
+        knows_cause = self._sign_of_other_format or len(self._errors) >= _MANY_ERRORS
+        if is_error_page or (knows_cause and len(self._errors) > self._most_errors):
+            raise self._refusal(count)
+
+    def _refusal(self, count: int) -> DocumentError:
+        """Return the error for a list with too many invalid lines among the `count` that were read."""
+        errors = self._errors
+        if self._sign_of_other_format:
+            return DocumentError([self._sign_of_other_format])
+        if not self._tolerant and len(errors) <= count // _LINES_FOR_ONE_ERROR:
+            errors[0] = replace(
+                errors[0], message=f"{errors[0].message} ({_NEWER_DAEMON} skips a few such lines)"
+            )
+        if len(errors) < _MANY_ERRORS and len(errors) <= max(MAX_ERRORS, count // 3):
+            return DocumentError(errors[:MAX_ERRORS])
+        # With so many invalid lines, advice about a single one would mislead.
         message = (
             "this file has another format: this line and many others cannot be read. Use a list with one "
             'name on each line, or one of the formats under "Lists in files" in docs/policy.md'
@@ -180,13 +260,14 @@ class _Reader:
         return list_error(self._path, self._errors[0].line, message)
 
 
-def skipped_lines(path: str, table: ListTable) -> Problem | None:
+def skipped_lines(path: str, skipped: SkippedLines) -> Problem | None:
     """Return the one warning about all lines of a list that were skipped."""
-    first = table.first_skipped
+    first = skipped.first
     if first is None:
         return None
-    what = "1 line is skipped," if table.skipped == 1 else f"{table.skipped:,} lines are skipped, first"
-    message = f"{what} {first.text!r}: {'; '.join(table.reasons_to_skip)}"
+    what = "1 line is skipped," if skipped.count == 1 else f"{skipped.count:,} lines are skipped, first"
+    reasons = "; ".join(reason[:_LONGEST_REASON] for reason in skipped.reasons)
+    message = f"{what} {first.text[:_QUOTED]!r}: {reasons}"
     return Problem(path, first.number, 1, "", message, LINES_SKIPPED)
 
 
@@ -195,6 +276,15 @@ def _is_plain_name(text: str) -> bool:
     if len(text) > _LONGEST_NAME or not _PLAIN_NAME(text):
         return False
     return not (text[-1] == "x" and almost_address(text))  # such as 192.168.x.x
+
+
+def _is_public_suffix(name: str) -> bool:
+    """Tell whether anybody can get a name directly below this one, as below `com` or `co.uk`."""
+    if "." not in name:
+        return True
+    from publicsuffixlist import PublicSuffixList  # noqa: PLC0415 - few lists need it
+
+    return bool(PublicSuffixList().is_public(name))
 
 
 def _is_one_name(text: str) -> bool:

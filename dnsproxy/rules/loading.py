@@ -86,6 +86,7 @@ def load(
     read_list: ListReader | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
     denied_stars: bool = False,
+    tolerant_lists: bool = False,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
@@ -93,9 +94,15 @@ def load(
     does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
     release 0.1.0 did not see, as the daemon does. `server_names` opens the ports that have `serverNames`.
     Files that an earlier load has `parsed` are not parsed again, unless they have changed.
-    `denied_stars` is passed to `ListFiles`.
+    `denied_stars` and `tolerant_lists` are passed to `ListFiles`.
     """
-    parser = FileParser(parsed, server_names=server_names, read_list=read_list, denied_stars=denied_stars)
+    parser = FileParser(
+        parsed,
+        server_names=server_names,
+        read_list=read_list,
+        denied_stars=denied_stars,
+        tolerant_lists=tolerant_lists,
+    )
     content = joined(parser.parse(texts, Budget()), lenient=lenient)
     return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypeVar
 
 from dnsproxy.rules.listed import ListEntry, grouped
 from dnsproxy.rules.matcher import Matcher
@@ -16,7 +16,17 @@ if TYPE_CHECKING:
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.statements import DnsRules, Statement
 
-Texts: TypeAlias = tuple[str, ...]  # of patterns, in their canonical form
+
+class PatternMatch(NamedTuple):
+    """A pattern that matches a name. Names with equal matches get the same verdict."""
+
+    text: str  # in its canonical form
+    excepting: tuple[
+        Listed, ...
+    ] = ()  # These lists may have the pattern too, but their entries except the name.
+
+
+PatternMatches: TypeAlias = tuple[PatternMatch, ...]
 K = TypeVar("K", "DnsRules", "Statement")
 V = TypeVar("V")
 
@@ -65,38 +75,48 @@ class NameIndex:
             self.ids.setdefault(pattern, len(self.ids))
             self._grants.setdefault(pattern.text, {}).setdefault(statement, []).append(grant)
 
-    def match(self, name: bytes) -> Texts:
+    def match(self, name: bytes) -> PatternMatches:
         """Return the patterns that match a wire name, in the order in which the documents first have them."""
         ids = self._match_written(name)
         if not self._lists:
-            return tuple(map(self._texts.__getitem__, ids))
+            return tuple([PatternMatch(self._texts[number]) for number in ids])
         texts, waiting = [], list(ids)
         for listed, written_before in self._lists.items():
             while waiting and waiting[0] < written_before:
                 texts.append(self._texts[waiting.pop(0)])
             texts += (listed.pattern(number).text for number in listed.matching(name))
         texts += map(self._texts.__getitem__, waiting)
-        return tuple(dict.fromkeys(texts))
+        excepting = tuple([listed for listed in self._lists if listed.excepts(name)])
+        return tuple([PatternMatch(text, excepting) for text in dict.fromkeys(texts)])
 
     def has(self, pattern: Pattern) -> bool:
         """Tell whether this very pattern is here."""
-        return pattern in self.ids or any(listed.with_text(pattern.text) for listed in self._lists)
+        if pattern in self.ids:
+            return True
+        holders = (listed for listed in self._lists if listed.with_text(pattern.text))
+        return any(
+            not (listed.excepted and all(map(listed.excepts, pattern.examples()))) for listed in holders
+        )
 
-    def dns_rules(self, text: str) -> dict[DnsRules, Rule]:
+    def dns_rules(self, match: PatternMatch) -> dict[DnsRules, Rule]:
         """Return the first entry with a pattern in each list of DNS rules. Do not change the result."""
-        found = self._dns_rules.get(text, {})
+        found = self._dns_rules.get(match.text, {})
         for dns, entry in self._listed_dns_rules:
-            for number in entry.listed.with_text(text)[:1]:
+            if entry.listed in match.excepting:
+                continue
+            for number in entry.listed.with_text(match.text)[:1]:
                 (rule,) = entry.values(number)
                 if dns not in found or _place(rule) < _place(found[dns]):
                     found = self._in_order(found | {dns: rule})
         return found
 
-    def grants(self, text: str) -> dict[Statement, list[Grant]]:
+    def grants(self, match: PatternMatch) -> dict[Statement, list[Grant]]:
         """Return the grants of a pattern in each statement. Do not change the result."""
-        found = self._grants.get(text, {})
+        found = self._grants.get(match.text, {})
         for statement, entry in self._listed_grants:
-            grants = [grant for _, grant in entry.pairs(entry.listed.with_text(text))]
+            if entry.listed in match.excepting:
+                continue
+            grants = [grant for _, grant in entry.pairs(entry.listed.with_text(match.text))]
             if grants:
                 in_order = sorted(found.get(statement, []) + grants, key=lambda grant: _place(grant.rule))
                 found = self._in_order(found | {statement: in_order})

@@ -21,7 +21,7 @@ from typing import TypeAlias
 
 from dnsproxy.rules.entries import leading_dot, no_name, split_address, to_ascii
 from dnsproxy.util.text import placeholder
-from dnsproxy.wire.names import MAX_LABEL, check_lengths, labels
+from dnsproxy.wire.names import MAX_LABEL, check_lengths, from_labels, labels
 
 __all__ = [
     "MAX_PATTERN", "Pattern", "Pieces", "fits", "is_sayable", "match_name", "match_pattern", "no_name",
@@ -35,6 +35,7 @@ Pieces: TypeAlias = tuple[bytes, ...]
 
 _ALPHABET = b"-_0123456789abcdefghijklmnopqrstuvwxyz"  # names are lower-cased
 _LEGAL = re.compile(r"[-A-Za-z0-9_.*]+").fullmatch
+_ANY_TEXT = b"_-_"  # stands for a star: no entry has it, so only another star matches it
 _STARS = re.compile(r"\*+")
 _STARS_ALONE = re.compile(r"\*+\.").fullmatch
 _STARS_IN_FRONT = re.compile(r"^\*\*+\.")
@@ -65,6 +66,19 @@ class Pattern:
     def stray_stars(self) -> bool:
         """Tell whether the document has a `**` that means one star only, because it is no label in front."""
         return not self.everything and "**" in _STARS_IN_FRONT.sub("", self.written)
+
+    @property
+    def fixed_labels(self) -> str:
+        """The labels behind the last one with a star, without a final dot."""
+        _, star, end = self.text.rpartition("*")
+        return (end.partition(".")[2] if star else end).removesuffix(".")
+
+    def examples(self) -> list[bytes]:
+        """Return wire names that stand for all names of the pattern."""
+        filled = [_ANY_TEXT.join(pieces) for pieces in self.labels]
+        # No list of `*.`, `*.*.` and so on is expected to reach the last depth, so only `**.` matches there.
+        depths = (1, 2, 3, 20) if self.deep or self.everything else (0,)
+        return [from_labels([_ANY_TEXT] * depth + filled) for depth in depths]
 
     def zones(self) -> list[str]:
         """Return patterns, as text, of all names above those that this pattern matches."""

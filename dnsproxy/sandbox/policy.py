@@ -61,6 +61,8 @@ def load(options: Options) -> tuple[Contribution, set[str]]:
 class _GivenLists(Lists):
     """The lists of --allow-file. Unlike those of a policy, they may have addresses and `*`."""
 
+    may_allow_addresses = True
+
     def __init__(self, paths: Sequence[Path]) -> None:
         super().__init__()
         self.errors: list[Problem] = []

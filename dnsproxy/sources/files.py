@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -23,6 +24,7 @@ from dnsproxy.rules.loading import assemble, joined, load
 from dnsproxy.rules.parsing import FileParser, ParsedFile
 from dnsproxy.rules.statements import lists_of
 from dnsproxy.sources import folder, list_files
+from dnsproxy.sources.cut_lists import CutList, ListGuard
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util.files import Mark, TextReader
 from dnsproxy.util.tuples import new_fields_from
@@ -62,23 +64,29 @@ class Loaded(NamedTuple):
     missing: tuple[Problem, ...] = ()  # those of `unread` that are meant to be in force
     warnings: tuple[Problem, ...] = ()  # errors in documents that are in force all the same
     inputs: _Inputs | None = None
+    cut_lists: tuple[CutList, ...] = ()  # those that have lost most of their names since the former load
 
 
-def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
+def load_documents(config: Config, former: Loaded | None = None, *, holds_cut_lists: bool = False) -> Loaded:
     """Read and check all documents; DocumentError names every fault in the policies.
 
     A fault in a document of DynDNS is no reason against a policy: it stands in `records.faults`.
 
     Files that have not changed since the `former` load are not read again, and yield the same objects. If no
     endpoint or statement has changed, `endpoints` and `policy` are the former objects too.
+    With `holds_cut_lists`, a list that has lost most of its names keeps its former version.
     """
     known = former.inputs if former and former.inputs else _Inputs()
     texts = TextReader(known.texts)
+    read_list = partial(list_files.read, tolerant=config.has(Behaviour.TOLERANT_LISTS))
+    guarded = former.policy.statements if former and config.has(Behaviour.CUT_LISTS) else ()
+    lists = ListGuard(read_list, guarded, holds=holds_cut_lists)
     parser = FileParser(
         known.files,
         server_names=config.policy.server_names == "check",
-        read_list=list_files.read,
+        read_list=lists.read,
         denied_stars=config.has(Behaviour.DENIED_STARS),
+        tolerant_lists=config.has(Behaviour.TOLERANT_LISTS),
     )
     selection = folder.configured(
         config.policy, optional=config.has_sources, texts=texts, parser=parser, lenient=True
@@ -117,6 +125,7 @@ def load_documents(config: Config, former: Loaded | None = None) -> Loaded:
             replace(error, message=f"{error.message}; it is loaded as written") for error in content.warnings
         ),
         inputs=_Inputs(texts.known, parser.files, of_records, of_policy, known.undeclared_host),
+        cut_lists=tuple(lists.cut.values()),
     )
 
 

@@ -15,8 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def read(policy_file: str, path: str) -> str:
-    """Return the text of a list. DocumentError if it is not a complete file below the policy's directory."""
+def read(policy_file: str, path: str, *, tolerant: bool = False) -> str:
+    """Return the text of a list. DocumentError if it is not a complete file below the policy's directory.
+
+    With `tolerant`, an octet that is not UTF-8 spoils only its own line.
+    """
     policy = Path(policy_file)
     if not policy.is_file():  # A pipe has no directory.
         raise DocumentError.of(path, documents.NO_LIST_HERE)
@@ -24,7 +27,7 @@ def read(policy_file: str, path: str) -> str:
         raise DocumentError.of(path, "is a link that leads out of the policy's directory: copy it there")
     if files.is_missing(Path(path)):
         raise DocumentError.of(path, "does not exist: create it, or remove its entry")
-    text = files.read_text(Path(path), lists.MAX_SIZE)
+    text = files.read_text(Path(path), lists.MAX_SIZE, errors="replace" if tolerant else "strict")
     if not text or text.isspace():
         message = "is empty and may have been truncated: restore it, or write a comment if it has no names"
         raise DocumentError.of(path, message)

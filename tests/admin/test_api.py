@@ -330,7 +330,7 @@ async def test_a_reload_answers_with_the_faults_or_with_success(tmp_path):
     async with asking(world, tmp_path) as call:
         assert await call("POST", "/v1/reload") == (
             200,
-            {"reloaded": True, "faults": [], "needs-restart": []},
+            {"reloaded": True, "faults": [], "needs-restart": [], "notes": []},
         )
         world.faults = {"policies": "p.yaml:1:1: no"}
         status, body = await call("POST", "/v1/reload")

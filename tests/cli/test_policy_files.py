@@ -236,7 +236,9 @@ ENTRY_WITH = {
 }
 
 
-@pytest.mark.parametrize("field", sorted(documents.Allow.model_fields.keys() - {"file", "subdomains"}))
+@pytest.mark.parametrize(
+    "field", sorted(documents.Allow.model_fields.keys() - {"file", "subdomains", "exceptions"})
+)
 def test_each_field_of_an_entry_is_saved(run, policy, field):
     entry = ENTRY_WITH[field]
     run("allow", json.dumps(entry), "-e", "ci", "--save")

@@ -38,7 +38,7 @@ def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
     wait_for(lambda: "documents loaded" in (tmp_path / "log").read_text(), "the documents")
     assert ask_admin(path, "POST", "/v1/reload") == (
         200,
-        {"reloaded": True, "faults": [], "needs-restart": []},
+        {"reloaded": True, "faults": [], "needs-restart": [], "notes": []},
     )
     status, ready = ask_admin(path, "GET", "/readyz")
     assert (status, ready["status"]) == (200, "ok")

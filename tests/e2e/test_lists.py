@@ -68,3 +68,51 @@ def test_downloaded_lists_are_applied_shown_and_never_replaced_by_an_error_page(
         site.stop()
         site.start()  # with the rules that loaded last
         assert resolving() == list(NAMES[:4])
+
+
+def test_a_list_survives_typing_errors_and_cut_downloads_and_gets_the_exception_that_why_prints():
+    with sites.site() as site, site.serve():
+        site.nsd(
+            {"example.com": "\n".join([*(f"{name} A {ADDRESS}" for name in NAMES), "tv CNAME ads.video"])}
+        )
+        lists = site.policies / "lists"
+        lists.mkdir()
+        settings = {"defaults": "0.8.0", "firewall": {"inside": ["client", "other"]}}
+        ads = f"||video.example.com^\n@@||www.video.example.com^\nshop.example/ads\n{UNUSED}"
+
+        def download(text):
+            (lists / "download").write_text(text)
+            (lists / "download").rename(lists / "ads.txt")
+
+        def resolving():
+            dig = "dig", "+short", f"@{PROXY}"
+            return [name for name in (*NAMES, "tv") if site.client.run(*dig, f"{name}.example.com").stdout]
+
+        def said(*arguments):
+            result = site.dnsproxy(*arguments, "--config", site.config, check=False)
+            return " ".join((result.stdout + result.stderr).split())
+
+        (lists / "video.txt").write_text("video.example.com\ntv.example.com\ncom")
+        download(ads)
+        site.write(POLICY, **settings)
+        site.start()
+        assert resolving() == ["www.video"]
+        line = 'except: ["ads.video.example.com"]'
+        assert line in said("why", "tv.example.com", "-e", "client")
+
+        download("Forbidden")
+        wait_for(lambda: "has lost 1,500 of its 1,501 names" in said("status"), "the finding")
+        site.write(POLICY.replace("ads.txt,", f"ads.txt, {line},"), **settings)
+        wait_for(lambda: resolving() == ["www.video", "ads.video", "tv"], "the exception")
+        said("allow", "music.example.com:443", "-e", "client", "--save")
+        assert resolving() == ["www.video", "ads.video", "music", "tv"]
+
+        site.stop()
+        download("<html>503</html>\n")
+        site.start()  # with the rules that loaded last
+        assert resolving() == ["www.video", "ads.video", "music", "tv"]
+
+        download("Forbidden")
+        assert "has lost 1,500 of its 1,501 names" in said("reload")
+        assert resolving() == [*NAMES[:5], "tv"]
+        assert "has lost" not in said("status")

@@ -14,7 +14,9 @@ from dnsproxy.wire import addresses, names
 
 ADDRESS = "93.184.216.34"
 
-LATEST_GAINS = "start, DynDNS, resolv, own, list, see connections, status fails, repaired, stable"
+LATEST_GAINS = (
+    "start, DynDNS, resolv, own, list, see connections, status fails, repaired, stable, invalid, lost"
+)
 
 
 def doctor(text):

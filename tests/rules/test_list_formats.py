@@ -19,7 +19,7 @@ NAMES = "a.test", "x.a.test", "y.x.a.test"
 ONLY_NAME, BELOW, DOMAIN = list(NAMES[:1]), list(NAMES[1:]), list(NAMES)
 
 
-def load(text, key, *, denied_stars=False, annotations=(), **entry):
+def load(text, key, *, denied_stars=False, tolerant=False, annotations=(), **entry):
     spec = {"endpointSelector": {"matchLabels": {"reserved:host": ""}}}
     if key == "sets":
         key, spec = "allow", spec | {"mode": "sets", "set": "4#inet#fw4#routed4"}
@@ -27,7 +27,10 @@ def load(text, key, *, denied_stars=False, annotations=(), **entry):
     metadata = {"name": "p", "annotations": dict(annotations)}
     document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": metadata, "spec": spec}
     return loading.load(
-        [("p.yaml", json.dumps(document))], read_list=lambda *_: text, denied_stars=denied_stars
+        [("p.yaml", json.dumps(document))],
+        read_list=lambda *_: text,
+        denied_stars=denied_stars,
+        tolerant_lists=tolerant,
     )
 
 
@@ -37,13 +40,13 @@ def matched(text, key, **entry):
     return [name for name, verdict in verdicts.items() if verdict.rule is not None]
 
 
-def warnings(text, key):
-    return [str(note) for note in load(text, key)[1].notes]
+def warnings(text, key, **entry):
+    return [str(note) for note in load(text, key, **entry)[1].notes]
 
 
-def errors(text, key="allow"):
+def errors(text, key="allow", **entry):
     with pytest.raises(DocumentError) as raised:
-        load(text, key)
+        load(text, key, **entry)
     return [str(problem) for problem in raised.value.problems]
 
 
@@ -278,7 +281,7 @@ def test_the_plain_error_of_a_web_server_is_called_so(page):
     assert "error message of a web server" in error
 
 
-@pytest.mark.parametrize("line", ["@@||a.test^$important", "||a.test^$third-party", "a.test$dnstype=AAAA"])
+@pytest.mark.parametrize("line", ["@@||a.test^$badfilter", "||a.test^$third-party", "a.test$dnstype=AAAA"])
 def test_a_rule_for_a_whole_domain_is_skipped_for_its_modifier(line):
     (warning,) = warnings(f"other.test\n{line}", "allow")
     assert "a rule with a modifier" in warning

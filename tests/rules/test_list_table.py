@@ -140,8 +140,8 @@ class Twin:
         )
 
     def lost_in(self, other):
-        entries = Edits().narrowing(self.policy.statements, other.policy.statements)
-        return {(entry.rule.policy, entry.rule.text, entry.denies) for entry in entries}
+        edits = Edits().narrowing(self.policy.statements, other.policy.statements)
+        return {(entry.rule.policy, entry.rule.text, entry.denies) for entries in edits for entry in entries}
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -100,6 +100,11 @@ OWN_RULES_ERRORS: >-
 OPEN_RULES_FAIL: >-
   `status` exits with 0 in the states `sets only` and `auditing`, whatever your rules do
   ([more](troubleshooting.md#findings)).
+TOLERANT_LISTS: >-
+  One invalid line is an error, and a last line without a line end always counts. Exceptions under `deny`, `$important`, AdGuard's exact
+  names and dnsmasq's blocking lines are skipped ([more](policy.md#lists-in-files)).
+CUT_LISTS: >-
+  The daemon applies such a list at once ([more](policy.md#updating-a-list)).
 DENIED_STARS: >-
   Such a line denies the names below NAME, but NAME still resolves
   ([more](policy.md#lists-in-files)).

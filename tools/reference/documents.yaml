@@ -63,6 +63,7 @@ _Entry:
   file: >-
     The entry stands for each line of this list, such as `lists/video.txt`. The file must be below the directory of the policy.
   subdomains: If true, each name in the `file` also matches all names below it, unless its line says `full:` or `DOMAIN,`.
+  except: These names and patterns are taken out of the `file`, for this entry only. That neither allows nor denies them.
 Resolve:
   cnames: >-
     If true, a client may ask for the CNAME targets of these names, and the entry also matches a name that is itself

@@ -25,7 +25,7 @@ from dnsproxy.wire import addresses, names
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 
-    from dnsproxy.explain.diff.edits import Entry
+    from dnsproxy.explain.diff.edits import Entry, UsedPatterns
     from dnsproxy.explain.diff.sides import EndpointRules, OpenPorts
     from dnsproxy.proxy.records.seen import SeenConnection, SeenName
     from dnsproxy.rules.compiled import Flow
@@ -77,6 +77,7 @@ class Traffic:
     """A copy of what the daemon remembers of an endpoint. `server` is its usual DNS server."""
 
     use_of: Callable[[Rule], EntryUse | None] = lambda _: None
+    used_patterns: UsedPatterns = lambda *_: set()
     server: bytes = b""
     used: dict[bytes, UsedName] = field(default_factory=dict)
     cname_targets: dict[bytes, list[bytes]] = field(default_factory=dict)
@@ -111,7 +112,7 @@ class Comparison:
                 self._used[name] = used
         self.since = min((used.last for used in self._used.values()), default=None)
 
-    def changes(self, narrowing: Sequence[Entry]) -> Iterator[Change]:
+    def changes(self, narrowing: Sequence[Iterator[Entry]]) -> Iterator[Change]:
         """Yield all changes. `narrowing` are the edits that can take something away."""
         for name, used in self._used.items():
             if change := self._of_name(name, self._verdicts[name], used.addresses):
@@ -227,31 +228,40 @@ class Comparison:
             for target in list(map(_text, seen.names)) or [addresses.to_text(seen.address)]:
                 yield change._replace(target=target, last=seen.last, ports=(port_text(protocol, port, port),))
 
-    def _of_entries(self, narrowing: Iterable[Entry]) -> Iterator[Change]:
+    def _of_entries(self, narrowing: Iterable[Iterator[Entry]]) -> Iterator[Change]:
         """Judge the edited entries, for the traffic that the caches do not have."""
         # A list can be long. So without any evidence, the first entry of a file stands for the others.
         denials: dict[str, Rule] = {}
         reported_files: set[str] = set()
-        for rule, pattern, denies in narrowing:
-            if denies:
-                denials.setdefault(rule.file, rule)
-            elif pattern is not None:
+        judged: set[Entry] = set()  # An entry comes once for its lookups, and once for its connections.
+        for entries in narrowing:
+            for entry in entries:
+                rule, pattern, denies = entry
+                if denies:
+                    denials.setdefault(rule.file, rule)
+                    break
+                if pattern is None:
+                    yield from self._of_addresses(rule)
+                    continue
                 use = self._traffic.use_of(rule)
                 has_history = use is not None and self.since is not None
                 was_used = use is not None and use.last is not None
                 if not was_used and (has_history or rule.file in reported_files):
-                    continue
-                if change := self._of_pattern(pattern, rule, use):
+                    break  # The used lines of a list come first, so the same holds for all that follow.
+                if entry not in judged and (change := self._of_pattern(pattern, rule, use)):
                     reported_files.add(rule.file)
                     yield change
-            elif self._new.restriction in ("restricted", "blocked"):
-                reason = "its addresses or ports were removed or changed, and their use is not recorded"
-                yield Change("unknown", reason, rule.text, rule)
+                judged.add(entry)
         if self._old.endpoint is not None and not self._new.selection.enforces_nothing:
             for rule in denials.values():
                 yield Change(
                     "unknown", "new restrictions in this file may match unrecorded traffic", rule=rule
                 )
+
+    def _of_addresses(self, rule: Rule) -> Iterator[Change]:
+        if self._new.restriction in ("restricted", "blocked"):
+            reason = "its addresses or ports were removed or changed, and their use is not recorded"
+            yield Change("unknown", reason, rule.text, rule)
 
     def _of_pattern(self, pattern: Pattern, rule: Rule, use: EntryUse | None) -> Change | None:
         """Judge an entry by examples of the names and addresses that it may have allowed."""
@@ -269,12 +279,13 @@ class Comparison:
             if use is None or use.last is None:
                 return change.doubted("no history shows whether this or other edited entries are needed")
             change = change._replace(last=use.last)
-            if "*" in pattern.text or change.ports or len(self._servers) > 1:
+            # The record is that of the whole entry, even if an exception takes only one name out of it.
+            if "*" in rule.text or change.ports or len(self._servers) > 1:
                 return change.doubted("not all names and addresses that used this entry are remembered")
             return change.doubted("another endpoint may be the one that used it") if use.is_shared else change
         return None
 
-    def _blind_spots(self, narrowing: Sequence[Entry]) -> Iterator[str]:
+    def _blind_spots(self, narrowing: Sequence[Iterator[Entry]]) -> Iterator[str]:
         """Yield the reasons why any traffic of the endpoint may be lost."""
         old, new = self._old, self._new
         for name in sorted(new.selection.sets.difference(old.force.policy.sets)):

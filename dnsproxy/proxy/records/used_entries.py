@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dnsproxy.cache.aliases import Aliases
     from dnsproxy.proxy.queries import Query
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.name_index import NameIndex
+    from dnsproxy.rules.name_index import NameIndex, PatternMatch
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.policy import Policy
 
@@ -95,7 +95,7 @@ class UsedEntries:
             self._note_patterns(endpoint, index, index.match(name), at)
 
     def _note_patterns(
-        self, endpoint: Endpoint, index: NameIndex, patterns: Iterable[str], at: float
+        self, endpoint: Endpoint, index: NameIndex, patterns: Iterable[PatternMatch], at: float
     ) -> None:
         for pattern in patterns:
             for rule in index.dns_rules(pattern).values():

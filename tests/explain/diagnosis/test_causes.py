@@ -184,6 +184,10 @@ CASES = {
         {**OPEN, "down": "Connection refused"},
         "nothing here blocks api.example.com, but the server accepts no connection: Connection refused",
     ),
+    "_just_misses_sets": (
+        {**OPEN, "near_set": ("**.example.com would", '- "**.example.com"')},
+        "default/ci may resolve api.example.com, but it fills no set",
+    ),
     "_unrestricted": (
         {**OPEN, "free": "it is in audit mode"},
         "nothing here blocks api.example.com for default/ci: it is in audit mode",
@@ -195,6 +199,7 @@ CASES = {
     "_is_open": (OPEN, "default/ci may connect to api.example.com on 443/tcp"),
 }
 FINE = {
+    "_just_misses_sets",
     "_was_reset",
     "_only_looked_up",
     "_never_seen",

@@ -1,0 +1,148 @@
+"""What `defaults: "0.8.0"` makes of the lines of a downloaded list, and what older defaults still do."""
+
+import pytest
+from rules.test_list_formats import BELOW, DOMAIN, ONLY_NAME, errors, load, matched, warnings
+
+from dnsproxy.explain import list_notes
+from dnsproxy.explain.entries import overrides
+from dnsproxy.rules.pattern import match_pattern
+from dnsproxy.wire import names
+
+
+def filler(count):
+    return "".join(f"n{number}.example\n" for number in range(count))
+
+
+@pytest.mark.parametrize(
+    ("line", "key", "expected"),
+    [
+        ("@@||a.test^$important", "allow", DOMAIN),
+        ("@@|a.test^$important", "allow", ONLY_NAME),
+        ("@@|A.test^|", "resolve", ONLY_NAME),
+        ("||a.test^$important", "deny", DOMAIN),
+        ("|a.test|", "deny", ONLY_NAME),
+        *((f"address=/b.test/.a.test/{null}", "deny", DOMAIN) for null in ("#", "", "0.0.0.0", "::")),
+        ("server=/a.test/", "deny", DOMAIN),
+        ("local=/a.test/ # why", "deny", DOMAIN),
+    ],
+)
+def test_a_newer_form_needs_the_new_defaults(line, key, expected):
+    text = f"other.test\n{line}\n"
+    assert matched(text, key, tolerant=True, subdomains=True) == expected
+    assert warnings(text, key, tolerant=True) == []
+    assert matched(text, "allow" if key == "deny" else "deny", tolerant=True) == []
+    assert matched(text, key) == []
+    assert 'defaults: "0.8.0"' in warnings(text, key)[0]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(
+            "address=/a.test/192.0.2.1",
+            "server=/a.test/127.0.0.1",
+            "server=/a.test/#",
+            "server=//",
+            "address=/#/",
+        ),
+        *("||a.test^$important,client=tv", "||a.test^$badfilter", "||a.test$important", "a.test##.banner"),
+    ],
+)
+def test_a_line_with_another_meaning_denies_nothing(line):
+    assert matched(f"other.test\n{line}", "deny", tolerant=True) == []
+    assert "1 line is skipped" in warnings(f"other.test\n{line}", "deny", tolerant=True)[0]
+
+
+@pytest.mark.parametrize("line", ["a.test#why", "a.test @cn# why"])
+def test_a_comment_needs_no_space(line):
+    assert matched(line, "allow", tolerant=True) == ONLY_NAME
+
+
+@pytest.mark.parametrize(
+    ("line", "key", "entry"),
+    [
+        ("x.a.test/ads", "deny", {}),
+        ("<<<<<<< HEAD", "deny", {}),
+        ("x.a.test:443", "deny", {}),
+        ("192.0.2.1", "allow", {}),
+        ("*.*.*", "allow", {}),
+        ("x.a.test:22", "allow", {"ports": [443]}),
+        ("x*.a.test:22", "resolve", {}),
+    ],
+)
+def test_one_bad_line_in_a_hundred_is_skipped(line, key, entry):
+    text = f"a.test\n{line}\n{filler(98)}"
+    assert matched(text, key, tolerant=True, **entry) == ONLY_NAME
+    assert not load(text, key, tolerant=True, **entry)[1].statements[0].opened
+    (warning,) = warnings(text, key, tolerant=True, **entry)
+    assert warning.startswith(f"list:2:1: 1 line is skipped, {line!r}")
+
+    assert errors(text, key, **entry)
+    assert errors(f"{text}another/one\n", key, tolerant=True, **entry)
+    assert errors(text.replace("n0.example", "# a comment"), key, tolerant=True, **entry)
+
+
+def test_many_bad_lines_of_a_long_list_share_one_short_warning():
+    text = "".join(f"{'x' * 999}/{number}\n" for number in range(20)) + filler(2000)
+    (warning,) = warnings(text, "deny", tolerant=True)
+    assert "20 lines are skipped" in warning
+    assert len(warning) < 500
+
+
+def test_a_page_around_a_list_is_an_error():
+    assert "HTML page" in errors(f"<html><pre>\n{filler(500)}</pre></html>", "deny", tolerant=True)[0]
+
+
+@pytest.mark.parametrize("start", ["", "a.test\n"])
+@pytest.mark.parametrize("suffix", ["com", "co.uk"])
+@pytest.mark.parametrize("front", [".", "**.", "*.", "domain:", "+.", "payload:\n- .", ""])
+def test_a_last_line_that_was_cut_off_opens_no_public_suffix(start, front, suffix):
+    def covers(text, key="allow", *, tolerant=True):
+        table, policy = load(text, key, tolerant=tolerant, subdomains=not front)
+        return policy.view(table.host).verdict(names.from_text(f"stranger.{suffix}")).rule is not None
+
+    text = start + front + suffix
+    assert not covers(text)
+    assert not covers(text, "resolve")
+    assert "no line end" in warnings(text, "allow", tolerant=True, subdomains=not front)[0]
+    assert covers(f"{text}\n")
+    assert covers(text, "deny")
+    assert covers(text, tolerant=False)
+
+
+def test_any_other_last_line_needs_no_line_end():
+    assert matched("payload:\n- .a.test", "allow", tolerant=True) == BELOW
+    assert warnings("nas", "allow", tolerant=True) == []
+
+
+def test_a_list_of_exceptions_alone_is_no_block_list():
+    assert "under `allow`" in errors("@@||a.test^", "deny", tolerant=True)[0]
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [{"except": ["192.0.2.1"]}, {"except": ["a.test:443"]}, {"file": None, "name": "a.test", "except": []}],
+)
+def test_except_takes_only_names_out_of_a_list(entry):
+    assert "spec.deny[0].except" in errors("a.test", "deny", **entry)[0]
+
+
+@pytest.mark.parametrize(("more", "entry"), [("@@|x.a.test^", {}), ("", {"except": ["x.a.test"]})])
+def test_a_zone_with_an_exception_keeps_its_keys_and_can_be_granted(more, entry):
+    table, policy = load(f"||a.test^\n||b.test^\n{more}", "deny", tolerant=True, **entry)
+    for zone, has_exception in ("a.test", True), ("b.test", False):
+        assert policy.view(table.host).is_above(names.from_text(zone)) == has_exception
+        assert bool(overrides.of_pattern(policy, table.host, match_pattern(f"**.{zone}"))) != has_exception
+
+
+@pytest.mark.parametrize("line", ["192.0.2.{}", "a**{}.test"])
+def test_a_remark_comes_once_for_a_list(line):
+    _, policy = load("\n".join(map(line.format, range(200))), "deny")
+    (note,) = policy.notes + policy.sets_only(inside=False, host=False)
+    assert "199 more lines" in note.message
+
+
+def test_a_star_in_a_list_for_sets_gets_a_note():
+    (note,) = list_notes.notes(load("*.a.test", "sets")[1], None)
+    assert "subdomains: true" in note.message
+    assert not list(list_notes.notes(load("*.a.test", "sets", subdomains=True)[1], None))

@@ -1,0 +1,42 @@
+"""A new version of a list that is damaged, or much shorter."""
+
+import pytest
+from rules.test_tolerant_lists import filler
+from sources.test_list_files import policy, verdict
+
+from dnsproxy import config
+from dnsproxy.sources.files import load_documents
+
+
+def load(folder, text, former=None, *, defaults="0.8.0", holds=True, **entry):
+    (folder / "policy.yaml").write_text(policy("deny", **entry))
+    (folder / "list").write_text(text, encoding="latin-1")
+    settings = config.read(f'{{defaults: "{defaults}", policy: {{directory: {folder}}}}}', "settings")
+    return load_documents(settings, former, holds_cut_lists=holds)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "defaults", "is_held"),
+    [(100, 49, "0.8.0", True), (100, 50, "0.8.0", False), (99, 1, "0.8.0", False), (100, 1, "0.7.0", False)],
+)
+def test_a_long_list_may_not_lose_over_half_of_its_names(tmp_path, before, after, defaults, is_held):
+    former = load(tmp_path, filler(before), defaults=defaults)
+    loaded = load(tmp_path, filler(after), former, defaults=defaults)
+    assert verdict(loaded, "n98.example").by_deny == bool(loaded.cut_lists) == is_held
+
+
+def test_a_cut_list_waits_for_a_request_or_a_better_version_while_other_edits_apply(tmp_path):
+    held = load(tmp_path, "Forbidden", load(tmp_path, filler(200)))
+    held = load(tmp_path, "Forbidden", held, subdomains=True)
+    assert verdict(held, "www.n1.example").by_deny
+    assert not load(tmp_path, filler(150), held).cut_lists
+
+    asked = load(tmp_path, "Forbidden", held, holds=False)
+    assert verdict(asked, "n1.example").allowed
+    assert "lost 199 of its 200 names" in str(asked.cut_lists[0])
+
+
+def test_an_octet_that_is_not_utf_8_spoils_only_its_line(tmp_path):
+    loaded = load(tmp_path, f"# für alle\nmüll.example\n{filler(100)}")
+    assert verdict(loaded, "n1.example").by_deny
+    assert "1 line is skipped" in str(loaded.notes[0])
