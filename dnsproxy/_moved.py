@@ -88,6 +88,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "handover": ("daemon.handover",),
     "histogram": ("util.histogram",),
     "host": ("linux.host",),
+    "install.rule_lines": ("firewall.rule_lines",),
     "learn": ("explain.learning.learn",),
     "logs": ("daemon.logs",),
     "loops": ("daemon.eventloop",),
