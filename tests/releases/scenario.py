@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from unittest.mock import patch
 
+import daemon_logs
 import dns.message
 import dns.query
 import program
@@ -147,7 +148,9 @@ class Daemon:
             return program.Program(*words, output=out, error=log)
         command = [sys.executable, "-c", f"{prelude}\nfrom dnsproxy.cli import main; main()", *words]
         with out.open("w") as output, log.open("w") as errors:
-            return subprocess.Popen(command, stdout=output, stderr=errors, cwd=self.checkout)
+            process = subprocess.Popen(command, stdout=output, stderr=errors, cwd=self.checkout)
+        daemon_logs.watch(process, log)
+        return process
 
     def python(self, *arguments):
         """Run Python with this version of the package."""
