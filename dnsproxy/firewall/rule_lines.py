@@ -16,6 +16,7 @@ REFUSAL: Final = REPORT, "meta l4proto tcp reject with tcp reset", "reject"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
+KEEPS_APART: Final = "no lookup goes astray when a source port is used again"
 _MATCH: Final = {"4": "ip", "6": "ip6"}  # by IP version; a table for that version alone has the same word
 _LOOPBACK: Final = {"4": "127.0.0.1", "6": "::1"}
 
@@ -52,7 +53,7 @@ def by_table(texts: Iterable[str]) -> dict[str, list[UserSet]]:
     return tables
 
 
-def for_table(sets: Sequence[UserSet], mark: int) -> dict[str, list[str]]:
+def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> dict[str, list[str]]:
     """Return the lines for a table with these sets, by where they go. None of them refuses anything."""
     declarations, admitted = [], []
     for each in sets:
@@ -60,9 +61,11 @@ def for_table(sets: Sequence[UserSet], mark: int) -> dict[str, list[str]]:
         admitted.append(
             f"{_MATCH[each.version]} daddr @{each.name} accept   # the addresses of allowed names"
         )
-    chain = f"{redirecting_chain(sets[0].family, mark)}   # {KEEPS_DNS}"
+    chains = [f"{redirecting_chain(sets[0].family, mark)}   # {KEEPS_DNS}"]
+    if has_zones:
+        chains.append(f"{zone_chain(mark)}   # {KEEPS_APART}")
     return {
-        f"Add this to your table {sets[0].table}": [*declarations, chain],
+        f"Add this to your table {sets[0].table}": [*declarations, *chains],
         "Add this to its chain at the hook `output`, before any rule that refuses": [
             'oifname "lo" accept   # queries for the proxy, and its answers',
             *redirected_queries(sets[0].family),
@@ -95,6 +98,20 @@ def redirecting_chain(family: str, mark: int) -> str:
         exempt.append("ip6 daddr fe80::/10")
     rules = "".join(f"{match} accept; " for match in exempt) + f"{REDIRECT};"
     return f"chain dns_to_proxy {{ type nat hook output priority -100; {rules} }}"
+
+
+def zone_rule(mark: int) -> str:
+    """Return the rule that tracks the proxy's queries apart from those that `redirecting_chain` redirects.
+
+    conntrack remembers whether it has redirected a source port, and does the same for the port's next user.
+    Zone 1 is free, because the zones of intercept.py have the numbers of the proxy's ports.
+    """
+    return f"meta mark {mark} {_IS_QUERY} ct original zone set 1"
+
+
+def zone_chain(mark: int) -> str:
+    """Return a chain that runs `zone_rule` before conntrack sees the packet, in one line."""
+    return f"chain dns_from_proxy {{ type filter hook output priority -300; {zone_rule(mark)}; }}"
 
 
 def redirected_queries(family: str) -> list[str]:

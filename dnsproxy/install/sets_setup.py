@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.daemon.closing.boot import SETS_DROP_IN
@@ -140,28 +141,43 @@ def _add_file_of_rules(setup: Setup, root: Path, mark: int) -> None:
         raise _refusal(f"the new rules would replace those in your table {TABLE}: rename that table")
     setup.files[RULES_UNIT] = setups.fill("dnsproxy-rules.service", empty_sets=_EMPTY_SETS)
     if not os.path.lexists(root / RULES):
-        setup.user_files[RULES] = setups.fill("dnsproxy-rules.nft", mark=mark)
+        rules, zone_rule = setups.fill("dnsproxy-rules.nft", mark=mark), rule_lines.zone_rule(mark)
+        # One rule that the kernel cannot take would keep the whole file from loading.
+        setup.user_files[RULES] = rules if has_zones(root) else rules.replace(zone_rule, f"# {zone_rule}")
     # Without a redirect in the file, the user may rely on queries to other servers.
     if RULES in setup.user_files or _redirects(text_of(root / RULES)):
-        chain, backup = rule_lines.redirecting_chain("inet", mark), RESOLV_CONF + BACKUP_SUFFIX
-        setup.files[REDIRECT_DROP_IN] = setups.fill(
-            "sets-redirect.conf", table=TABLE, chain=chain, backup=backup
-        )
+        _add_redirect_drop_in(setup, root, mark)
     setup.examples.append(f"{LOAD_RULES}   # loads /{RULES}, now and at each boot")
     setup.examples += [f"{command}   # it has `flush ruleset`" for command in missing_includes(root).values()]
+
+
+def _add_redirect_drop_in(setup: Setup, root: Path, mark: int) -> None:
+    fill = partial(setups.fill, "sets-redirect.conf", table=TABLE, backup=RESOLV_CONF + BACKUP_SUFFIX)
+    redirect = rule_lines.redirecting_chain("inet", mark)
+    without_zone = fill(chain=redirect)  # Release 0.7.0 wrote this text on every kernel.
+    with_zone = fill(chain=f"{redirect}; {rule_lines.zone_chain(mark)}")
+    setup.files[REDIRECT_DROP_IN] = with_zone if has_zones(root) else without_zone
+    if text_of(root / REDIRECT_DROP_IN) in (without_zone, with_zone):
+        setup.replaced.add(REDIRECT_DROP_IN)
+
+
+def has_zones(root: Path) -> bool:
+    """Tell whether the kernel has conntrack zones. One that cannot be asked is taken to, as nearly all do."""
+    trial = _run_nft(root, "--check", f"table inet dnsproxy-trial {{ {rule_lines.zone_chain(1)}; }}")
+    return trial is None or "not supported" not in trial.stderr
 
 
 def _add_lines_for_own_tables(setup: Setup, root: Path, mark: int) -> None:
     """Tell what each table needs, unless its rules use the sets already."""
     for table, sets in rule_lines.by_table(setup.sets).items():
         if not _used_sets(root, table, sets):
-            setup.own_lines |= rule_lines.for_table(sets, mark)
+            setup.own_lines |= rule_lines.for_table(sets, mark, has_zones=has_zones(root))
         # The lines need a running proxy, and the proxy needs its sets. So these come first, and empty.
         missing = [each.declaration for each in sets if not _nft(root, f"list set {table} {each.name}")]
         if missing:
             setup.steps.insert(0, f"nft 'table {table} {{ {'; '.join(missing)}; }}'")
     if setup.own_lines:
-        setup.examples.append(f"# Then let that chain refuse the rest, after this line: {rule_lines.REPORT}")
+        setup.examples.append('# Then refuse the rest, as "In your own table" in docs/sets.md shows.')
 
 
 def _used_sets(root: Path, table: str, sets: Sequence[rule_lines.UserSet]) -> list[str]:
@@ -185,12 +201,27 @@ def missing_lines(root: Path, mark: int, *, may_redirect: bool) -> list[str]:
             f"{rule_lines.redirecting_chain('inet', mark)}   # {rule_lines.KEEPS_DNS}",
         ]
         lines += ["# in the chain output, first:", *rule_lines.redirected_queries("inet")]
+    lines += _missing_zone(root, TABLE, "\n".join([rules, *lines]), mark)  # An offered redirect needs it too.
     if rules and not re.search(r"\blog\b.*\bgroup\b", rules):
         lines += [
             "# in the chain output, before the rules that reject:",
             f"{rule_lines.REPORT}   # for `why`",
         ]
     return lines
+
+
+def missing_in_own_tables(root: Path, sets: Collection[str], mark: int) -> list[str]:
+    """Return what the user's loaded tables lack, if they have the lines that an earlier release printed."""
+    lines = []
+    for table in rule_lines.by_table(sets):
+        lines += _missing_zone(root, table, _nft(root, f"list table {table}"), mark)
+    return lines
+
+
+def _missing_zone(root: Path, table: str, rules: str, mark: int) -> list[str]:
+    if mark and _redirects(rules) and "zone set" not in rules and has_zones(root):
+        return [f"# in the table {table}:", f"{rule_lines.zone_chain(mark)}   # {rule_lines.KEEPS_APART}"]
+    return []
 
 
 def missing_includes(root: Path) -> dict[str, str]:
@@ -310,10 +341,15 @@ def _has_line(path: Path, statement: str) -> bool:
 
 def _nft(root: Path, command: str) -> str:
     """Return the output of a command. It is empty after an error, and for the files of another machine."""
+    done = _run_nft(root, "--terse", command)
+    return done.stdout if done else ""
+
+
+def _run_nft(root: Path, *arguments: str) -> subprocess.CompletedProcess[str] | None:
     program = shutil.which("nft", path=service.UNIT_PATH)
     if program is None or root != root.parent:
-        return ""
-    return subprocess.run([program, "--terse", command], capture_output=True, text=True, check=False).stdout
+        return None
+    return subprocess.run([program, *arguments], capture_output=True, text=True, check=False)
 
 
 def _refusal(reason: str) -> ChoiceError:

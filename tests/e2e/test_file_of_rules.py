@@ -1,5 +1,10 @@
 """The file of rules that `init sets` writes, with real packets. system/test_sets_guide.py has the guide."""
 
+import json
+import socket
+from pathlib import Path
+
+import dns.message
 import pytest
 from e2e.test_firewall import reaches
 from firewall_world import send_igmp_report
@@ -7,11 +12,13 @@ from patience import wait_for
 from sets_guide import RESTRICT, block
 from sites import site
 
-from dnsproxy.install import setups
+from dnsproxy.install import sets_setup, setups
 
 pytestmark = pytest.mark.kernel
 
 NAME, ADDRESS, SERVER = "updates.example.com", "198.51.100.1", "192.0.2.53"
+SERVER6 = "2001:db8:53::53"
+RELEASED = Path(__file__).parents[1] / "releases/01cc0189/init.json"
 RULES = setups.fill("dnsproxy-rules.nft", mark=53)
 
 
@@ -22,7 +29,7 @@ def host(request):
         listen = ["127.0.0.1:53", "[::1]:53", "10.1.0.1:53"]
         made.write(block(RESTRICT, "yaml"), listen=listen, firewall={"inside": request.param})
         made.world.address("router", "fe80::53/64")
-        made.nsd({"example.com": f"* A {ADDRESS}"})
+        made.nsd({"example.com": f"* A {ADDRESS}"}, SERVER, SERVER6)
         made.router.run("nft", "-f", "-", stdin=RULES)
         made.start()
         yield made
@@ -39,6 +46,47 @@ def test_the_proxy_answers_whichever_server_is_asked(host, transport):
         assert look_up(host, NAME, server, transport) == [ADDRESS], server
         assert look_up(host, "other.example.com", server, transport) == [], server
     assert ADDRESS in host.router.run("nft", "list set inet allowlist allowed4").stdout
+
+
+def reaches_server(host, server, source_port, mark):
+    """Ask for a denied name, for which only the real server has an address."""
+    family = socket.AF_INET6 if ":" in server else socket.AF_INET
+    with host.router.call(lambda: socket.socket(family, socket.SOCK_DGRAM)) as asker:
+        asker.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, mark)
+        asker.settimeout(30)
+        asker.bind(("", source_port))
+        asker.connect((server, 53))
+        asker.send(dns.message.make_query("other.example.com", "A").to_wire())
+        return bool(dns.message.from_wire(asker.recv(2000)).answer)
+
+
+def astray(host, first_port):
+    """Count the queries that go the wrong way if a program and the proxy take turns on one source port."""
+    wrong = 0
+    for server in SERVER, SERVER6:
+        for port, marks in enumerate([(0, 53, 0), (53, 0, 53)], first_port):
+            wrong += sum(reaches_server(host, server, port, mark) != bool(mark) for mark in marks)
+    return wrong
+
+
+def test_the_next_user_of_a_source_port_does_not_inherit_its_way(host, tmp_path):
+    assert astray(host, 20_000) == 0
+
+    released = json.loads(RELEASED.read_text())["sets"][sets_setup.RULES]
+    host.router.run("nft", "-f", "-", stdin=released)
+    assert astray(host, 21_000) == 4
+
+    (tmp_path / "etc").mkdir()
+    (tmp_path / sets_setup.RULES).write_text(released)
+    offered = sets_setup.missing_lines(tmp_path, 53, may_redirect=True)
+
+    def for_loaded_table():
+        return sets_setup.missing_in_own_tables(Path("/"), sets_setup.SETS, 53)
+
+    assert host.router.call(for_loaded_table) == offered
+    host.router.run("nft", "-f", "-", stdin="\n".join(["table inet allowlist {", *offered, "}\n"]))
+    assert astray(host, 22_000) == 0
+    assert host.router.call(for_loaded_table) == []
 
 
 def test_a_query_for_a_link_local_server_fails_at_once(host):

@@ -1,7 +1,9 @@
 """`dnsproxy init sets`, and the recipes for sets beside each use. system/test_sets_guide.py has traffic."""
 
 import json
+import re
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -336,9 +338,11 @@ def test_init_docker_stops_beside_the_recipe_for_a_bridge_of_docker(run, tmp_pat
 def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
     template = " ".join(setups.fill("dnsproxy-rules.nft", mark=53).split())
     (sets,) = rule_lines.by_table(sets_setup.SETS).values()
-    *declarations, chain = next(iter(rule_lines.for_table(sets, 53).values()))
+    *declarations, redirect, zone = next(iter(rule_lines.for_table(sets, 53).values()))
     *_, rules = rule_lines.for_table(sets, 53).values()
-    of_chain = chain.partition("{ ")[2].partition("; }")[0].split("; ")
+    of_chain = []
+    for chain in redirect, zone:
+        of_chain += chain.partition("{ ")[2].partition("; }")[0].split("; ")
     for line in *declarations, *of_chain, *rules, rule_lines.REPORT:
         assert line.partition("   #")[0] in template
 
@@ -359,7 +363,7 @@ def test_the_lines_for_a_table_match_only_its_ip_versions(family, matches):
     assert ("ip6 daddr fe80::/10 accept" in rule_lines.redirecting_chain(family, 53)) == ("ip6" in matches)
 
 
-def test_only_a_file_of_0_6_0_lacks_lines(run, tmp_path):
+def test_a_file_of_0_6_0_lacks_lines(run, tmp_path):
     run("sets")
     assert sets_setup.missing_lines(tmp_path, 53, may_redirect=True) == []
     released = json.loads((RELEASED.parents[1] / "8ebb1947/init.json").read_text())["sets"]
@@ -368,6 +372,27 @@ def test_only_a_file_of_0_6_0_lacks_lines(run, tmp_path):
         lines = "\n".join(sets_setup.missing_lines(tmp_path, 53, may_redirect=may_redirect))
         assert (rule_lines.REDIRECT in lines, rule_lines.REPORT in lines) == (may_redirect, True)
         assert (rule_lines.redirected_queries("inet")[0] in lines) == may_redirect
+        assert (rule_lines.zone_chain(53) in lines) == may_redirect
+
+
+def test_the_drop_in_of_0_7_0_gets_the_zone_and_the_file_of_rules_stays(run, tmp_path):
+    released = json.loads((RELEASED.parents[1] / "01cc0189/init.json").read_text())["sets"]
+    run("sets")
+    for path in RULES, sets_setup.REDIRECT_DROP_IN:
+        write(tmp_path, path, released[path])
+    run("sets")
+    assert rule_lines.zone_chain(53) in (tmp_path / sets_setup.REDIRECT_DROP_IN).read_text()
+    assert (tmp_path / RULES).read_text() == released[RULES]
+
+
+@pytest.mark.parametrize("command", ["sets", WITH_OWN_SETS])
+@pytest.mark.parametrize(("error", "has_zone"), [("not supported", False), ("not permitted", True)])
+def test_a_kernel_without_zones_gets_no_rule_for_them(run, tmp_path, monkeypatch, command, error, has_zone):
+    refusal = SimpleNamespace(stdout="", stderr=f"Error: Could not process rule: Operation {error}")
+    monkeypatch.setattr(sets_setup, "_run_nft", lambda *_: refusal)
+    texts = [run(command), *(path.read_text() for path in tmp_path.rglob("*") if path.is_file())]
+    assert ("zone set" in re.sub("#.*", "", "\n".join(texts))) == has_zone
+    assert sets_setup.missing_lines(tmp_path, 53, may_redirect=True) == []
 
 
 def test_one_set_cannot_take_both_ip_versions(run, tmp_path):
@@ -396,13 +421,13 @@ def test_an_own_table_is_told_only_what_it_lacks(run, kernel):
     said = run(WITH_OWN_SETS)
     assert "nft 'table inet filter { set allowed6 { type ipv6_addr; }; }'" in said
     assert "set allowed4 { type ipv4_addr; }   # dnsproxy fills it" in said
-    assert rule_lines.REPORT in said
+    assert "refuse the rest" in said
 
     kernel["list set inet filter allowed6"] = "set allowed6 { }"
     kernel["list table inet filter"] = "ip daddr @allowed4 accept"
     said = run(WITH_OWN_SETS)
     assert "Next" in said
-    assert not any(text in said for text in ("nft 'table", "Add this", rule_lines.REPORT))
+    assert not any(text in said for text in ("nft 'table", "Add this", "refuse the rest"))
 
 
 @pytest.mark.parametrize(
