@@ -223,3 +223,28 @@ def test_the_rule_for_a_packet_with_an_extension_header_admits_it(host):
         rule = re.search("`(ip6 daddr .*)`", run(host, "why", "host"))[1]
         host.router.run("nft", f"insert rule inet allowlist output {rule}")
         assert sender.sendto(b"x", (BARE6, 7)) == 1
+
+
+def test_learn_and_why_print_the_same_rule_for_a_router_advertisement(host):
+    def advertise():
+        with socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as raw:
+            raw.sendto(bytes([134]) + bytes(15), (BARE6, 0))
+
+    rules = RULES.replace(", nd-router-advert", "")
+    start(host, AUDIT, rules)
+    host.await_refusal_log()
+    with pytest.raises(PermissionError):
+        host.router.call(advertise)
+    await_record(host, BARE6)
+    (rule,) = re.findall(r"ip6 daddr .*? accept", run(host, "learn", "host"))
+    assert rule in " ".join(run(host, "why", "host").split())
+    load(host, rules.replace("# ip daddr 192.168.1.0/24 accept", rule))
+    host.router.call(advertise)
+
+
+def test_an_audit_with_a_set_in_our_table_records_connections_too(host):
+    start(host, setups.fill("sets-policy.yaml", sets="web"))
+    wait_for(lambda: is_watched(host), "the watch")
+    assert reaches(host.router, BARE)
+    await_record(host, BARE)
+    assert f"ip daddr {BARE} tcp dport 443 accept" in run(host, "learn", "host")

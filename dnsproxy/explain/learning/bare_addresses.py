@@ -76,7 +76,10 @@ def _rules(heading: str, rows: Sequence[Row], hosts: HostsTable) -> Iterator[str
         return
     yield heading
     for row in sorted(rows[:_LISTED], key=lambda row: (row["address"], row["port"])):
-        rule = accepting_rule(row["address"], Observation.from_row(row).port)
+        port = Observation.from_row(row).port
+        if port and "icmp-type" in row:  # Unlike an entry, a rule can admit other messages than a ping.
+            port = port[0], row["icmp-type"]
+        rule = accepting_rule(row["address"], port)
         remark = printable(", ".join(_remarks(row, hosts)))
         yield f"  {rule}   # {remark}" if remark else f"  {rule}"
     if len(rows) > _LISTED:

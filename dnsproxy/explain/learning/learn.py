@@ -99,7 +99,7 @@ class Observation(NamedTuple):
             open_ports = tuple(row.get("open-ports") or ())
             return cls((row["name"],), row["count"], denial=row.get("denied-by") or "", open_ports=open_ports)
         (port,) = _ports(f"{row['port']}/{row['protocol'].upper()}")
-        # A row has no ICMP type. Errors are not reported, and a ping is the only request in common use.
+        # Of all ICMP messages, an entry can allow only a ping, which is the only request in common use.
         port = next((ping for ping in icmp.PINGS if ping[0] == port[0]), port)
         denial, checks = row.get("denied-by") or "", tuple(row.get("checks") or ())
         return cls(tuple(row["names"]), row["count"], row["address"], port, denial, checks)
