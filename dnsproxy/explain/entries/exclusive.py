@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import sys
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
@@ -22,11 +23,15 @@ def locked(folder: Path, *, wait: bool = True) -> Iterator[None]:
         try:
             descriptor = os.open(folder, os.O_RDONLY)
             stack.callback(os.close, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_EX if wait else fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise DnsproxyError(
-                f"a command is changing the policies in {folder}, so nothing was saved: try again"
-            ) from None
+            if not wait:
+                raise DnsproxyError(
+                    f"a command is changing the policies in {folder}, so nothing was saved: try again"
+                ) from None
+            # Only commands wait, so somebody reads this.
+            sys.stderr.write(f"Waiting for another program that has locked {folder}; `lslocks` names it.\n")
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
         except OSError:
             pass  # The folder is missing, or its file system has no locks.
         yield
