@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Literal
 
 from dnsproxy.admin.state import Row
@@ -43,7 +44,21 @@ async def _probe(state: State, server: Server) -> ProbeRow:
         server.is_tested = False
     if server.test_result in ("silence", "loop"):
         server.failed(state.clock())  # The daemon goes on asking, and `status` shows the outcome.
-    return ProbeRow(str(server), server.test_result, server.problem, isinstance(server.problem, ClockReason))
+    return _outcome(state, server)
+
+
+def _outcome(state: State, server: Server) -> ProbeRow:
+    result = server.test_result
+    if result == "error" and _is_built_in(state, server):
+        result = "answer"  # The question is about the root, and this server rightly knows only its own zone.
+    return ProbeRow(str(server), result, server.problem, isinstance(server.problem, ClockReason))
+
+
+def _is_built_in(state: State, server: Server) -> bool:
+    """Tell whether a server is that of `upstream.zone`, which replaces all but those of the routes."""
+    upstream = state.settings.upstream
+    routed = {(each.address, each.port) for each in chain(*upstream.routes.values())}
+    return upstream.zone is not None and (server.address, server.port) not in routed
 
 
 async def _gets_reply(state: State, server: Server, seconds: float) -> bool:

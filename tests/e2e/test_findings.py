@@ -3,6 +3,8 @@
 import json
 
 import pytest
+import sites
+from command_line import DEMO
 from e2e.test_firewall import OTHER, WWW, ZONES, ask, command, reaches
 from sites import ENDPOINTS, mac_of, site
 from unit_site import change, unit_site
@@ -116,3 +118,12 @@ def test_without_a_policy_the_headline_is_not_green(router):
     assert (headline["word"], headline["tone"]) == ("nothing restricted", "warn")
     code, text = said(router, "status")
     assert (code, text.startswith("state NOTHING RESTRICTED: ")) == (0, True)
+
+
+def test_doctor_does_not_warn_about_the_built_in_server():
+    with sites.site() as demo:
+        demo.write(upstream={"servers": [], "zone": str(DEMO.with_suffix(".zone"))})
+        demo.start()
+        said = demo.dnsproxy("doctor", "--config", demo.config, check=False).stdout
+        assert "works for the daemon" in said
+        assert "with an error" not in said
