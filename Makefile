@@ -67,7 +67,7 @@ test-first-steps: $(VENV)/.dev ## make run, make test and make deb on a new Debi
 
 test-sets-guide: $(VENV)/.dev $(BIN)/uv ## `init sets` with each DHCP client, and beside other uses, as root
 	@tools/parts system
-	$(BIN)/python -m pytest -q tests/system/test_sets_guide.py tests/system/test_own_table.py -m release
+	$(BIN)/python -m pytest -q tests/system/test_sets_guide.py tests/system/test_own_table.py tests/system/test_init_machines.py -m release
 
 test-networks: $(VENV)/.dev ## a machine with NetworkManager that changes its network, as root
 	@tools/parts system

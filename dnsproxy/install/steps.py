@@ -28,7 +28,7 @@ def run(setup: Setup, program: Sequence[str]) -> bool:
         if step.startswith("dnsproxy "):  # The search path may have another program of this name, or none.
             command = shlex.join(program) + step.removeprefix("dnsproxy")
         if step == "dnsproxy status":
-            command += " --brief"
+            command += " --brief --before-rules" if setup.sets else " --brief"
         if code := subprocess.run(["/bin/sh", "-c", command], check=False).returncode:
             print("\nNext:", *rest, sep="\n  ", flush=True)
             raise DnsproxyError(

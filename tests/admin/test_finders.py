@@ -116,10 +116,7 @@ def test_failures_of_single_parts():
     ("reason", "prefix"),
     [
         ("there is no set inet mine web: create it", ""),
-        (
-            "there is no table inet mine: load your rules, or run `nft add set inet mine web`",
-            "set inet mine web: ",
-        ),
+        ("it is full: enlarge it with `nft add set inet mine web`", "set inet mine web: "),
     ],
 )
 def test_a_missing_set_is_named_once_before_the_advice_and_its_fix_points_there(reason, prefix):

@@ -5,7 +5,7 @@ import json
 import pytest
 import sites
 from e2e.test_firewall import reaches
-from e2e.test_user_rule_reports import BARE, ENFORCED, RULES, SERVER, SETS, load, start
+from e2e.test_user_rule_reports import AUDIT, BARE, ENFORCED, RULES, SERVER, SETS, load, start
 from patience import wait_for
 
 pytestmark = pytest.mark.kernel
@@ -55,3 +55,26 @@ def test_missing_rules_count_even_if_another_table_cannot_be_judged(host, inside
     host.defaults = "0.8.0"
     start(host, ENFORCED, f"{SETS}; {UNCERTAIN}", inside)
     assert status(host) == ("not enforcing" if inside else "sets only", 1)
+
+
+def test_init_sets_is_not_stopped_or_warned_by_what_its_next_steps_do(host):
+    host.defaults = "0.8.0"
+    start(host, ENFORCED)
+    (host.directory / "resolv.conf").write_text(f"nameserver {SERVER}\n")
+    usual = host.dnsproxy("status", "--config", host.config, check=False)
+    assert (usual.returncode, "init sets" in usual.stdout) == (1, True)
+    assert (
+        "warning" not in host.dnsproxy("status", "--brief", "--before-rules", "--config", host.config).stdout
+    )
+
+
+def test_a_missing_table_is_one_error_that_names_the_policy(host):
+    def errors():
+        return [each for each in host.admin("GET", "/v1/status")["findings"] if each["severity"] == "error"]
+
+    start(host, AUDIT)
+    load(host, "flush ruleset")
+    (error,) = wait_for(errors, "the error")
+    assert error["message"].endswith("policy.yaml")
+    host.router.run("sh", "-ec", error["fix"].split("`")[-2])
+    wait_for(lambda: not errors(), "the repair")

@@ -103,6 +103,7 @@ class Host(Machine):
         """Take steps 1 and 2, and do the usual work."""
         before = self.sh(RESOLVER_FILES)
         said = self.step("1. Start")
+        assert "warning" not in said
         assert self.sh(RESOLVER_FILES) == before
         self.sh(commands_after("Then point this machine at the proxy", said))
         assert self.reaches("usual", SITES[OTHER]) == [True, True], "the search domain stays"

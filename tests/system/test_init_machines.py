@@ -106,6 +106,25 @@ def test_a_local_dnsmasq_with_names_of_its_own(site):
     site.sh("systemctl stop dnsmasq")
 
 
+@pytest.mark.release
+def test_the_rules_of_init_sets_beside_docker(site):
+    site.use_resolv_conf(f"nameserver {GATEWAY}\n")  # It stays, so the host depends on the redirect.
+    site.sh("systemctl restart docker")
+    site.init("docker")
+    site.sh("dnsproxy init sets --now")
+    site.sh(f"systemctl start dnsproxy-rules; getent hosts {PUBLIC}")
+    site.sh("dnsproxy learn host --apply; systemctl restart dnsproxy")
+    assert "zone set 1" in site.sh("nft list table inet allowlist")
+
+    for network in "bridge", "apps":
+        site.start_container(network, f"--network {network}", f"-l dnsproxy.allow={OTHER}:80")
+        assert site.fetch(network, OTHER, PUBLIC, SITES[PUBLIC]) == ["ok", "denied", "refused"]
+    assert site.reaches(PUBLIC, OTHER, SITES[OTHER]) == [True, False, False]
+    assert "zone-orig=1 " in site.sh("cat /proc/net/nf_conntrack")
+    assert "ERROR" not in site.sh("dnsproxy status")
+    site.sh("systemctl stop dnsproxy-rules; dnsproxy init sets --undo")
+
+
 def test_two_servers_and_a_swarm(site):
     site.use_resolv_conf(f"nameserver {DEAD}\nnameserver {GATEWAY}\nsearch example.com\n")
     site.sh(f"""

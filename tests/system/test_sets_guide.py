@@ -152,3 +152,16 @@ def test_the_recipes_beside_other_uses(box, order):
     for table, name in ("vpn", VIDEO), ("admit", HOME):
         assert re.findall(r"93\.184[\d.]+", host.sh(f"nft list table inet {table}")) == [SITES[name]]
         assert host.reaches(SITES[name]) == [False]
+
+
+@pytest.mark.release
+def test_only_the_first_step_and_a_recipe(box):
+    host = Host(box)
+    host.step("1. Start")
+    host.add_recipe(ADMIT, "admit")
+    host.sh("nft -f /etc/nftables.conf")
+    wait_for(lambda: "audit.yaml" in host.sh("dnsproxy status"), "the error")
+    assert host.sh("dnsproxy status").count("ERROR") == 1
+    host.sh("rm /etc/dnsproxy/policies.d/audit.yaml; dnsproxy reload; nft -f /etc/nftables.conf")
+    wait_for(lambda: SITES[HOME] in host.sh("nft list table inet admit"), "the followed name")
+    assert not re.search("ERROR|warning", host.sh("dnsproxy status"))
