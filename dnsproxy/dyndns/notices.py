@@ -97,19 +97,20 @@ def of_no_update(target: Target) -> Notice:
 def of_mismatch(state: RecordState, domain: Domain) -> Notice:
     """Return the notice that DNS does not have the accepted addresses."""
     # The other addresses are no part of the key, because a CDN has new ones in each answer.
-    key = ", ".join(family.ours for family in state.dns.mismatches)
+    key = ", ".join(family.ours for family in state.dns.families if family.has_lasted)
     if not key:
         return Notice(MISMATCH)
     return Notice(MISMATCH, key, "DnsMismatch", "Warning", mismatch_message(state, domain))
 
 
-def of_recovery(told: Mapping[str, str], target: Target) -> Iterator[Notice]:
+def of_recovery(told: Mapping[str, str], target: Target, *, seen_in_dns: bool = False) -> Iterator[Notice]:
     """Yield the notice that the record is right again without an update, if the hook heard of a trouble."""
     if "trouble" in told:
         yield Notice("trouble")
-        yield Notice(
-            "", "", "DynDnsRecovered", "Normal", f"{', '.join(target.addresses)} is up-to-date again"
-        )
+        result = "is up-to-date again"
+        if told["trouble"] == "DnsMismatch" and not seen_in_dns:  # The check was switched off.
+            result = "is no longer reported as wrong in DNS, but no lookup has confirmed it"
+        yield Notice("", "", "DynDnsRecovered", "Normal", f"{', '.join(target.addresses)} {result}")
 
 
 def of_resume(why: str) -> Iterator[Notice]:
@@ -156,7 +157,8 @@ def of_hold(hold: UpdateHold, text: str, domain: Domain | None = None) -> Notice
 
 def _of_success(state: RecordState, target: Target, reply: Reply) -> Iterator[Notice]:
     yield Notice("hold")
-    yield Notice("trouble")
+    if not state.dns.mismatches:  # Otherwise, DynDnsRecovered follows when DNS is right.
+        yield Notice("trouble")
     yield Notice(MISMATCH)
     told = f"{', '.join(target.addresses)} ({reply.code.value})"
     yield Notice("", "", "DynDnsUpdateCompleted", "Normal", told)

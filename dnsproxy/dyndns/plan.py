@@ -416,7 +416,9 @@ def _accepted(state: RecordState, target: Target, reply: Reply, now: float, *, r
         nochg=(*nochg, now)[-NOCHG_MOST:] if reply.code is Code.NOCHG else nochg,
         former=former,
         returns=returns,
-        dns=verification.after_update(state.dns, changed=changed, needless_repair=needless_repair),
+        dns=verification.after_update(
+            state.dns, target.addresses, changed=changed, needless_repair=needless_repair
+        ),
     )
 
 

@@ -334,7 +334,8 @@ class Record:
             if decision.phase is Phase.IN_SYNC and not self.view.state.dns.mismatches:
                 self._tell([notices.of_no_update(target)])
                 if self.view.state.missing_since is None:
-                    self._tell(notices.of_recovery(self.view.state.told, target))
+                    state = self.view.state
+                    self._tell(notices.of_recovery(state.told, target, seen_in_dns=state.dns.is_right))
             return self._rest(decision)
         if next_search is not None:
             return self._rest(Rest(Phase.SPACED, next_search))
@@ -374,9 +375,8 @@ class Record:
         self._stored = begun = plan.begin(self.view.state, self._now(), repair=repair)
         if not await self._shared.states.save(self.view.domain.hostname, begun):
             return False  # `_store` then takes the attempt back
-        self._show(
-            state=plan.begin(self.view.state, self._now(), repair=repair)
-        )  # a slow disk makes it later
+        # The time is taken again, because the disk may have been slow.
+        self._show(state=plan.begin(self.view.state, self._now(), repair=repair))
         return True
 
     async def _store(self) -> None:

@@ -55,7 +55,7 @@ class DomainStatus(CamelModel):
     observed_generation: int | None = None
     sources: list[str] = Field([], description="The sources that reported the addresses.")
     cgnat: bool = Field(False, description="Whether carrier-grade NAT blocks inbound IPv4.")
-    last_lookup: Time | None = Field(None, description="When DNS was last asked, since the last update.")
+    last_lookup: Time | None = Field(None, description="When DNS was last asked for the record.")
     dns_addresses: list[str] | None = Field(None, description="The addresses that DNS had at that lookup.")
     lookup_problem: str | None = Field(None, description="Why that lookup could not check an address.")
 
@@ -95,9 +95,6 @@ def status(view: RecordView, clock: Clock) -> DomainStatus:
     held = state.accepted.by_length if state.accepted else {}
     hold = _hold(state, clock.now)
     answered = [family for family in state.dns.families if not family.problem]
-    unchecked = [
-        f"could not check {family.ours}: {family.problem}" for family in state.dns.families if family.problem
-    ]
     return DomainStatus(
         enabled=domain.enabled,
         ip_address=held.get(4) or held.get(16),
@@ -121,7 +118,7 @@ def status(view: RecordView, clock: Clock) -> DomainStatus:
         cgnat=view.found is not None and view.found.cgnat,
         last_lookup=_time(state.dns.looked_up_at, clock),
         dns_addresses=[address for family in answered for address in family.found] if answered else None,
-        lookup_problem="; ".join(unchecked) or None,
+        lookup_problem=_lookup_problem(state) or None,
     )
 
 
@@ -150,15 +147,38 @@ def advice(code: Code, text: str, domain: Domain | None = None) -> str:
     return f"{said}: {RULES[code].advice}" if RULES[code].advice else said
 
 
+def _lookup_problem(state: RecordState) -> str:
+    problems = []
+    for family in state.dns.families:
+        if family.problem:
+            problems.append(f"could not check {family.ours}: {family.problem}")
+        elif family.wrong_for is not None and not family.has_lasted:
+            problems.append(f"could not check {family.ours} yet: a cache may still have an older answer")
+    return "; ".join(problems)
+
+
 def mismatch_message(state: RecordState, domain: Domain) -> str:
     """Return what DNS has instead of our addresses, the likely causes, and what to do."""
     differences = " and ".join(
         f"{', '.join(family.found) or 'no address'} instead of {family.ours}"
         for family in state.dns.mismatches
     )
+    if all(family.problem for family in state.dns.mismatches):
+        return (
+            f"DNS had {differences}, and the last lookup {_lookup_problem(state)}. If this resolver cannot "
+            "show the record, set `checkDns: false` in the Domain"
+        )
+    if not any(family.has_lasted for family in state.dns.mismatches):
+        return f"DNS had {differences}. The provider has accepted an update, which no lookup has shown yet"
+    if state.dns.is_repairable:  # A forced update would only repeat the repair.
+        return (
+            f"DNS has {differences}. A person or another client, such as a router, has probably changed it. "
+            "dnsproxy confirms our address, and then repairs the record once"
+        )
     return (
-        f"DNS has {differences}. {_mismatch_cause(state)}. To send our address again, run `dnsproxy domains "
-        f"force {domain.hostname}`. If the record differs on purpose, set `checkDns: false` in the Domain"
+        f"DNS has {differences}. {_mismatch_cause(state)}. Correct the record at the provider, or run "
+        f"`dnsproxy domains force {domain.hostname}`. If it differs on purpose, set `checkDns: false` in the "
+        "Domain"
     )
 
 
@@ -174,10 +194,6 @@ def _mismatch_cause(state: RecordState) -> str:
         return (
             "Another client, such as a router, seems to update this record: turn that client off. dnsproxy "
             "has repaired the record once, and now only reports it"
-        )
-    if any(family.was_right and family.found for family in state.dns.mismatches):
-        return (
-            "A person or another client, such as a router, has probably changed it; dnsproxy repairs it once"
         )
     return f"No lookup has shown our last update: another client may have overwritten it, {elsewhere}"
 

@@ -1,14 +1,16 @@
 """Whether DNS has the addresses that the provider has accepted, and whether a wrong record may be repaired.
 
 A lookup is weak evidence: caches lag, and resolvers filter or override names. So a wrong answer becomes a
-*mismatch* only if it lasts, and a mismatch leads to one *repair* at most. docs/design/record-check.md has the
-reasons. As in `plan.py`, states are values, and times are monotonic.
+*mismatch* only if it lasts, and a mismatch leads to one *repair* at most. Only DNS can end a mismatch: the
+provider's reply cannot. docs/design/record-check.md has the reasons. As in `plan.py`, states are values, and
+times are monotonic.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from enum import Enum
+from itertools import product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pydantic import FiniteFloat, TypeAdapter
@@ -53,30 +55,37 @@ class FamilyCheck:
     found: tuple[str, ...] = ()  # in the last usable answer
     problem: str = ""  # why the last lookup had no usable answer
     was_right: bool = False  # An answer has had our address, so this resolver does see our updates.
-    wrong_since: FiniteFloat | None = None
+    wrong_for: FiniteFloat | None = None  # seconds for which the answers have been wrong
     ttl: FiniteFloat = 0.0  # the longest of the wrong answers
-    is_mismatch: bool = False
+    has_lasted: bool = False  # No cache explains the wrong answers any more.
+    was_mismatch: bool = False  # It was one before the last update, and no answer has been right since.
 
 
 @dataclass(frozen=True, slots=True)
 class DnsCheck:
     """What is known about a record in DNS."""
 
-    looked_up_at: FiniteFloat | None = None  # None if there was no lookup since the last update
+    looked_up_at: FiniteFloat | None = None
     families: tuple[FamilyCheck, ...] = ()
     repair: RepairStage = RepairStage.AVAILABLE
     right_for: FiniteFloat = 0.0  # seconds of the week that follows a repair
 
     @property
     def mismatches(self) -> list[FamilyCheck]:
-        """The families whose wrong answers have lasted."""
-        return [family for family in self.families if family.is_mismatch]
+        """The families whose wrong answers have lasted, before or after the last update."""
+        return [family for family in self.families if family.has_lasted or family.was_mismatch]
 
     @property
     def is_right(self) -> bool:
         """Whether the last lookup had an address of ours, and no family is in doubt."""
         has_answer = any(not family.problem for family in self.families)
-        return has_answer and all(family.wrong_since is None for family in self.families)
+        return has_answer and all(family.wrong_for is None for family in self.families)
+
+    @property
+    def is_repairable(self) -> bool:
+        """Whether another address has replaced ours, and the repair is still unused."""
+        is_replaced = any(each.was_right and each.found and not each.problem for each in self.mismatches)
+        return is_replaced and self.repair is RepairStage.AVAILABLE
 
     def without_lookups(self) -> DnsCheck:
         """Return only what limits the repairs."""
@@ -88,18 +97,18 @@ class DnsCheck:
 
 def next_lookup(check: DnsCheck, accepted_at: float) -> float:
     """Return the time of the next lookup."""
-    if check.looked_up_at is None:
+    if check.looked_up_at is None or check.looked_up_at <= accepted_at:
         return accepted_at + SHORT_PAUSE
-    due = check.looked_up_at + LONG_PAUSE
+    pause = LONG_PAUSE
     for family in check.families:
-        if family.wrong_since is not None and not family.is_mismatch and not family.problem:
-            due = min(due, family.wrong_since + family.ttl)  # Until then, a cache would repeat its answer.
-    return max(due, check.looked_up_at + SHORT_PAUSE)
+        if family.wrong_for is not None and not family.has_lasted and not family.problem:
+            pause = min(pause, family.ttl - family.wrong_for)  # Until then, a cache would repeat its answer.
+    return check.looked_up_at + max(pause, SHORT_PAUSE)
 
 
 def after_lookup(check: DnsCheck, answers: Mapping[str, DnsAnswer], now: float) -> DnsCheck:
     """Return the state after a lookup. `answers` has the answer for the family of each published address."""
-    previous_lookup = now if check.looked_up_at is None else check.looked_up_at
+    elapsed = 0.0 if check.looked_up_at is None else now - check.looked_up_at
     earlier = {family.ours: family for family in check.families}
     families = []
     for ours, answer in answers.items():
@@ -107,15 +116,14 @@ def after_lookup(check: DnsCheck, answers: Mapping[str, DnsAnswer], now: float) 
         if problem := answer.problem or _local_cause(ours, answers):
             families.append(replace(family, problem=problem))  # This neither begins nor ends a mismatch.
         else:
-            families.append(_compare(family, answer, previous_lookup, now))
+            families.append(_compare(family, answer, elapsed))
     after = replace(check, looked_up_at=now, families=tuple(families))
 
     if after.mismatches:
         return replace(after, right_for=0.0)
     if check.repair is RepairStage.SENT and check.is_right and after.is_right:
         # A long gap, as when the machine was off or its clock has jumped, says little about the record.
-        watched = min(now - previous_lookup, 2 * LONG_PAUSE)
-        after = replace(after, right_for=check.right_for + watched)
+        after = replace(after, right_for=check.right_for + min(elapsed, 2 * LONG_PAUSE))
     return with_new_repair(after) if after.right_for >= WEEK else after
 
 
@@ -139,27 +147,27 @@ def _is_public(address: str) -> bool:
     return is_publishable(from_text(address))
 
 
-def _compare(family: FamilyCheck, answer: DnsAnswer, previous_lookup: float, now: float) -> FamilyCheck:
+def _compare(family: FamilyCheck, answer: DnsAnswer, elapsed: float) -> FamilyCheck:
+    """Return a family after a usable answer, which came `elapsed` seconds after the previous lookup."""
     found = tuple(sorted(answer.addresses)[:ADDRESSES_KEPT])
     if family.ours in answer.addresses:
         return FamilyCheck(family.ours, found, was_right=True)
-    since = now if family.wrong_since is None else family.wrong_since
+    wrong_for = 0.0 if family.wrong_for is None else family.wrong_for + elapsed
     ttl = max(family.ttl, answer.ttl + TTL_ROUNDING)
     # Some caches serve an expired answer once more while they fetch the new one. So the TTL must have been
     # over at the previous lookup already.
-    has_lasted = now >= since + MISMATCH_AFTER and previous_lookup >= since + ttl
-    is_mismatch = family.is_mismatch or has_lasted
-    return replace(family, found=found, problem="", wrong_since=since, ttl=ttl, is_mismatch=is_mismatch)
+    had_expired = family.wrong_for is not None and family.wrong_for >= ttl
+    has_lasted = family.has_lasted or (had_expired and wrong_for >= MISMATCH_AFTER)
+    return replace(family, found=found, problem="", wrong_for=wrong_for, ttl=ttl, has_lasted=has_lasted)
 
 
 # --- repairs
 
 
 def wants_repair(check: DnsCheck, now: float) -> bool:
-    """Tell whether a recent lookup shows that our address was replaced, and the repair is still unused."""
+    """Tell whether a recent lookup justifies a repair."""
     is_recent = check.looked_up_at is not None and now < check.looked_up_at + LONG_PAUSE
-    is_replaced = any(family.was_right and family.found and not family.problem for family in check.mismatches)
-    return check.repair is RepairStage.AVAILABLE and is_recent and is_replaced
+    return is_recent and check.is_repairable
 
 
 def with_new_repair(check: DnsCheck) -> DnsCheck:
@@ -169,13 +177,21 @@ def with_new_repair(check: DnsCheck) -> DnsCheck:
     return replace(check, repair=RepairStage.AVAILABLE, right_for=0.0)
 
 
-def after_update(check: DnsCheck, *, changed: bool, needless_repair: bool) -> DnsCheck:
+def after_update(
+    check: DnsCheck, addresses: tuple[str, ...], *, changed: bool, needless_repair: bool
+) -> DnsCheck:
     """Return the state after the provider has accepted an update. `changed` means other addresses."""
     if needless_repair:
-        return DnsCheck(repair=RepairStage.NEEDLESS)
-    if changed and check.repair is RepairStage.NEEDLESS:
-        return DnsCheck()
-    return check.without_lookups()
+        check = replace(check, repair=RepairStage.NEEDLESS)
+    elif changed and check.repair is RepairStage.NEEDLESS:
+        check = replace(check, repair=RepairStage.AVAILABLE)
+    still_wrong = []
+    for family, ours in product(check.mismatches, addresses):
+        is_same_family = (":" in ours) == (":" in family.ours)
+        # Another client may have published our new address before we did.
+        if is_same_family and ours not in family.found:
+            still_wrong.append(FamilyCheck(ours, family.found, was_mismatch=True))
+    return replace(check, families=tuple(still_wrong)) if still_wrong else check.without_lookups()
 
 
 # --- the stored form
@@ -197,8 +213,4 @@ def load(text: str, row_time: float, moved: Callable[[float], float]) -> DnsChec
     # An older release copies this text into its own rows, also after an update or a reboot.
     if written_at != row_time or check.looked_up_at is None:
         return check.without_lookups()
-    families = []
-    for family in check.families:
-        since = None if family.wrong_since is None else moved(family.wrong_since)
-        families.append(replace(family, wrong_since=since))
-    return replace(check, looked_up_at=moved(check.looked_up_at), families=tuple(families))
+    return replace(check, looked_up_at=moved(check.looked_up_at))

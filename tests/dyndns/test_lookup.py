@@ -70,4 +70,4 @@ async def test_other_responses_say_nothing(kind):
 def test_rebinding_protection_block_lists_and_dns64_are_no_wrong_answer(ours, found):
     (family,) = after_lookup(DnsCheck(), {ours: DnsAnswer(found)}, 0).families
     assert family.problem
-    assert family.wrong_since is None
+    assert family.wrong_for is None

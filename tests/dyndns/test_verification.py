@@ -6,6 +6,7 @@ import lzma
 import subprocess
 import sys
 from dataclasses import replace
+from functools import cache
 from unittest.mock import Mock
 
 import dns.message
@@ -30,6 +31,17 @@ pytestmark = pytest.mark.virtual
 HOST, KEY = "www.example.de", "dyndns/www.example.de"
 HOUR, DAY = 60, 24 * 60  # in minutes
 BOTH = {"families": "[ipv4, ipv6]"}
+DAYS = [3, pytest.param(30, marks=pytest.mark.deep)]
+
+
+@cache
+def response_with(addresses, qtype, ttl):
+    response = dns.message.make_response(dns.message.make_query(HOST, qtype))
+    if family := [address for address in addresses if (":" in address) == (qtype == 28)]:
+        response.answer.append(dns.rrset.from_text(f"{HOST}.", ttl, "IN", qtype, *family))
+    else:
+        response.authority.append(dns.rrset.from_text("example.de.", ttl, "IN", "SOA", "a. b. 1 1 1 1 60"))
+    return response.to_wire()
 
 
 class Checked(World):
@@ -55,21 +67,18 @@ class Checked(World):
             self._cache[qtype] = self.override or self.provider.records[host], self.now() + self.ttl
             if not (self.serves_expired and addresses):
                 addresses, expires = self._cache[qtype]
-        response = dns.message.make_response(dns.message.make_query(host, qtype))
-        ttl = max(int(expires - self.now()), 1)
-        if family := [address for address in addresses if (":" in address) == (qtype == 28)]:
-            response.answer.append(dns.rrset.from_text(f"{host}.", ttl, "IN", qtype, *family))
-        else:
-            response.authority.append(
-                dns.rrset.from_text("example.de.", ttl, "IN", "SOA", "a. b. 1 1 1 1 60")
-            )
-        return response.to_wire()
+        return response_with(addresses, qtype, ttl=max(int(expires - self.now()), 1))
 
     async def overwrite(self, *addresses):
         """Let the record be seen as it is, let somebody else change it, and wait for two hours."""
         await minutes(10)
         self.provider.records[HOST] = addresses
         await minutes(2 * HOUR)
+
+    async def wait_for_alarm(self):
+        async with asyncio.timeout(3 * 3600):
+            while not self.alarms():
+                await minutes(1)
 
     def alarms(self):
         return [event.message for event in self.hooks if event.type == "Warning"]
@@ -97,6 +106,8 @@ async def test_a_record_is_repaired_once_and_then_reported_to_every_reader(world
     assert world.sent() == [V4, V4]
     first, second = world.alarms()
     assert f"{OTHER} instead of {V4}" in first
+    assert "domains force" not in first, "after the repair, that would earn a nochg"
+    assert "domains force" in second
     assert f"{THIRD} instead of {V4}. Another client" in second
     assert sync.problems() == [f"Domain default/www: dns-mismatch: {second}"]
     metrics = {sample.name: sample.value for metric in of_records(sync) for sample in metric.samples}
@@ -105,10 +116,66 @@ async def test_a_record_is_repaired_once_and_then_reported_to_every_reader(world
     assert (report.reason, report.status.last_result) == ("DnsMismatch", False)
 
 
+@pytest.mark.parametrize("update", ["repair", "forced", "new address"])
+async def test_only_a_lookup_ends_a_mismatch_and_no_reply_of_the_provider(world, update):
+    async with world.running(domain()) as sync:
+        await minutes(10 if update == "repair" else 0)
+        world.override = (OTHER,)
+        await world.wait_for_alarm()
+        if update == "forced":
+            sync.force(HOST)
+        elif update == "new address":
+            world.home.ipv4 = THIRD
+        for _ in range(40):
+            await minutes(1)
+            assert world.status().phase == "dns-mismatch"
+        assert (len(world.sent()), len(world.alarms())) == (2, 2)
+        assert f"{OTHER} instead of {world.home.ipv4}" in world.alarms()[1]
+        assert "other name servers" in world.alarms()[1]
+        world.override = None
+        await minutes(HOUR)
+    assert world.status().last_result
+
+
+async def test_a_repair_waits_for_the_cache_over_a_reboot_and_then_tells_the_hook(world):
+    world.ttl = 1500
+    async with world.running(domain()):
+        await minutes(10)
+        world.provider.records[HOST] = (OTHER,)
+        await world.wait_for_alarm()
+        await minutes(1)
+    world.reboot()
+    async with world.running(domain()):
+        await minutes(10)
+        assert "has accepted an update" in world.status().message
+        await minutes(15)
+    reasons = [event.reason for event in world.hooks[1:]]
+    assert reasons == ["DnsMismatch", "DynDnsUpdateCompleted", "DynDnsRecovered"]
+
+
+async def test_a_mismatch_ends_if_dns_had_our_new_address_first(world):
+    world.override = (OTHER,)
+    async with world.running(domain()):
+        await world.wait_for_alarm()
+        world.update(domain(ipAddress=OTHER))
+        await minutes(1)
+    assert world.status().last_result
+
+
+async def test_a_repair_with_an_unknown_result_is_repeated_only_until_the_provider_answers(world):
+    world.provider.replies = [None, Code.TIMEOUT]
+    async with world.running(domain()):
+        await world.overwrite(OTHER)
+        assert world.status().last_result
+        await world.overwrite(OTHER)
+    assert world.sent() == [V4] * 3
+
+
 async def test_a_wrong_answer_for_less_than_15_minutes_is_no_mismatch(world):
     world.override = (OTHER,)
     async with world.running(domain()):
         await minutes(5 + 14)
+        assert "cache" in world.status().lookup_problem
         world.override = None
         await minutes(HOUR)
     assert not world.alarms()
@@ -119,25 +186,27 @@ async def test_a_wrong_answer_for_less_than_15_minutes_is_no_mismatch(world):
     [{"ttl": 40_000}, {"ttl": 7000, "serves_expired": True}, {"override": ("192.168.1.2",)}, {"dead": True}],
     ids=str,
 )
-async def test_a_month_behind_a_bad_resolver_has_no_extra_update_and_no_alarm(world, resolver):
+@pytest.mark.parametrize("days", DAYS)
+async def test_a_bad_resolver_causes_no_extra_update_and_no_alarm(world, resolver, days):
     vars(world).update(resolver)
     world.home.ipv6 = V6
     async with world.running(domain(interval=HOUR, **BOTH)) as sync:
-        for day in range(30):
+        for day in range(days):
             world.home.ipv4 = f"93.184.217.{day + 1}"
             await minutes(DAY)
             assert not sync.problems()
-    assert (len(world.sent()), world.alarms()) == (30, [])
-    assert 700 < len(world.lookups) / 2 < 900
+    assert (len(world.sent()), world.alarms()) == (days, [])
+    assert 23.4 < len(world.lookups) / 2 / days < 30
 
 
-async def test_two_daemons_send_one_repair_each_in_a_month_with_reboots(world):
+@pytest.mark.parametrize("days", DAYS)
+async def test_two_daemons_send_one_repair_each_despite_reboots(world, days):
     rival = Checked(home=Home(OTHER), provider=world.provider)
     async with rival.running(domain(interval=HOUR)):
         await minutes(HOUR)
         for _ in range(10):
             async with world.running(domain(interval=HOUR)):
-                await minutes(3 * DAY)
+                await minutes(days * DAY / 10)
             world.reboot()
     assert world.sent() == [OTHER, V4, OTHER, V4]
     assert "Another client" in rival.status().message
@@ -145,7 +214,7 @@ async def test_two_daemons_send_one_repair_each_in_a_month_with_reboots(world):
 
 @pytest.mark.parametrize(("days", "repairs"), [(6.5, 1), (7.1, 2)])
 async def test_a_week_of_right_answers_allows_another_repair(world, days, repairs):
-    async with world.running(domain(interval=HOUR)):
+    async with world.running(domain(interval=DAY)):
         await world.overwrite(OTHER)
         await minutes(days * DAY)
         await world.overwrite(OTHER)
@@ -197,6 +266,7 @@ async def test_a_missing_family_is_only_reported_and_stays_so_until_dns_is_right
     async with world.running(domain(**BOTH)):
         await minutes(2 * HOUR)
         assert f"no address instead of {V6}" in world.status().message
+        assert "could not check" in world.status().message
         world.dead = False
         await world.overwrite(V4, V6)
     assert [event.reason for event in world.hooks] == [
@@ -258,6 +328,7 @@ async def test_the_field_ends_the_lookups_and_the_mismatch(world):
         world.lookups.clear()
         await minutes(3 * HOUR)
     assert (world.lookups, world.status().last_result, world.status().last_lookup) == ([], True, None)
+    assert "no lookup has confirmed" in world.hooks[-1].message
 
 
 @pytest.mark.parametrize(("defaults", "sent"), [("0.7.0", [V4]), ("0.8.0", [V4, V4])])

@@ -11,7 +11,7 @@ from functools import partial
 import aiohttp
 
 from dnsproxy.cli.root import main
-from dnsproxy.dyndns import calls, detect, plan, record
+from dnsproxy.dyndns import calls, detect, plan, record, verification
 from dnsproxy.dyndns.kubernetes import controller, detection
 from dnsproxy.kube import client, lease
 
@@ -47,6 +47,7 @@ def hold_each_step():
 
 if __name__ == "__main__":
     plan.SPACING, record.TURN, controller.SECRET_POLL, detection.KEPT = SPACING, 0.05, 0.5, 1
+    verification.SHORT_PAUSE, verification.LONG_PAUSE, verification.MISMATCH_AFTER = 1, 3, 3
     lease.DURATION, lease.VALID, lease.RETRY = 5, 4.5, 0.3
     controller.Detector = partial(detect.Detector, kept=1)
     if "HOLD" in os.environ:

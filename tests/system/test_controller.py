@@ -119,6 +119,42 @@ def test_halts_and_waits_survive_a_move_under_the_originals_crd(original_crd, si
     site.wait_for_status("lastResult", halted=True, blocked=False)
 
 
+def test_a_record_that_is_wrong_in_dns_is_repaired_once_by_all_leaders_together(site):
+    box = site.cluster.box
+
+    def publish(address):
+        box.write("/run/records/hosts", f"{address} www.example.de\n")
+
+    box.sh("mkdir -p /run/records")
+    publish(FIRST)
+    options = "-k -u root -C /dev/null --pid-file= --no-resolv --no-hosts --bind-interfaces --local-ttl=1"
+    box.start("resolver", "dnsmasq", *options.split(), "-a", "127.0.0.9", "--hostsdir=/run/records")
+    box.write("/run/records.conf", "nameserver 127.0.0.9\n")
+    settings = {
+        "defaults": "0.8.0",
+        "admin": {"socket": None},
+        "upstream": {"resolv_conf": "/run/records.conf"},
+    }
+    box.write("/run/controller.yaml", yaml.safe_dump(settings))
+    site.apply(secret(), domain("www"))
+    site.start("a")
+    wait_for(lambda: '"was_right":true' in str(site.items("domains")).replace("\\", ""), "a right answer")
+
+    publish(SECOND)
+    wait_for(lambda: site.reasons("www").count("DnsMismatch") == 2, "a mismatch after the repair")
+    publish(FIRST)
+    site.wait_for_status("phase", www="in-sync")
+
+    box.stop("a")
+    publish(SECOND)
+    site.start("b")
+    status = site.wait_for_status("phase", www="dns-mismatch")["www"]
+    assert f"{SECOND} instead of {FIRST}. Another client" in status["message"]
+    assert status["conditions"][0]["status"] == "False"
+    assert [update.address for update in site.provider.updates] == [FIRST, FIRST]
+    box.stop("resolver")
+
+
 @pytest.mark.parametrize("signal", ["KILL", "STOP"])
 def test_a_leader_that_fails_at_each_step_causes_no_early_request(site, signal):
     site.apply(secret(), *map(domain, STEPS))

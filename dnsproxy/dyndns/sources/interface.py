@@ -50,10 +50,8 @@ async def ask(name: str, length: int) -> bytes:
 async def stable_address(address: bytes) -> bytes:
     """Return the stable address of the same prefix if an IPv6 address is a temporary one of this host."""
     try:
-        entries = await asyncio.to_thread(_entries)
+        entries = await asyncio.to_thread(_entries_beside_temporary, address)
     except OSError:  # A sandbox may forbid netlink. The detected address is better than none.
-        return address
-    if not any(entry.address == address and entry.flags & TEMPORARY for entry in entries):
         return address
     same_prefix = [entry for entry in entries if entry.address[:8] == address[:8]]  # SLAAC needs a /64.
     stable = [entry for entry in same_prefix if not entry.flags & (TEMPORARY | UNSURE)]
@@ -105,10 +103,17 @@ def _read(name: str) -> list[Entry]:
         raise SourceError(f"cannot be read: {error.strerror or error}") from None
 
 
-def _entries(link: int | None = None) -> list[Entry]:
-    """Return the addresses of one interface, or of all."""
+def _entries_beside_temporary(address: bytes) -> list[Entry]:
+    """Return the addresses of the interface that has a temporary address. Others may share its prefix."""
+    for entry in rtnetlink.addresses():
+        if entry.address == address and entry.flags & TEMPORARY:
+            return _entries(entry.link)
+    return []
+
+
+def _entries(link: int) -> list[Entry]:
     return [
         Entry(entry.address, entry.prefix_length, entry.flags, entry.preferred_seconds, entry.created)
         for entry in rtnetlink.addresses()
-        if link in (None, entry.link)
+        if entry.link == link
     ]

@@ -137,6 +137,7 @@ async def test_a_temporary_address_of_this_host_gives_way_to_the_stable_one_of_i
     with network_namespace():
         temporary = add_temporary_address("2a01:238:1::1")
         ip("address add 2a01:238:2::1/64 dev wan nodad")
+        ip("address add 2a01:238:1::2/64 dev other nodad")  # as for Wi-Fi beside a cable
         assert await detected(temporary) == "2a01:238:1::1"
         assert await detected(temporary, stable_ipv6=False) == temporary
         assert await detected("2a01:238:1::99") == "2a01:238:1::99"  # another machine's

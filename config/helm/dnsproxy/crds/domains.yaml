@@ -227,7 +227,7 @@ spec:
                 description: Whether carrier-grade NAT blocks inbound IPv4.
                 type: boolean
               lastLookup:
-                description: When DNS was last asked, since the last update.
+                description: When DNS was last asked for the record.
                 format: date-time
                 type: string
               dnsAddresses:
