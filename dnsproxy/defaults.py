@@ -103,6 +103,7 @@ class Behaviour(Enum):
     DYNDNS_STABLE_IPV6 = "0.8.0", "DynDNS publishes this host's stable IPv6 address"
     TOLERANT_LISTS = "0.8.0", "a list may have a few invalid lines, and more lines of AdGuard and dnsmasq"
     CUT_LISTS = "0.8.0", "a list that has lost most of its names waits for `dnsproxy reload`"
+    WHOLE_USE_ERRORS = "0.8.0", "doctor fails if your own rules refuse the DNS or the replies of an endpoint"
 
     def __init__(self, version: str, gain: str) -> None:
         self.version = version

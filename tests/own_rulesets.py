@@ -4,6 +4,7 @@ They are for the router of `sites.Site`: `world` is its uplink, and `client` lea
 Those of ufw, firewalld and Docker have the shape of what these programs load, with fewer chains.
 """
 
+import re
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,7 @@ import sets_guide
 from sites import SAMPLE_MAC, SAMPLE_RULES
 
 OPEN, CLOSED, UPSTREAM = "rules-open", "rules-closed", "rules-block-upstream"
+NO_DNS = "rules-block-dns"
 BOTH = ("4#inet#filter#allowed4", "6#inet#filter#allowed6")
 ALLOWLIST = ("4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6")
 JOBS = ("4#inet#jobs#allowed4", "6#inet#jobs#allowed6")
@@ -33,6 +35,12 @@ class Ruleset(NamedTuple):
 
 def nft(text):
     return f"nft -f - <<'END'\n{text}\nEND\n"
+
+
+def lines_for_file(fix):
+    """Return what the comment of a fix tells the user to add to their file, or ""."""
+    advice = re.search(r"to the table (\w+ \S+), .*: (chain .*)", fix)
+    return f"table {advice[1]} {{\n{advice[2]}\n}}\n" if advice else ""
 
 
 def iptables(lines, tool="iptables"):

@@ -47,6 +47,7 @@ def _relevance(settings: Config) -> dict[Behaviour, bool]:
         Behaviour.OWN_RULES_ERRORS: may_have_own_rules,
         Behaviour.OWN_RULES_REPORTS: may_have_own_rules,
         Behaviour.OPEN_RULES_FAIL: may_have_own_rules,
+        Behaviour.WHOLE_USE_ERRORS: may_have_own_rules,
         Behaviour.DENIED_STARS: not is_agent,
         Behaviour.TOLERANT_LISTS: not is_agent,
         Behaviour.CUT_LISTS: not is_agent,

@@ -110,10 +110,11 @@ def _kind(address: bytes) -> tuple[int, bool]:
     return len(address), ip_address(address).is_link_local
 
 
-def towards(address: bytes) -> str:
+def towards(address: bytes, *, source: bytes = b"", incoming: str = "", mark: int = 0) -> str:
     """Return the interface by which a packed address is reached; "" for this host, and without a route."""
     try:
-        return socket.if_indextoname(rtnetlink.route_to(address).link)
+        link = socket.if_nametoindex(incoming) if incoming else 0
+        return socket.if_indextoname(rtnetlink.route_to(address, source=source, link=link, mark=mark).link)
     except OSError:
         return ""
 

@@ -45,7 +45,7 @@ _IFLA_LINK_NETNSID, _IFLA_TARGET_NETNSID = 37, 46
 _IFLA_INFO_KIND, _IFLA_INFO_SLAVE_KIND = 1, 4
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS, _IFA_TARGET_NETNSID = 1, 2, 6, 8, 10
 _NDA_DST, _NDA_LLADDR, _NDA_CACHEINFO = 1, 2, 3
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC = 1, 4, 5, 7
+_RTA_DST, _RTA_SRC, _RTA_IIF, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTA_MARK = 1, 2, 3, 4, 5, 7, 16
 _RTN_UNICAST, _RTN_LOCAL = 1, 2
 _RT_TABLE_LOCAL, _RTPROT_STATIC, _LOOPBACK_LINK = 255, 4, 1
 _SOL_NETLINK, _NETLINK_GET_STRICT_CHK = 270, 12
@@ -127,24 +127,31 @@ def routes(link: int) -> list[Route]:
         return [_parse_route(*entry) for entry in dump(reader, RTM_GETROUTE, _RTMSG.size, filters)]
 
 
-def route_to(address: bytes) -> Route:
-    """Return the route that a packet to a packed address would take."""
-    reply = _ask_for_route(address)
+def route_to(address: bytes, *, source: bytes = b"", link: int = 0, mark: int = 0) -> Route:
+    """Return the route that a packet to a packed address would take.
+
+    The rules of `ip rule` may choose it by the packet's `source`, its incoming `link` and its `mark`.
+    """
+    reply = _ask_for_route(address, source, link, mark)
     return route_in(reply) if reply.kind == RTM_NEWROUTE else Route()
 
 
-def source_towards(address: bytes) -> bytes:
+def source_towards(address: bytes, *, mark: int = 0) -> bytes:
     """Return the address from which this host would send to a packed address, or b"" if it cannot."""
-    reply = _ask_for_route(address)
+    reply = _ask_for_route(address, mark=mark)
     if reply.kind != RTM_NEWROUTE:
         return b""
     _, attributes = _split(reply, _RTMSG.size)
     return attributes.get(_RTA_PREFSRC, b"")
 
 
-def _ask_for_route(address: bytes) -> netlink.Message:
+def _ask_for_route(address: bytes, source: bytes = b"", link: int = 0, mark: int = 0) -> netlink.Message:
+    request = route_request(address)
+    body = request.body + attribute(_RTA_MARK, mark.to_bytes(4, sys.byteorder))
+    if source:
+        body += attribute(_RTA_SRC, source) + attribute(_RTA_IIF, link.to_bytes(4, sys.byteorder))
     with open_netlink() as reader:
-        reader.send(netlink.message(route_request(address), 1))
+        reader.send(netlink.message(request._replace(body=body), 1))
         return next(netlink.messages(reader.recv(DATAGRAM)))
 
 

@@ -1,4 +1,4 @@
-"""Runs the rules of one table for the first packet of a connection, as the kernel would.
+"""Runs the rules of one table for one packet, as the kernel would.
 
 A rule may test something that is not known of the packet, or not understood here. It then may or may not
 match, and both ways are followed. So a chain has a set of possible ends, and only a single one is certain.
@@ -8,6 +8,7 @@ The numbers of attributes, keys and verdicts are those of linux/netfilter/nf_tab
 
 from __future__ import annotations
 
+import fcntl
 import operator
 import socket
 import sys
@@ -15,10 +16,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux.netlink import attributes, text_of
 from dnsproxy.nftables import xtables
-from dnsproxy.nftables.foreign_table import constant
+from dnsproxy.nftables.foreign_table import constant, has_limit
 from dnsproxy.util.tuples import new_fields_from
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from dnsproxy.nftables.foreign_table import Expression, Rule, Table
 
 DROP, ACCEPT, _CONTINUE, _JUMP, _GOTO, RETURN = 0, 1, -1, -3, -4, -5
@@ -26,6 +29,7 @@ DROP, ACCEPT, _CONTINUE, _JUMP, _GOTO, RETURN = 0, 1, -1, -3, -4, -5
 UNSEEN: Final = -100
 REDIRECTED: Final = -101  # Nor is this. The packet goes to the same port of this host.
 NO_INTERFACE: Final = "\0"  # such as the incoming interface of a packet that this host sends
+LOOPBACK: Final = "lo"
 
 _COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 _LOADS: Final = frozenset(("payload", "meta", "ct", "fib"))
@@ -35,7 +39,6 @@ _CONDITIONS: Final = frozenset(
 # What statements of nft, and targets of iptables, do with a packet.
 _ENDS: Final = {
     **dict.fromkeys(("reject", "REJECT"), frozenset((DROP,))),
-    **dict.fromkeys(("masq", "MASQUERADE", "SNAT"), frozenset((ACCEPT,))),
     **dict.fromkeys(("queue", "nat", "redir"), frozenset((ACCEPT, _CONTINUE, UNSEEN))),
     **dict.fromkeys(
         ("NFQUEUE", "DNAT", "REDIRECT", "NETMAP", "TPROXY", "NOTRACK"), frozenset((_CONTINUE, UNSEEN))
@@ -43,12 +46,15 @@ _ENDS: Final = {
 }
 _NO_MATCH: Final = frozenset((_CONTINUE,))
 _MARK_KEY, _SOURCE_NAT = 3, 0  # The key is the same for `meta` and for `ct`.
-_STATE_NEW, _STATUS_DNAT = 0x08, 0x20
+_STATUS_SNAT, _STATUS_DNAT = 0x10, 0x20
+_STATUS_ANSWERED: Final = 0x0A  # `seen-reply` and `confirmed`
+_PASSIVE_OBJECTS: Final = 1, 3, 7, 8  # a named counter, ct helper, ct timeout and secmark
+_INCOMING_TYPE, _PACKET_TYPE = 8, 19  # keys of `meta`
+_SIOCGIFHWADDR: Final = 0x8927
 _FIB_SOURCE, _FIB_TARGET, _FIB_PRESENT = 1, 2, 32  # flags
 _FIB_INTERFACE, _FIB_TYPE = 1, 3  # results
 _TYPE_UNICAST, _TYPE_LOCAL = 1, 2
 _ETHER_TYPES: Final = {4: b"\x08\x00", 6: b"\x86\xdd"}
-_SOURCE_PORT, _SYN = 49152, b"\2"  # of an ordinary client's first packet
 
 
 @new_fields_from("untranslated")
@@ -72,7 +78,12 @@ class Packet(NamedTuple):
     connection_mark: int | None = None
     user: int | None = None  # the ID of the user who sends it from this host
     mac: bytes = b""  # of the sender
-    listed_in: frozenset[tuple[str, str, str]] = frozenset()  # sets that count as having its target
+    listed_in: frozenset[tuple[str, str, str]] = frozenset()  # sets that count as having the server's address
+    source_port: int = 49152  # that of an ordinary client
+    state: int = xtables.NEW  # as conntrack sees it
+    tcp_flags: int = xtables.SYN
+    is_reply: bool = False  # it goes from the server to the client
+    masqueraded: bool = False  # its connection has got another source address
 
 
 class Position(NamedTuple):
@@ -83,17 +94,19 @@ class Position(NamedTuple):
 
 
 class Run:
-    """The way of one packet through a table. The rule `skipped` counts as deleted."""
+    """The way of one packet through a table."""
 
-    def __init__(self, table: Table, packet: Packet, skipped: Position | None = None) -> None:
+    def __init__(self, table: Table, packet: Packet) -> None:
         self.packet = packet  # with the marks that rules have set so far
         self.accepting: set[Position] = set()  # the rules that may accept it
         self.final_drops: set[str] = set()  # the chains whose last rule drops it
         self.undecided: set[Expression] = set()  # the conditions that may or may not hold
         self.stop = Position("")  # where it last got a verdict, or left a chain
+        self.exits: dict[str, int] = {}  # for each chain, the handle of the rule that has ended it
+        self.masquerades = False  # a rule may give it another source address
+        self.is_newly_understood = False  # it has met a step that release 0.7.0 doubted or misread
         self.work = 0  # the number of rules in the chains that it has entered
         self._table = table
-        self._skipped = skipped
         self._finished: dict[str, tuple[set[int], Position]] = {}
         self._loaded: dict[Expression, bytes | None] = {}
         self._facts = _facts_of(packet)
@@ -108,9 +121,9 @@ class Run:
         arriving, ends = self.packet, set()
         rules = self._table.chains.get(name, [])
         self.work += len(rules)
-        for rule in rules:
+        for rule in self._candidates(name):
             rule_ends = self._rule(name, rule, is_sure=is_sure and not ends)
-            if rule_ends is _NO_MATCH or (name, rule.handle) == self._skipped:
+            if rule_ends is _NO_MATCH:
                 continue
             if ACCEPT in rule_ends:
                 self.accepting.add(Position(name, rule.handle))
@@ -118,6 +131,7 @@ class Run:
                 self.final_drops.add(name)
             ends |= rule_ends - _NO_MATCH
             if _CONTINUE not in rule_ends:
+                self.exits[name] = rule.handle
                 break
         else:
             ends.add(RETURN)
@@ -125,6 +139,11 @@ class Run:
         if self.packet is arriving:  # After a change of a mark, a second visit may end otherwise.
             self._finished[name] = ends, self.stop
         return ends
+
+    def _candidates(self, chain: str) -> Iterator[Rule]:
+        """Yield the rules of a chain, without most of those for other addresses."""
+        for block in self._table.blocks(chain):
+            yield from block.matching(self._load(block.field, None)) if block.field else block.rules
 
     def _rule(self, chain: str, rule: Rule, *, is_sure: bool) -> frozenset[int]:
         """Return the ends of a rule. Of the registers, only the value that begins in the first is kept."""
@@ -163,11 +182,13 @@ class Run:
                 self.undecided.add(step)
                 return frozenset((ACCEPT, _CONTINUE, UNSEEN))
             return self._verdict(element[2], position, is_sure=is_sure) if element else _NO_MATCH
-        if step.name == "nat" and step.number(1) == _SOURCE_NAT:
-            return _ENDS["masq"]
+        name = text_of(step.data[1]) if step.name == "target" else step.name
+        if name in ("masq", "MASQUERADE", "SNAT") or (name == "nat" and step.number(1) == _SOURCE_NAT):
+            self.masquerades = True
+            return frozenset((ACCEPT,))
         if step.name == "redir" and 1 not in step.data:  # It has no register with another port.
             return frozenset((REDIRECTED,))
-        ends = _ENDS.get(text_of(step.data[1]) if step.name == "target" else step.name)
+        ends = _ENDS.get(name)
         if ends:
             self.stop = position
         return ends
@@ -201,7 +222,12 @@ class Run:
         """Tell whether a condition holds, or return None if that is unknown."""
         data = step.data
         if step.name == "match":
-            return xtables.matches(text_of(data[1]), step.number(2), data[3], self._facts)
+            question = text_of(data[1]), step.number(2), data[3], self._facts
+            self.is_newly_understood |= xtables.is_newly_understood(*question)
+            return xtables.matches(*question)
+        if step.name in ("objref", "dynset") and self._only_takes_note(step):
+            self.is_newly_understood = True
+            return True
         if value is None:
             return None
         if step.name == "cmp":
@@ -214,8 +240,15 @@ class Run:
             return None if is_member is None else is_member != is_negated
         return None
 
+    def _only_takes_note(self, step: Expression) -> bool:
+        """Tell whether a step such as `counter name lan` or `update @seen { ip daddr }` never ends a rule."""
+        if step.name == "objref":
+            return step.number(1) in _PASSIVE_OBJECTS
+        return not (any(map(has_limit, step.data.values())) or self._table.has_sets_with_limits)
+
     def _is_member(self, set_name: str, key: bytes) -> bool | None:
-        if (*self._table.id, set_name) in self.packet.listed_in and key.startswith(self.packet.target):
+        server = self.packet.source if self.packet.is_reply else self.packet.target
+        if (*self._table.id, set_name) in self.packet.listed_in and key.startswith(server):
             return True
         element = self._table.element(set_name, key)
         return None if element is None else bool(element)
@@ -224,6 +257,7 @@ class Run:
         """Return the value in the registers after a load, or None if it is unknown."""
         if step not in self._loaded:
             self._loaded[step] = _field(step, self.packet, self._facts)
+            self.is_newly_understood |= _is_newly_understood(step, self.packet)
         field, register = self._loaded[step], step.number(1)
         if register == 1:
             return field
@@ -235,11 +269,28 @@ class Run:
 
 
 def _facts_of(packet: Packet) -> xtables.Facts:
-    is_local = (packet.hook == "input" or packet.redirected) and not packet.diverted
+    is_local = packet.hook == "input" or packet.redirected or packet.outgoing == LOOPBACK
+    is_local = is_local and not packet.diverted
     # A packet that arrives here is behind DNAT only if the caller says so. For others, nobody knows.
     redirected = packet.redirected if is_local or packet.untranslated else None
     local = False if packet.diverted or packet.remote else is_local or None
-    return xtables.Facts(_SOURCE_PORT, packet.port, local, redirected, packet.mark, packet.user)
+    return xtables.Facts(
+        packet.source_port,
+        packet.port,
+        local,
+        redirected,
+        packet.mark,
+        packet.user,
+        packet.state,
+        packet.tcp_flags,
+        packet.is_reply,
+    )
+
+
+def _is_newly_understood(load: Expression, packet: Packet) -> bool:
+    if load.name == "meta":
+        return load.number(2) == _PACKET_TYPE or (load.number(2) == _INCOMING_TYPE and not packet.mac)
+    return load.name == "ct" and packet.state == xtables.INVALID
 
 
 def _is_verdict_map(step: Expression) -> bool:
@@ -269,10 +320,14 @@ def _field(step: Expression, packet: Packet, facts: xtables.Facts) -> bytes | No
         return _meta_field(packet, key)
     if step.name == "fib":
         return _route_field(packet, facts, key, step.number(3))
+    if packet.state == xtables.INVALID:  # It has no connection, so only the state can be loaded.
+        return _native(packet.state) if key == 0 else None
     status = None if facts.redirected is None else _STATUS_DNAT * facts.redirected
+    if status is not None and packet.state == xtables.ESTABLISHED:
+        status |= _STATUS_ANSWERED | _STATUS_SNAT * packet.masqueraded
     of_connection = {
-        0: _native(_STATE_NEW),
-        1: b"\0",  # the original direction
+        0: _native(packet.state),
+        1: bytes((packet.is_reply,)),  # the direction
         2: _native(status),
         _MARK_KEY: _native(packet.connection_mark),
     }
@@ -290,15 +345,17 @@ def _header_field(packet: Packet, header: int, offset: int, length: int) -> byte
         (network, protocol_at): bytes((packet.protocol,)),
         (network, source_at): packet.source,
         (network, target_at): packet.target,
-        (transport, 0): _SOURCE_PORT.to_bytes(2) + port if has_ports else b"",
+        (transport, 0): packet.source_port.to_bytes(2) + port if has_ports else b"",
         (transport, 2): port,
-        (transport, 13): _SYN if packet.protocol == socket.IPPROTO_TCP else b"",
+        (transport, 13): bytes((packet.tcp_flags,)) if packet.protocol == socket.IPPROTO_TCP else b"",
     }
     field = fields.get((header, offset), b"")
     return field[:length] if len(field) >= length else None
 
 
 def _meta_field(packet: Packet, key: int) -> bytes | None:
+    if key == _INCOMING_TYPE:  # 1 is Ethernet.
+        return _native(1, octets=2) if packet.mac else _interface_type(packet.incoming)
     fields = {
         1: _ETHER_TYPES[packet.version],  # protocol
         _MARK_KEY: _native(packet.mark),
@@ -306,10 +363,10 @@ def _meta_field(packet: Packet, key: int) -> bytes | None:
         5: _interface_number(packet.outgoing),
         6: _interface_name(packet.incoming),
         7: _interface_name(packet.outgoing),
-        8: _native(1, octets=2) if packet.mac else None,  # iiftype: Ethernet
         10: _native(packet.user),
         15: bytes((socket.AF_INET if packet.version == 4 else socket.AF_INET6,)),  # nfproto
         16: bytes((packet.protocol,)),  # l4proto
+        _PACKET_TYPE: b"\0" if packet.target else None,  # `host`, since it is no broadcast
     }
     return fields.get(key)
 
@@ -325,6 +382,15 @@ def _route_field(packet: Packet, facts: xtables.Facts, result: int, flags: int) 
 
 def _interface_name(interface: str) -> bytes | None:
     return interface.encode().ljust(16, b"\0") if interface else None
+
+
+def _interface_type(interface: str) -> bytes | None:
+    """Return the ARPHRD number of an interface. In a `struct ifreq`, it follows the 16 octets of the name."""
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
+            return fcntl.ioctl(asking, _SIOCGIFHWADDR, interface.encode().ljust(40, b"\0"))[16:18]
+    except OSError:
+        return None
 
 
 def _interface_number(interface: str) -> bytes | None:

@@ -1,4 +1,4 @@
-"""What the tables of other programs, or of the user, do with the first packet of a connection.
+"""What the tables of other programs, or of the user, do with a packet.
 
 This module finds the base chains that a packet meets, and evaluation.py runs their rules. Rules of
 iptables-legacy are not in nf_tables, so only their presence can be noticed.
@@ -16,10 +16,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.linux.netlink import attributes, text_of
 from dnsproxy.nftables import packing
 from dnsproxy.nftables.connection import Connection
-from dnsproxy.nftables.evaluation import ACCEPT, DROP, NO_INTERFACE, REDIRECTED, RETURN, UNSEEN, Position, Run
+from dnsproxy.nftables.evaluation import (
+    ACCEPT,
+    DROP,
+    LOOPBACK,
+    NO_INTERFACE,
+    REDIRECTED,
+    RETURN,
+    UNSEEN,
+    Position,
+    Run,
+)
 from dnsproxy.nftables.evaluation import Packet as Packet  # noqa: PLC0414
 from dnsproxy.nftables.foreign_table import Data, Table, constant
 from dnsproxy.nftables.messages import GET_CHAINS, GET_TABLES, is_our_chain
+from dnsproxy.nftables.xtables import INVALID, NEW
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,7 +38,7 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.elements import TableId
     from dnsproxy.nftables.foreign_table import Expression
 
-_DNAT_PRIORITY: Final = -100
+_CONNTRACK_PRIORITY, _DNAT_PRIORITY = -200, -100
 _WORK_OF_CHAIN: Final = 100  # Finding a base chain and starting it costs as much as so many rules.
 _DORMANT: Final = 1  # a flag of a table
 _HOOKS_AROUND: Final = {
@@ -134,6 +145,7 @@ class Ruleset:
     def __init__(self, connection: Connection, ours: TableId | None) -> None:
         self.work = 0  # grows by about one for each rule that is run
         self._ours = ours
+        self._chains: dict[tuple[int, str], list[BaseChain]] = {}
         self._listed = cache(partial(_listed, connection))
         self.table = cache(partial(Table, connection))
 
@@ -165,19 +177,34 @@ class Ruleset:
         tables = self._listed(GET_TABLES, table[0])
         return any(text_of(row[1]) == table[1] and int.from_bytes(row[2]) & _DORMANT for row in tables)
 
-    def passage(self, packet: Packet, without: Outcome | None = None) -> Passage:
-        """Follow a packet through its hook and those around it, with the marks that it gets on the way.
-
-        `without` asks what would happen if the rule that has decided that outcome was deleted.
-        """
-        outcomes, marked = [], packet
-        for hook in _HOOKS_AROUND[packet.hook]:
-            for chain in sorted(self._base_chains(packet.version, hook), key=attrgetter("priority")):
-                seen = _seen_at(hook, packet, marked)
-                skipped = without.run.stop if without and without.chain == chain else None
-                outcomes.append(self._outcome(chain, seen, skipped))
-                marked = outcomes[-1].run.packet
+    def passage(self, packet: Packet) -> Passage:
+        """Follow a packet through its hook and those around it, with the marks that it gets on the way."""
+        outcomes = self._outcomes(packet, has_left=False)
+        if packet.outgoing == LOOPBACK:  # It comes in again.
+            last = outcomes[-1].run.packet if outcomes else packet
+            arriving = last._replace(hook="input", incoming=LOOPBACK, state=packet.state, user=None)
+            outcomes += self._outcomes(arriving, has_left=True)
         return Passage(packet, outcomes)
+
+    def _outcomes(self, packet: Packet, *, has_left: bool) -> list[Outcome]:
+        """Run the chains around a hook. With `has_left`, conntrack and NAT have seen the packet on output."""
+        outcomes, marked = [], packet
+        hooks = _HOOKS_AROUND[packet.hook]
+        for hook in hooks:
+            for chain in self._chains_at(packet.version, hook):
+                if chain.is_nat and (has_left or packet.state != NEW):
+                    continue
+                seen = _seen_at(hook, packet, marked)
+                if hook == hooks[0] and not (has_left or chain.is_nat):
+                    seen = _seen_early(seen, chain.priority)
+                outcomes.append(self.outcome(chain, seen))
+                marked = outcomes[-1].run.packet
+        return outcomes
+
+    def _chains_at(self, version: int, hook: str) -> list[BaseChain]:
+        if (version, hook) not in self._chains:
+            self._chains[version, hook] = sorted(self._base_chains(version, hook), key=attrgetter("priority"))
+        return self._chains[version, hook]
 
     def telling_ports(self, packet: Packet) -> list[int]:
         """Return some ports such that the rules treat a packet on every other port as on one of them."""
@@ -196,11 +223,12 @@ class Ruleset:
             seen = packet
             if packet.sent_to_port and packet.hook != "input" and chain.priority < _DNAT_PRIORITY:
                 seen = packet._replace(port=packet.sent_to_port, target=b"", redirected=False)
-            outcomes[str(chain)] = self._outcome(chain, seen)
+            outcomes[str(chain)] = self.outcome(chain, seen)
         return outcomes
 
-    def _outcome(self, chain: BaseChain, packet: Packet, skipped: Position | None = None) -> Outcome:
-        run = Run(self.table(chain.table), packet, skipped)
+    def outcome(self, chain: BaseChain, packet: Packet) -> Outcome:
+        """Run one base chain."""
+        run = Run(self.table(chain.table), packet)
         ends = run.chain(chain.name)
         self.work += run.work + _WORK_OF_CHAIN
         if chain.policy == ACCEPT and RETURN in ends:
@@ -208,6 +236,8 @@ class Ruleset:
         verdicts = ends - {RETURN}
         if RETURN in ends:
             verdicts.add(chain.policy)
+        if REDIRECTED in verdicts and (packet.hook == "input" or packet.outgoing == LOOPBACK):
+            verdicts = verdicts - {REDIRECTED} | {ACCEPT}  # It is for that port of this host anyway.
         return Outcome(chain, verdicts, run)
 
     def _base_chains(self, version: int, hook: str) -> Iterator[BaseChain]:
@@ -246,6 +276,15 @@ def _seen_at(hook: str, packet: Packet, marked: Packet) -> Packet:
     if seen.mark != packet.mark and hook != "output":  # Policy routing may choose another way for this mark.
         return seen._replace(outgoing="")
     return seen
+
+
+def _seen_early(packet: Packet, priority: int) -> Packet:
+    """Return a packet as a chain at its first hook sees it, which may come before conntrack and NAT."""
+    if priority < _CONNTRACK_PRIORITY:
+        packet = packet._replace(state=INVALID)
+    if priority <= _DNAT_PRIORITY and packet.is_reply and packet.masqueraded:
+        packet = packet._replace(target=b"", remote=False)  # It may still have the translated address.
+    return packet
 
 
 def _possible_ports(table: Table, condition: Expression) -> Iterator[int]:

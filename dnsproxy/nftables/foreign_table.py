@@ -22,6 +22,7 @@ from dnsproxy.nftables.messages import (
     FAMILIES,
     GET_ELEMENTS,
     GET_RULES,
+    GET_SETS,
     RULE_EXPRESSIONS,
     is_our_chain,
 )
@@ -37,11 +38,18 @@ Data: TypeAlias = dict[int, bytes]
 _RULE_CHAIN, _RULE_HANDLE = 2, 3
 _ELEMENT_KEY, _ELEMENT_FLAGS, _CATCH_ALL = 1, 3, 2
 _LIST_ITEM, _VALUE = 1, 1
+_LOG_GROUP, _LOG_PREFIX = 1, 2
+_CMP_OPERATOR, _EQUAL = 2, 0
 
 
 def constant(value: bytes) -> bytes:
     """Return the octets in an attribute of the type NFTA_DATA_VALUE."""
     return attributes(value, 0)[_VALUE]
+
+
+def has_limit(packed: bytes) -> bool:
+    """Tell whether some attributes may include the expression `limit`, `connlimit` or `quota`."""
+    return b"limit\0" in packed or b"quota\0" in packed
 
 
 class Expression:
@@ -71,6 +79,34 @@ class Rule:
         self.decoded: list[Expression] | None = None
 
 
+class Block:
+    """Neighbouring rules that begin by comparing the same field of a header, or any single rule."""
+
+    def __init__(self, first: Rule, steps: list[Expression]) -> None:
+        self.rules: list[Rule] = []
+        self.by_value: dict[bytes, list[Rule]] = {}
+        self.field: Expression | None = None  # the step that loads the field
+        self.head = b""  # the octets of each rule before the compared value
+        self._length = 0
+        names = [step.name for step in steps[:2]]
+        if names == ["payload", "cmp"] and steps[1].number(_CMP_OPERATOR) == _EQUAL:
+            self.field, self._length = steps[0], len(steps[1].compared)
+            _, comparison, *_ = nested(first.packed)
+            # The value ends the comparison, and is padded to a multiple of four octets.
+            end = first.packed.index(comparison) + len(comparison) - (-self._length % 4)
+            self.head = first.packed[: end - self._length]
+
+    def add(self, rule: Rule) -> None:
+        """Append a rule that begins with `head`."""
+        start = len(self.head)
+        self.rules.append(rule)
+        self.by_value.setdefault(rule.packed[start : start + self._length], []).append(rule)
+
+    def matching(self, value: bytes | None) -> list[Rule]:
+        """Return the rules that may match if the field has a value, which is None if it is unknown."""
+        return self.rules if value is None else self.by_value.get(value[: self._length], [])
+
+
 class Table:
     """One table at one moment, without the chains of our own firewall."""
 
@@ -79,6 +115,7 @@ class Table:
         self._connection = connection
         self._decoded: dict[bytes, Expression] = {}  # Most expressions occur in many rules.
         self._elements: dict[tuple[str, bytes], Data | None] = {}
+        self._blocks: dict[str, list[Block]] = {}
         self.chains: defaultdict[str, list[Rule]] = defaultdict(list)
         for body in connection.dump(packing.listing(GET_RULES, table)):
             parts = attributes(body)
@@ -98,21 +135,46 @@ class Table:
                 rule.decoded.append(self._decoded[packed])
         return rule.decoded
 
-    def tests_connection(self, chain: str, handle: int) -> bool:
-        """Tell whether a rule looks at the packet's connection, such as its state."""
-        (rule,) = (rule for rule in self.chains[chain] if rule.handle == handle)
-        return any(step.name == "ct" for step in self.expressions(rule))
+    def blocks(self, chain: str) -> list[Block]:
+        """Return the rules of a chain in their order. Of a blocklist, only the first rule is decoded."""
+        if chain not in self._blocks:
+            blocks = self._blocks[chain] = []
+            for rule in self.chains.get(chain, []):
+                if not (blocks and blocks[-1].field and rule.packed.startswith(blocks[-1].head)):
+                    blocks.append(Block(rule, self.expressions(rule)))
+                blocks[-1].add(rule)
+        return self._blocks[chain]
+
+    def steps_named(self, name: str) -> Iterator[Expression]:
+        """Yield the expressions of one kind in all rules."""
+        packed_name = f"{name}\0".encode()
+        for rules in self.chains.values():
+            for rule in rules:
+                if packed_name in rule.packed:  # This spares decoding the other rules.
+                    yield from (step for step in self.expressions(rule) if step.name == name)
 
     @cached_property
     def used_sets(self) -> set[str]:
         """The names of the sets that some rule looks into."""
-        names: set[str] = set()
-        for rules in self.chains.values():
-            for rule in rules:
-                if b"lookup\0" in rule.packed:  # This spares decoding the other rules.
-                    lookups = (step for step in self.expressions(rule) if step.name == "lookup")
-                    names.update(text_of(lookup.data[1]) for lookup in lookups)
-        return names
+        return {text_of(lookup.data[1]) for lookup in self.steps_named("lookup")}
+
+    @cached_property
+    def has_sets_with_limits(self) -> bool:
+        """Whether the declaration of some set may give each element a limit or a quota."""
+        declarations = list(self._connection.dump(packing.listing(GET_SETS, self.id)))
+        return any(map(has_limit, declarations))
+
+    @cached_property
+    def is_written_by_iptables(self) -> bool:
+        """Whether iptables can have written the rules. It gives each a counter, and has its own matches."""
+        if any(any(self.steps_named(name)) for name in ("ct", "lookup", "reject", "fib")):
+            return False
+        return not self.chains or any(self.steps_named("counter"))
+
+    def log_prefixes(self, group: int) -> set[str]:
+        """Return the prefixes of the rules that report to a log group, with "" for a rule without one."""
+        logs = (step for step in self.steps_named("log") if step.number(_LOG_GROUP) == group)
+        return {text_of(step.data.get(_LOG_PREFIX, b"")) for step in logs}
 
     def element(self, set_name: str, key: bytes) -> Data | None:
         """Return the element of a set that matches a key, {} if none does, or None if that is unknown."""

@@ -8,15 +8,16 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-_NEW, _SNAT, _DNAT, _STATE_ALIAS = 0x08, 0x40, 0x80, 0x2000  # xt_conntrack.h
+INVALID, ESTABLISHED, NEW = 0x01, 0x02, 0x08  # states of conntrack, which nft has too
+SYN, ACK = 0x02, 0x10
+_SNAT, _DNAT, _DIRECTION, _STATE_ALIAS = 0x40, 0x80, 0x1000, 0x2000  # xt_conntrack.h
 _UNICAST, _LOCAL = 2, 4  # xt_addrtype.h
 _BY_USER: Final = 1  # xt_owner.h
-_SYN: Final = 2
 _MULTI_PORTS: Final = 15
 
 
 class Facts(NamedTuple):
-    """What is known about the first packet of a flow. Port 0 and None are unknown."""
+    """What is known about a packet. Port 0 and None are unknown."""
 
     source_port: int
     port: int
@@ -24,6 +25,9 @@ class Facts(NamedTuple):
     redirected: bool | None  # it is behind DNAT
     mark: int | None = None
     user: int | None = None
+    state: int = NEW
+    tcp_flags: int = SYN
+    is_reply: bool = False
 
 
 def matches(name: str, revision: int, options: bytes, facts: Facts) -> bool | None:
@@ -48,17 +52,26 @@ def matches(name: str, revision: int, options: bytes, facts: Facts) -> bool | No
             return _ports(options, facts, inverted=options[8])
         case "tcp", 0:
             option, mask, flags, inverted = options[8:12]
-            if (_SYN & mask == flags) == bool(inverted & 4):
+            if (facts.tcp_flags & mask == flags) == bool(inverted & 4):
                 return False
             return _ports(options, facts, inverted) and (None if option else True)
     return None
 
 
+def is_newly_understood(name: str, revision: int, options: bytes, facts: Facts) -> bool:
+    """Tell whether release 0.7.0 doubted or misread a match."""
+    if (name, revision) != ("conntrack", 3):
+        return False
+    return facts.state == INVALID or bool(struct.unpack_from("=H", options, 146)[0] & _DIRECTION)
+
+
 def _conntrack(options: bytes, facts: Facts) -> bool | None:
     flags, inverted, states = struct.unpack_from("=3H", options, 146)  # struct xt_conntrack_mtinfo3
-    if flags & ~_STATE_ALIAS != 1:  # it compares more than the state
+    if flags & ~(_STATE_ALIAS | _DIRECTION) != 1:  # it compares more than the state and the direction
         return None
-    if states & _NEW or (states & _DNAT and facts.redirected):
+    if flags & _DIRECTION and facts.is_reply != bool(inverted & _DIRECTION):  # REPLY is ORIGINAL inverted.
+        return False
+    if states & facts.state or (states & _DNAT and facts.redirected):
         return not inverted & 1
     if states & _SNAT or (states & _DNAT and facts.redirected is None):
         return None

@@ -214,6 +214,15 @@ def test_the_judgement_of_the_users_own_rules(judgement, rules, expected):
     assert found(world) == expected
 
 
+@pytest.mark.parametrize(("defaults", "severity"), [("0.7.0", "warning"), ("0.8.0", "error")])
+def test_a_newly_detected_fault_is_an_error_only_with_the_new_defaults(defaults, severity):
+    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), f'defaults: "{defaults}"')
+    world.state.survey.own_rules = Report(
+        {CI: Judgement(CI, [CLOSED_FAULT._replace(is_newly_detected=True)])}
+    )
+    assert found(world) == [f"{severity} {CLOSED}"]
+
+
 def test_with_older_defaults_a_fault_of_the_users_rules_is_only_a_warning():
     world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), 'defaults: "0.6.0"')
     world.state.survey.own_rules = Report({CI: Judgement(CI, [OPEN_FAULT])})

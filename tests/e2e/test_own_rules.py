@@ -11,7 +11,20 @@ import needs
 import pytest
 import sites
 from home import document
-from own_rulesets import BASICS, BOTH, CLOSED, OPEN, QUERIES, RIGHT, SETS, UPSTREAM, WRONG, Ruleset, by_hand
+from own_rulesets import (
+    BASICS,
+    BOTH,
+    CLOSED,
+    OPEN,
+    QUERIES,
+    RIGHT,
+    SETS,
+    UPSTREAM,
+    WRONG,
+    Ruleset,
+    by_hand,
+    lines_for_file,
+)
 from patience import wait_for
 
 from dnsproxy.firewall import rule_lines
@@ -29,7 +42,7 @@ SOURCE_PORTS = count(20_000)  # With that of an earlier packet, a new one would 
 # tests/system/test_firewalld.py runs these two commands with the real ufw.
 UFW = """ufw() {
     case "$*" in
-    "allow out to any port 443 proto tcp") rule="user-output -p tcp --dport 443";;
+    "allow out on world to any port 443 proto tcp") rule="user-output -o world -p tcp --dport 443";;
     "route allow in on client out on world from "*" to any port 443 proto tcp")
         case "${10}" in *:*) tool=ip6tables chain=ufw6;; *) tool=iptables chain=ufw;; esac
         $tool -A $chain-before-forward -i client -o world -s "${10}" -p tcp --dport 443 -j ACCEPT; return;;
@@ -154,6 +167,14 @@ def alarms(site):
     return [finding for finding in findings(site) if finding["severity"] != "note"]
 
 
+def follow_advice(site):
+    """Add the lines for the user's file, if there are any, and paste the fixes that remain."""
+    for finding in alarms(site):
+        site.router.run("nft", "-f", "-", stdin=lines_for_file(finding["fix"]))
+    for finding in alarms(site):
+        site.router.run("sh", "-ec", UFW + finding["fix"])
+
+
 def why(site, target, endpoint="host"):
     return site.admin("GET", f"/v1/why?endpoint={endpoint}&target={target}")
 
@@ -210,7 +231,7 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     if UPSTREAM not in ruleset.faults:
         assert_why_agrees(site, ruleset)
 
-    site.router.run("sh", "-ec", UFW + finding["fix"])
+    follow_advice(site)
     assert real_faults(site, ruleset) == set()
     assert findings(site) == []
 
@@ -304,8 +325,7 @@ def test_the_fix_of_why_opens_one_port_for_the_sets(site):
 def test_the_fix_for_an_open_host_keeps_dhcp_and_redirected_queries(site):
     redirect = rule_lines.redirecting_chain("inet", 53)
     load(site, Ruleset(by_hand(SETS, policy="accept", more=redirect)))
-    (finding,) = alarms(site)
-    site.router.run("sh", "-ec", finding["fix"])
+    follow_advice(site)
     assert findings(site) == []
     assert site.router.run("dig", "+short", "@192.0.2.53", NAMES[4]).stdout.split() == [ALLOWED[4]]
     with site.router.call(lambda: socket.socket(socket.AF_INET, UDP)) as renewal:
@@ -313,13 +333,13 @@ def test_the_fix_for_an_open_host_keeps_dhcp_and_redirected_queries(site):
         assert renewal.sendto(b"request", (STRANGER[4], 67))  # A refusal raises PermissionError.
 
 
-def test_a_dormant_table_is_woken(site):
+def test_a_dormant_table_is_named(site):
     ruleset = Ruleset(by_hand(f"{BASICS}; {QUERIES}; {SETS}", more="flags dormant"))
     load(site, ruleset)
     (finding,) = findings(site)
     assert "is dormant" in finding["message"]
-    site.router.run("sh", "-ec", finding["fix"])
-    assert real_faults(site, ruleset) == set()
+    assert "flags dormant" in site.router.run("sh", "-ec", finding["fix"]).stdout
+    assert real_faults(site, ruleset) == {OPEN}
 
 
 def test_a_restricted_host_beside_our_firewall_is_not_outside(own_site):

@@ -9,11 +9,25 @@ from ipaddress import ip_address
 from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
 
 import needs
+import own_rulesets
 import pytest
 from admin_world import World
 from home import document
 from netns import network_namespace
-from own_rulesets import BASICS, BOTH, CLOSED, DOCKER, FIREWALLD, OPEN, QUERIES, SETS, UPSTREAM, by_hand, nft
+from own_rulesets import (
+    BASICS,
+    BOTH,
+    CLOSED,
+    DOCKER,
+    FIREWALLD,
+    NO_DNS,
+    OPEN,
+    QUERIES,
+    SETS,
+    UPSTREAM,
+    lines_for_file,
+    nft,
+)
 
 from dnsproxy import config
 from dnsproxy.explain.own_rules import inspection, questions, resolver
@@ -50,14 +64,21 @@ CLIENTS = {
 }
 FILL = nft(f"""add element inet filter allowed4 {{ {ALLOWED} }}
     add element inet filter allowed6 {{ {ALLOWED6} }}""")
-RIGHT = by_hand(f"{BASICS}; {QUERIES}; {SETS}")
+
+
+def by_hand(rules, *arguments, **named):
+    """Return a table that accepts replies and loopback, so that the first packets decide."""
+    return own_rulesets.by_hand(f"{BASICS}; {rules}", *arguments, **named)
+
+
+RIGHT = by_hand(f"{QUERIES}; {SETS}")
 OPEN_TO_ALL = by_hand(SETS, "accept")
-NO_QUERIES = by_hand(f"{BASICS}; {SETS}")
+NO_QUERIES = by_hand(SETS)
 
 
 def second_table(rules=QUERIES, hook="output", kind="filter", policy="drop"):
     return nft(f"""table inet main {{
-        chain base {{ type {kind} hook {hook} priority 10; policy {policy}; {rules}; }}
+        chain base {{ type {kind} hook {hook} priority 10; policy {policy}; {BASICS}; {rules}; }}
     }}""")
 
 
@@ -112,6 +133,23 @@ def listing():
     return subprocess.check_output(["nft", "list", "ruleset"], text=True)
 
 
+def add_lines(fix):
+    """Paste a fix, which must change nothing, and add the lines that it has for the user's file."""
+    before = listing()
+    run(fix)
+    assert listing() == before
+    run(nft(lines_for_file(fix)))
+
+
+def follow(get_fix):
+    """Do what has to come first, and paste the fix. Tell whether anything had to come first."""
+    is_withheld = "an opening is safe only after" in get_fix()
+    if is_withheld:
+        add_lines(get_fix())
+    run(get_fix())
+    return is_withheld
+
+
 # -- rules that let too much pass
 
 
@@ -122,42 +160,18 @@ def listing():
         (by_hand(f"{QUERIES}; {SETS}; accept"), "in the chain inet filter output lets it pass"),
         (by_hand(SETS, hook="forward"), "any address: no chain at the output hook checks that"),
         (by_hand(SETS, "accept").replace("type filter", "type nat"), "any address: no chain at the output"),
-        (
-            by_hand(f"{QUERIES}; {SETS}", more="flags dormant"),
-            "any address: the table inet filter is dormant",
-        ),
         (by_hand(f"{SETS}; meta l4proto tcp reject", "accept"), "any address over UDP: "),
         (by_hand(f"{QUERIES}; {SETS}; meta nfproto ipv4 reject", "accept"), "any address over IPv6: "),
     ],
 )
-def test_an_open_host_is_told_the_culprit_and_closed_by_the_fix(script, words):
+def test_an_open_host_is_told_the_culprit_and_closed_by_the_lines_for_its_file(script, words):
     router = Router(script + FILL)
     fault = router.fault()
     assert fault.code == OPEN
     assert words in fault.message
-    assert fault.fix.endswith("without a name; make the same change in your file of rules")
-    run(fault.fix)
+    add_lines(fault.fix)
     assert router.report().summary() == "your firewall rules restrict default/host"
     assert router.reached() == [ALLOWED, ALLOWED6]
-
-
-@pytest.mark.parametrize(
-    ("culprit", "left"),
-    [("counter accept", ""), ("ct state new,established accept", "ct state established,related accept")],
-)
-def test_a_single_wrong_rule_is_removed_but_open_connections_stay(culprit, left):
-    router = Router(by_hand(f"{QUERIES}; {SETS}; {culprit}"))
-    run(router.fault().fix)
-    assert listing().partition("@allowed6 accept")[2].strip("\n\t}") == left
-
-
-def test_the_fix_for_an_open_host_keeps_what_the_host_needs():
-    router = Router(by_hand(f"tcp dport 22 accept; {SETS}", "accept"))
-    run(router.fault().fix)
-    assert router.answer(STRANGER, SSH).passes
-    assert "tcp flags" in listing()  # for an SSH session that is older than the rules
-    assert "68 . 67" in listing()
-    assert "fib daddr type != local" in listing()
 
 
 @pytest.mark.parametrize("who", ["device", "neighbour", "network"])
@@ -166,7 +180,7 @@ def test_the_fix_for_an_open_host_keeps_what_the_host_needs():
 )
 def test_the_fix_for_an_open_client_leaves_the_other_clients_alone(who, rules, policy):
     router = Router(by_hand(rules, policy, "forward") + FILL, who)
-    run(router.fault().fix)
+    add_lines(router.fault().fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
     assert "tcp flags" not in listing(), "only the host keeps its older connections"
     assert ("ether saddr" in listing()) == (who == "neighbour")
@@ -179,11 +193,11 @@ def test_an_ip_version_without_a_set_is_closed_and_the_other_one_stays_open(fami
     script = nft(f"""table {family} four {{
         set allowed {{ type ipv4_addr; elements = {{ {ALLOWED} }}; }}
         chain output {{
-            type filter hook output priority 0; {QUERIES}; ip daddr != @allowed reject
+            type filter hook output priority 0; oif lo accept; {QUERIES}; ip daddr != @allowed reject
         }}
     }}""")
     router = Router(script, set=[f"4#{family}#four#allowed"])
-    run(router.fault().fix)
+    add_lines(router.fault().fix)
     assert router.reached() == [ALLOWED]
 
 
@@ -220,7 +234,7 @@ def test_refused_sets_are_opened_on_every_port(rules, words):
 @pytest.mark.parametrize("port", [HTTPS, PING])
 def test_the_fix_for_one_connection_opens_only_its_port(port):
     router = Router(by_hand(f"{QUERIES}; ip daddr @allowed4 tcp dport 5432 accept") + FILL)
-    assert router.answer(ALLOWED, None) == Answer(passes=True, port=(IPPROTO_TCP, 5432))
+    assert router.answer(ALLOWED, None).port == (IPPROTO_TCP, 5432)
     run(router.answer(ALLOWED, port).fix)
     assert (router.reached(port), router.reached(SSH)) == ([ALLOWED], [])
 
@@ -253,17 +267,24 @@ def test_a_set_with_ports_is_looked_up_with_the_port():
 @pytest.mark.parametrize("script", [RIGHT, OPEN_TO_ALL], ids=["closed", "open"])
 def test_a_second_firewall_is_opened_only_behind_the_check_of_the_sets(script):
     router = Router(script + FILL + second_table())
-    fix = router.fault().fix
-    assert "opens only port 443" in fix
-    assert ("reject" in fix) == (script != RIGHT)
     assert "repeat" not in router.answer(ALLOWED).fix
-    run(fix)
+    assert follow(lambda: router.fault().fix) == (script != RIGHT)
     assert router.reached() == [ALLOWED, ALLOWED6]
 
 
-def test_a_rule_is_not_deleted_in_place_of_a_refusal_that_only_the_second_firewall_has():
-    router = Router(by_hand(f"{SETS}; tcp dport {{ 80, 443 }} accept", "accept") + FILL + second_table())
-    run(router.fault().fix)
+@pytest.mark.parametrize(
+    "rule",
+    [
+        "tcp dport { 80, 443 }",
+        "meta l4proto udp",
+        "meta skuid != 1000",
+        "meta nfproto ipv6",
+        "limit rate 1/day",
+    ],
+)
+def test_a_second_firewall_stays_closed_while_the_table_with_the_sets_may_accept_others(rule):
+    router = Router(by_hand(f"{QUERIES}; {SETS}; {rule} accept") + FILL + second_table())
+    assert follow(lambda: router.fault().fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
 
 
@@ -271,10 +292,8 @@ def test_a_rule_is_not_deleted_in_place_of_a_refusal_that_only_the_second_firewa
 @pytest.mark.parametrize("address", [ALLOWED, ALLOWED6])
 @pytest.mark.parametrize("policy", ["accept", "drop"])
 def test_a_fix_for_one_ip_version_opens_no_stranger_of_the_other(who, hook, address, policy):
-    router = Router(by_hand(SETS, policy, hook) + FILL + second_table(hook=hook), who)
-    fix = router.answer(address).fix
-    assert ("reject" in fix) == (policy == "accept")
-    run(fix)
+    router = Router(by_hand(f"{QUERIES}; {SETS}", policy, hook) + FILL + second_table(hook=hook), who)
+    assert follow(lambda: router.answer(address).fix) == (policy == "accept")
     # The rule for a network has its addresses, and so is for one IP version. That for the host has a port.
     assert router.reached() == ([ALLOWED, ALLOWED6] if who == "host" else [address])
 
@@ -283,22 +302,14 @@ def test_a_fix_for_one_ip_version_opens_no_stranger_of_the_other(who, hook, addr
 def test_an_ip_version_without_a_set_stays_closed_when_a_second_firewall_is_opened(policy):
     script = by_hand(f"{QUERIES}; ip daddr @allowed4 accept", policy) + FILL + second_table()
     router = Router(script, set=[BOTH[0]])
-    fix = router.fault().fix
-    assert ("reject" in fix) == (policy == "accept")
-    run(fix)
+    assert follow(lambda: router.fault().fix) == (policy == "accept")
     assert router.reached() == [ALLOWED]
 
 
 def test_the_sets_of_the_other_ip_version_stay_open_if_no_rule_accepts_them():
     router = Router(by_hand(SETS.replace("accept", "counter"), "accept") + FILL + second_table())
-    run(router.answer(ALLOWED).fix)
+    follow(lambda: router.answer(ALLOWED).fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
-
-
-def test_an_ip_version_that_no_firewall_refuses_is_not_closed_by_a_fix_for_the_other():
-    router = Router(OPEN_TO_ALL + FILL + second_table().replace("inet main", "ip main"))
-    run(router.answer(ALLOWED).fix)
-    assert router.reached() == [ALLOWED, ALLOWED6, STRANGER6]
 
 
 @pytest.mark.parametrize("who", ["device", "network"])
@@ -314,18 +325,10 @@ def test_a_second_firewall_is_opened_for_one_port_of_the_endpoint_and_not_for_it
 def test_a_fix_for_everybody_over_ipv4_opens_nothing_over_ipv6(monkeypatch):
     router = Router(by_hand(SETS, "accept", "forward") + FILL + second_table(hook="forward"), "everybody")
     monkeypatch.setattr(EndpointTable, "neighbours_of", lambda *_: [ip_address("10.1.0.9").packed])
-    run(router.answer(ALLOWED).fix)
+    follow(lambda: router.answer(ALLOWED).fix)
     assert router.reached() == [ALLOWED]
     assert router.reached(SSH) == []
     assert not {ALLOWED6, STRANGER6} & set(router.reached(who="device"))
-
-
-def test_a_fix_for_one_ip_version_of_a_network_closes_nothing_of_the_other():
-    second = second_table("meta nfproto ipv6 tcp dport 22 accept", hook="forward")
-    router = Router(by_hand(SETS, "accept", "forward") + FILL + second, "network")
-    run(router.answer(ALLOWED).fix)
-    assert router.reached() == [ALLOWED]
-    assert router.reached(SSH) == [ALLOWED6, STRANGER6]
 
 
 def test_firewalld_is_not_told_to_forward_from_every_address(monkeypatch):
@@ -349,16 +352,11 @@ def test_firewalld_admits_everybody_only_to_the_address_that_was_asked_for(monke
 
 def test_repeating_a_fix_for_another_port_opens_no_stranger():
     router = Router(by_hand(f"{SETS}; tcp dport {{ 80, 443 }} reject", "accept") + FILL + second_table())
+    add_lines(router.fault().fix)
     fix = router.fault().fix
     run(fix)
     run(fix.replace("dport 443", "dport 22"))
     assert router.reached() == router.reached(SSH) == [ALLOWED, ALLOWED6]
-
-
-@pytest.mark.parametrize("script", [RIGHT, OPEN_TO_ALL], ids=["closed", "open"])
-def test_a_fix_that_also_closes_something_says_so(script):
-    router = Router(script + FILL + second_table(f"{QUERIES}; tcp dport 22 accept"))
-    assert ("what is needed without a name" in router.answer(ALLOWED).fix) == (script != RIGHT)
 
 
 @pytest.mark.parametrize(("who", "hook"), [("host", "output"), ("device", "forward")])
@@ -375,7 +373,8 @@ def test_each_network_of_an_endpoint_is_opened_on_its_link_and_only_for_the_sets
     run("ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper")
     monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.1.0.32/28", network]})
     checking_one = by_hand(f"{SETS}; ip saddr 10.1.0.32/28 reject", "accept", "forward")
-    run(Router(checking_one + FILL + second_table(hook="forward"), "two").fault().fix)
+    router = Router(checking_one + FILL + second_table(hook="forward"), "two")
+    assert follow(lambda: router.fault().fix)
     monkeypatch.setitem(CLIENTS, "two", {"addresses": [client]})
     assert Router("", "two").reached() == [ALLOWED]
 
@@ -387,24 +386,62 @@ def test_a_network_without_a_route_is_not_opened_on_the_uplink(monkeypatch):
     assert "world" not in fix
 
 
-@pytest.mark.parametrize("rule", ["meta skuid 123 accept", "meta l4proto udp accept"])
-def test_an_exception_for_a_user_or_another_protocol_is_left_alone(rule):
-    router = Router(by_hand(f"{QUERIES}; {rule}; {SETS}") + FILL + second_table())
-    assert "inet filter" not in router.fault().fix
+def test_an_exception_for_a_user_does_not_keep_a_second_firewall_closed():
+    router = Router(by_hand(f"{QUERIES}; meta skuid 123 accept; {SETS}") + FILL + second_table())
+    assert not follow(lambda: router.fault().fix)
 
 
-def test_a_rule_that_restricts_only_one_user_is_not_deleted():
-    router = Router(by_hand(f"{QUERIES}; meta skuid != 1000 accept; {SETS}") + FILL + second_table())
-    for fix in router.answer(ALLOWED).fix, router.fault().fix:
-        run(fix)
-        assert "meta skuid != 1000 accept" in listing()
+@pytest.mark.parametrize(("interface", "is_opened"), [("wg0", False), ("tun*", False), ("client", True)])
+def test_the_kill_switch_of_a_vpn_is_not_opened(interface, is_opened):
+    router = Router(RIGHT + FILL + second_table(f'meta nfproto ipv4 oifname "{interface}" accept'))
+    for fault in router.report().faults:
+        run(fault.fix)
+    assert bool(router.report().upstream) != is_opened
+    assert bool(router.reached()) == is_opened
+
+
+def test_dns_is_never_opened_on_the_uplink():
+    tunnel = """ip link add tunnel up type veth peer name far; ip link set far up
+        ip route add default dev tunnel table 100; ip rule add from 192.0.2.7 table 100\n"""
+    script = tunnel + by_hand(SETS, hook="forward") + second_table(hook="input")
+    fault = Router(script, "upstairs", "listen: [0.0.0.0:53]").fault()
+    before = listing()
+    run(fault.fix)
+    assert (fault.code, listing()) == (NO_DNS, before)
+    assert "world is the uplink" in fault.fix
+
+
+@pytest.mark.parametrize("family", ["inet", "ip"])
+def test_capital_letters_do_not_make_a_chain_one_of_iptables(family):
+    chain = "chain OUTPUT { type filter hook output priority 5; ct state new oif world counter drop; }"
+    router = Router(nft(f"table {family} filter {{ {chain}; }}"), mode="sets")
+    assert router.fault().fix.startswith("nft ")
+    run(router.fault().fix)
+    assert router.report().faults == []
+
+
+def test_an_endpoint_with_too_many_addresses_gets_no_verdict(monkeypatch):
+    monkeypatch.setitem(
+        CLIENTS, "many", {"addresses": [f"fd00:1::1:{2 * number:x}" for number in range(300)]}
+    )
+    assert (
+        "too many" in Router(by_hand(SETS, hook="forward"), "many").report().endpoints["default/many"].doubt
+    )
+
+
+def test_a_reply_is_not_judged_by_the_address_that_it_gets_only_after_nat():
+    early = "chain early { type filter hook prerouting priority raw; iif world ip daddr 10.0.0.0/8 drop; }"
+    script = by_hand(SETS, hook="forward", more=early)
+    assert "before conntrack" in Router(script, "device").fault().fix
+    assert Router(second_table("masquerade", "postrouting", "nat", "accept"), "device").report().faults == []
 
 
 @pytest.mark.parametrize("rules", [SETS, f"drop; {SETS}"], ids=["open", "closed"])
 def test_the_table_with_the_sets_is_corrected_for_each_link_of_an_endpoint(monkeypatch, rules):
     run("ip link add upper up type veth peer name lower; ip address add 10.2.0.1/24 dev upper")
     monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.1.0.32/28", "10.2.0.0/24"]})
-    run(Router(by_hand(rules, "accept", "forward") + FILL, "two").fault().fix)
+    fix = Router(by_hand(rules, "accept", "forward") + FILL, "two").fault().fix
+    run(f"{fix}\n{nft(lines_for_file(fix))}")
     monkeypatch.setitem(CLIENTS, "two", {"addresses": ["10.2.0.9"]})
     assert Router("", "two").reached() == [ALLOWED]
 
@@ -427,7 +464,7 @@ def test_firewalld_gets_a_policy_only_for_what_the_sets_still_check():
 
 def test_a_table_of_iptables_is_never_changed_with_nft():
     needs.programs("iptables")
-    router = Router(RIGHT + DOCKER + "iptables -A OUTPUT -p udp -j DROP")
+    router = Router(RIGHT + DOCKER + "iptables -A OUTPUT -o world -p udp -j DROP")
     fault = router.fault()
     assert fault.fix.startswith("iptables -I OUTPUT -d 192.0.2.53 ")
     run(fault.fix)

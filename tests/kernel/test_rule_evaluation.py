@@ -15,6 +15,7 @@ from netns import network_namespace
 from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.evaluation import ACCEPT, DROP, NO_INTERFACE, REDIRECTED, UNSEEN, Packet
 from dnsproxy.nftables.foreign import Ruleset
+from dnsproxy.nftables.xtables import ESTABLISHED
 
 pytestmark = pytest.mark.kernel
 
@@ -22,6 +23,7 @@ TABLE = "inet", "theirs"
 TARGET = ip_address("192.0.2.1").packed
 HTTPS = Packet("output", 4, IPPROTO_TCP, 443, target=TARGET)
 IPV6 = {"version": 6, "source": ip_address("fd00::5").packed, "target": ip_address("2001:db8::1").packed}
+REPLY = {"state": ESTABLISHED, "is_reply": True, "source_port": 443}
 MAC = {"mac": bytes.fromhex("020000000005")}
 
 
@@ -40,8 +42,8 @@ def load(rules, hook="output", kind="filter", more=""):
     subprocess.run(["nft", "-f", "-"], input=text, text=True, check=True)
 
 
-def outcome_of(ruleset, packet=HTTPS, without=None):
-    (outcome,) = ruleset.passage(packet, without).outcomes
+def outcome_of(ruleset, packet=HTTPS):
+    (outcome,) = ruleset.passage(packet).outcomes
     return outcome
 
 
@@ -62,6 +64,7 @@ def outcome_of(ruleset, packet=HTTPS, without=None):
         ("ether type ip", {"hook": "input"}, None),
         ("meta iiftype ether", {"hook": "input"}, None),
         ("meta skuid 1000", {"user": 1000}, True),
+        ("meta iiftype loopback meta pkttype host", {"hook": "input", "incoming": "lo"}, True),
         ("meta skuid 1000", {}, None),
         ('oifname "lo"', {}, None),
         ("oif lo", {}, None),
@@ -86,6 +89,10 @@ def outcome_of(ruleset, packet=HTTPS, without=None):
         ("ip daddr @allowed", {"listed_in": {(*TABLE, "allowed")}}, True),
         ("ip saddr @allowed", {"listed_in": {(*TABLE, "allowed")}, "source": bytes(4)}, False),
         ("limit rate 1/second", {}, None),
+        ("ct original zone set 1", {}, True),
+        ("ct state established ct direction reply tcp sport 443", REPLY, True),
+        ("ct status snat", REPLY | {"untranslated": True, "masqueraded": True}, True),
+        ("ip saddr @allowed", REPLY | {"listed_in": {(*TABLE, "allowed")}, "source": bytes(4)}, True),
     ],
 )
 def test_a_condition_is_decided_only_by_what_is_known(ruleset, condition, facts, holds):
@@ -148,19 +155,12 @@ def test_a_target_of_iptables_that_sets_a_mark_makes_it_unknown(ruleset):
 
 
 @pytest.mark.parametrize(
-    ("rules", "chain", "passes_without_it"),
-    [
-        ("drop; accept", "base", True),
-        ("reject; accept", "base", True),
-        ("jump refusing; accept", "refusing", True),
-        ("jump refusing; reject", "refusing", False),
-    ],
+    ("rules", "chain"), [("drop; accept", "base"), ("reject; accept", "base"), ("jump refusing", "refusing")]
 )
-def test_the_rule_that_refuses_is_found_and_can_be_left_out(ruleset, rules, chain, passes_without_it):
+def test_the_rule_that_refuses_is_found(ruleset, rules, chain):
     load(rules, more="chain refusing { counter; drop; }")
     refusal = outcome_of(ruleset)
     assert (refusal.drops, refusal.run.stop.chain) == (True, chain)
-    assert ruleset.passage(HTTPS, without=refusal).passes == passes_without_it
 
 
 def test_the_policy_of_a_chain_is_no_rule(ruleset):
@@ -194,7 +194,39 @@ def test_the_sets_of_our_own_chains_do_not_count_as_used(ruleset):
     assert ruleset.table(TABLE).used_sets == {"allowed"}
 
 
-def test_a_rule_about_the_connection_is_told_from_others(ruleset):
-    load("ct state new accept; tcp dport 443 accept")
-    table = ruleset.table(TABLE)
-    assert [table.tests_connection("base", rule.handle) for rule in table.chains["base"]] == [True, False]
+@pytest.mark.parametrize(
+    ("declaration", "step", "verdicts"),
+    [
+        ("counter lan { }", "counter name lan", {ACCEPT}),
+        ("quota lan { 1 mbytes }", "quota name lan", {ACCEPT, DROP}),
+        ("set seen { type ipv4_addr; flags dynamic; }", "update @seen { ip daddr counter }", {ACCEPT}),
+        (
+            "set seen { type ipv4_addr; flags dynamic; }",
+            "add @seen { ip daddr limit rate 1/day }",
+            {ACCEPT, DROP},
+        ),
+    ],
+)
+def test_a_step_that_only_takes_note_is_no_reason_for_doubt(ruleset, declaration, step, verdicts):
+    load(f"{step} accept", more=declaration)
+    assert outcome_of(ruleset).verdicts == verdicts
+
+
+@pytest.mark.parametrize(
+    ("target", "verdicts"),
+    [
+        ("192.0.2.1", {ACCEPT}),
+        ("192.0.2.2", {DROP}),
+        ("192.0.2.3", {ACCEPT}),
+        ("192.0.3.1", {DROP}),
+        ("", {ACCEPT, DROP}),
+    ],
+)
+def test_the_rules_of_a_list_of_addresses_keep_their_order(ruleset, target, verdicts):
+    endings = "1 udp dport 1 drop", "2 drop", "1 accept", "1 drop", "2 accept", "0/24 accept"
+    rules = [f"ip daddr 192.0.2.{ending}" for ending in endings]
+    rules.insert(-1, "ip daddr 192.0.3.0/24 drop")
+    chain = f"chain base {{ type filter hook output priority 0; {'; '.join(rules)}; }}"
+    subprocess.run(["nft", f"table ip theirs {{ {chain}; }}"], check=True)
+    packed = ip_address(target).packed if target else b""
+    assert outcome_of(ruleset, HTTPS._replace(target=packed)).verdicts == verdicts

@@ -8,7 +8,7 @@ import dns.exception
 import pytest
 from home import BLUE, BLUE6, BY_RED, BY_UPSTREAM, OFFICE, PROXY, ask, connects, document, native, passes
 from home import home as make_home
-from own_rulesets import ALLOWLIST, CLOSED, CONTAINERS, JOBS, TEMPLATE, UPSTREAM
+from own_rulesets import ALLOWLIST, CLOSED, CONTAINERS, JOBS, NO_DNS, TEMPLATE, UPSTREAM
 from patience import PATIENCE, wait_for
 from sites import asking_the_proxy
 from system.cache import debian
@@ -125,8 +125,9 @@ def test_own_rules_work_beside_firewalld_after_the_printed_fix():
     with make_home() as home:
         findings = leave_to_own_rules(home)
         run = start_firewalld(home)
-        run("firewall-cmd --permanent --add-service=dns; firewall-cmd --reload")
-        (finding,) = findings()
+        finding, of_dns = findings()
+        assert of_dns["code"] == NO_DNS
+        run(of_dns["fix"])
         assert (finding["code"], finding["subject"]) == (CLOSED, "default/lan")
         assert ask(home.app, "www.good.test", PROXY) == BY_UPSTREAM
         assert not connects(home.app, BY_UPSTREAM)
@@ -140,9 +141,9 @@ def test_own_rules_work_beside_ufw_after_the_printed_fixes():
     with make_home() as home:
         findings = leave_to_own_rules(home)
         run = enter_debian(home)
-        run("ufw default deny outgoing; ufw --force enable; ufw allow in on br0 to any port 53")
+        run("ufw default deny outgoing; ufw --force enable")
         found = findings()
-        assert [finding["code"] for finding in found] == [UPSTREAM, CLOSED, CLOSED]
+        assert sorted(finding["code"] for finding in found) == [NO_DNS, UPSTREAM, CLOSED, CLOSED]
         for finding in found:
             run(finding["fix"])
         assert findings() == []

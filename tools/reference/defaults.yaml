@@ -105,6 +105,9 @@ TOLERANT_LISTS: >-
   names and dnsmasq's blocking lines are skipped ([more](policy.md#lists-in-files)).
 CUT_LISTS: >-
   The daemon applies such a list at once ([more](policy.md#updating-a-list)).
+WHOLE_USE_ERRORS: >-
+  These findings are only warnings, as is any other fault of your rules that 0.7.0 did not detect
+  ([more](troubleshooting.md#findings)).
 DENIED_STARS: >-
   Such a line denies the names below NAME, but NAME still resolves
   ([more](policy.md#lists-in-files)).

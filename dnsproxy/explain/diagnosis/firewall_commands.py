@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.firewall.elements import PROTOCOLS
 from dnsproxy.linux import interfaces, rtnetlink
+from dnsproxy.nftables.xtables import ESTABLISHED
 from dnsproxy.wire.addresses import DNS_PORT, to_text
 
 if TYPE_CHECKING:
@@ -54,7 +55,23 @@ class Opening(NamedTuple):
 
     packet: Packet
     dns_ports: Sequence[int] = ()
-    scope: Scope = WHOLE_INTERFACE
+    scope: Scope = WHOLE_INTERFACE  # of the connection, so a reply has these addresses the other way round
+    is_one_way: bool = False  # The caller opens the way back itself, where that is closed.
+
+    @property
+    def is_established(self) -> bool:
+        """Whether it is for the later packets of connections, which are admitted by their state."""
+        return self.packet.state == ESTABLISHED
+
+    @property
+    def direction(self) -> str:
+        """The direction of the packet. Without it, a rule would also serve connections from the far side."""
+        return "reply" if self.packet.is_reply else "original"
+
+    @property
+    def outgoing(self) -> str:
+        """The interface by which the packet leaves, or "" if the command is for all."""
+        return self.packet.outgoing if self.is_forwarded or self.is_one_way else ""
 
     @property
     def incoming(self) -> str:
@@ -77,8 +94,8 @@ def ufw(opening: Opening) -> str:
     packet, scope = opening.packet, opening.scope
     words = ["ufw", "route", "allow"] if opening.is_forwarded else ["ufw", "allow"]
     words += ["in", "on", opening.incoming] if packet.incoming else ["out"]
-    if opening.is_forwarded and packet.outgoing:
-        words += ["out", "on", packet.outgoing]
+    if opening.outgoing:
+        words += ["out", "on", opening.outgoing] if packet.incoming else ["on", opening.outgoing]
     if opening.has_every_port:
         return shlex.join(words)
     if scope.source:
@@ -101,7 +118,7 @@ def firewalld(opening: Opening) -> str:
     for the clients' addresses, not a port for the zone.
     """
     packet = opening.packet
-    if packet.hook != "input" or not packet.port:
+    if packet.hook != "input" or not packet.port or opening.is_established:
         return "firewall-cmd --list-all-policies   # add a policy that accepts this traffic"
     ports = [(port, protocol) for port in opening.dns_ports for protocol in ("udp", "tcp")]
     ports = ports or [(packet.port, PROTOCOLS[packet.protocol])]
@@ -176,40 +193,51 @@ def _own_addresses(pattern: str) -> Iterator[IPv4Interface | IPv6Interface]:
 
 def nft(chain: str, opening: Opening) -> str:
     """Return the command for a chain of nftables, which is given as `FAMILY TABLE CHAIN`."""
+    return "nft " + shlex.quote("; ".join(f"insert rule {chain} {rule}" for rule in nft_rules(opening)))
+
+
+def nft_rules(opening: Opening) -> list[str]:
+    """Return the rules for a chain of nftables."""
     packet, scope = opening.packet, opening.scope
+    of_client, of_server = ("daddr", "saddr") if packet.is_reply else ("saddr", "daddr")
     ip = "ip" if packet.version == 4 else "ip6"
     rule = [f'iifname "{packet.incoming}"'] if packet.incoming else []
-    if opening.is_forwarded and packet.outgoing:
+    if opening.outgoing:
         rule.append(f'oifname "{packet.outgoing}"')
     if scope.source:
-        rule.append(f"{ip} saddr {scope.source_text}")
+        rule.append(f"{ip} {of_client} {scope.source_text}")
     if scope.targets:
-        rule.append(f"{ip} daddr {{ {', '.join(map(to_text, scope.targets))} }}")
-    if opening.dns_ports:
+        rule.append(f"{ip} {of_server} {{ {', '.join(map(to_text, scope.targets))} }}")
+    if opening.is_established:
+        rule.append(f"ct direction {opening.direction} ct state established,related")
+    elif opening.dns_ports:
         rule.append(f"meta l4proto {{ udp, tcp }} th dport {{ {', '.join(map(str, opening.dns_ports))} }}")
     elif not opening.has_every_port:
         service = f"{PROTOCOLS[packet.protocol]} dport {packet.port}" if packet.port else ""
         rule.append(service or f"meta l4proto {packet.protocol}")
     rules = [" ".join(rule)]
-    if opening.is_forwarded:
+    if opening.is_forwarded and not opening.is_one_way:
         client = f" {ip} daddr {scope.source_text}" if scope.source else ""
         rules.append(f'oifname "{packet.incoming}"{client} ct state established,related')
-    elif opening.dns_ports:  # for the replies of the upstream servers, or those of the proxy
+    elif opening.dns_ports and not opening.is_one_way:  # for the replies of the servers, or of the proxy
         rules.append("ct state established,related")
-    return "nft " + shlex.quote("; ".join(f"insert rule {chain} {text} accept" for text in rules))
+    return [f"{text} accept" for text in rules]
 
 
-def iptables(tool: str, chain: str, opening: Opening) -> str:
+def iptables(tool: str, chain: str, opening: Opening, table: str = "filter") -> str:
     """Return the command for a chain of iptables."""
     packet, scope, ports = opening.packet, opening.scope, opening.dns_ports
+    of_client, of_server = ("-d", "-s") if packet.is_reply else ("-s", "-d")
     rule = ["-i", opening.incoming] if packet.incoming else []
-    if opening.is_forwarded and packet.outgoing:
+    if opening.outgoing:
         rule += ["-o", packet.outgoing]
     if scope.source:
-        rule += ["-s", scope.source_text]
+        rule += [of_client, scope.source_text]
     if scope.targets:
-        rule += ["-d", ",".join(map(to_text, scope.targets))]
-    if ports:
+        rule += [of_server, ",".join(map(to_text, scope.targets))]
+    if opening.is_established:
+        rules = [[*rule, *_ESTABLISHED, "--ctdir", opening.direction.upper()]]
+    elif ports:
         option = ["-m", "multiport", "--dports"] if len(ports) > 1 else ["--dport"]
         rules = [[*rule, "-p", protocol, *option, ",".join(map(str, ports))] for protocol in ("udp", "tcp")]
     elif opening.has_every_port:
@@ -217,9 +245,10 @@ def iptables(tool: str, chain: str, opening: Opening) -> str:
     else:
         port = ["--dport", str(packet.port)] if packet.port else []
         rules = [[*rule, "-p", PROTOCOLS.get(packet.protocol, str(packet.protocol)), *port]]
-    if opening.is_forwarded:
+    if opening.is_forwarded and not opening.is_one_way:
         client = ["-d", scope.source_text] if scope.source else []
         rules.append(["-o", opening.incoming, *client, *_ESTABLISHED])
-    elif ports:  # for the replies of the upstream servers, or those of the proxy
+    elif ports and not opening.is_one_way:  # for the replies of the servers, or of the proxy
         rules.append([*_ESTABLISHED])
-    return "; ".join(shlex.join([tool, "-I", chain, *words, "-j", "ACCEPT"]) for words in rules)
+    program = [tool] if table == "filter" else [tool, "-t", table]
+    return "; ".join(shlex.join([*program, "-I", chain, *words, "-j", "ACCEPT"]) for words in rules)

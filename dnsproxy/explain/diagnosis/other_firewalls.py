@@ -18,6 +18,7 @@ from dnsproxy.firewall.settings import HOST_INTERFACE, SERVER_PORT, SPARE_PORT
 from dnsproxy.linux import interfaces, rtnetlink
 from dnsproxy.nftables.connection import Connection, Refusal
 from dnsproxy.nftables.foreign import Packet, Ruleset
+from dnsproxy.nftables.packing import HOOKS
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.elements import TableId
 
 TRANSPORTS: Final = (socket.IPPROTO_UDP, socket.IPPROTO_TCP)
+_TABLES_OF_IPTABLES: Final = "filter", "mangle", "nat", "raw", "security"
 _SAMPLES: Final = 8  # interfaces that are tried for a pattern such as `veth*`
 
 
@@ -120,20 +122,23 @@ class OtherFirewalls:
     def command(self, chain: str, opening: Opening) -> str:
         """Return the command that opens a chain, for the program that keeps it."""
         family, table, name = chain.split(" ", 2)
-        if is_plain_nft(chain):
+        if self.is_plain_nft(chain):
             return firewall_commands.nft(chain, opening)
         if table == "firewalld":
             return firewall_commands.firewalld(opening)
         # iptables cannot read its table after a rule from nft, and ufw would forget a rule from iptables.
-        if self.ruleset.has_chain((family, table), f"ufw{'6' if family == 'ip6' else ''}-user-input"):
+        has_ufw = self.ruleset.has_chain((family, table), f"ufw{'6' if family == 'ip6' else ''}-user-input")
+        if has_ufw and not opening.is_established:  # ufw has no command for a state.
             return firewall_commands.ufw(opening)
-        return firewall_commands.iptables("iptables" if family == "ip" else "ip6tables", name, opening)
+        return firewall_commands.iptables("iptables" if family == "ip" else "ip6tables", name, opening, table)
 
-
-def is_plain_nft(chain: str) -> bool:
-    """Tell whether a chain, given as `FAMILY TABLE CHAIN`, is neither one of firewalld nor of iptables."""
-    _, table, name = chain.split(" ", 2)
-    return table != "firewalld" and not (table == "filter" and name.isupper())
+    def is_plain_nft(self, chain: str) -> bool:
+        """Tell whether a base chain, as `FAMILY TABLE CHAIN`, is neither of firewalld nor of iptables."""
+        family, table, name = chain.split(" ", 2)
+        if family != "inet" and table in _TABLES_OF_IPTABLES and name in map(str.upper, HOOKS):
+            # People also keep these names when they translate their rules for nft.
+            return not self.ruleset.table((family, table)).is_written_by_iptables
+        return table != "firewalld"
 
 
 def samples(pattern: str) -> Iterable[str]:

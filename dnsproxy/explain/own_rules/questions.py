@@ -44,8 +44,8 @@ async def about_connection(daemon: Daemon, endpoint: Endpoint, flow: Flow) -> An
     from dnsproxy.explain.own_rules import inspection, senders  # noqa: PLC0415
 
     clients = [client.source for client in daemon.exchange.clients.of(endpoint)]
-    sender, mark = senders.Sender.of(daemon, endpoint, clients), daemon.settings.upstream.mark
-    return await asyncio.to_thread(inspection.try_connection, sender, flow, mark)
+    sender = senders.Sender.of(daemon, endpoint, clients)
+    return await asyncio.to_thread(inspection.try_connection, sender, flow, daemon.settings)
 
 
 async def about_resolver(daemon: Daemon) -> str:

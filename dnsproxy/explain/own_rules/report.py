@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.explain.findings import CLOSED, OPEN
+from dnsproxy.explain.findings import CLOSED, NO_DNS, OPEN
 from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ class Fault(NamedTuple):
     subject: str
     message: str
     fix: str
+    is_newly_detected: bool = False  # Release 0.7.0 missed it, so it fails no command with older defaults.
 
 
 class Answer(NamedTuple):
@@ -31,7 +32,10 @@ class Answer(NamedTuple):
     port: Port | None = None  # on which it passes
     refuser: str = ""  # the chain that refuses it, in words
     fix: str = ""
-    doubt: str = ""  # why neither can be told
+    doubt: str = ""  # why neither can be told, or nothing about the replies
+    refused: str = "it"  # or, for example, "the replies to it"
+    sets: Sequence[SetSpec] = ()  # those of the endpoint's sets in the kernel that have the address
+    lookup: Fault | None = None  # what keeps the endpoint from asking the proxy
 
 
 class Judgement(NamedTuple):
@@ -42,6 +46,8 @@ class Judgement(NamedTuple):
     doubt: str = ""  # why a part of that cannot be told
     is_web_open: bool = False  # an exception lets HTTPS pass to every address
     used_sets: Sequence[SetSpec] = ()  # those of its sets that some rule looks into
+    only_version: int = 0  # Its addresses all have this IP version, and the other one may be open.
+    log_prefix: str = ""  # with which its table reports to our log group, so that nothing is recorded
 
 
 @dataclass(frozen=True)
@@ -65,6 +71,8 @@ class Report:
             return "your firewall rules block the queries of dnsproxy"
         if keys := self.subjects_of(OPEN):
             return f"your firewall rules let {_who(keys)} reach any address"
+        if keys := self.subjects_of(NO_DNS):
+            return f"your firewall rules block the DNS of {_who(keys)}"
         if keys := self.subjects_of(CLOSED):
             return f"your firewall rules refuse allowed addresses to {_who(keys)}"
         judgements = self.endpoints.values()
@@ -73,6 +81,12 @@ class Report:
         if not judgements:
             return ""
         sentence = f"your firewall rules restrict {_who(list(self.endpoints))}"
+        for version in (4, 6):
+            keys = [each.endpoint for each in judgements if each.only_version == version]
+            if len(keys) == len(judgements):
+                sentence += f" over IPv{version}"
+            elif keys:
+                sentence += f", {_who(keys)} only over IPv{version}"
         if any(each.is_web_open for each in judgements):
             sentence += ", except on port 443"
         return sentence

@@ -53,6 +53,10 @@ CASES = {
         {**OPEN, "denied": "no rule allows this name", "stray": "EgressPolicy shop/ci (ci.yaml:7)"},
         "api.example.com is denied to default/ci: the policy that allows it is in another namespace",
     ),
+    "_own_element": (
+        {**OPEN, "own_element": "inet filter allowed4", "obstacle": Obstacle("a chain refuses it", "nft")},
+        "192.0.2.1 is your own element of the set inet filter allowed4, but a chain refuses it",
+    ),
     "_denied": (
         {**OPEN, "denied": "no rule allows this name", "reply": None},
         "api.example.com is denied to default/ci: no rule allows this name",

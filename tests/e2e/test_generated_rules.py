@@ -1,0 +1,195 @@
+"""Rulesets are built from parts, and the findings and fixes for each are compared with real traffic."""
+
+from random import Random
+
+import needs
+import pytest
+from own_rulesets import BASICS, CLOSED, NO_DNS, OPEN, QUERIES, SETS, UPSTREAM, by_hand, iptables, nft
+from rule_trials import ALLOWED, FIRST, IPV6, SECOND, STRANGER, Setup, Trial, network, try_out
+
+pytestmark = pytest.mark.kernel
+
+REPLIES = "ct state established,related accept"
+HOOKS = "input", "forward", "output"
+# The addresses of an Endpoint, and those from which it sends.
+CLIENTS = (
+    ((FIRST,), (FIRST,)),
+    ((FIRST, SECOND), (FIRST, SECOND)),
+    (("10.1.0.0/26", "10.1.0.64/26", "fd00:1::/64"), (FIRST, SECOND, IPV6)),
+)
+
+
+@pytest.fixture(scope="module")
+def site():
+    needs.programs("iptables")
+    with network(defaults="0.7.0") as site:
+        yield site
+
+
+def through_tunnel(source):
+    chain = 'chain out { type nat hook postrouting priority srcnat; oifname "tunnel" masquerade; }'
+    return f"ip rule add from {source} iif client table 100\n" + nft(f"table ip vpn {{ {chain}; }}")
+
+
+def ordinary_rules(random, hook):
+    """Return some of the rules that a chain has without dnsproxy."""
+    replies = random.choice([REPLIES, REPLIES, "jump replies", "ct direction reply accept"])
+    of_hook = {
+        "input": ["iif lo accept", "tcp dport 22 accept", 'iifname "client" udp dport 53 accept'],
+        "forward": ['iifname "other" accept', "ip saddr 10.1.0.128/25 counter name lan accept"],
+        "output": ["oif lo accept", QUERIES, "udp sport { 67, 68 } accept"],
+    }
+    return [rule for rule in (replies, "ct state invalid drop", *of_hook[hook]) if random.random() < 0.7]
+
+
+def restricting_rules(random, hook):
+    """Return the rules with the sets, often with a mistake."""
+    choices = [
+        SETS,
+        f"{SETS}; jump refuse",
+        f"jump refuse; {SETS}",
+        f"counter name lan accept; {SETS}",
+        f"{SETS}; meta l4proto tcp reject",
+        f"{SETS}; meta nfproto ipv4 ct state new drop",
+        SETS.replace("accept", "ct state new accept"),
+    ]
+    if hook == "forward":
+        choices += [f"{SETS}; ip saddr 10.1.0.0/26 reject", f'{SETS}; iifname "client" accept']
+    return random.choice(choices)
+
+
+def table(random, name, restricted_hook=None):
+    chains = ""
+    for hook in HOOKS:
+        rules = ordinary_rules(random, hook)
+        if hook == restricted_hook:
+            rules.append(restricting_rules(random, hook))
+        rules.append(random.choice(["counter", "counter", "counter", "goto refuse"]))
+        head = f"type filter hook {hook} priority {random.choice([-10, 0, 10])}"
+        chains += (
+            f"chain {hook} {{ {head}; policy {random.choice(['accept', 'drop'])}; {'; '.join(rules)}; }}\n"
+        )
+    return nft(f"""table inet {name} {{
+        set allowed4 {{ type ipv4_addr; }}
+        set allowed6 {{ type ipv6_addr; }}
+        counter lan {{ }}
+        chain replies {{ {REPLIES}; }}
+        chain refuse {{ meta l4proto tcp reject with tcp reset; reject; }}
+        {chains}
+    }}""")
+
+
+def table_of_iptables(random):
+    lines = [random.choice(["*filter", "*mangle"])]
+    lines += [f":{hook.upper()} {random.choice(['ACCEPT', 'DROP'])} [0:0]" for hook in HOOKS]
+    for hook in random.sample(HOOKS, 2):
+        lines.append(f"-A {hook.upper()} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT")
+    return iptables("\n".join([*lines, "-A INPUT -p tcp --dport 22 -j ACCEPT", "COMMIT"]))
+
+
+def generated(seed):
+    random = Random(seed)
+    client = random.choice([(), *CLIENTS])
+    script = table(random, "filter", "forward" if client else "output")
+    script += random.choice(["", "", table(random, "second"), table_of_iptables(random)])
+    if client and random.random() < 0.3:
+        script += through_tunnel(random.choice(["10.1.0.0/26", "10.1.0.64/26"]))
+    return Setup(script, *client)
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(6, 300))]
+)
+def test_the_findings_are_true_and_the_advice_mends_the_use_and_harms_nothing(site, seed):
+    setup = generated(seed)
+    assert try_out(site, setup) == {}, setup.script
+
+
+def forward(rules, policy="drop"):
+    return by_hand(rules, policy, "forward")
+
+
+RESTRICTING = forward(f"{REPLIES}; {SETS}")
+HOST = by_hand(f"{BASICS}; {QUERIES}; {SETS}")
+NO_LOOKUPS = Setup(RESTRICTING + by_hand(REPLIES, hook="input"), *CLIENTS[0])
+MISSED_BY_0_7 = [
+    (NO_LOOKUPS, NO_DNS, "inet filter input refuses the DNS queries of default/client to 10.1.0.1"),
+    (Setup(forward(SETS), *CLIENTS[0]), CLOSED, "inet filter forward refuses the replies"),
+    (Setup(forward(f"{SETS}; ip saddr {FIRST} drop", "accept"), *CLIENTS[1]), OPEN, f"from {SECOND}:"),
+    (Setup(HOST + by_hand("udp sport 53 iif world drop", "accept", "input")), UPSTREAM, "the replies"),
+    (Setup(by_hand(f"counter name lan accept; {SETS}", more="counter lan { }")), OPEN, "lets it pass"),
+    (
+        Setup(by_hand(f"{QUERIES}; {SETS}; ct state new drop", "accept").replace("ity filter", "ity raw")),
+        OPEN,
+        "`ct` does not work at its priority",
+    ),
+]
+
+
+@pytest.mark.parametrize(("setup", "code", "words"), MISSED_BY_0_7, ids=[row[2] for row in MISSED_BY_0_7])
+def test_with_older_defaults_a_newly_detected_fault_is_a_warning(site, setup, code, words):
+    (finding,) = Trial(site, setup).findings().values()
+    assert (finding["code"], finding["severity"]) == (code, "warning")
+    assert words in finding["message"]
+    assert site.dnsproxy("status", "--config", site.config, check=False).returncode == 0
+    assert try_out(site, setup) == {}
+
+
+def test_with_older_defaults_doctor_shows_refused_queries_and_does_not_fail(site):
+    Trial(site, Setup(RESTRICTING + by_hand("iif client drop", "accept", "input"), *CLIENTS[0]))
+    done = site.dnsproxy("doctor", "--config", site.config, check=False)
+    assert "refuses the DNS queries" in " ".join(done.stdout.split())
+    assert done.returncode == 0, done.stdout
+
+
+def headline(site):
+    return site.admin("GET", "/v1/status")["headline"]["meaning"]
+
+
+def test_a_device_is_judged_on_its_own_route_and_no_fix_bypasses_its_tunnel(site):
+    rules = forward(f'{REPLIES}; oifname "tunnel" ip daddr @allowed4 accept')
+    trial = Trial(site, Setup(rules + through_tunnel(FIRST), *CLIENTS[0]))
+    assert trial.findings() == try_out(site, trial.setup) == {}
+    assert "is a tunnel down?" in try_out(site, Setup(rules, *CLIENTS[0]))[CLOSED]["fix"]
+
+
+@pytest.mark.parametrize(("refused", "ending"), [(f"ip saddr {FIRST}", " over IPv4"), ("iif client", "")])
+def test_the_headline_names_the_ip_version_if_the_other_one_is_open(site, refused, ending):
+    Trial(site, Setup(forward(f"{SETS}; {refused} reject", "accept"), *CLIENTS[0]))
+    assert headline(site) == f"your firewall rules restrict default/client{ending}"
+
+
+def test_why_names_the_chain_that_refuses_the_queries(site):
+    trial = Trial(site, NO_LOOKUPS)
+    said = site.admin("GET", "/v1/why?endpoint=client&target=known.example.com")
+    assert not said["fine"]
+    assert "inet filter input refuses the DNS queries" in said["answer"]
+    site.router.run("sh", "-ec", said["advice"])
+    trial.assert_resolves("known.example.com")
+
+
+def test_why_knows_an_element_of_the_users(site):
+    Trial(site, Setup(HOST + f"nft add element inet filter allowed4 {{ {STRANGER[4]} }}"))
+    said = site.admin("GET", f"/v1/why?endpoint=host&target={STRANGER[4]}")
+    assert said["fine"]
+    assert "your own element of the set inet filter allowed4" in said["answer"]
+    assert "your own" not in site.admin("GET", f"/v1/why?endpoint=host&target={ALLOWED[4]}")["answer"]
+
+    site.router.run("nft", "insert rule inet filter output tcp dport 22 drop")
+    said = site.admin("GET", f"/v1/why?endpoint=host&target={STRANGER[4]}:22")
+    assert not said["fine"]
+    assert "your own element of the set inet filter allowed4, but the chain" in said["answer"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "has_note"),
+    [
+        ('log prefix "refused: " group 53', True),
+        ('log prefix "refused: " group 53; log group 53', False),
+        ('log prefix "refused: "', False),
+    ],
+)
+def test_a_report_with_a_prefix_gets_a_note(site, rules, has_note):
+    Trial(site, Setup(by_hand(f"{BASICS}; {QUERIES}; {SETS}; {rules}")))
+    notes = [each for each in site.admin("GET", "/v1/status")["findings"] if each["severity"] == "note"]
+    assert any("without a prefix" in note["message"] for note in notes) == has_note
