@@ -90,12 +90,9 @@ class OfFiles(Parameters):
 class OfReload(Parameters):
     """What a reload applies."""
 
-    lists: Annotated[
-        Literal["all", "complete"],
-        Field(
-            description="with `complete`, a list that has lost most of its names keeps its previous version"
-        ),
-    ] = "all"
+    lists: Literal["all", "complete"] = Field(
+        "all", description="`complete` applies no list that was cut off"
+    )
 
 
 class OfEndpoint(Parameters):

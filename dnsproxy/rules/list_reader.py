@@ -42,7 +42,6 @@ _PLAIN_NAME: Final = re.compile(r"(?:[-_a-z0-9]{1,63}+\.)*+[a-z][-_a-z0-9]{0,62}
 _PLAIN_KINDS: Final = {scope: RowKind("", scope, "") for scope in Scope} | {
     Scope.BELOW: RowKind("**.", Scope.EXACT, "")
 }
-_IMPORTANT_KINDS: Final = {scope: kind._replace(is_important=True) for scope, kind in _PLAIN_KINDS.items()}
 
 _tables: WeakValueDictionary[tuple[str, bool, bool], ListTable] = WeakValueDictionary()
 
@@ -126,48 +125,31 @@ class _Reader:
         for form in self._forms:
             if found := form.regex.fullmatch(line):
                 if form.scope is not None and form.only_for in (None, self._side):
-                    self._read_form(form, found, number, _PLAIN_KINDS[form.scope], self._table)
+                    self._read_form(form, found, number, form.scope)
                 elif form.reason:
-                    self._read_newer_form(number, line, form.reason)
+                    self._skip(number, line, form.reason)
                 else:  # The line is a header.
                     self._forms = list_format.FORMS_BELOW.get(form, self._forms)
                 return
         form = list_format.NAME_WITH_COMMENT
         if self._tolerant and "#" in line and (found := form.regex.fullmatch(line)):
-            self._read_form(form, found, number, _PLAIN_KINDS[Scope.BARE], self._table)
+            self._read_form(form, found, number, Scope.BARE)
         else:
             self._add_entry(line, _PLAIN_KINDS[Scope.BARE], number, line, self._table)
 
-    def _read_newer_form(self, number: int, line: str, reason: str) -> None:
-        """Add a line that has one of the newer forms, and skip any other line for the given `reason`."""
-        for form in list_format.NEWER_FORMS:
-            if found := form.regex.fullmatch(line):
-                break
-        if found is None or form.scope is None:
-            self._skip(number, line, reason)
-        elif form.only_for not in (None, self._side):
-            self._skip(number, line, form.reason)
-        elif not self._tolerant:
+    def _read_form(self, form: LineForm, found: re.Match[str], number: int, scope: Scope) -> None:
+        line, table, kind = found.string, self._table, _PLAIN_KINDS[scope]
+        # An allow list for AdGuard consists of exceptions, so there they are ordinary lines.
+        is_exception = form.is_exception and self._side == "deny"
+        if (form.is_newer or is_exception) and not self._tolerant:
             self._skip(number, line, f"only {_NEWER_DAEMON} can use such lines")
-        else:
-            is_important = self._side == "deny" and found.lastgroup == "important"
-            kinds = _IMPORTANT_KINDS if is_important else _PLAIN_KINDS
-            self._read_form(form, found, number, kinds[form.scope], self._table_for(form))
-
-    def _table_for(self, form: LineForm) -> ListTable:
-        table = self._table
-        if (
-            not form.is_exception or self._side == "allow"
-        ):  # An allow list for AdGuard consists of such lines.
-            return table
-        if table.exceptions is None:
-            table.exceptions = ListTable("", expected=table.text.count("@@"))
-        return table.exceptions
-
-    def _read_form(
-        self, form: LineForm, found: re.Match[str], number: int, kind: RowKind, table: ListTable
-    ) -> None:
-        line = found.string
+            return
+        if is_exception:
+            if table.exceptions is None:
+                table.exceptions = ListTable("", expected=table.text.count("@@"))
+            table = table.exceptions
+        if found.lastgroup == "important" and self._side == "deny":
+            kind = kind._replace(is_important=True)
         if form is list_format.DNSMASQ_SETS and len(table.dnsmasq_sets) < _MOST_SETS:
             table.dnsmasq_sets[found["sets"]] = None
         is_complete = True

@@ -21,9 +21,7 @@ class PatternMatch(NamedTuple):
     """A pattern that matches a name. Names with equal matches get the same verdict."""
 
     text: str  # in its canonical form
-    excepting: tuple[
-        Listed, ...
-    ] = ()  # These lists may have the pattern too, but their entries except the name.
+    excepting: tuple[Listed, ...] = ()  # Their entries except the name, so these lists do not count.
 
 
 PatternMatches: TypeAlias = tuple[PatternMatch, ...]
@@ -86,7 +84,7 @@ class NameIndex:
                 texts.append(self._texts[waiting.pop(0)])
             texts += (listed.pattern(number).text for number in listed.matching(name))
         texts += map(self._texts.__getitem__, waiting)
-        excepting = tuple([listed for listed in self._lists if listed.excepts(name)])
+        excepting = tuple([listed for listed in self._lists if listed.excepted and listed.excepts(name)])
         return tuple([PatternMatch(text, excepting) for text in dict.fromkeys(texts)])
 
     def has(self, pattern: Pattern) -> bool:
