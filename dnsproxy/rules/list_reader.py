@@ -126,6 +126,8 @@ class _Reader:
             if found := form.regex.fullmatch(line):
                 if form.scope is not None and form.only_for in (None, self._side):
                     self._read_form(form, found, number, form.scope)
+                elif form is list_format.DNSMASQ_BLOCKS_IPV6 and self._denies_already(found["names"]):
+                    pass  # Block lists often have a line for each address family.
                 elif form.reason:
                     self._skip(number, line, form.reason)
                 else:  # The line is a header.
@@ -206,6 +208,9 @@ class _Reader:
         if len(self._rare_subjects) > MAX_ENTRIES:
             raise list_error(self._path, number, TOO_MANY_ENTRIES)
         return True
+
+    def _denies_already(self, name: str) -> bool:
+        return self._side == "deny" and bool(self._table.names.find(name.lstrip(".").lower()))
 
     def _skip(self, number: int, line: str, reason: str) -> None:
         self._table.skipped.add(ListLine(number, line), reason)

@@ -21,7 +21,7 @@ def filler(count):
         ("@@|A.test^|", "resolve", ONLY_NAME),
         ("||a.test^$important", "deny", DOMAIN),
         ("|a.test|", "deny", ONLY_NAME),
-        *((f"address=/b.test/.a.test/{null}", "deny", DOMAIN) for null in ("#", "", "0.0.0.0", "::")),
+        *((f"address=/b.test/.a.test/{null}", "deny", DOMAIN) for null in ("#", "", "0.0.0.0")),
         ("server=/a.test/", "deny", DOMAIN),
         ("local=/a.test/ # why", "deny", DOMAIN),
     ],
@@ -42,6 +42,7 @@ def test_a_newer_form_needs_the_new_defaults(line, key, expected):
             "address=/a.test/192.0.2.1",
             "server=/a.test/127.0.0.1",
             "server=/a.test/#",
+            "address=/a.test/::",
             "server=//",
             "address=/#/",
         ),
@@ -146,3 +147,12 @@ def test_a_star_in_a_list_for_sets_gets_a_note():
     (note,) = list_notes.notes(load("*.a.test", "sets")[1], None)
     assert "subdomains: true" in note.message
     assert not list(list_notes.notes(load("*.a.test", "sets", subdomains=True)[1], None))
+
+
+def test_the_ipv6_twin_of_a_blocking_line_needs_no_warning():
+    assert warnings("address=/a.test/0.0.0.0\naddress=/a.test/::", "deny", tolerant=True) == []
+
+
+def test_important_is_not_blamed_for_a_skipped_star():
+    (warning,) = warnings("a.test\n@@|x-*.a.test^$important", "allow", tolerant=True)
+    assert "modifier" not in warning
