@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from typing import Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from dnsproxy.errors import DocumentError, Problem
@@ -16,6 +17,9 @@ from dnsproxy.rules.list_table import ListLine, ListTable, RowKind, SkippedLines
 from dnsproxy.rules.pattern import Pattern, match_pattern
 from dnsproxy.util.yamldoc import Document, check
 from dnsproxy.util.yamlparse import MAX_ENTRIES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 LIST_ERROR: Final = "list"  # the code of each error in a list
 LINES_SKIPPED: Final = "lines-skipped"  # the code of the warning about a list's skipped lines
@@ -184,7 +188,7 @@ class _Reader:
             return
 
         written = pattern.written.lower().removesuffix(".") or "."
-        may_be_cut = number == self._doubtful_line and _is_public_suffix(written.lstrip("*."))
+        may_be_cut = number == self._doubtful_line and self._is_public_suffix(written.lstrip("*."))
         # A bare name covers the suffix only for an entry with `subdomains`, so its row just gets a mark.
         if may_be_cut and ("*" in written or kind.scope is Scope.DOMAIN):
             self._skip(number, line, MAY_BE_CUT)
@@ -199,6 +203,13 @@ class _Reader:
         elif self._is_new(text, number, line):
             scope = kind.scope if _has_names_below(pattern) else Scope.EXACT
             table.add(written, kind._replace(stars="", scope=scope), number, line, is_regular=False)
+
+    @cached_property
+    def _is_public_suffix(self) -> Callable[[str], bool]:
+        """Tells whether anybody can get a name directly below a name, as below `com` or `co.uk`."""
+        from publicsuffixlist import PublicSuffixList  # noqa: PLC0415 - few lists need it
+
+        return PublicSuffixList().is_public  # type: ignore[no-any-return]
 
     def _is_new(self, subject: str, number: int, line: str) -> bool:
         """Count a subject that takes as much memory as an entry of a policy. Return False for a repeat."""
@@ -263,15 +274,6 @@ def _is_plain_name(text: str) -> bool:
     if len(text) > _LONGEST_NAME or not _PLAIN_NAME(text):
         return False
     return not (text[-1] == "x" and almost_address(text))  # such as 192.168.x.x
-
-
-def _is_public_suffix(name: str) -> bool:
-    """Tell whether anybody can get a name directly below this one, as below `com` or `co.uk`."""
-    if "." not in name:
-        return True
-    from publicsuffixlist import PublicSuffixList  # noqa: PLC0415 - few lists need it
-
-    return bool(PublicSuffixList().is_public(name))
 
 
 def _is_one_name(text: str) -> bool:

@@ -1,5 +1,8 @@
 """What `defaults: "0.8.0"` makes of the lines of a downloaded list, and what older defaults still do."""
 
+from unittest.mock import Mock
+
+import publicsuffixlist
 import pytest
 from rules.test_list_formats import BELOW, DOMAIN, ONLY_NAME, errors, load, matched, warnings
 
@@ -156,3 +159,10 @@ def test_the_ipv6_twin_of_a_blocking_line_needs_no_warning():
 def test_important_is_not_blamed_for_a_skipped_star():
     (warning,) = warnings("a.test\n@@|x-*.a.test^$important", "allow", tolerant=True)
     assert "modifier" not in warning
+
+
+def test_the_public_suffixes_are_read_once_for_a_last_line_with_many_names(monkeypatch):
+    reading = Mock(wraps=publicsuffixlist.PublicSuffixList)
+    monkeypatch.setattr(publicsuffixlist, "PublicSuffixList", reading)
+    assert matched("nftset=/c.test/b.test/a.test/vpn", "allow", tolerant=True) == DOMAIN
+    assert reading.call_count <= 1
