@@ -4,6 +4,7 @@ import asyncio
 import fcntl
 import json
 import os
+from contextlib import nullcontext
 
 import pytest
 import yaml
@@ -15,6 +16,7 @@ from dnsproxy.cli import policy_files
 from dnsproxy.cli.client import Admin
 from dnsproxy.cli.learn import ALL_ALLOWED
 from dnsproxy.doctor import checks
+from dnsproxy.doctor.settings import checked_files
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.explain.diagnosis.causes import read_target
 from dnsproxy.explain.entries import saving
@@ -334,3 +336,16 @@ def test_a_command_does_not_overwrite_a_file_that_was_edited_meanwhile(tmp_path)
     with pytest.raises(DnsproxyError, match="has changed meanwhile"):
         policy_files.apply(None, settings, saving.Change(file, "# as it was read\n", "# with an entry\n"))
     assert file.read_text() == "# edited\n"
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_accepted"),
+    [(None, False), ("[", False), ('defaults: "0.7.0"', False), ('defaults: "0.8.0"', True)],
+)
+def test_check_of_a_path_reads_lists_as_the_daemon_of_this_machine_does(tmp_path, settings, is_accepted):
+    (tmp_path / "p.yaml").write_text(f"{LEARNED}  deny: [{{file: ads}}]\n")
+    (tmp_path / "ads").write_text("ads.example\n" * 99 + "shop.example/ads\n")
+    if settings:
+        (tmp_path / "settings").write_text(settings)
+    with nullcontext() if is_accepted else pytest.raises(DocumentError, match="skips a few such lines"):
+        assert not checked_files(tmp_path / "settings", None, [tmp_path / "p.yaml"]).faults
