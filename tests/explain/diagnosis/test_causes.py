@@ -189,7 +189,7 @@ CASES = {
         "nothing here blocks api.example.com, but the server accepts no connection: Connection refused",
     ),
     "_just_misses_sets": (
-        {**OPEN, "near_set": ("**.example.com would", '- "**.example.com"')},
+        {**OPEN, "free": "it has no policy", "near_set": ("**.example.com would", '- "**.example.com"')},
         "default/ci may resolve api.example.com, but it fills no set",
     ),
     "_unrestricted": (
@@ -422,3 +422,11 @@ def test_for_a_pod_a_policy_of_the_plugin_is_suspected_before_the_server(down):
     facts = Facts(client="shop/web", name="a.test", home=Home.CLUSTER, free="it is audited", down=down)
     advice = explain(facts).advice
     assert advice.index("network plugin") < advice.index("nc -vz a.test")
+
+
+@pytest.mark.parametrize("cause", ["_was_reset", "_never_seen", "_not_asked"])
+def test_a_missed_set_hides_no_trouble_of_a_restricted_client(cause):
+    given, answer = CASES[cause]
+    assert (
+        answer in explain(Facts(client="default/ci", **given, near_set=("**.example.com would", ""))).answer
+    )
