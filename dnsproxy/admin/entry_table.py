@@ -19,7 +19,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.entries import homes, left_out, saving
 from dnsproxy.explain.unused import UnobservedEntries, has_open_dns_port
 from dnsproxy.rules.allowing import entry_key, name_entries, other_entries
-from dnsproxy.rules.listed import Listed, RowChoice, expanded, no_rows
+from dnsproxy.rules.listed import Listed, RowChoice, in_effect, no_rows
 from dnsproxy.util import yamledit
 
 if TYPE_CHECKING:
@@ -111,15 +111,15 @@ async def table(state: State, endpoint: Endpoint, text: str = "", *, summary: bo
 def _entries(
     statement: Statement, is_shown: Callable[[Rule], bool], rows: RowChoice
 ) -> Iterator[tuple[Rule, Kind, list[str] | None]]:
-    for _, grant in expanded(statement.grants, rows):
+    for grant in in_effect(statement.grants, rows):
         if is_shown(grant.rule):
             yield grant.rule, "connect", granted(grant).ports
     for access, opening in accesses(statement, with_lists=rows is not no_rows):
         if is_shown(access.rule):
             yield access.rule, opening.kind, opening.ports
     for dns in statement.dns_rules:
-        yield from ((rule, "resolve", []) for _, rule in expanded(dns.names, rows) if is_shown(rule))
-    yield from ((rule, "deny", None) for _, rule in expanded(statement.denied_names, rows) if is_shown(rule))
+        yield from ((rule, "resolve", []) for rule in in_effect(dns.names, rows) if is_shown(rule))
+    yield from ((rule, "deny", None) for rule in in_effect(statement.denied_names, rows) if is_shown(rule))
 
 
 def _saved_texts(state: State, endpoint: Endpoint) -> dict[str, str]:

@@ -15,13 +15,14 @@ from dnsproxy.explain.unused import UnobservedEntries, entries_to_keep, has_open
 from dnsproxy.rules.allowing import allowing_lists, entry_key, name_entries, other_entries, policy_key
 from dnsproxy.rules.statements import lists_of
 from dnsproxy.util import times
+from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator, Mapping
 
     from dnsproxy.observe.use_record import PolicyRecord, Use
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.listed import RowChoice
+    from dnsproxy.rules.listed import Listed, RowChoice
     from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.statements import Statement
 
@@ -38,7 +39,7 @@ class UseRow(Row):
     which the entry has certainly been idle. `advice` is for an unused entry that cannot simply be deleted.
 
     A row for a whole list has its number of `lines`, and of those that were ever used. Among the unused
-    entries, it stands for `selected-lines` of them.
+    entries, it stands for `selected-lines` of them. `exceptions` sums up the names that do not count.
     """
 
     policy: str
@@ -54,6 +55,7 @@ class UseRow(Row):
     lines: int | None = field(default=None, kw_only=True)
     used_lines: int | None = field(default=None, kw_only=True)
     selected_lines: int | None = field(default=None, kw_only=True)
+    exceptions: str | None = field(default=None, kw_only=True)
 
 
 @dataclass
@@ -109,6 +111,7 @@ def use_of_list(state: State, endpoint: Endpoint, statement: Statement, rule: Ru
     """Return one row for an entry that names a list. It reads all records of the policy, so use a thread."""
     listed, unknown = statement.named_lists[rule], UnobservedEntries(statement).reason(rule)
     row = UseRow(rule.policy, rule.path, rule.text, rule.place, unknown, lines=listed.table.line_count)
+    row.exceptions = _exceptions_text(listed)
     key = policy_key(rule, endpoint, state.exchange.seen.key_of)
     policy, record = state.uses.policies.get(key), state.uses.record.policies.get(key)
     if not (policy and record and listed in policy.lists):  # The use of `deny` is not recorded.
@@ -123,6 +126,15 @@ def use_of_list(state: State, endpoint: Endpoint, statement: Statement, rule: Ru
         latest = max(records, key=lambda use: use.used_date or 0)
         _fill_in(row, record, oldest._replace(used_date=latest.used_date, used=latest.used))
     return row
+
+
+def _exceptions_text(listed: Listed) -> str | None:
+    shown = [pattern.written for pattern in listed.excepted]
+    if len(shown) > 2:  # They would not fit into a column.
+        shown = [f"{len(shown)} names"]
+    if own := listed.table.exceptions:
+        shown.append(f"{counted(own.line_count, 'line', 'lines')} with @@")
+    return ", ".join(shown) or None
 
 
 async def unused(state: State, endpoint: Endpoint, seconds: float, *, summary: bool = False) -> UnusedRow:

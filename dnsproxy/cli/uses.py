@@ -44,8 +44,9 @@ def entry_text(row: Row) -> str:
     if row["selected-lines"] is not None:
         return f"{row['selected-lines']} of {lines} in {row['text']} ({row['used-lines'] or 0} used)"
     if row["used-lines"] is not None:
-        return f"{row['text']} ({row['used-lines']} of {lines} used)"
-    return f"{row['text']} ({lines})"
+        lines = f"{row['used-lines']} of {lines} used"
+    exceptions = f" except {row['exceptions']}" if row.get("exceptions") else ""
+    return f"{row['text']} ({lines}){exceptions}"
 
 
 USE_COLUMNS: Columns = {"Last used": last_use, "Watched": watched}

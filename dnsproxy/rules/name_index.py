@@ -91,10 +91,7 @@ class NameIndex:
         """Tell whether this very pattern is here."""
         if pattern in self.ids:
             return True
-        holders = (listed for listed in self._lists if listed.with_text(pattern.text))
-        return any(
-            not (listed.excepted and all(map(listed.excepts, pattern.examples()))) for listed in holders
-        )
+        return any(any(map(listed.is_in_effect, listed.with_text(pattern.text))) for listed in self._lists)
 
     def dns_rules(self, match: PatternMatch) -> dict[DnsRules, Rule]:
         """Return the first entry with a pattern in each list of DNS rules. Do not change the result."""

@@ -9,8 +9,11 @@ import pytest
 from admin.test_policy_diff import CI, PEER, policy
 from admin_world import World, plain
 
+from dnsproxy.admin import entry_table
 from dnsproxy.admin.policy_diff import compare
+from dnsproxy.admin.rules import rules as rule_rows
 from dnsproxy.cache.aliases import Alias
+from dnsproxy.cli.uses import entry_text
 from dnsproxy.config import read as read_settings
 from dnsproxy.explain.diagnosis.causes import explain_by_files, read_target
 from dnsproxy.rules.loading import load
@@ -202,3 +205,17 @@ def test_why_says_that_an_excepted_name_fills_no_set():
     world = ListWorld(CI + policy(allow=[entry], mode="sets", set="vpn"), {"good": ".a.test"})
     finding, _ = world.explained("b.a.test")
     assert "fills no set: its list has an exception" in finding.answer
+
+
+async def test_the_tables_of_rules_show_exceptions_and_leave_out_excepted_lines():
+    allow, deny = [{"file": "good", "except": ["a.test"]}], [{"file": "bad"}]
+    lists = {"good": "a.test\nb.test", "bad": "c.test\nd.test\n@@||c.test^"}
+    world = ListWorld(CI + policy(allow=allow, deny=deny), lists)
+    lines = await entry_table.table(world.state, world.endpoint(), ".test", summary=True)
+    assert {row.text for row in lines.entries} == {"b.test", "d.test"}
+    assert {row.text for step in rule_rows(world.state, KEY) for row in step} == {"b.test", "d.test"}
+
+    whole = plain(await entry_table.table(world.state, world.endpoint(), summary=True))
+    shown = {row["text"]: entry_text(row) for row in whole["entries"]}
+    assert shown["good"].endswith("except a.test")
+    assert shown["bad"].endswith("except 1 line with @@")

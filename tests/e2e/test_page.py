@@ -869,7 +869,8 @@ def test_a_record_that_waits_for_its_turn_is_no_fault(gateway):
 
 def test_a_list_is_one_row_until_the_filter_finds_its_lines(gateway):
     (gateway.policies / "names.txt").write_text("www.shut.test\nnas.shut.test\nother.shut.test\n")
-    with_list = AUDIT.format("client").replace("mode: audit, ", "").replace("[]", "[{file: names.txt}]")
+    entries = "[{file: names.txt, except: [other.shut.test]}]"
+    with_list = AUDIT.format("client").replace("mode: audit, ", "").replace("[]", entries)
     (gateway.policies / "listed.yaml").write_text(with_list)
     gateway.admin("POST", "/v1/reload")
     assert ask(gateway.client, "www.shut.test") == [OTHER]
@@ -878,6 +879,7 @@ def test_a_list_is_one_row_until_the_filter_finds_its_lines(gateway):
         page.evaluate("showEndpoint('default/client')")
         rows = page.locator("#rules tr")
         assert "1 of 3 lines used" in rows.filter(has_text="names.txt").text_content()
+        assert "except other.shut.test" in rows.filter(has_text="names.txt").text_content()
         page.locator("#filter").fill("nas.")
         assert "names.txt:2" in rows.filter(has_text="nas.shut.test").text_content()
         assert page.context.faults == []

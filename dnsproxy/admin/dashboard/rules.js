@@ -35,7 +35,8 @@ function showTable(key, found) {
   $("truncated").hidden = !found.truncated;
   $("rules").querySelector("table").hidden = !found.entries.length;
   show("rules", found.entries.map((entry, number) => ({
-    key: number, entry: entry.text, about: entry.text, tag: entry.kind === "deny" ? "deny" : "",
+    key: number, entry: entry.exceptions ? `${entry.text} except ${entry.exceptions}` : entry.text,
+    about: entry.text, tag: entry.kind === "deny" ? "deny" : "",
     ports: portsText(entry.ports), use: describeUse(entry), tooltip: [entry.at, entry.unknown].filter(Boolean).join("\n"),
     origin: `${entry.removable ? "saved here" : entry.at}${entry.shared ? " (shared)" : ""}`, data: {removable: entry.removable},
   })));
