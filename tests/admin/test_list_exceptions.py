@@ -4,6 +4,7 @@ import json
 import random
 from itertools import product
 from math import inf
+from unittest.mock import create_autospec
 
 import pytest
 from admin.test_policy_diff import CI, PEER, policy
@@ -16,6 +17,7 @@ from dnsproxy.cache.aliases import Alias
 from dnsproxy.cli.uses import entry_text
 from dnsproxy.config import read as read_settings
 from dnsproxy.explain.diagnosis.causes import explain_by_files, read_target
+from dnsproxy.explain.diff.sides import EndpointRules
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire import addresses, names
@@ -219,3 +221,22 @@ async def test_the_tables_of_rules_show_exceptions_and_leave_out_excepted_lines(
     shown = {row["text"]: entry_text(row) for row in whole["entries"]}
     assert shown["good"].endswith("except a.test")
     assert shown["bad"].endswith("except 1 line with @@")
+
+
+@pytest.mark.parametrize(
+    ("new", "unknown"),
+    [
+        ("**.test", set()),
+        ({"file": "wide"}, set()),
+        ({"file": "wide", "except": ["n0.test"]}, {"n0.test"}),
+        ({"file": "wide", "ports": [443]}, {"n0.test"}),
+        ("*.test", {"**.n0.test"}),
+    ],
+)
+async def test_diff_does_not_judge_each_line_that_a_wider_pattern_replaces(new, unknown, monkeypatch):
+    lists = {"good": "".join(f".n{number}.test\n" for number in range(100)), "wide": ".test\n"}
+    world = ListWorld(CI + policy(allow=[{"file": "good"}]), lists)
+    verdict = create_autospec(EndpointRules.verdict, side_effect=EndpointRules.verdict)
+    monkeypatch.setattr(EndpointRules, "verdict", verdict)
+    assert (await world.diff(CI + policy(allow=[new]), lists))["unknown"] == unknown
+    assert verdict.call_count < 100

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from dnsproxy.rules.listed import Listed, ListPattern
     from dnsproxy.rules.pattern import Pattern
@@ -27,6 +28,19 @@ def doubtful_rows(listed: Listed, other: Listed) -> Sequence[int]:
         while parent := parent.partition(".")[2]:
             rows.update(table.names.find(parent))
     return sorted(rows)
+
+
+def uncovered_rows(
+    listed: Listed, rows: Iterable[int], has_all_below: Callable[[str], bool]
+) -> Iterator[int]:
+    """Yield those rows of a list that are below no domain which passes the test."""
+    has_all_below = lru_cache(has_all_below)  # Most names share their last labels.
+    for row in rows:
+        parent = listed.table.names[row].partition(".")[2]
+        while parent and not has_all_below(parent):
+            parent = parent.partition(".")[2]
+        if not parent:
+            yield row
 
 
 def missing_parts(pattern: Pattern, own_list: Listed | None, others: Iterable[ListPattern]) -> list[Pattern]:
