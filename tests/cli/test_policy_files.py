@@ -173,7 +173,7 @@ def test_a_chain_of_links_does_not_lead_out_of_the_saved_folder(run, policy, tmp
 def test_the_folder_is_locked_until_the_reload(run, daemon, policy, monkeypatch, words):
     refusals = []
 
-    def reload(*_):
+    def reload(*_, **_query):
         descriptor = os.open(policy.parent, os.O_RDONLY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
