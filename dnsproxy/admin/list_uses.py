@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 
 def own_records(record: PolicyRecord, listed: Listed) -> Iterator[tuple[int, Use]]:
-    """Yield each row of a list that has a record of its own, with that record."""
+    """Yield the number of each pattern of a list that has a record of its own, with that record."""
     for entry, use in record.entries.copy().items():  # The event loop may add a record meanwhile.
         for number in listed.with_text(f"{entry}."):
-            yield number // 2, use
+            yield number, use
 
 
 class Samples:
@@ -46,7 +46,7 @@ class Samples:
             record = watcher.record.policies.get(key)
             if record is not None and not present.isdisjoint(policy.statements):
                 for listed in lists.intersection(policy.lists):
-                    special[listed.path].update(row for row, _ in own_records(record, listed))
+                    special[listed.path].update(number // 2 for number, _ in own_records(record, listed))
         for path, table in tables.items():
             ages = watcher.lists.get(path)
             generations = ages.generations if ages and ages.table is table else array("I", [0]) * len(table)

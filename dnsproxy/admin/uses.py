@@ -118,7 +118,7 @@ def use_of_list(state: State, endpoint: Endpoint, statement: Statement, rule: Ru
         return row
     row.unknown = row.unknown or policy.unobserved
     own = list(own_records(record, listed))
-    row.used_lines = len({listed.table.lines[each] for each, use in own if use.used is not None})
+    row.used_lines = len({listed.table.lines[number // 2] for number, use in own if use.used is not None})
     records = [use for _, use in own]
     records += filter(None, map(record.entries.get, policy.lists[listed].keys(listed)))
     if records:
