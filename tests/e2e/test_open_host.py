@@ -6,6 +6,7 @@ import pytest
 import sites
 from e2e.test_firewall import reaches
 from e2e.test_user_rule_reports import AUDIT, BARE, ENFORCED, RULES, SERVER, SETS, load, start
+from home import document
 from patience import wait_for
 
 pytestmark = pytest.mark.kernel
@@ -48,6 +49,24 @@ def test_rules_that_are_open_or_gone(host, defaults, inside, expected):
     load(host, RULES)
     assert not reaches(host.router, BARE)
     wait_for(lambda: status(host) == ("enforcing" if inside else "sets only", 0), "the restriction")
+
+
+@pytest.mark.parametrize(
+    ("defaults", "inside", "code"), [("0.6.0", [], 0), ("0.7.0", [], 1), ("0.6.0", ["client"], 1)]
+)
+def test_with_old_defaults_doctor_newly_fails_only_for_a_false_enforcing(host, defaults, inside, code):
+    host.defaults = defaults
+    start(host, ENFORCED, f"{RULES}\n{OPENING}", inside)
+    done = host.dnsproxy("doctor", "--config", host.config, check=False)
+    assert "reach any address" in done.stdout
+    assert done.returncode == code, done.stdout
+
+
+def test_doctor_lets_an_audited_host_that_only_follows_a_name_ask_any_server(host):
+    entry = {"name": "home.example.com", "follow": True, "set": "4#inet#allowlist#allowed4"}
+    selector = {"matchLabels": {"reserved:host": ""}}
+    start(host, document("EgressPolicy", "admit", endpointSelector=selector, mode="audit", allow=[entry]))
+    assert "may ask any DNS server" in host.dnsproxy("doctor", "--config", host.config).stdout
 
 
 @pytest.mark.parametrize("inside", [[], ["client"]])
