@@ -14,7 +14,7 @@ import ctypes
 import errno
 import socket
 import sys
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from fcntl import LOCK_EX, LOCK_UN, flock
 from struct import Struct
 from typing import TYPE_CHECKING, TypeVar
@@ -214,6 +214,15 @@ class Connection:
             yield from messages(datagram)
         if lost:
             raise Refusal(errno.ENOBUFS)
+
+
+def current_generation() -> bytes:
+    """Return the version of the ruleset, or b"" if the kernel refuses to tell it."""
+    try:
+        with closing(Connection()) as connection:
+            return connection.generation()
+    except Refusal:
+        return b""
 
 
 def _netlink_socket() -> socket.socket:

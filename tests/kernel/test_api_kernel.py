@@ -1,6 +1,7 @@
 """The Python API on a router, with real packets."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 from embedded_router import API, TENANT, WWW, policy_text
@@ -8,6 +9,8 @@ from home import document
 from patience import soon, until
 
 from dnsproxy import DnsproxyError, Endpoint, Policies, serve
+from dnsproxy.admin import state
+from dnsproxy.explain.own_rules import questions
 from dnsproxy.nftables import messages
 
 pytestmark = pytest.mark.kernel
@@ -97,9 +100,11 @@ def test_a_restricted_device_outside_the_firewall_is_not_enforcing(router, monke
     run(router, scenario, firewall={"inside": ["server"]})
 
 
-def test_a_host_that_its_own_rules_leave_open_is_not_enforcing(router, monkeypatch):
+@pytest.fixture
+def open_host(router, monkeypatch):
+    """The policy of a host whose own rules use its set, and refuse nothing."""
     monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_PERIOD", 0.05)
-    monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_SHARE", 1.0)
+    monkeypatch.setattr("dnsproxy.admin.state._RULES_SHARE", 1.0)
     host = {"matchLabels": {"reserved:host": ""}}
     policy = document(
         "EgressPolicy", "host", endpointSelector=host, set="4#inet#mine#web", allow=["www.test"]
@@ -107,12 +112,43 @@ def test_a_host_that_its_own_rules_leave_open_is_not_enforcing(router, monkeypat
     chain = "chain out { type filter hook output priority 0; oifname lo accept; ip daddr @web accept; }"
     router.namespace.run("nft", f"table inet mine {{ set web {{ type ipv4_addr; }}; {chain}; }}")
     router.namespace.run("ip", "route", "replace", "default", "dev", "server")
+    return Policies.from_text(policy)
 
+
+def spy_on(monkeypatch, module, name):
+    spy = AsyncMock(wraps=getattr(module, name))
+    monkeypatch.setattr(module, name, spy)
+    return spy
+
+
+def test_a_host_that_its_own_rules_leave_open_is_not_enforcing(router, open_host):
     async def scenario(proxy):
-        await proxy.set_policies(Policies.from_text(policy))
+        await proxy.set_policies(open_host)
         assert (proxy.enforcing, proxy.problem) == (False, "your firewall rules do not restrict default/host")
         router.namespace.run("nft", "add rule inet mine out reject")
         await until(lambda: proxy.enforcing)
+
+    run(router, scenario)
+
+
+def test_an_idle_proxy_does_not_keep_reading_the_users_rules(router, open_host, monkeypatch):
+    async def scenario(proxy):
+        await proxy.set_policies(open_host)
+        rounds = spy_on(monkeypatch, state, "find_outsiders")
+        readings = spy_on(monkeypatch, questions, "about_everything")
+        await until(lambda: rounds.await_count > 10)
+        assert readings.await_count <= 2  # One may follow a late write to a set, and one is for the routes.
+
+    run(router, scenario)
+
+
+def test_costly_rules_do_not_delay_the_search_for_outside_devices(router, open_host, monkeypatch):
+    monkeypatch.setattr("dnsproxy.admin.state._RULES_SHARE", 1e-12)
+
+    async def scenario(proxy):
+        await proxy.set_policies(open_host)
+        rounds = spy_on(monkeypatch, state, "find_outsiders")
+        await until(lambda: rounds.await_count > 3)
 
     run(router, scenario)
 
