@@ -146,6 +146,7 @@ class UpstreamSocket(Datagrams):
         """Use a connected, non-blocking socket."""
         self.channel = Channel(server, self, stream=False)
         self.failed = False  # the network refused a datagram; a new socket may fare better
+        self.on_refused: Callable[[Server], None] = lambda _: None  # See `trouble`.
         self.opened = loop.time()
         self.source = sock.getsockname()[0]
         self._answers = _Answers(self.channel, exchange, complaints)
@@ -157,9 +158,14 @@ class UpstreamSocket(Datagrams):
 
     def trouble(self, code: int) -> None:
         """Ask other sockets or servers if the network says that no answer will come."""
-        if code not in _LOCAL:
-            self.failed = True
-            self._answers.lose(self._loop.time())
+        if code in _LOCAL:
+            return
+        self.failed = True
+        if code == errno.EPERM and self.used and not self.channel.is_superseded:
+            # This host's firewall has passed our datagrams until now. If a rule with a conntrack zone was
+            # removed, each used source port clashes with its own old entry, and only a new port helps.
+            self.on_refused(self.channel.server)
+        self._answers.lose(self._loop.time())
 
     def stale(self, now: float) -> bool:
         """Tell whether it is time for another socket."""
@@ -580,14 +586,28 @@ class Upstreams:
     def _rotate(self, server: Server, link: _Link, now: float) -> None:
         """Replace one stale socket. Others follow in later turns, so that they never go all at once."""
         old = next((each for each in link.sockets if each.stale(now)), None)
-        if old is None or self._replaced >= DRAINING:
+        if old is not None:
+            self._replace(server, link, old, now)
+
+    def _replace_used(self, server: Server) -> None:
+        """Replace at once all sockets that have sent something to a server."""
+        link = self._links.get(server)
+        if link is None:  # The server was removed, and its sockets only wait for their last answers.
             return
+        for old in [each for each in link.sockets if each.used]:
+            old.channel.is_superseded = self._replace(server, link, old, self._loop.time())
+
+    def _replace(self, server: Server, link: _Link, old: UpstreamSocket, now: float) -> bool:
+        """Put a new socket in the place of an old one, and tell whether that was possible."""
+        if self._replaced >= DRAINING:
+            return False
         try:
             new = self._connected(server, link)
         except (OSError, NetworkError):
-            return  # the old one is better than none
+            return False  # the old one is better than none
         self._add(link, new)
         self._retire(link, old, now)
+        return True
 
     def _retire(self, link: _Link, old: UpstreamSocket, now: float) -> None:
         link.sockets.remove(old)
@@ -596,6 +616,7 @@ class Upstreams:
         self._replaced += 1
 
     def _add(self, link: _Link, new: UpstreamSocket) -> None:
+        new.on_refused = self._replace_used
         link.sockets.append(new)
         new.channel.server.udp.append(new.channel)
 

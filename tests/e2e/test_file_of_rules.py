@@ -89,6 +89,22 @@ def test_the_next_user_of_a_source_port_does_not_inherit_its_way(host, tmp_path)
     assert host.router.call(for_loaded_table) == []
 
 
+def test_no_lookup_fails_when_the_rules_are_removed_beside_a_stateful_firewall(host):
+    """The ports of the proxy's sockets then clash with their own entries in the zone."""
+    stateful = "chain input { type filter hook input priority 0; ct state established accept; }"
+    host.router.run("nft", f"table inet other {{ {stateful}; }}")
+
+    def answered(prefix):
+        first, *others = (f"{prefix}{number}.cdn.example.com" for number in range(20))
+        return look_up(host, first, "127.0.0.1", *others).count(ADDRESS)
+
+    assert answered("before") == 20
+    host.router.run(
+        "nft", "delete chain inet allowlist dns_from_proxy; delete chain inet allowlist dns_to_proxy"
+    )
+    assert answered("after") == 20
+
+
 def test_a_query_for_a_link_local_server_fails_at_once(host):
     host.router.route("default", "2001:db8:53::53")
     asked = host.router.run("dig", "@fe80::53%world", "+tries=1", "+time=5", NAME, check=False)
