@@ -13,6 +13,8 @@ from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
         ("192.0.2.1", None, "ip daddr 192.0.2.1 accept"),
         ("192.0.2.1", (17, 123), "ip daddr 192.0.2.1 udp dport 123 accept"),
         ("192.0.2.1", (1, 8), "ip daddr 192.0.2.1 icmp type echo-request accept"),
+        ("192.0.2.1", (1, 13), "ip daddr 192.0.2.1 icmp type 13 accept"),
+        ("ff02::1", (58, 134), "ip6 daddr ff02::1 icmpv6 type 134 accept"),
         ("192.0.2.1", (47, 0), "ip daddr 192.0.2.1 meta l4proto 47 accept"),
         ("2001:db8::1", (58, 128), "ip6 daddr 2001:db8::1 icmpv6 type echo-request accept"),
     ],

@@ -17,8 +17,9 @@ def accepting_rule(address: str, port: Port | None) -> str:
     """Return a rule such as `ip daddr 192.0.2.1 tcp dport 7 accept`. Without a port, it accepts all."""
     is_ipv6 = ":" in address
     words = ["ip6" if is_ipv6 else "ip", "daddr", address]
-    if port in icmp.PINGS:
-        words.append(f"{'icmpv6' if is_ipv6 else 'icmp'} type echo-request")
+    if port and port[0] == icmp.BY_VERSION[6 if is_ipv6 else 4]:
+        message = "echo-request" if port in icmp.PINGS else port[1]
+        words.append(f"{'icmpv6' if is_ipv6 else 'icmp'} type {message}")
     elif port and port[0] in PROTOCOLS:
         words.append(f"{PROTOCOLS[port[0]]} dport {port[1]}")
     elif port and is_ipv6 and port[0] in _IPV6_EXTENSIONS:
