@@ -32,6 +32,7 @@ from own_rulesets import (
 from dnsproxy import config
 from dnsproxy.explain.own_rules import inspection, questions, resolver
 from dnsproxy.explain.own_rules.report import Answer, Report
+from dnsproxy.linux import rtnetlink
 from dnsproxy.rules.compiled import Destination, Flow
 from dnsproxy.rules.endpoints import EndpointTable
 
@@ -398,6 +399,32 @@ def test_the_kill_switch_of_a_vpn_is_not_opened(interface, is_opened):
         run(fault.fix)
     assert bool(router.report().upstream) != is_opened
     assert bool(router.reached()) == is_opened
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        'oifname { "wg0", "wg1" } accept; reject',
+        'oifname vmap { "wg0" : accept }; reject',
+        'iifname . oifname { "client" . "wg0" } accept; reject',
+        'iifname "client" oifname "world" reject',
+    ],
+)
+def test_other_forms_of_a_kill_switch_are_not_opened(rules):
+    switch = second_table(rules, "forward", policy="accept")
+    router = Router(by_hand(SETS, hook="forward") + FILL + switch, "device")
+    before = listing()
+    run(f"{router.fault().fix}\n{router.answer(ALLOWED).fix}")
+    assert listing() == before
+
+
+def test_a_kill_switch_is_not_opened_while_its_tunnel_only_lacks_a_route(monkeypatch):
+    # Not every kernel has WireGuard.
+    links = [*rtnetlink.links(), rtnetlink.Link("wg0", 99, kind="wireguard")]
+    run("ip link add wg0 type veth peer name far")
+    monkeypatch.setattr(rtnetlink, "links", lambda: links)
+    switch = second_table("oif wg0 accept", "forward")
+    assert "is a tunnel down?" in Router(by_hand(SETS, hook="forward") + switch, "device").fault().fix
 
 
 def test_dns_is_never_opened_on_the_uplink():
