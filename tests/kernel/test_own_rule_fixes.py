@@ -183,6 +183,7 @@ def test_the_fix_for_an_open_client_leaves_the_other_clients_alone(who, rules, p
     router = Router(by_hand(rules, policy, "forward") + FILL, who)
     add_lines(router.fault().fix)
     assert router.reached() == [ALLOWED, ALLOWED6]
+    assert "reject with tcp reset" in listing()
     assert "tcp flags" not in listing(), "only the host keeps its older connections"
     assert ("ether saddr" in listing()) == (who == "neighbour")
     if who != "neighbour":
