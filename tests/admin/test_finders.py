@@ -201,6 +201,7 @@ OPEN_FAULT, CLOSED_FAULT = Fault(OPEN, CI, "all pass", "mend"), Fault(CLOSED, CI
         ({"faults": [OPEN_FAULT], "doubt": "a mark"}, 1, [f"error {OPEN}"]),
         ({"doubt": "a mark"}, 1, ["note rules-unknown"]),
         ({"is_web_open": True}, 1, ["note rules-exception"]),
+        ({"lacks_listener": True}, 1, ["note no-listener"]),
         ({"log_prefix": "refused: "}, 1, ["note connections-unrecorded"]),
         # Without any rule for the sets, that is the one thing to say about addresses that pass.
         ({"faults": [OPEN_FAULT]}, 0, ["error sets-unused"]),

@@ -428,6 +428,20 @@ def test_a_kill_switch_is_not_opened_while_its_tunnel_only_lacks_a_route(monkeyp
     assert "is a tunnel down?" in Router(by_hand(SETS, hook="forward") + switch, "device").fault().fix
 
 
+@pytest.mark.parametrize(
+    ("who", "listen", "lacks_listener"),
+    [
+        ("device", "127.0.0.1:53", True),
+        ("device", "0.0.0.0:53", False),
+        ("device", "10.1.0.1:5353", False),  # NAT may lead there.
+        ("host", "127.0.0.1:53", False),
+    ],
+)
+def test_a_client_cannot_ask_a_proxy_that_listens_only_on_loopback(who, listen, lacks_listener):
+    report = Router(by_hand(SETS, hook="forward"), who, f"listen: [{listen}]").report()
+    assert report.endpoints[f"default/{who}"].lacks_listener == lacks_listener
+
+
 def test_dns_is_never_opened_on_the_uplink():
     tunnel = """ip link add tunnel up type veth peer name far; ip link set far up
         ip route add default dev tunnel table 100; ip rule add from 192.0.2.7 table 100\n"""

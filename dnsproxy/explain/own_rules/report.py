@@ -48,6 +48,7 @@ class Judgement(NamedTuple):
     used_sets: Sequence[SetSpec] = ()  # those of its sets that some rule looks into
     only_version: int = 0  # Its addresses all have this IP version, and the other one may be open.
     log_prefix: str = ""  # with which its table reports to our log group, so that nothing is recorded
+    lacks_listener: bool = False  # It is another machine, and the proxy listens only on loopback.
 
 
 @dataclass(frozen=True)
