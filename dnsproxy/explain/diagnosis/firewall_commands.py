@@ -213,8 +213,7 @@ def nft_rules(opening: Opening) -> list[str]:
     elif opening.dns_ports:
         rule.append(f"meta l4proto {{ udp, tcp }} th dport {{ {', '.join(map(str, opening.dns_ports))} }}")
     elif not opening.has_every_port:
-        service = f"{PROTOCOLS[packet.protocol]} dport {packet.port}" if packet.port else ""
-        rule.append(service or f"meta l4proto {packet.protocol}")
+        rule.append(nft_service(packet))
     rules = [" ".join(rule)]
     if opening.is_forwarded and not opening.is_one_way:
         client = f" {ip} daddr {scope.source_text}" if scope.source else ""
@@ -222,6 +221,13 @@ def nft_rules(opening: Opening) -> list[str]:
     elif opening.dns_ports and not opening.is_one_way:  # for the replies of the servers, or of the proxy
         rules.append("ct state established,related")
     return [f"{text} accept" for text in rules]
+
+
+def nft_service(packet: Packet) -> str:
+    """Return the match for a packet's port, or for its protocol if that has no ports."""
+    if packet.port:
+        return f"{PROTOCOLS[packet.protocol]} dport {packet.port}"
+    return f"meta l4proto {packet.protocol}"
 
 
 def iptables(tool: str, chain: str, opening: Opening, table: str = "filter") -> str:
