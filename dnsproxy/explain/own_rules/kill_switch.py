@@ -41,8 +41,10 @@ def _tunnels(table: Table, conditions: set[Expression]) -> Iterator[str]:
     # The tap device of a virtual machine also has the kind "tun", but is a port of a bridge.
     yield from (link.name for link in links if link.kind in ("wireguard", "tun") and not link.bridge)
     for condition in conditions:
-        is_set = condition.name == "lookup"
-        for key in table.keys(text_of(condition.data[1])) if is_set else [condition.compared]:
+        keys = [condition.compared]
+        if condition.name == "lookup":
+            keys = list(table.keys(text_of(condition.data[1])))
+        for key in keys:
             # For `tun*`, this is "tun". For `iifname . oifname`, it is the second name.
             name = key[-_IFNAMSIZ:].rstrip(b"\0").decode(errors="replace")
             if name.isprintable() and not any(link.name.startswith(name) for link in links):
