@@ -15,7 +15,8 @@ from dnsproxy.wire import addresses, names
 ADDRESS = "93.184.216.34"
 
 LATEST_GAINS = (
-    "start, DynDNS, resolv, own, list, see connections, status fails, repaired, stable, invalid, lost"
+    "start, DynDNS, resolv, own, list, see connections, status fails, repaired, stable, invalid, lost, "
+    "replies"
 )
 
 
