@@ -158,9 +158,14 @@ async def _run(command: Sequence[str], body: bytes, limit: float, section: str) 
         stdout=asyncio.subprocess.DEVNULL,
         env={key: os.environ[key] for key in ENVIRONMENT if key in os.environ},
     )
+    assert process.stdin is not None
     try:
+        # A program that ignores its input may have ended by now, and uvloop refuses a write to a closed pipe.
+        if not process.stdin.is_closing():
+            process.stdin.write(body)
+            process.stdin.close()
         async with asyncio.timeout(limit):
-            await process.communicate(body)
+            await process.wait()
     except TimeoutError:
         raise DnsproxyError(f"{name} timed out after {limit:g} s and was killed") from None
     finally:

@@ -7,6 +7,7 @@ import sys
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
+from patience import until
 
 from dnsproxy import config
 from dnsproxy.dyndns.status import Event
@@ -34,6 +35,21 @@ async def test_a_program_reads_the_event(tmp_path):
 async def test_a_program_that_fails_is_told_of(command, why):
     with pytest.raises(DnsproxyError, match=why):
         await Hook(command)(EVENT)
+
+
+async def test_a_program_may_end_before_it_is_given_the_event(monkeypatch):
+    start = asyncio.create_subprocess_exec
+
+    async def start_and_outwait(*command, **options):
+        process = await start(*command, **options)
+        await process.wait()
+        await until(process.stdin.is_closing)
+        return process
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", start_and_outwait)
+    await Hook(["true"])(EVENT)
+    with pytest.raises(DnsproxyError, match="failed with exit code 1"):
+        await Hook(["false"])(EVENT)
 
 
 async def test_a_program_that_does_not_end_is_ended(tmp_path):
