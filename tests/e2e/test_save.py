@@ -133,7 +133,9 @@ def test_a_shared_policy_stays_and_simultaneous_commands_lose_nothing(gateway, h
         put(gateway, policy=everybody, endpoints=ENDPOINTS.replace(", labels: {app: test}", ""))
     before, names = files(gateway), ["one.test", "two.test", "three.test"]
     with ThreadPoolExecutor() as pool:
-        assert list(pool.map(lambda name: save(gateway, f"{name}:443").stderr, names)) == [""] * 3
+        for done in pool.map(lambda name: save(gateway, f"{name}:443"), names):
+            complaints = [line for line in done.stderr.splitlines() if not line.startswith("Waiting for")]
+            assert (done.returncode, complaints) == (0, [])
     for name in names:
         assert reaches(gateway.client, name)
         assert not reaches(gateway.other, name)
