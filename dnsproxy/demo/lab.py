@@ -44,6 +44,7 @@ PACKAGES = {
     "unshare": "util-linux",
 }  # program -> its Debian package
 _RTF_LOCAL = 0x8000_0000
+_PATIENCE = 60.0  # seconds for what should end at once, but may run on a busy machine
 _GRACE = 3.0  # seconds between SIGTERM and SIGKILL for a process of the lab
 _PATH = os.pathsep.join((os.environ.get("PATH", ""), "/usr/sbin", "/sbin"))  # a user's own lacks the last two
 
@@ -66,7 +67,7 @@ def wait_until_local(*addresses: str) -> None:
     """
     wanted = {ip_interface(text).packed.hex() for text in addresses if ":" in text}
     if wanted:
-        wait_for(lambda: wanted <= _local_routes(), 60.0, f"the local routes to {', '.join(addresses)}")
+        wait_for(lambda: wanted <= _local_routes(), _PATIENCE, f"the local routes to {', '.join(addresses)}")
 
 
 def _local_routes() -> set[str]:
@@ -133,7 +134,7 @@ class Namespace:
         return ["nsenter", *entering, "--", "env", f"--chdir={Path.cwd()}", *command]
 
     def run(
-        self, *command: str, check: bool = True, timeout: float = 15.0, stdin: str = ""
+        self, *command: str, check: bool = True, timeout: float = _PATIENCE, stdin: str = ""
     ) -> subprocess.CompletedProcess[str]:
         """Run a command here to its end and return its output; with `check`, a failure is a DnsproxyError."""
         try:
