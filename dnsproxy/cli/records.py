@@ -120,7 +120,7 @@ def endpoint_of(admin: Admin, settings: Config, record: Record) -> Endpoint:
     if record.workload is not None:
         container = Endpoint(namespace, name, record.workload["labels"], (), source=containers.SOURCE)
         return replace(container, inherited=record.workload["inherited"])
-    table, _ = inputs.load(inputs.policies(settings), settings, lenient=True)
+    table, _ = inputs.load(inputs.policies(settings), settings, lenient=True, for_edit=True)
     found = next((each for each in table.endpoints if each.key == record.key), None)
     if found is not None:
         return found

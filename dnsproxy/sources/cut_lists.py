@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.list_reader import read_table
+from dnsproxy.sources import list_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from dnsproxy.rules.list_table import ListTable
-    from dnsproxy.rules.lists import ListReader
     from dnsproxy.rules.statements import Statement
 
 _LONG_LIST: Final = 100  # names; a shorter list can lose half of them by an ordinary edit
@@ -32,9 +32,9 @@ class CutList(NamedTuple):
 class ListGuard:
     """Reads the lists of one load, and compares each with its version in the statements that are in force."""
 
-    def __init__(self, read: ListReader, in_force: Iterable[Statement], *, holds: bool) -> None:
+    def __init__(self, in_force: Iterable[Statement], *, holds: bool, tolerant: bool) -> None:
         self.cut: dict[str, CutList] = {}  # by path
-        self._read = read
+        self._tolerant = tolerant
         self._holds = holds
         # A list can stand under `deny` and under another key, and has other names in each case.
         self._former: dict[str, dict[bool, ListTable]] = {}
@@ -46,18 +46,21 @@ class ListGuard:
 
     def read(self, policy_file: str, path: str) -> str:
         """Return the text of a list, or its former text if the new one is held back."""
-        text = self._read(policy_file, path)
+        text = list_files.read(policy_file, path, tolerant=self._tolerant, may_be_empty=True)
         for denies, former in self._former.get(path, {}).items():
             if text == former.text or _size(former) < _LONG_LIST:
                 continue
             try:
-                table = read_table(path, text, denies=denies, tolerant=True)
+                table = read_table(path, text, denies=denies, tolerant=self._tolerant)
             except DocumentError:
                 continue  # The parser reports this, unless the entry has moved to another key.
             self._new_tables.append(table)
             if 2 * _size(table) < _size(former):
                 self.cut[path] = CutList(path, _size(former), _size(table), is_held=self._holds)
-                return former.text if self._holds else text
+                if self._holds:
+                    return former.text
+                break
+        list_files.refuse_empty(path, text)
         return text
 
 

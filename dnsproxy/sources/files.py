@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass, field, replace
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -23,7 +22,7 @@ from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.loading import assemble, joined, load
 from dnsproxy.rules.parsing import FileParser, ParsedFile
 from dnsproxy.rules.statements import lists_of
-from dnsproxy.sources import folder, list_files
+from dnsproxy.sources import folder
 from dnsproxy.sources.cut_lists import CutList, ListGuard
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util.files import Mark, TextReader
@@ -78,15 +77,15 @@ def load_documents(config: Config, former: Loaded | None = None, *, holds_cut_li
     """
     known = former.inputs if former and former.inputs else _Inputs()
     texts = TextReader(known.texts)
-    read_list = partial(list_files.read, tolerant=config.has(Behaviour.TOLERANT_LISTS))
+    tolerant = config.has(Behaviour.TOLERANT_LISTS)
     guarded = former.policy.statements if former and config.has(Behaviour.CUT_LISTS) else ()
-    lists = ListGuard(read_list, guarded, holds=holds_cut_lists)
+    lists = ListGuard(guarded, holds=holds_cut_lists, tolerant=tolerant)
     parser = FileParser(
         known.files,
         server_names=config.policy.server_names == "check",
         read_list=lists.read,
         denied_stars=config.has(Behaviour.DENIED_STARS),
-        tolerant_lists=config.has(Behaviour.TOLERANT_LISTS),
+        tolerant_lists=tolerant,
     )
     selection = folder.configured(
         config.policy, optional=config.has_sources, texts=texts, parser=parser, lenient=True

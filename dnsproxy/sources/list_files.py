@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def read(policy_file: str, path: str, *, tolerant: bool = False) -> str:
+def read(policy_file: str, path: str, *, tolerant: bool = False, may_be_empty: bool = False) -> str:
     """Return the text of a list. DocumentError if it is not a complete file below the policy's directory.
 
     With `tolerant`, an octet that is not UTF-8 spoils only its own line.
@@ -28,10 +28,16 @@ def read(policy_file: str, path: str, *, tolerant: bool = False) -> str:
     if files.is_missing(Path(path)):
         raise DocumentError.of(path, "does not exist: create it, or remove its entry")
     text = files.read_text(Path(path), lists.MAX_SIZE, errors="replace" if tolerant else "strict")
+    if not may_be_empty:
+        refuse_empty(path, text)
+    return text
+
+
+def refuse_empty(path: str, text: str) -> None:
+    """Raise DocumentError if a list has no text, as after a download that failed."""
     if not text or text.isspace():
         message = "is empty and may have been truncated: restore it, or write a comment if it has no names"
         raise DocumentError.of(path, message)
-    return text
 
 
 def named_by(policy_file: str, text: str) -> Iterator[str]:

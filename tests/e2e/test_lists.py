@@ -107,6 +107,14 @@ def test_a_list_survives_typing_errors_and_cut_downloads_and_gets_the_exception_
         said("allow", "music.example.com:443", "-e", "client", "--save")
         assert resolving() == ["www.video", "ads.video", "music", "tv"]
 
+        download("")
+        wait_for(lambda: "has lost 1,501 of its 1,501 names" in said("status"), "the empty list")
+        assert "as it is" not in said("status")
+        assert "is empty" in said("reload")
+        assert "is empty" in said("check")
+        assert "saved: new.example.com" in said("allow", "new.example.com:443", "-e", "client", "--save")
+        assert resolving() == ["www.video", "ads.video", "music", "tv"]
+
         site.stop()
         download("<html>503</html>\n")
         site.start()  # with the rules that loaded last

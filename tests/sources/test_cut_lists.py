@@ -5,6 +5,7 @@ from rules.test_tolerant_lists import filler
 from sources.test_list_files import policy, verdict
 
 from dnsproxy import config
+from dnsproxy.errors import DocumentError
 from dnsproxy.sources.files import load_documents
 
 
@@ -34,6 +35,22 @@ def test_a_cut_list_waits_for_a_request_or_a_better_version_while_other_edits_ap
     asked = load(tmp_path, "Forbidden", held, holds=False)
     assert verdict(asked, "n1.example").allowed
     assert "lost 199 of its 200 names" in str(asked.cut_lists[0])
+
+
+@pytest.mark.parametrize("text", ["", "\n"])
+def test_an_emptied_list_is_held_while_other_edits_apply(tmp_path, text):
+    held = load(tmp_path, text, load(tmp_path, filler(100)), subdomains=True)
+    assert verdict(held, "www.n1.example").by_deny
+    assert "lost 100 of its 100 names" in str(held.cut_lists[0])
+
+
+@pytest.mark.parametrize(
+    ("before", "options"), [(100, {"holds": False}), (99, {}), (100, {"defaults": "0.7.0"})]
+)
+def test_an_emptied_list_that_is_not_held_is_an_error(tmp_path, before, options):
+    former = load(tmp_path, filler(before), **options)
+    with pytest.raises(DocumentError, match="is empty"):
+        load(tmp_path, "", former, **options)
 
 
 def test_an_octet_that_is_not_utf_8_spoils_only_its_line(tmp_path):
