@@ -46,6 +46,8 @@ class Survey:
     saved_copies: list[Obstacle] = field(default_factory=list)  # of our tables, in the user's files
     runs_vrrp: bool = False  # Otherwise a refused VRRP packet is no loss, whoever has sent it.
     obstacles_at: float = field(default=-inf, compare=False)
+    # While these stay the same, `State.refresh_enforcement` keeps `own_rules`. A new survey has none.
+    judged_inputs: object = field(default=None, compare=False)
 
 
 async def take_survey(state: Daemon, former: Survey) -> Survey:

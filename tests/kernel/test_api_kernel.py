@@ -142,6 +142,19 @@ def test_an_idle_proxy_does_not_keep_reading_the_users_rules(router, open_host, 
     run(router, scenario)
 
 
+def test_a_failed_survey_does_not_hide_open_rules_for_long(router, open_host, monkeypatch):
+    async def scenario(proxy):
+        await proxy.set_policies(open_host)
+        shown = proxy._daemon.shown
+        with monkeypatch.context() as patch:
+            patch.setattr(questions, "about_everything", AsyncMock(side_effect=OSError))
+            await shown.refresh_survey()
+        await shown.refresh_enforcement()
+        assert not proxy.enforcing
+
+    run(router, scenario)
+
+
 def test_costly_rules_do_not_delay_the_search_for_outside_devices(router, open_host, monkeypatch):
     monkeypatch.setattr("dnsproxy.admin.state._RULES_SHARE", 1e-12)
 
