@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain import failover
 from dnsproxy.explain.diagnosis import surroundings
@@ -20,7 +19,6 @@ from dnsproxy.explain.outsiders import Outsider, find_outsiders
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import Report
 from dnsproxy.rules.grants import has_user_set
-from dnsproxy.rules.own_sets import restriction_of
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
@@ -38,7 +36,6 @@ class Survey:
     rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
     unused_sets: list[tuple[str, ...]] = field(default_factory=list)  # although rules use other sets
     own_rules: Report = field(default_factory=Report)  # what the user's rules do with the other endpoints
-    without_rules: list[str] = field(default_factory=list)  # the keys of those whose sets no rule uses
     bypass: str = ""  # how resolv.conf leads around the proxy
     outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
     lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
@@ -59,7 +56,6 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
         if survey.rules:
             survey.unused_sets = await _find_unused_sets(state)
         survey.own_rules = await questions.about_everything(state)
-        survey.without_rules = await find_without_rules(state, survey.own_rules)
         survey.bypass = await questions.about_resolver(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.runs_vrrp = failover.runs_vrrp()
@@ -70,24 +66,6 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
             survey.saved_copies = await asyncio.to_thread(lambda: list(copies))
             survey.obstacles, survey.obstacles_at = await _find_obstacles(state), survey.taken_at
     return survey
-
-
-async def find_without_rules(state: Daemon, report: Report) -> list[str]:
-    """Return the keys of the endpoints that should be restricted by named sets, which no rule uses."""
-    if not state.settings.has(Behaviour.OPEN_RULES_FAIL):
-        return []
-    plan, keys = state.plan, []
-    names: set[str] = set()
-    for key, judgement in report.endpoints.items():
-        if judgement.used_sets or key not in plan.places:
-            continue
-        if sets := restriction_of(plan.policy, plan.places[key].view.endpoint).sets:
-            keys.append(key)
-            names.update(sets)
-    # The judgements also lack used sets if the rules could not be read, so the kernel is asked again.
-    if keys and await state.sets.count_rules(list(plan.named_sets(sorted(names)))):
-        return []
-    return keys
 
 
 async def _find_unused_sets(state: Daemon) -> list[tuple[str, ...]]:

@@ -49,6 +49,7 @@ class Judgement(NamedTuple):
     only_version: int = 0  # Its addresses all have this IP version, and the other one may be open.
     log_prefix: str = ""  # with which its table reports to our log group, so that nothing is recorded
     lacks_listener: bool = False  # It is another machine, and the proxy listens only on loopback.
+    lacks_rules: bool = False  # It depends on named sets that no rule uses. Older defaults never say so.
 
 
 @dataclass(frozen=True)
@@ -65,6 +66,11 @@ class Report:
         for judgement in self.endpoints.values():
             faults += judgement.faults
         return faults
+
+    @property
+    def without_rules(self) -> set[str]:
+        """The keys of the endpoints whose rules are gone."""
+        return {key for key, judgement in self.endpoints.items() if judgement.lacks_rules}
 
     def summary(self) -> str:
         """Return the most important result as a sentence, or "" if there is none."""
