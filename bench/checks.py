@@ -25,9 +25,9 @@ from dnsproxy.demo.lab import require, wait_for
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
-import hello_flood
-from sites import Site, site
-from two_sites import BAD, GOOD, SERVER, answers, curl, hello, start_nginx
+from helpers.router import hello_flood
+from helpers.router.sites import Site, site
+from helpers.router.two_sites import BAD, GOOD, SERVER, answers, curl, hello, start_nginx
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,8 +14,8 @@ from statistics import median, quantiles
 from typing import TYPE_CHECKING
 
 import dns.message
-import flooded_home
-from home import BY_UPSTREAM, PROXY, outcome
+from helpers.router import flooded_home
+from helpers.router.home import BY_UPSTREAM, PROXY, outcome
 from page import print_if_missed, print_table
 
 if TYPE_CHECKING:

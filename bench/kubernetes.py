@@ -28,7 +28,7 @@ sys.path.insert(0, str(TREE / "tests"))
 
 
 import system.conftest  # noqa: E402, F401 - puts the programs on PATH
-from netns import entered  # noqa: E402
+from helpers.netns import entered  # noqa: E402
 from system.box import wait_for  # noqa: E402
 from system.cluster import SERVER, Cluster  # noqa: E402
 

@@ -14,8 +14,8 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from aged_model import Model, answer
+from helpers.engine.resolver_world import DAY, HOUR, Idle
 from page import print_table
-from resolver_world import DAY, HOUR, Idle
 
 from dnsproxy.state import journal
 from dnsproxy.state.store import Store

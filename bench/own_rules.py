@@ -6,9 +6,9 @@ import time
 from ipaddress import ip_address
 from statistics import median
 
-import sites
-from home import document
-from own_rulesets import ALLOWLIST, TEMPLATE
+from helpers.router import sites
+from helpers.router.home import document
+from helpers.router.own_rulesets import ALLOWLIST, TEMPLATE
 from page import print_if_missed
 
 RULES = 10_000

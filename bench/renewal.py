@@ -8,8 +8,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, TypeVar
 
+from helpers.engine.resolver_world import DAY, HOUR, Idle
 from page import print_table
-from resolver_world import DAY, HOUR, Idle
 
 if TYPE_CHECKING:
     from collections.abc import Callable

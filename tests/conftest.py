@@ -18,13 +18,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
-import daemon_logs
-import needs
 import pytest
 import uvloop
-from fakes import VirtualLoop
+from helpers import needs
+from helpers.commands import daemon_logs
+from helpers.engine.fakes import VirtualLoop
+from helpers.isolation import isolate
 from hypothesis import HealthCheck, settings
-from isolation import isolate
 
 from dnsproxy.demo.lab import Namespace
 

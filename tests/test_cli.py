@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from command_line import process
+from helpers.commands.command_line import process
 
 from dnsproxy import __version__
 

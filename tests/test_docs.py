@@ -22,9 +22,9 @@ from typing import NamedTuple
 
 import pytest
 import yaml
-from admin_world import World
-from editor import errors_in
-from patience import PATIENCE
+from helpers.commands.admin_world import World
+from helpers.patience import PATIENCE
+from helpers.policies.editor import errors_in
 
 from dnsproxy import config
 from dnsproxy.admin.metrics import Reader

@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 TREE = Path(__file__).parent.parent
 

@@ -7,8 +7,8 @@ import sys
 from itertools import count, islice
 
 import pytest
-from core import Sent
-from exchange_world import CI, DOCUMENTS, World
+from helpers.engine.core import Sent
+from helpers.engine.exchange_world import CI, DOCUMENTS, World
 
 from dnsproxy.sources.kubernetes import objects
 from dnsproxy.util.sharing import RECENT, share

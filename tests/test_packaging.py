@@ -14,11 +14,11 @@ import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import needs
 import pytest
+from helpers import needs
+from helpers.patience import PATIENCE
+from helpers.users import as_ordinary_user
 from packaging.requirements import Requirement
-from patience import PATIENCE
-from users import as_ordinary_user
 
 from dnsproxy import __version__, config
 

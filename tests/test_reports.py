@@ -6,14 +6,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 pytestmark = pytest.mark.network
 
 TESTS = Path(__file__).parent
 SAMPLE = """
 import pytest
-from program import Program
+from helpers.commands.program import Program
 
 def test_with_a_daemon(tmp_path):
     log = tmp_path / "daemon.log"

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import aiohttp
 import pytest
-from admin_world import CI, WEB, World
-from patience import soon
-from program import free_port
+from helpers.commands.admin_world import CI, WEB, World
+from helpers.commands.program import free_port
+from helpers.patience import soon
 from pydantic import TypeAdapter
 from structlog.testing import capture_logs
 

@@ -10,10 +10,10 @@ from ipaddress import IPv4Network
 
 import pytest
 import schemathesis
-from admin_world import World
+from helpers.commands.admin_world import World
+from helpers.patience import PATIENCE
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
-from patience import PATIENCE
 from schemathesis import GenerationMode
 from schemathesis.specs.openapi.checks import positive_data_acceptance
 

@@ -1,8 +1,8 @@
 """The dashboard's search for those who have asked for a name or an address."""
 
 import pytest
-from admin_world import CI, World, rows
-from home import document, native
+from helpers.commands.admin_world import CI, World, rows
+from helpers.router.home import document, native
 
 from dnsproxy.admin import askers
 from dnsproxy.wire import addresses, names

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager, suppress
 
 import aiohttp
 import pytest
-from admin_world import World
-from patience import soon, until
-from program import free_port
+from helpers.commands.admin_world import World
+from helpers.commands.program import free_port
+from helpers.patience import soon, until
 
 from dnsproxy.admin import connections, server
 

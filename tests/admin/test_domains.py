@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from admin_world import Records
+from helpers.commands.admin_world import Records
 
 from dnsproxy.admin.domains import row, rows, summary
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from admin_world import CI, HOST, POLICY, WEB, World, rows
+from helpers.commands.admin_world import CI, HOST, POLICY, WEB, World, rows
 
 from dnsproxy.admin.endpoints import endpoints
 

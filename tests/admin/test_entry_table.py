@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
-from admin_world import World
-from home import document
+from helpers.commands.admin_world import World
+from helpers.router.home import document
 
 from dnsproxy.admin import entry_table
 from dnsproxy.errors import DnsproxyError

@@ -5,8 +5,8 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from admin_world import CI, World
-from home import document, native
+from helpers.commands.admin_world import CI, World
+from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.admin.finders import findings

@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from admin_world import World
-from home import document, native
+from helpers.commands.admin_world import World
+from helpers.router.home import document, native
 
 from dnsproxy.admin.finders import findings
 

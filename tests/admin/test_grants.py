@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from admin_world import CI, POLICY, World, plain
+from helpers.commands.admin_world import CI, POLICY, World, plain
 
 from dnsproxy.admin.grants import row
 

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 
 import pytest
-from admin_world import World, rows
+from helpers.commands.admin_world import World, rows
 
 from dnsproxy.admin import history
 

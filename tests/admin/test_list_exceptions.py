@@ -8,7 +8,7 @@ from unittest.mock import create_autospec
 
 import pytest
 from admin.test_policy_diff import CI, PEER, policy
-from admin_world import World, plain
+from helpers.commands.admin_world import World, plain
 
 from dnsproxy.admin import entry_table
 from dnsproxy.admin.policy_diff import compare

@@ -6,7 +6,7 @@ import re
 import threading
 
 import pytest
-from admin_world import AHEAD, CI, WEB, World
+from helpers.commands.admin_world import AHEAD, CI, WEB, World
 from prometheus_client.parser import text_string_to_metric_families
 
 from dnsproxy import __version__

@@ -5,8 +5,8 @@ from ipaddress import ip_network
 from math import inf
 
 import pytest
-from admin_world import World, plain
-from home import cilium, dns_rule, document, native
+from helpers.commands.admin_world import World, plain
+from helpers.router.home import cilium, dns_rule, document, native
 
 from dnsproxy.admin import grants
 from dnsproxy.admin.policy_diff import compare

@@ -3,7 +3,7 @@ from __future__ import annotations
 import json
 
 import aiohttp
-from admin_world import Records
+from helpers.commands.admin_world import Records
 
 from dnsproxy.admin.records import serve_records
 

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from admin_world import CI, POLICY, World
-from home import document, native
+from helpers.commands.admin_world import CI, POLICY, World
+from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.admin import reviews

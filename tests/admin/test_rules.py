@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from admin_world import CI, WEB, World, plain, rows
+from helpers.commands.admin_world import CI, WEB, World, plain, rows
 
 from dnsproxy.admin.rules import policy, rules, selectors
 

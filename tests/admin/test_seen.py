@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from admin_world import CI, POLICY, World, rows
+from helpers.commands.admin_world import CI, POLICY, World, rows
 
 from dnsproxy.admin.seen import seen
 from dnsproxy.wire import names

@@ -7,8 +7,8 @@ import socket
 import stat
 
 import pytest
-from admin_world import World
-from users import ORDINARY_USER, as_another_user, as_ordinary_user, give
+from helpers.commands.admin_world import World
+from helpers.users import ORDINARY_USER, as_another_user, as_ordinary_user, give
 
 from dnsproxy.admin import server
 from dnsproxy.errors import DocumentError, NetworkError

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from admin_world import CI, WEB, World, plain, rows
+from helpers.commands.admin_world import CI, WEB, World, plain, rows
 
 from dnsproxy.admin.sets import EXAMPLES, Difference, sets, sets_with_owner, verified
 from dnsproxy.firewall.elements import endpoint_set, key_of

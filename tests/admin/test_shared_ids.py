@@ -4,8 +4,8 @@ import re
 from dataclasses import replace
 
 import pytest
-from admin_world import World
-from home import document, native
+from helpers.commands.admin_world import World
+from helpers.router.home import document, native
 
 from dnsproxy.admin.finders import findings
 from dnsproxy.rules.endpoints import EndpointTable

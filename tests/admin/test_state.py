@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import pytest
-from admin_world import World, plain
+from helpers.commands.admin_world import World, plain
 
 from dnsproxy.admin.state import BUDGET, SHORT, Row, in_steps, names_as_text
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from admin_world import CI, World, plain, rows
-from home import document
+from helpers.commands.admin_world import CI, World, plain, rows
+from helpers.router.home import document
 
 from dnsproxy.admin.sets import sets
 from dnsproxy.admin.status import MEANINGS, PartRow, ready, status

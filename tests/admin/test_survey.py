@@ -4,8 +4,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from admin_world import World
-from home import document
+from helpers.commands.admin_world import World
+from helpers.router.home import document
 
 from dnsproxy import config
 from dnsproxy.explain.diagnosis import surroundings

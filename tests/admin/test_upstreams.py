@@ -5,8 +5,8 @@ import asyncio
 import dns.message
 import dns.rcode
 import pytest
-from admin_world import World
-from fakes import CallSink
+from helpers.commands.admin_world import World
+from helpers.engine.fakes import CallSink
 
 from dnsproxy.admin.upstreams import probe_all
 from dnsproxy.proxy.servers import Channel

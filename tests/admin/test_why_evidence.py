@@ -1,8 +1,8 @@
 """The lines below the answer of `why` appear when their fact holds, and only then."""
 
 import pytest
-from admin_world import CI, World
-from home import document
+from helpers.commands.admin_world import CI, World
+from helpers.router.home import document
 
 from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import describing

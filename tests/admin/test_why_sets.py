@@ -1,7 +1,7 @@
 """What `why` says of an allowed name that is in none of the user's sets."""
 
 import pytest
-from admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, POLICY, World
 
 from dnsproxy.admin.why import why
 

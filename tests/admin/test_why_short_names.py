@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, POLICY, World
 
 from dnsproxy.admin.http import ApiError, find_endpoint
 from dnsproxy.admin.why import why

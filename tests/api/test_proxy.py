@@ -10,8 +10,8 @@ import sys
 import dns.asyncquery
 import dns.message
 import pytest
-from patience import PATIENCE, soon
-from program import free_port
+from helpers.commands.program import free_port
+from helpers.patience import PATIENCE, soon
 
 from dnsproxy import DnsproxyError, DocumentError, Endpoint, Policies, serve
 from dnsproxy._api import events as api_events

@@ -10,7 +10,7 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
-from exchange_world import APART, CI, DOCUMENTS, NARROWER, OTHER, STRICT, WWW, World
+from helpers.engine.exchange_world import APART, CI, DOCUMENTS, NARROWER, OTHER, STRICT, WWW, World
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -6,7 +6,7 @@ import os
 from math import inf
 
 import pytest
-from core import leases
+from helpers.engine.core import leases
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.gc import STEP_BUDGET, Collector

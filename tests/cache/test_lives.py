@@ -12,7 +12,7 @@ import os
 from math import floor
 from typing import NamedTuple
 
-from core import as_stored, leases
+from helpers.engine.core import as_stored, leases
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule

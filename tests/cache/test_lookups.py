@@ -8,7 +8,7 @@ from itertools import count
 from math import floor, inf
 
 import pytest
-from core import leases
+from helpers.engine.core import leases
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from zombie_world import ONE, THREE, TWO, A, B, C, collect, gone, mark, numbered, scan, zombies
+from helpers.engine.zombie_world import ONE, THREE, TWO, A, B, C, collect, gone, mark, numbered, scan, zombies
 
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.zombies import DEPARTED, NAMES, OVERSHOOT, Shortage

@@ -3,7 +3,20 @@
 from __future__ import annotations
 
 import pytest
-from zombie_world import ONE, SIX, TWO, A, B, assert_consistent, collect, gone, mark, pairs, scan, zombies
+from helpers.engine.zombie_world import (
+    ONE,
+    SIX,
+    TWO,
+    A,
+    B,
+    assert_consistent,
+    collect,
+    gone,
+    mark,
+    pairs,
+    scan,
+    zombies,
+)
 
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.renewals import LIFE, Question

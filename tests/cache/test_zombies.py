@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from core import as_stored
-from hypothesis import given
-from hypothesis import strategies as st
-from zombie_world import (
+from helpers.engine.core import as_stored
+from helpers.engine.zombie_world import (
     ONE,
     SIX,
     THREE,
@@ -24,6 +22,8 @@ from zombie_world import (
     scan,
     zombies,
 )
+from hypothesis import given
+from hypothesis import strategies as st
 
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.cache.zombies import (

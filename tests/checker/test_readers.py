@@ -5,10 +5,10 @@ from itertools import pairwise
 
 import h11
 import pytest
+from helpers.engine.tls_hello import RETRY, hello, server_hello
+from helpers.router.two_sites import in_records
 from hypothesis import given
 from hypothesis import strategies as st
-from tls_hello import RETRY, hello, server_hello
-from two_sites import in_records
 
 from dnsproxy.checker.http import LARGEST_HEAD, HttpReader
 from dnsproxy.checker.reader import Release, UnreadableError

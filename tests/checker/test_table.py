@@ -4,11 +4,11 @@ import struct
 from collections import Counter
 
 import pytest
+from helpers.engine.tls_hello import RETRY, hello, server_hello
+from helpers.router.two_sites import hello as padded_hello
+from helpers.router.two_sites import in_records
 from hypothesis import given
 from hypothesis import strategies as st
-from tls_hello import RETRY, hello, server_hello
-from two_sites import hello as padded_hello
-from two_sites import in_records
 
 from dnsproxy.checker import segment
 from dnsproxy.checker.flow import LOOK_AHEAD, Action

@@ -6,8 +6,8 @@ import sys
 from textwrap import dedent
 
 import pytest
-from fake_daemon import FakeDaemon
-from isolation import private_default_paths as private_default_paths  # noqa: PLC0414 - a fixture
+from helpers.commands.fake_daemon import FakeDaemon
+from helpers.isolation import private_default_paths as private_default_paths  # noqa: PLC0414 - a fixture
 
 from dnsproxy import cli
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from command_line import DEMO, SAMPLE, TREE
-from users import as_another_user
+from helpers.commands.command_line import DEMO, SAMPLE, TREE
+from helpers.users import as_another_user
 
 from dnsproxy.cli.check import checked_settings
 from dnsproxy.config import StateSection

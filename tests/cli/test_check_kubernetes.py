@@ -2,7 +2,7 @@
 
 import pytest
 from click.testing import CliRunner
-from command_line import process
+from helpers.commands.command_line import process
 
 from dnsproxy.cli.check import check
 from dnsproxy.errors import DocumentError

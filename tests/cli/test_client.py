@@ -6,8 +6,8 @@ import threading
 from pathlib import Path
 
 import pytest
-from fake_daemon import FakeDaemon, deaf
-from patience import PATIENCE
+from helpers.commands.fake_daemon import FakeDaemon, deaf
+from helpers.patience import PATIENCE
 
 from dnsproxy.cli import client
 from dnsproxy.cli.client import DEFAULT_SOCKET, Admin, FaultsError, WrongError, connect

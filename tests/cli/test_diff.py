@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from home import document, native
+from helpers.router.home import document, native
 
 from dnsproxy.cli.diff import SHOWN
 

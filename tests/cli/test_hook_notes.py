@@ -1,7 +1,7 @@
 """`dnsproxy check` on hooks that cannot work."""
 
 import pytest
-from admin_world import POLICY
+from helpers.commands.admin_world import POLICY
 
 pytestmark = pytest.mark.parametrize("section", ["notices", "dyndns"])
 

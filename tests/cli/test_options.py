@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from click.shell_completion import BashComplete
-from command_line import process
+from helpers.commands.command_line import process
 
 from dnsproxy.cli.root import cli
 

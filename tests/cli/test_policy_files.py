@@ -8,7 +8,7 @@ from contextlib import nullcontext
 
 import pytest
 import yaml
-from admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, POLICY, World
 
 from dnsproxy import config
 from dnsproxy.admin import drafts

@@ -6,7 +6,7 @@ import asyncio
 import json
 
 import pytest
-from admin_world import CI, World
+from helpers.commands.admin_world import CI, World
 
 from dnsproxy.admin import server
 

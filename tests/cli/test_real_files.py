@@ -7,7 +7,7 @@ import sys
 
 import pytest
 import yaml
-from command_line import TREE
+from helpers.commands.command_line import TREE
 
 from dnsproxy.daemon.build import UpstreamSource
 from dnsproxy.daemon.reload import Reloader

@@ -9,7 +9,7 @@ import sys
 from textwrap import dedent
 
 import pytest
-from command_line import DEMO, TREE, process
+from helpers.commands.command_line import DEMO, TREE, process
 
 from dnsproxy import __version__
 from dnsproxy.cli import root

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from admin_world import POLICY, World, plain
+from helpers.commands.admin_world import POLICY, World, plain
 
 from dnsproxy.admin.status import status
 from dnsproxy.config import read

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from fake_cluster import background
+from helpers.pods.fake_cluster import background
 
 from dnsproxy.daemon.ageing import PERIOD, keep_pruning
 

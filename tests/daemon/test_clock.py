@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import Mock
 
 import pytest
-from exchange_world import World
+from helpers.engine.exchange_world import World
 
 from dnsproxy.daemon.clock import keep_time
 

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 import yaml
-from patience import PATIENCE, wait_for
-from program import Program
-from sites import ask_admin
+from helpers.commands.program import Program
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import ask_admin
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.state.storage import OwnStorage

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from web_server import authority, reply, serving
+from helpers.dyndns.web_server import authority, reply, serving
 
 from dnsproxy import config
 from dnsproxy.daemon import dyndns_once

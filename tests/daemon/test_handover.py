@@ -8,7 +8,7 @@ import socket
 import stat
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 from dnsproxy.daemon.handover import PREPARE, SOCKET_NAME, Handover, offer
 from dnsproxy.errors import NetworkError

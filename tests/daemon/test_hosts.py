@@ -4,9 +4,9 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from fake_cluster import background
-from fakes import Writer
-from local_programs import documents
+from helpers.engine.fakes import Writer
+from helpers.pods.fake_cluster import background
+from helpers.router.local_programs import documents
 
 from dnsproxy.daemon import hosts
 from dnsproxy.firewall.elements import address_of

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from admin_world import World
-from fake_cluster import background
+from helpers.commands.admin_world import World
+from helpers.pods.fake_cluster import background
 from structlog.testing import capture_logs
 
 from dnsproxy.daemon.reporting import watch_servers

@@ -10,8 +10,8 @@ import dns.message
 import dns.query
 import pytest
 import yaml
-from patience import PATIENCE
-from program import free_port
+from helpers.commands.program import free_port
+from helpers.patience import PATIENCE
 
 pytestmark = pytest.mark.network
 

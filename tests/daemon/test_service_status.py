@@ -4,8 +4,8 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from admin_world import CI, World
-from patience import PATIENCE
+from helpers.commands.admin_world import CI, World
+from helpers.patience import PATIENCE
 
 from dnsproxy.admin import survey
 from dnsproxy.daemon import service_status

@@ -7,10 +7,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import dns.asyncquery
 import dns.message
 import pytest
-from fakes import FakeSets
-from home import document, native
-from patience import PATIENCE, until
-from program import free_port
+from helpers.commands.program import free_port
+from helpers.engine.fakes import FakeSets
+from helpers.patience import PATIENCE, until
+from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.cache.aliases import Alias

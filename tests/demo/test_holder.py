@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 pytestmark = pytest.mark.kernel
 

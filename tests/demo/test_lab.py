@@ -10,7 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
 
 from dnsproxy.demo import lab
 from dnsproxy.demo.lab import Lab, require

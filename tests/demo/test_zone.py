@@ -15,11 +15,11 @@ import dns.message
 import dns.query
 import dns.rcode
 import dns.rdatatype
-import needs
 import pytest
+from helpers import needs
+from helpers.patience import PATIENCE
 from hypothesis import given
 from hypothesis import strategies as st
-from patience import PATIENCE
 
 from dnsproxy.demo import zone
 from dnsproxy.errors import DocumentError, NetworkError

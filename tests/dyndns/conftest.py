@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import aiohttp
 import pytest
-from web_server import Resolver, authority
+from helpers.dyndns.web_server import Resolver, authority
 
 
 @pytest.fixture(scope="session")

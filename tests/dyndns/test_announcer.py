@@ -3,7 +3,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from dyndns_world import kill
+from helpers.dyndns.dyndns_world import kill
 
 from dnsproxy.dyndns.announcer import Announcer
 from dnsproxy.dyndns.status import Event

@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from dyndns_world import OTHER, PASSWORD, V4, V6, Home, Provider, domain, packed
+from helpers.dyndns.dyndns_world import OTHER, PASSWORD, V4, V6, Home, Provider, domain, packed
 
 from dnsproxy.dyndns.calls import Calls
 from dnsproxy.dyndns.documents import Missing, PasswordPlace

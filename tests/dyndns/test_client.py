@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from web_server import HANG_UP, SILENCE, authority, reply, serving
+from helpers.dyndns.web_server import HANG_UP, SILENCE, authority, reply, serving
 
 from dnsproxy.util.http_client import (
     LARGEST_BODY,

@@ -6,7 +6,7 @@ import asyncio
 from ipaddress import ip_network
 
 import pytest
-from web_server import SILENCE, reply, serving
+from helpers.dyndns.web_server import SILENCE, reply, serving
 
 from dnsproxy.dyndns.agreement import is_witness
 from dnsproxy.dyndns.detect import BUILT_IN, Detector

@@ -3,8 +3,8 @@ from __future__ import annotations
 import base64
 
 import pytest
-from dyndns_world import document, faults
-from dyndns_world import document as domain
+from helpers.dyndns.dyndns_world import document, faults
+from helpers.dyndns.dyndns_world import document as domain
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace, load
 from dnsproxy.dyndns.models import ENDPOINT

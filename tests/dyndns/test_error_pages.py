@@ -1,7 +1,7 @@
 """A provider that shows an error page for a while, as during maintenance."""
 
 import pytest
-from dyndns_world import V4, World, domain, gaps, minutes
+from helpers.dyndns.dyndns_world import V4, World, domain, gaps, minutes
 
 from dnsproxy.config import Config
 from dnsproxy.dyndns import strato

@@ -7,7 +7,7 @@ import sys
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
-from patience import until
+from helpers.patience import until
 
 from dnsproxy import config
 from dnsproxy.dyndns.status import Event

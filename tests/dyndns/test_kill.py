@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from dyndns_world import Home, domain
-from fakes import until
+from helpers.dyndns.dyndns_world import Home, domain
+from helpers.engine.fakes import until
 
 from dnsproxy.dyndns.documents import Documents
 from dnsproxy.dyndns.outcomes import Code, Reply

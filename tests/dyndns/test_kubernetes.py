@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from dyndns_world import OTHER, V4, Home, minutes, packed
-from fakes import run_virtual
+from helpers.dyndns.dyndns_world import OTHER, V4, Home, minutes, packed
+from helpers.engine.fakes import run_virtual
 
 from dnsproxy.dyndns import plan
 from dnsproxy.dyndns.kubernetes import notes, objects

@@ -3,7 +3,7 @@
 import dns.edns
 import dns.message
 import pytest
-from dyndns_world import V4
+from helpers.dyndns.dyndns_world import V4
 
 from dnsproxy.dyndns.lookup import look_up
 from dnsproxy.dyndns.verification import DnsAnswer, DnsCheck, after_lookup

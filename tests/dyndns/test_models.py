@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from dyndns_world import document as domain
-from dyndns_world import faults
+from helpers.dyndns.dyndns_world import document as domain
+from helpers.dyndns.dyndns_world import faults
 from hypothesis import given
 from hypothesis import strategies as st
 

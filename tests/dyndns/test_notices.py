@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from dyndns_world import OTHER, V4, packed
+from helpers.dyndns.dyndns_world import OTHER, V4, packed
 
 from dnsproxy.dyndns import notices, plan
 from dnsproxy.dyndns.outcomes import Code, Reply, Unavailable, Why

@@ -6,7 +6,7 @@ import asyncio
 from socket import AF_INET, AF_INET6
 
 import pytest
-from dyndns_world import OTHER, V4, V6, World, domain, gaps, minutes, packed
+from helpers.dyndns.dyndns_world import OTHER, V4, V6, World, domain, gaps, minutes, packed
 
 from dnsproxy.dyndns import pacing
 from dnsproxy.dyndns.detect import Detector

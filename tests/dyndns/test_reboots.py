@@ -6,7 +6,7 @@ import asyncio
 import random
 
 import pytest
-from dyndns_world import OTHER, V4, World, domain, gaps, minutes
+from helpers.dyndns.dyndns_world import OTHER, V4, World, domain, gaps, minutes
 
 from dnsproxy.dyndns.outcomes import Code
 

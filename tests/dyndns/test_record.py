@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 import structlog
-from dyndns_world import OTHER, PASSWORD, V4, V6, Disk, World, domain, gaps, minutes, packed
+from helpers.dyndns.dyndns_world import OTHER, PASSWORD, V4, V6, Disk, World, domain, gaps, minutes, packed
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Code, Password, Reply, Why

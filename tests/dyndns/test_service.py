@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.config import read

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from dyndns_world import Disk
+from helpers.dyndns.dyndns_world import Disk
 
 from dnsproxy.dyndns.plan import RecordState
 from dnsproxy.dyndns.states import Clocks, States

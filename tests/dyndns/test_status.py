@@ -3,7 +3,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from dyndns_world import PASSWORD, V4, V6, domain, packed
+from helpers.dyndns.dyndns_world import PASSWORD, V4, V6, domain, packed
 
 from dnsproxy.dyndns import plan
 from dnsproxy.dyndns.documents import PasswordPlace

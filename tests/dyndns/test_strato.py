@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 from email.utils import format_datetime
 
 import pytest
+from helpers.dyndns.web_server import HANG_UP, SILENCE, reply, serving
 from hypothesis import given
 from hypothesis import strategies as st
-from web_server import HANG_UP, SILENCE, reply, serving
 
 from dnsproxy.dyndns.outcomes import TEXT_KEPT, Code, Password, Request
 from dnsproxy.dyndns.strato import LIMITS, WORDS, Provider, question, retry_after, understood

@@ -7,8 +7,8 @@ import json
 from dataclasses import replace
 
 import pytest
-from dyndns_world import OTHER, PASSWORD, THIRD, V4, Disk, World, domain, gaps, kill, minutes
-from fakes import until
+from helpers.dyndns.dyndns_world import OTHER, PASSWORD, THIRD, V4, Disk, World, domain, gaps, kill, minutes
+from helpers.engine.fakes import until
 from structlog.testing import capture_logs
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace

@@ -12,8 +12,8 @@ from unittest.mock import Mock
 import dns.message
 import dns.rrset
 import pytest
-from dyndns_world import OTHER, THIRD, V4, V6, Home, World, domain, gaps, minutes
-from fake_cluster import FakeClient, background
+from helpers.dyndns.dyndns_world import OTHER, THIRD, V4, V6, Home, World, domain, gaps, minutes
+from helpers.pods.fake_cluster import FakeClient, background
 from releases.scenario import HERE
 
 from dnsproxy import config

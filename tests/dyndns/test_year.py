@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 
 import pytest
-from dyndns_world import PASSWORD, V6, World, domain, gaps, kill, minutes, run_long
+from helpers.dyndns.dyndns_world import PASSWORD, V6, World, domain, gaps, kill, minutes, run_long
 
 from dnsproxy.dyndns.outcomes import Code, Why
 from dnsproxy.dyndns.plan import RULES, Kind

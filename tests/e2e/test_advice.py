@@ -18,11 +18,11 @@ import dns.message
 import dns.query
 import pytest
 import yaml
-from editor import errors_in
-from firewall_world import control_group
-from patience import PATIENCE, wait_for
-from sites import ask_admin, open_connection, site
-from tls_hello import hello
+from helpers.engine.tls_hello import hello
+from helpers.patience import PATIENCE, wait_for
+from helpers.policies.editor import errors_in
+from helpers.router.firewall_world import control_group
+from helpers.router.sites import ask_admin, open_connection, site
 
 from dnsproxy.daemon import app
 from dnsproxy.rules import containers, documents

@@ -8,9 +8,9 @@ import dns.exception
 import dns.message
 import dns.query
 import pytest
-from patience import PATIENCE, wait_for
-from sites import LEARNED, POLICY, open_connection, site
-from tls_hello import hello
+from helpers.engine.tls_hello import hello
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import LEARNED, POLICY, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -6,11 +6,11 @@ import shutil
 import sys
 from pathlib import Path
 
-import needs
 import pytest
 import yaml
-from home import BY_UPSTREAM, PROXY, ask, native
-from home import home as make_home
+from helpers import needs
+from helpers.router.home import BY_UPSTREAM, PROXY, ask, native
+from helpers.router.home import home as make_home
 
 pytestmark = [pytest.mark.kernel, pytest.mark.deep, pytest.mark.timeout(600)]
 

@@ -9,7 +9,8 @@ import dns.rcode
 import dns.tsig
 import dns.update
 import pytest
-from home import (
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.home import (
     BY_RED,
     BY_UPSTREAM,
     PROXY,
@@ -22,9 +23,8 @@ from home import (
     native,
     running,
 )
-from home import home as make_home
-from patience import PATIENCE, wait_for
-from sites import NSD
+from helpers.router.home import home as make_home
+from helpers.router.sites import NSD
 
 from dnsproxy.defaults import LATEST
 

@@ -11,10 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from urllib.parse import urlencode
 
-import needs
 import pytest
 import yaml
-from checked_site import (
+from helpers import needs
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.checked_site import (
     ALLOWED,
     await_queues,
     connect,
@@ -28,12 +29,11 @@ from checked_site import (
     secure,
     send,
 )
-from checked_site import changing as changing  # noqa: PLC0414 - a fixture
-from checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
-from checked_site import place as place  # noqa: PLC0414 - a fixture
-from patience import PATIENCE, wait_for
-from sites import site
-from two_sites import BAD, GOOD, SERVER, answers, curl, hello, request
+from helpers.router.checked_site import changing as changing  # noqa: PLC0414 - a fixture
+from helpers.router.checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
+from helpers.router.checked_site import place as place  # noqa: PLC0414 - a fixture
+from helpers.router.sites import site
+from helpers.router.two_sites import BAD, GOOD, SERVER, answers, curl, hello, request
 
 from dnsproxy.checker.table import EVICTED, FORGOTTEN, UNKNOWN
 from dnsproxy.observe.refused import NOT_ALLOWED, NOT_CHECKED

@@ -7,12 +7,12 @@ import struct
 from pathlib import Path
 
 import pytest
-from checked_site import LOSSY, LOST, enforce, look_up, reported
-from checked_site import changing as changing  # noqa: PLC0414 - a fixture
-from checked_site import place as place  # noqa: PLC0414 - a fixture
-from patience import PATIENCE
-from tls_hello import server_hello
-from two_sites import BAD, GOOD, SERVER, SERVER6, curl, hello
+from helpers.engine.tls_hello import server_hello
+from helpers.patience import PATIENCE
+from helpers.router.checked_site import LOSSY, LOST, enforce, look_up, reported
+from helpers.router.checked_site import changing as changing  # noqa: PLC0414 - a fixture
+from helpers.router.checked_site import place as place  # noqa: PLC0414 - a fixture
+from helpers.router.two_sites import BAD, GOOD, SERVER, SERVER6, curl, hello
 
 from dnsproxy.linux import version
 

@@ -9,9 +9,12 @@ import ssl
 from contextlib import closing, suppress
 from copy import copy
 
-import needs
 import pytest
-from checked_site import (
+from helpers import needs
+from helpers.engine.tls_hello import server_hello
+from helpers.guides.guide_end import DOCS
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.checked_site import (
     ALLOWED,
     CLIENT,
     LOST,
@@ -30,14 +33,11 @@ from checked_site import (
     secure,
     send,
 )
-from checked_site import changing as changing  # noqa: PLC0414 - a fixture
-from checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
-from checked_site import place as place  # noqa: PLC0414 - a fixture
-from guide_end import DOCS
-from patience import PATIENCE, wait_for
-from sites import ENDPOINTS
-from tls_hello import server_hello
-from two_sites import (
+from helpers.router.checked_site import changing as changing  # noqa: PLC0414 - a fixture
+from helpers.router.checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
+from helpers.router.checked_site import place as place  # noqa: PLC0414 - a fixture
+from helpers.router.sites import ENDPOINTS
+from helpers.router.two_sites import (
     BAD,
     GOOD,
     LARGE,

@@ -6,8 +6,8 @@ import json
 import shlex
 
 import pytest
-import sites
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router import sites
 
 from dnsproxy.defaults import LATEST
 

@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-import needs
 import pytest
+from helpers import needs
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(180)]
 

@@ -2,8 +2,8 @@
 
 import pytest
 import yaml
-from home import BY_BLUE, BY_RED, BY_UPSTREAM, PROXY, ask, connects, document, home
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router.home import BY_BLUE, BY_RED, BY_UPSTREAM, PROXY, ask, connects, document, home
 
 pytestmark = pytest.mark.kernel
 

@@ -7,9 +7,9 @@ import shutil
 from itertools import product
 
 import pytest
-from home import ask, connects, document, native
-from patience import wait_for
-from sites import site
+from helpers.patience import wait_for
+from helpers.router.home import ask, connects, document, native
+from helpers.router.sites import site
 
 from dnsproxy.defaults import LATEST
 

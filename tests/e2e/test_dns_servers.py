@@ -15,7 +15,8 @@ import dns.tsig
 import dns.update
 import dns.zone
 import pytest
-from home import (
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.home import (
     BLUE,
     BLUE6,
     BY_BLUE,
@@ -37,9 +38,8 @@ from home import (
     outcome,
     running,
 )  # fmt: skip
-from home import home as make_home
-from patience import PATIENCE, wait_for
-from sites import NSD, open_connection
+from helpers.router.home import home as make_home
+from helpers.router.sites import NSD, open_connection
 
 from dnsproxy.transport.tcp import framed
 

@@ -7,8 +7,8 @@ import dns.message
 import dns.query
 import dns.zone
 import pytest
-from patience import PATIENCE, wait_for
-from sites import POLICY, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import POLICY, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.deep, pytest.mark.filterwarnings("ignore")]
 

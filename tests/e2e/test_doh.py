@@ -5,11 +5,11 @@ import re
 import dns.message
 import dns.query
 import dns.rcode
-import needs
 import pytest
 import trustme
-from patience import PATIENCE, wait_for
-from sites import numbered, site
+from helpers import needs
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import numbered, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

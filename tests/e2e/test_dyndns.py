@@ -10,12 +10,12 @@ from contextlib import asynccontextmanager, suppress
 import dns.message
 import dns.query
 import dns.rcode
-import program
 import pytest
 import yaml
-from patience import PATIENCE, wait_for
-from sites import ask_admin
-from web_server import authority, reply, serving
+from helpers.commands import program
+from helpers.dyndns.web_server import authority, reply, serving
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import ask_admin
 
 from dnsproxy.cli.client import Admin
 from dnsproxy.doctor import checks

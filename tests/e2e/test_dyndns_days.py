@@ -17,13 +17,13 @@ from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 
-import needs
 import pytest
 import yaml
-from netns import network_namespace
-from patience import PATIENCE, wait_for
-from sites import NSD, ask_admin
-from web_server import authority, reply, serving
+from helpers import needs
+from helpers.dyndns.web_server import authority, reply, serving
+from helpers.netns import network_namespace
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import NSD, ask_admin
 
 LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 pytestmark = [pytest.mark.network, pytest.mark.skipif(LIBRARY is None, reason="needs libfaketime")]

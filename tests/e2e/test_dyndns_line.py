@@ -11,11 +11,11 @@ from socketserver import TCPServer
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from dyndns_world import V4, V6, document
-from local_programs import documents
-from patience import wait_for
-from sites import site
-from web_server import authority
+from helpers.dyndns.dyndns_world import V4, V6, document
+from helpers.dyndns.web_server import authority
+from helpers.patience import wait_for
+from helpers.router.local_programs import documents
+from helpers.router.sites import site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -4,11 +4,11 @@ import json
 import os
 from pathlib import Path
 
-import needs
 import pytest
-from editor import errors_in
-from exec_host import Host
-from exec_peers import OTHER, SIX, WWW
+from helpers import needs
+from helpers.policies.editor import errors_in
+from helpers.sandbox.exec_host import Host
+from helpers.sandbox.exec_peers import OTHER, SIX, WWW
 
 from dnsproxy.demo.lab import Lab
 

@@ -4,7 +4,7 @@ import json
 import os
 
 import pytest
-from exec_host import COMMIT, Host, Project, ask
+from helpers.sandbox.exec_host import COMMIT, Host, Project, ask
 
 from dnsproxy.demo.lab import Lab, wait_for
 

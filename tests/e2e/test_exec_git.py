@@ -4,8 +4,8 @@ import os
 import signal
 
 import pytest
-from exec_host import Host, Project, ask
-from exec_shared import SharedRun, shares_a_run
+from helpers.sandbox.exec_host import Host, Project, ask
+from helpers.sandbox.exec_shared import SharedRun, shares_a_run
 
 from dnsproxy.demo.lab import Lab, wait_for
 

@@ -5,8 +5,8 @@ import sysconfig
 from contextlib import ExitStack
 
 import pytest
-from exec_host import USER, Host, ask, outside, probe, shell
-from exec_peers import OTHER
+from helpers.sandbox.exec_host import USER, Host, ask, outside, probe, shell
+from helpers.sandbox.exec_peers import OTHER
 
 from dnsproxy.demo.lab import Lab
 

@@ -5,8 +5,8 @@ import re
 from contextlib import contextmanager
 
 import pytest
-from exec_host import Host
-from exec_peers import WWW
+from helpers.sandbox.exec_host import Host
+from helpers.sandbox.exec_peers import WWW
 
 from dnsproxy.demo.lab import Lab
 

@@ -2,10 +2,10 @@
 
 import shlex
 
-import needs
 import pytest
-from exec_host import Host, status
-from exec_peers import OTHER, WWW
+from helpers import needs
+from helpers.sandbox.exec_host import Host, status
+from helpers.sandbox.exec_peers import OTHER, WWW
 
 from dnsproxy.demo.lab import Lab
 

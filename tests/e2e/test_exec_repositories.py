@@ -8,7 +8,7 @@ import shlex
 import signal
 
 import pytest
-from exec_host import Host, Project
+from helpers.sandbox.exec_host import Host, Project
 
 from dnsproxy.demo.lab import Lab
 

@@ -9,8 +9,8 @@ import dns.query
 import dns.rcode
 import pytest
 import yaml
-from patience import PATIENCE, wait_for
-from sites import numbered, site, unprivileged
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import numbered, site, unprivileged
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import dns.message
 import pytest
 from e2e.test_firewall import reaches
-from firewall_world import send_igmp_report
-from patience import wait_for
-from sets_guide import RESTRICT, block
-from sites import site
+from helpers.guides.sets_guide import RESTRICT, block
+from helpers.patience import wait_for
+from helpers.router.firewall_world import send_igmp_report
+from helpers.router.sites import site
 
 from dnsproxy.install import sets_setup, setups
 

@@ -3,11 +3,11 @@
 import json
 
 import pytest
-import sites
-from command_line import DEMO
 from e2e.test_firewall import OTHER, WWW, ZONES, ask, command, reaches
-from sites import ENDPOINTS, mac_of, site
-from unit_site import change, unit_site
+from helpers.commands.command_line import DEMO
+from helpers.router import sites
+from helpers.router.sites import ENDPOINTS, mac_of, site
+from helpers.router.unit_site import change, unit_site
 
 pytestmark = pytest.mark.kernel
 

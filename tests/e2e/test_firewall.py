@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from patience import wait_for
-from sites import ENDPOINTS, POLICY, open_connection, site
+from helpers.patience import wait_for
+from helpers.router.sites import ENDPOINTS, POLICY, open_connection, site
 
 pytestmark = pytest.mark.kernel
 

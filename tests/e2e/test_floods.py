@@ -4,9 +4,9 @@ import re
 import time
 
 import pytest
-from flooded_home import ask_once, client_socket, flood, flooded_home
-from home import BY_UPSTREAM, PROXY, RED, ask, connects
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.flooded_home import ask_once, client_socket, flood, flooded_home
+from helpers.router.home import BY_UPSTREAM, PROXY, RED, ask, connects
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -13,8 +13,8 @@ import dns.message
 import dns.query
 import dns.rcode
 import pytest
-from patience import PATIENCE, wait_for
-from sites import LEARNED, numbered, open_connection, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import LEARNED, numbered, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

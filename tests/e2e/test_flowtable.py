@@ -3,10 +3,10 @@
 import re
 
 import pytest
-from checked_site import dig, documents
-from checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
-from patience import wait_for
-from two_sites import BAD, GOOD, curl
+from helpers.patience import wait_for
+from helpers.router.checked_site import dig, documents
+from helpers.router.checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
+from helpers.router.two_sites import BAD, GOOD, curl
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(900)]
 

@@ -2,10 +2,21 @@
 
 from random import Random
 
-import needs
 import pytest
-from own_rulesets import BASICS, CLOSED, NO_DNS, OPEN, QUERIES, SETS, UPSTREAM, by_hand, iptables, nft
-from rule_trials import ALLOWED, FIRST, IPV6, SECOND, STRANGER, Setup, Trial, network, try_out
+from helpers import needs
+from helpers.router.own_rulesets import (
+    BASICS,
+    CLOSED,
+    NO_DNS,
+    OPEN,
+    QUERIES,
+    SETS,
+    UPSTREAM,
+    by_hand,
+    iptables,
+    nft,
+)
+from helpers.router.rule_trials import ALLOWED, FIRST, IPV6, SECOND, STRANGER, Setup, Trial, network, try_out
 
 pytestmark = pytest.mark.kernel
 

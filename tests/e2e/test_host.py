@@ -10,9 +10,9 @@ import dns.message
 import dns.query
 import dns.rcode
 import pytest
-from firewall_world import control_group
-from patience import PATIENCE, wait_for
-from sites import POLICY, numbered, open_connection, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.firewall_world import control_group
+from helpers.router.sites import POLICY, numbered, open_connection, site
 
 SO_MARK = 36  # asm-generic/socket.h
 

@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from itertools import count
 
 import pytest
-from huge_policies import HUGE, PORTS, add_routes, write_policy
-from probes import connects, long_connection, repeating, resolve, serving
-from sites import site
+from helpers.policies.huge_policies import HUGE, PORTS, add_routes, write_policy
+from helpers.router.probes import connects, long_connection, repeating, resolve, serving
+from helpers.router.sites import site
 
 pytestmark = pytest.mark.kernel
 

@@ -4,8 +4,8 @@ import socket
 
 import pytest
 from e2e.test_firewall import OTHER, WWW, ZONES, command, reaches
-from patience import PATIENCE, wait_for
-from sites import site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import site
 
 pytestmark = pytest.mark.kernel
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from patience import wait_for
-from sites import ROOT_ZONE, open_connection, site
+from helpers.patience import wait_for
+from helpers.router.sites import ROOT_ZONE, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -1,8 +1,8 @@
 """A client that needed nothing in audit mode gets a policy that allows nothing."""
 
 import pytest
-from home import BY_UPSTREAM, PROXY, ask, connects, document
-from home import home as make_home
+from helpers.router.home import BY_UPSTREAM, PROXY, ask, connects, document
+from helpers.router.home import home as make_home
 
 pytestmark = pytest.mark.kernel
 

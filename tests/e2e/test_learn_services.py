@@ -3,12 +3,24 @@
 import re
 import shlex
 
-import needs
 import pytest
 import yaml
-from firewall_world import again, ask, connected
-from patience import wait_for
-from unit_site import ADDRESS, ALICE, JOB, SERVER, WEB, change, command, look_up, start, udp_socket, unit_site
+from helpers import needs
+from helpers.patience import wait_for
+from helpers.router.firewall_world import again, ask, connected
+from helpers.router.unit_site import (
+    ADDRESS,
+    ALICE,
+    JOB,
+    SERVER,
+    WEB,
+    change,
+    command,
+    look_up,
+    start,
+    udp_socket,
+    unit_site,
+)
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

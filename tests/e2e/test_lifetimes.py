@@ -18,8 +18,8 @@ import dns.query
 import dns.rcode
 import dns.rrset
 import pytest
-from patience import PATIENCE, wait_for
-from sites import ENDPOINTS, LEARNED, POLICY, open_connection, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import ENDPOINTS, LEARNED, POLICY, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

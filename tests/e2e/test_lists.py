@@ -3,8 +3,8 @@
 import json
 
 import pytest
-import sites
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router import sites
 
 pytestmark = pytest.mark.kernel
 

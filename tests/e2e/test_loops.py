@@ -3,9 +3,9 @@
 from itertools import count
 
 import pytest
-from home import BLUE, BY_BLUE, PIHOLE, PROXY, SPARE, ask, native, running
-from home import home as make_home
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router.home import BLUE, BY_BLUE, PIHOLE, PROXY, SPARE, ask, native, running
+from helpers.router.home import home as make_home
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -5,8 +5,8 @@ import socket
 
 import dns.message
 import pytest
-from home import BY_RED, BY_UPSTREAM, PROXY, ask, connects, document, home, native, outcome
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.home import BY_RED, BY_UPSTREAM, PROXY, ask, connects, document, home, native, outcome
 
 pytestmark = pytest.mark.kernel
 

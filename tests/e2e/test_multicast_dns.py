@@ -4,13 +4,13 @@ import shlex
 import socket
 from contextlib import suppress
 
-import needs
 import pytest
-from firewall_world import control_group
-from home import connects, document, native
-from patience import PATIENCE, wait_for
-from sites import site
-from unit_site import command
+from helpers import needs
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.firewall_world import control_group
+from helpers.router.home import connects, document, native
+from helpers.router.sites import site
+from helpers.router.unit_site import command
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

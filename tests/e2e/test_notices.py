@@ -6,9 +6,9 @@ import socket
 import dns.message
 import dns.name
 import pytest
-from home import BY_UPSTREAM, PROXY, ask, connects, document, exchange, native
-from home import home as make_home
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router.home import BY_UPSTREAM, PROXY, ask, connects, document, exchange, native
+from helpers.router.home import home as make_home
 
 from dnsproxy.observe.news import BURST
 

@@ -8,9 +8,9 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
-from home import BY_UPSTREAM, PROXY, RED, SPARE, ask, connects, native, outcome
-from home import home as make_home
-from patience import PATIENCE
+from helpers.patience import PATIENCE
+from helpers.router.home import BY_UPSTREAM, PROXY, RED, SPARE, ask, connects, native, outcome
+from helpers.router.home import home as make_home
 
 from dnsproxy.transport.tcp import framed
 

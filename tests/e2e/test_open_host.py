@@ -3,11 +3,11 @@
 import json
 
 import pytest
-import sites
 from e2e.test_firewall import reaches
 from e2e.test_user_rule_reports import AUDIT, BARE, ENFORCED, RULES, SERVER, SETS, load, start
-from home import document
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router import sites
+from helpers.router.home import document
 
 pytestmark = pytest.mark.kernel
 

@@ -8,9 +8,9 @@ from contextlib import contextmanager, suppress
 import dns.message
 import dns.rrset
 import pytest
-from patience import wait_for
-from sites import POLICY, Site, site
-from unit_site import change, look_up, start, unit_site
+from helpers.patience import wait_for
+from helpers.router.sites import POLICY, Site, site
+from helpers.router.unit_site import change, look_up, start, unit_site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -7,11 +7,12 @@ from contextlib import contextmanager, suppress
 from itertools import count, product
 from typing import NamedTuple
 
-import needs
 import pytest
-import sites
-from home import document
-from own_rulesets import (
+from helpers import needs
+from helpers.patience import wait_for
+from helpers.router import sites
+from helpers.router.home import document
+from helpers.router.own_rulesets import (
     BASICS,
     BOTH,
     CLOSED,
@@ -25,7 +26,6 @@ from own_rulesets import (
     by_hand,
     lines_for_file,
 )
-from patience import wait_for
 
 from dnsproxy.firewall import rule_lines
 

@@ -8,11 +8,11 @@ import socket
 import sys
 
 import pytest
-import sites
 import yaml
-from firewall_world import control_group
-from patience import PATIENCE, wait_for
-from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+from helpers.patience import PATIENCE, wait_for
+from helpers.router import sites
+from helpers.router.firewall_world import control_group
 
 from dnsproxy.defaults import LATEST
 

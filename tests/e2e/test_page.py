@@ -19,11 +19,11 @@ from pathlib import Path
 
 import pytest
 import yaml
-from browser import chromium, firefox, log_in
-from patience import PATIENCE, wait_for
-from sites import POLICY, open_connection, site
-from tls_hello import hello
-from web_server import authority
+from helpers.dyndns.web_server import authority
+from helpers.engine.tls_hello import hello
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.browser import chromium, firefox, log_in
+from helpers.router.sites import POLICY, open_connection, site
 
 from dnsproxy.wire import names
 

@@ -1,7 +1,7 @@
 """What `why` proposes for a file works when it is pasted there."""
 
 import pytest
-from sites import POLICY, open_connection, site
+from helpers.router.sites import POLICY, open_connection, site
 
 pytestmark = pytest.mark.kernel
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 import yaml
-from exec_host import Host
-from home import BLUE, BY_UPSTREAM, PROXY, UPSTREAM, ask, cilium, connects, dns_rule, home
+from helpers.router.home import BLUE, BY_UPSTREAM, PROXY, UPSTREAM, ask, cilium, connects, dns_rule, home
+from helpers.sandbox.exec_host import Host
 
 from dnsproxy.demo.lab import Lab
 

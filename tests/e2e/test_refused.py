@@ -9,8 +9,8 @@ import time
 from contextlib import suppress
 
 import pytest
-from patience import PATIENCE, wait_for
-from sites import open_connection, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import open_connection, site
 
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.nftables import nflog

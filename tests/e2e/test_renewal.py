@@ -3,8 +3,8 @@
 import dns.message
 import dns.query
 import pytest
-from patience import PATIENCE, wait_for
-from sites import POLICY, open_connection, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import POLICY, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

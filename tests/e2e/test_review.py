@@ -4,9 +4,9 @@ import json
 from urllib.parse import urlencode
 
 import pytest
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router.sites import ask_admin, site
 from pydantic import TypeAdapter
-from sites import ask_admin, site
 
 from dnsproxy.admin.drafts import SavedRow
 from dnsproxy.admin.reviews import ReviewRow

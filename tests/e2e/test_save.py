@@ -6,9 +6,9 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from helpers.router.sites import ENDPOINTS, POLICY, open_connection, site
+from helpers.router.unit_site import ALICE, WEB, command, look_up, unit_site
 from releases.scenario import HERE
-from sites import ENDPOINTS, POLICY, open_connection, site
-from unit_site import ALICE, WEB, command, look_up, unit_site
 
 pytestmark = pytest.mark.kernel
 

@@ -8,14 +8,14 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-import program
 import pytest
 import yaml
-from browser import chromium, log_in
-from firewall_world import control_group
-from patience import PATIENCE, wait_for
+from helpers.commands import program
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.browser import chromium, log_in
+from helpers.router.firewall_world import control_group
+from helpers.router.sites import numbered, site
 from releases.scenario import HERE as RELEASES
-from sites import numbered, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

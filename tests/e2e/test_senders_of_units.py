@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from patience import wait_for
-from unit_site import ADDRESS, ALICE_ID, JOB, SERVER, change, command, unit_site
+from helpers.patience import wait_for
+from helpers.router.unit_site import ADDRESS, ALICE_ID, JOB, SERVER, change, command, unit_site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

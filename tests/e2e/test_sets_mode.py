@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 
 import pytest
-import sites
-from firewall_world import control_group
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router import sites
+from helpers.router.firewall_world import control_group
 
 pytestmark = pytest.mark.kernel
 

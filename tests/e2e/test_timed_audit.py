@@ -8,11 +8,11 @@ import time
 from contextlib import contextmanager
 
 import pytest
-from patience import PATIENCE, wait_for
+from helpers.engine.tls_hello import hello
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import ENDPOINTS, open_connection, site
+from helpers.router.unit_site import ADDRESS, ALICE, WEB, command, look_up, udp_socket, unit_site
 from releases.scenario import HERE
-from sites import ENDPOINTS, open_connection, site
-from tls_hello import hello
-from unit_site import ADDRESS, ALICE, WEB, command, look_up, udp_socket, unit_site
 
 pytestmark = pytest.mark.kernel
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import dns.exception
 import dns.message
 import dns.query
-import needs
 import pytest
-from home import (
+from helpers import needs
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.home import (
     BLUE,
     BLUE6,
     BY_BLUE,
@@ -29,8 +30,7 @@ from home import (
     native,
     running,
 )
-from home import home as make_home
-from patience import PATIENCE, wait_for
+from helpers.router.home import home as make_home
 
 from dnsproxy.linux.netns import inside
 

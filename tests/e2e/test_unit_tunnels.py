@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-import needs
 import pytest
-from firewall_world import ask
-from patience import wait_for
-from unit_site import ADDRESS, WEB_UNIT, change, command, look_up, udp_socket, unit_site
+from helpers import needs
+from helpers.patience import wait_for
+from helpers.router.firewall_world import ask
+from helpers.router.unit_site import ADDRESS, WEB_UNIT, change, command, look_up, udp_socket, unit_site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

@@ -10,10 +10,10 @@ import dns.message
 import dns.opcode
 import dns.update
 import pytest
-from firewall_world import Server, again, ask, connected
-from local_programs import LocalProgram, running
-from patience import PATIENCE, wait_for
-from unit_site import (
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.firewall_world import Server, again, ask, connected
+from helpers.router.local_programs import LocalProgram, running
+from helpers.router.unit_site import (
     ADDRESS,
     ALICE,
     JOB,

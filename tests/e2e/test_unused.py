@@ -5,11 +5,11 @@ import struct
 from pathlib import Path
 
 import pytest
-from home import BY_UPSTREAM, PROXY, ask, connects, native
-from home import home as make_home
-from patience import wait_for
-from sites import POLICY, numbered, open_connection, site
-from unit_site import look_up
+from helpers.patience import wait_for
+from helpers.router.home import BY_UPSTREAM, PROXY, ask, connects, native
+from helpers.router.home import home as make_home
+from helpers.router.sites import POLICY, numbered, open_connection, site
+from helpers.router.unit_site import look_up
 
 from dnsproxy.defaults import LATEST
 

@@ -26,8 +26,8 @@ import dns.rcode
 import dns.rrset
 import pytest
 import trustme
-from patience import PATIENCE, wait_for
-from sites import numbered, site
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import numbered, site
 
 from dnsproxy.proxy.servers import LONGEST_PAUSE
 

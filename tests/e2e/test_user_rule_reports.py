@@ -4,9 +4,9 @@ import re
 import socket
 
 import pytest
-import sites
 from e2e.test_firewall import reaches
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router import sites
 
 from dnsproxy.defaults import LATEST
 from dnsproxy.firewall import rule_lines

@@ -6,10 +6,10 @@ import sys
 from contextlib import contextmanager
 from itertools import product
 
-import needs
 import pytest
-from patience import wait_for
-from unit_site import ADDRESS, SERVER, look_up, unit_site
+from helpers import needs
+from helpers.patience import wait_for
+from helpers.router.unit_site import ADDRESS, SERVER, look_up, unit_site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

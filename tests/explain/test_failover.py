@@ -4,7 +4,7 @@ import subprocess
 from ipaddress import ip_address
 
 import pytest
-from admin_world import World
+from helpers.commands.admin_world import World
 
 from dnsproxy import config
 from dnsproxy.explain import failover

@@ -1,7 +1,7 @@
 """Whose names may come from Avahi, and when the policy has to be opened for it."""
 
 import pytest
-from home import document
+from helpers.router.home import document
 
 from dnsproxy.explain import multicast_dns
 from dnsproxy.linux import avahi

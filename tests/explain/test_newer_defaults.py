@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from admin_world import CI, World
+from helpers.commands.admin_world import CI, World
 
 from dnsproxy.admin.why import why
 from dnsproxy.cache.zombies import Departed

@@ -1,8 +1,8 @@
 """Which devices count as outside the firewall. tests/e2e/test_findings.py has real interfaces."""
 
 import pytest
-from admin_world import World
-from home import document, native
+from helpers.commands.admin_world import World
+from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.explain import outsiders

@@ -1,7 +1,7 @@
 """The notes of `check` on the ways by which data can leave in queries."""
 
 import pytest
-from home import ENDPOINTS, RED, cilium, dns_rule, document, native
+from helpers.router.home import ENDPOINTS, RED, cilium, dns_rule, document, native
 
 from dnsproxy.explain import query_limits
 from dnsproxy.rules.loading import load

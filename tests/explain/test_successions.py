@@ -1,7 +1,7 @@
 """Which endpoints get the clients of another one after an edit, for `dnsproxy diff`."""
 
 import pytest
-from home import document
+from helpers.router.home import document
 
 from dnsproxy.explain.diff.edits import successions
 from dnsproxy.rules.loading import load

@@ -1,7 +1,7 @@
 """An endpoint in audit mode whose chain cannot be loaded."""
 
 import pytest
-from home import ENDPOINTS, document
+from helpers.router.home import ENDPOINTS, document
 
 from dnsproxy.firewall.chains import Chain
 from dnsproxy.firewall.endpoint import REFUSE

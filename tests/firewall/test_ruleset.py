@@ -4,7 +4,7 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 import pytest
-from firewall_world import endpoint, force
+from helpers.router.firewall_world import endpoint, force
 from hypothesis import given
 from hypothesis import strategies as st
 

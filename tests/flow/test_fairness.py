@@ -11,7 +11,7 @@ from collections import defaultdict
 
 import dns.message
 import dns.rrset
-from exchange_world import CI, STRICT, World
+from helpers.engine.exchange_world import CI, STRICT, World
 
 from dnsproxy.transport.upstream import SILENT
 from dnsproxy.wire.addresses import from_text as address

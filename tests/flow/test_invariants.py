@@ -17,8 +17,8 @@ from zlib import crc32
 import dns.message
 import dns.rrset
 import pytest
-from core import leases
-from fakes import CallSink, FakeSets, Writer, run_virtual
+from helpers.engine.core import leases
+from helpers.engine.fakes import CallSink, FakeSets, Writer, run_virtual
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
-from isolation import private_default_paths as private_default_paths  # noqa: PLC0414 - a fixture
+from helpers.isolation import private_default_paths as private_default_paths  # noqa: PLC0414 - a fixture
 
 from dnsproxy.cli import init
 from dnsproxy.install import machine

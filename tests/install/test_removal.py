@@ -1,7 +1,7 @@
 """What a removal tells the user. tests/system/test_package.py removes a real service."""
 
 import pytest
-from sets_guide import ADMIT, block
+from helpers.guides.sets_guide import ADMIT, block
 
 from dnsproxy.errors import NetworkError
 from dnsproxy.install import removal

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from editor import errors_in, errors_in_file
+from helpers.policies.editor import errors_in, errors_in_file
 from releases import init_files
 
 from dnsproxy.install.setups import FIRST_POLICY, POLICIES, RECORD, SETTINGS

@@ -1,7 +1,7 @@
 """Which `init` a policy for the user's own sets stops. test_sets_setup.py has the recipes of the guide."""
 
 import pytest
-from home import document
+from helpers.router.home import document
 
 from dnsproxy.install import engines, service
 from dnsproxy.install.setups import POLICIES, SETTINGS

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
-from sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
 
 from dnsproxy.firewall import rule_lines
 from dnsproxy.install import engines, installed, resolver_steps, service, sets_setup, setups

@@ -1,5 +1,5 @@
 import pytest
-from embedded_router import embedded_router
+from helpers.router.embedded_router import embedded_router
 
 
 @pytest.fixture

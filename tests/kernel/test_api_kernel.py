@@ -4,9 +4,9 @@ import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
-from embedded_router import API, TENANT, WWW, policy_text
-from home import document
-from patience import soon, until
+from helpers.patience import soon, until
+from helpers.router.embedded_router import API, TENANT, WWW, policy_text
+from helpers.router.home import document
 
 from dnsproxy import DnsproxyError, Endpoint, Policies, serve
 from dnsproxy.admin import state

@@ -6,9 +6,18 @@ from contextlib import ExitStack
 from itertools import count
 
 import pytest
-from embedded_router import API, BYSTANDER, WWW, allowing, endpoint, policy_text, statements, with_daemon
-from firewall_world import again, connected
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.embedded_router import (
+    API,
+    BYSTANDER,
+    WWW,
+    allowing,
+    endpoint,
+    policy_text,
+    statements,
+    with_daemon,
+)
+from helpers.router.firewall_world import again, connected
 
 from dnsproxy.wire.addresses import to_text
 

@@ -6,7 +6,7 @@ import random
 from contextlib import closing
 
 import pytest
-from embedded_router import API, TENANT, WWW, allowing, endpoint, with_daemon
+from helpers.router.embedded_router import API, TENANT, WWW, allowing, endpoint, with_daemon
 
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.firewall.elements import endpoint_set

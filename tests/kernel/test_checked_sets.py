@@ -4,8 +4,8 @@ import subprocess
 from dataclasses import replace
 
 import pytest
-from firewall_world import world
-from netns import network_namespace
+from helpers.netns import network_namespace
+from helpers.router.firewall_world import world
 
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.ruleset import Settings, wanted

@@ -6,13 +6,13 @@ import re
 import dns.message
 import dns.query
 import dns.update
-import needs
 import pytest
-from embedded_cluster import Cluster
-from embedded_router import API, TENANT, WWW
-from firewall_world import Server
-from home import outcome
-from patience import PATIENCE
+from helpers import needs
+from helpers.patience import PATIENCE
+from helpers.pods.embedded_cluster import Cluster
+from helpers.router.embedded_router import API, TENANT, WWW
+from helpers.router.firewall_world import Server
+from helpers.router.home import outcome
 
 from dnsproxy.admin.why import why
 from dnsproxy.demo.lab import wait_for

@@ -15,10 +15,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from connections import create, delete, entry, flush
-from netns import network_namespace
-from patience import PATIENCE, wait_for
-from sites import open_connection, site, unprivileged
+from helpers.netns import network_namespace
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.connections import create, delete, entry, flush
+from helpers.router.sites import open_connection, site, unprivileged
 
 from dnsproxy.errors import KernelError
 from dnsproxy.linux import conntrack

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from firewall_world import CI, SERVER, ask, world
-from sets_guide import CONTAINER, block
+from helpers.guides.sets_guide import CONTAINER, block
+from helpers.router.firewall_world import CI, SERVER, ask, world
 
 pytestmark = pytest.mark.kernel
 

@@ -6,9 +6,9 @@ import socket
 from contextlib import asynccontextmanager
 
 import pytest
-from embedded_cluster import Cluster, settings_of
-from embedded_router import API, TENANT, WWW, policy_text
-from firewall_world import again, connected
+from helpers.pods.embedded_cluster import Cluster, settings_of
+from helpers.router.embedded_router import API, TENANT, WWW, policy_text
+from helpers.router.firewall_world import again, connected
 
 from dnsproxy.daemon import app
 

@@ -4,7 +4,7 @@ import socket
 import subprocess
 
 import pytest
-from netns import linux_from, network_namespace
+from helpers.netns import linux_from, network_namespace
 
 from dnsproxy.demo.lab import wait_until_local
 from dnsproxy.linux import conntrack, flows

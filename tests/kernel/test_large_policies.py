@@ -5,7 +5,7 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 import pytest
-from embedded_router import WWW, allowing, policy_text, statements, with_daemon
+from helpers.router.embedded_router import WWW, allowing, policy_text, statements, with_daemon
 
 from dnsproxy.firewall import capacity
 from dnsproxy.firewall.elements import SET_SIZE

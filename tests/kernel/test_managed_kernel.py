@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from ipaddress import ip_network
 
 import pytest
-from netns import entered, network_namespace
+from helpers.netns import entered, network_namespace
 
 from dnsproxy.errors import Problem
 from dnsproxy.firewall import ruleset

@@ -8,8 +8,8 @@ import time
 from itertools import pairwise
 
 import pytest
-from fakes import Writer
-from netns import network_namespace
+from helpers.engine.fakes import Writer
+from helpers.netns import network_namespace
 
 from dnsproxy.namemanager.writer import LARGEST
 from dnsproxy.nftables.sets import NftSets

@@ -6,9 +6,9 @@ import asyncio
 import subprocess
 from contextlib import contextmanager
 
-import needs
 import pytest
-from netns import entered, network_namespace
+from helpers import needs
+from helpers.netns import entered, network_namespace
 
 from dnsproxy.demo.lab import wait_until_local
 from dnsproxy.linux.neighbours import Neighbours

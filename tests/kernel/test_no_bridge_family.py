@@ -3,8 +3,8 @@
 import sys
 
 import pytest
-from home import BY_BLUE, BY_UPSTREAM, PROXY, ask, connects, home, native
-from patience import wait_for
+from helpers.patience import wait_for
+from helpers.router.home import BY_BLUE, BY_UPSTREAM, PROXY, ask, connects, home, native
 
 pytestmark = pytest.mark.kernel
 

@@ -8,13 +8,13 @@ import subprocess
 from ipaddress import ip_address
 from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
 
-import needs
-import own_rulesets
 import pytest
-from admin_world import World
-from home import document
-from netns import network_namespace
-from own_rulesets import (
+from helpers import needs
+from helpers.commands.admin_world import World
+from helpers.netns import network_namespace
+from helpers.router import own_rulesets
+from helpers.router.home import document
+from helpers.router.own_rulesets import (
     BASICS,
     BOTH,
     CLOSED,

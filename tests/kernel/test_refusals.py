@@ -5,7 +5,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
-from embedded_router import API, WWW, allowing, endpoint, with_daemon
+from helpers.router.embedded_router import API, WWW, allowing, endpoint, with_daemon
 
 from dnsproxy.admin import api
 from dnsproxy.admin.state import State

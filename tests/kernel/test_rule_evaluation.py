@@ -8,9 +8,9 @@ from contextlib import closing
 from ipaddress import ip_address
 from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
 
-import needs
 import pytest
-from netns import network_namespace
+from helpers import needs
+from helpers.netns import network_namespace
 
 from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.evaluation import ACCEPT, DROP, NO_INTERFACE, REDIRECTED, UNSEEN, Packet

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from firewall_world import OTHER, SERVER, again, ask, connected, world
-from sites import SAMPLE_MAC, SAMPLE_RULES, mac_of
+from helpers.router.firewall_world import OTHER, SERVER, again, ask, connected, world
+from helpers.router.sites import SAMPLE_MAC, SAMPLE_RULES, mac_of
 
 pytestmark = pytest.mark.kernel
 

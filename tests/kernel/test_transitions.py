@@ -4,7 +4,8 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from embedded_router import (
+from helpers.patience import until
+from helpers.router.embedded_router import (
     API,
     WWW,
     allowing,
@@ -13,7 +14,6 @@ from embedded_router import (
     statements,
     with_daemon,
 )
-from patience import until
 
 from dnsproxy.nftables.connection import Connection
 

@@ -6,11 +6,11 @@ import subprocess
 import sys
 
 import pytest
-from embedded_router import API, TENANT, WWW, allowing, policy_text, statements, with_daemon
-from firewall_world import Here, again, ask, connected, control_group, force
-from needs import programs
-from netns import needs_linux
-from patience import PATIENCE
+from helpers.needs import programs
+from helpers.netns import needs_linux
+from helpers.patience import PATIENCE
+from helpers.router.embedded_router import API, TENANT, WWW, allowing, policy_text, statements, with_daemon
+from helpers.router.firewall_world import Here, again, ask, connected, control_group, force
 from releases.scenario import HERE
 
 from dnsproxy.firewall import maps, ruleset, usage

@@ -6,8 +6,8 @@ from contextlib import closing, suppress
 from itertools import product
 
 import pytest
-from firewall_world import SERVER, send_igmp_report, world
-from sets_guide import RESTRICT, block
+from helpers.guides.sets_guide import RESTRICT, block
+from helpers.router.firewall_world import SERVER, send_igmp_report, world
 
 from dnsproxy.firewall import rule_lines, watch
 from dnsproxy.firewall.maps import WATCHED

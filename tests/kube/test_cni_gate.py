@@ -4,7 +4,7 @@ import json
 import subprocess
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.kube import cni_gate

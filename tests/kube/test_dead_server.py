@@ -5,8 +5,8 @@ import subprocess
 from types import SimpleNamespace
 
 import pytest
-from netns import network_namespace
-from patience import soon
+from helpers.netns import network_namespace
+from helpers.patience import soon
 
 from dnsproxy.kube import client
 

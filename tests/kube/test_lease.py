@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from fake_cluster import background
+from helpers.pods.fake_cluster import background
 
 from dnsproxy.kube import lease
 from dnsproxy.kube.client import ApiError

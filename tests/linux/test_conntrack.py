@@ -8,7 +8,7 @@ import struct
 import threading
 
 import pytest
-from connections import CLOSE, ESTABLISHED, FIN_WAIT, SYN_SENT, TIME_WAIT, entry
+from helpers.router.connections import CLOSE, ESTABLISHED, FIN_WAIT, SYN_SENT, TIME_WAIT, entry
 
 from dnsproxy.errors import KernelError, RightsError
 from dnsproxy.linux import conntrack

@@ -10,10 +10,10 @@ import sys
 import threading
 from textwrap import dedent
 
-import needs
 import pytest
-from netns import network_namespace
-from patience import PATIENCE
+from helpers import needs
+from helpers.netns import network_namespace
+from helpers.patience import PATIENCE
 
 from dnsproxy.linux import host, netlink
 from dnsproxy.wire import addresses

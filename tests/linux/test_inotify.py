@@ -5,7 +5,7 @@ import shutil
 from contextlib import aclosing
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 from structlog.testing import capture_logs
 
 from dnsproxy.linux import inotify

@@ -3,7 +3,7 @@ from __future__ import annotations
 import subprocess
 
 import pytest
-from netns import network_namespace
+from helpers.netns import network_namespace
 
 from dnsproxy.linux.interfaces import numbers, problems
 

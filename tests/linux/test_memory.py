@@ -7,7 +7,7 @@ import sys
 from textwrap import dedent
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 SCRIPT = """
     from pathlib import Path

@@ -5,7 +5,7 @@ import subprocess
 from socket import if_nametoindex
 
 import pytest
-from netns import network_namespace
+from helpers.netns import network_namespace
 
 from dnsproxy.linux import rtnetlink
 from dnsproxy.wire.addresses import from_text

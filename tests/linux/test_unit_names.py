@@ -4,7 +4,7 @@ import pwd
 import threading
 from contextlib import closing
 
-from patience import wait_for
+from helpers.patience import wait_for
 
 from dnsproxy.linux import unit_names
 from dnsproxy.linux.unit_names import UnitNames

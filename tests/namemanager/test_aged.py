@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from fake_cluster import background
-from fakes import Writer
-from home import document
+from helpers.engine.fakes import Writer
+from helpers.pods.fake_cluster import background
+from helpers.router.home import document
 
 from dnsproxy.cache.renewals import LIFE
 from dnsproxy.cache.stages import stay_of

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from core import Sent
-from fakes import FakeHold, FakeSets
+from helpers.engine.core import Sent
+from helpers.engine.fakes import FakeHold, FakeSets
 
 from dnsproxy.errors import Cause, KernelError, SetError
 from dnsproxy.firewall.elements import Element, SetSpec

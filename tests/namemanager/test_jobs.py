@@ -4,8 +4,8 @@ import asyncio
 import re
 
 import pytest
-from fakes import FakeSets, Writer
-from home import document
+from helpers.engine.fakes import FakeSets, Writer
+from helpers.router.home import document
 from structlog.testing import capture_logs
 
 from dnsproxy.cache.gc import Step

@@ -9,7 +9,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 import pytest
-from fakes import FakeSets, Writer, until
+from helpers.engine.fakes import FakeSets, Writer, until
 from structlog.testing import capture_logs
 
 from dnsproxy.cache.zombies import Gone

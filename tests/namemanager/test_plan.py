@@ -10,7 +10,7 @@ from ipaddress import ip_network
 from types import SimpleNamespace
 
 import pytest
-from core import Core, leases
+from helpers.engine.core import Core, leases
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -6,8 +6,8 @@ from functools import partial
 from ipaddress import ip_network
 
 import pytest
-from fakes import FakeSets, Writer
-from home import document
+from helpers.engine.fakes import FakeSets, Writer
+from helpers.router.home import document
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.rules.endpoints import Endpoint

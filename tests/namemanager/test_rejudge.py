@@ -1,8 +1,8 @@
 """When the manager has open connections judged again."""
 
 import pytest
-from fakes import Writer
-from home import document, native
+from helpers.engine.fakes import Writer
+from helpers.router.home import document, native
 
 pytestmark = pytest.mark.virtual
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from core import Sent
-from fakes import FakeHold
+from helpers.engine.core import Sent
+from helpers.engine.fakes import FakeHold
 from hypothesis import given
 from hypothesis import strategies as st
 

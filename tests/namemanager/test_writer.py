@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 
 import pytest
-from fakes import FakeSets
+from helpers.engine.fakes import FakeSets
 from structlog.testing import capture_logs
 
 from dnsproxy.errors import Cause, KernelError, SetError

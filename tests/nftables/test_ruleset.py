@@ -4,7 +4,7 @@ import errno
 from dataclasses import replace
 from types import SimpleNamespace
 
-from firewall_world import endpoint, force
+from helpers.router.firewall_world import endpoint, force
 
 from dnsproxy.firewall.ruleset import Firewall, Settings, changes, endpoint_rules, sets_of, wanted
 from dnsproxy.linux.netlink import attribute, attributes

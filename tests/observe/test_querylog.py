@@ -13,7 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.observe.querylog import READER, Drain, EventWriter, Fan, Ring, render, render_lost

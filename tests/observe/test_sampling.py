@@ -1,9 +1,9 @@
 """The names in a sample of the queries."""
 
-import core
 import pytest
-from admin_world import POLICY, World
 from dns.message import make_query
+from helpers.commands.admin_world import POLICY, World
+from helpers.engine import core
 
 from dnsproxy.observe.sampling import SAMPLE, SampledExchange
 from dnsproxy.wire import names

@@ -3,8 +3,8 @@
 import dns.message
 import dns.rcode
 import pytest
-from exchange_world import CI, DOCUMENTS, POD, STRANGER, STRICT, WWW, World
-from home import document, native, outcome
+from helpers.engine.exchange_world import CI, DOCUMENTS, POD, STRANGER, STRICT, WWW, World
+from helpers.router.home import document, native, outcome
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.proxy import clients

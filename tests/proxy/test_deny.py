@@ -5,7 +5,7 @@ from __future__ import annotations
 import dns.message
 import dns.rcode
 import pytest
-from exchange_world import CI, World
+from helpers.engine.exchange_world import CI, World
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.proxy.events import RequestEvent

@@ -7,7 +7,7 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
-from exchange_world import CI, WWW, Sent, World
+from helpers.engine.exchange_world import CI, WWW, Sent, World
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.linux import libc

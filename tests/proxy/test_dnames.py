@@ -1,8 +1,8 @@
 """A client that has cached a DNAME, and asks only for the names that it makes."""
 
 import pytest
-from exchange_world import STRICT
-from resolver_world import FIRST, HOUR, SECOND, Resolver
+from helpers.engine.exchange_world import STRICT
+from helpers.engine.resolver_world import FIRST, HOUR, SECOND, Resolver
 
 from dnsproxy.rules.snapshot import DnsSettings
 

@@ -2,7 +2,7 @@
 
 import dns.flags
 import pytest
-from exchange_world import APART, CI, DOCUMENTS, OTHER, STRICT, World
+from helpers.engine.exchange_world import APART, CI, DOCUMENTS, OTHER, STRICT, World
 
 from dnsproxy.cache.answers import Answers
 

@@ -10,7 +10,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 import pytest
-from exchange_world import DOCUMENTS, STRICT, WWW, World
+from helpers.engine.exchange_world import DOCUMENTS, STRICT, WWW, World
 from hypothesis import given
 from hypothesis import strategies as st
 

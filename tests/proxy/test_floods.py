@@ -3,8 +3,8 @@
 import dns.message
 import dns.rcode
 import pytest
-from exchange_world import World
-from home import ENDPOINTS, native
+from helpers.engine.exchange_world import World
+from helpers.router.home import ENDPOINTS, native
 
 from dnsproxy.proxy.floods import RECENT, SENDERS, STUCK, THRESHOLD, Floods
 from dnsproxy.wire.addresses import from_text as packed

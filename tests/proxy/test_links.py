@@ -1,8 +1,18 @@
 """Clients that follow an alias themselves: what they may ask, and for which names the addresses count."""
 
 import pytest
-from exchange_world import STRICT
-from resolver_world import AUDITED_DENIAL, DAY, DOCUMENTS, FIRST, HOUR, SECOND, THIRD, WWW, Resolver
+from helpers.engine.exchange_world import STRICT
+from helpers.engine.resolver_world import (
+    AUDITED_DENIAL,
+    DAY,
+    DOCUMENTS,
+    FIRST,
+    HOUR,
+    SECOND,
+    THIRD,
+    WWW,
+    Resolver,
+)
 
 from dnsproxy.proxy.links import OWNERS
 from dnsproxy.rules.query_limits import QueryLimits

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import dns.message
 import pytest
-from exchange_world import World
-from home import BLUE, ENDPOINTS, RED, cilium, dns_rule, native, outcome
+from helpers.engine.exchange_world import World
+from helpers.router.home import BLUE, ENDPOINTS, RED, cilium, dns_rule, native, outcome
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.proxy import named

@@ -12,8 +12,8 @@ import dns.rrset
 import dns.tsigkeyring
 import pytest
 import yaml
-from exchange_world import World
-from home import ENDPOINTS, RED, cilium, dns_rule, document, native, outcome
+from helpers.engine.exchange_world import World
+from helpers.router.home import ENDPOINTS, RED, cilium, dns_rule, document, native, outcome
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.errors import DocumentError

@@ -6,7 +6,7 @@ from dataclasses import replace
 import dns.edns
 import dns.message
 import pytest
-from exchange_world import CI, WWW, World
+from helpers.engine.exchange_world import CI, WWW, World
 
 from dnsproxy.cache.aliases import Alias
 from dnsproxy.cache.answers import Answers

@@ -10,15 +10,15 @@ from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
-import admin_world
 import dns.message
 import dns.rrset
 import pytest
-from admin_world import CI, HOST
-from exchange_world import Line
-from fake_cluster import background
-from home import document, native
-from patience import soon, until
+from helpers.commands import admin_world
+from helpers.commands.admin_world import CI, HOST
+from helpers.engine.exchange_world import Line
+from helpers.patience import soon, until
+from helpers.pods.fake_cluster import background
+from helpers.router.home import document, native
 
 from dnsproxy.admin import api
 from dnsproxy.admin.parameters import OfClean

@@ -11,8 +11,8 @@ import dns.rrset
 import dns.tsig
 import dns.update
 import pytest
-from exchange_world import CI, DOCUMENTS, POD, STRANGER, WWW, World
-from home import cilium, dns_rule, document, native, outcome
+from helpers.engine.exchange_world import CI, DOCUMENTS, POD, STRANGER, WWW, World
+from helpers.router.home import cilium, dns_rule, document, native, outcome
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.proxy import named

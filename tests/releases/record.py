@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 from releases.scenario import HERE, Daemon, with_preload
 from releases.surface import NO_CONNECTIONS, surface
 

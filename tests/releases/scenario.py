@@ -12,13 +12,12 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from unittest.mock import patch
 
-import daemon_logs
 import dns.message
 import dns.query
-import program
 import trustme
-from patience import PATIENCE, wait_for
-from sites import ask_admin
+from helpers.commands import daemon_logs, program
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import ask_admin
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/surface.txt"))

@@ -4,7 +4,7 @@ import json
 import re
 
 import yaml
-from patience import wait_for
+from helpers.patience import wait_for
 from prometheus_client.parser import text_string_to_metric_families
 from releases.scenario import HERE
 

@@ -1,8 +1,8 @@
 """A released class that gains an argument gives the released results to a program that omits it."""
 
 import pytest
-from cluster_world import CLIENT, World
-from core import BOUNDS
+from helpers.engine.core import BOUNDS
+from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.namemanager.plan import Plan

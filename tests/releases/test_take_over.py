@@ -14,9 +14,10 @@ from functools import partial
 import dns.message
 import dns.query
 import pytest
-from checked_site import await_queues, connect, dig, goes_on, secure
-from checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
-from home import (
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.checked_site import await_queues, connect, dig, goes_on, secure
+from helpers.router.checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
+from helpers.router.home import (
     BLUE,
     BLUE6,
     BY_BLUE,
@@ -32,9 +33,8 @@ from home import (
     home,
     outcome,
 )
-from patience import PATIENCE, wait_for
+from helpers.router.two_sites import BAD, GOOD, LARGE, curl, request
 from releases.scenario import HERE
-from two_sites import BAD, GOOD, LARGE, curl, request
 
 from dnsproxy import __version__
 

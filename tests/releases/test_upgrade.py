@@ -7,7 +7,7 @@ import sys
 from contextlib import closing
 
 import pytest
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
 from releases.scenario import RELEASES, Daemon, unpack
 
 from dnsproxy.state.store import FILE, SCHEMA, Store

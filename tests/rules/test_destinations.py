@@ -1,8 +1,8 @@
 """Which servers may get any DNS message, such as an UPDATE or an AXFR."""
 
 import pytest
-from exchange_world import World
-from home import BLUE, ENDPOINTS, RED, cilium, dns_rule
+from helpers.engine.exchange_world import World
+from helpers.router.home import BLUE, ENDPOINTS, RED, cilium, dns_rule
 
 from dnsproxy.rules.destinations import destination
 from dnsproxy.wire.addresses import from_text as packed

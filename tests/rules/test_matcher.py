@@ -4,10 +4,10 @@ import gc
 import sys
 
 import pytest
-from cilium_vectors import NAME, VECTORS, reference, wire
+from helpers.policies.cilium_vectors import NAME, VECTORS, reference, wire
+from helpers.policies.rule_strategies import odd_names, pattern_texts, plain_names
 from hypothesis import given
 from hypothesis import strategies as st
-from rule_strategies import odd_names, pattern_texts, plain_names
 
 from dnsproxy.rules.matcher import Matcher
 from dnsproxy.rules.pattern import match_name, match_pattern

@@ -1,7 +1,7 @@
 """Whether the user's rules are meant to restrict an endpoint, and which allowed names miss their sets."""
 
 import pytest
-from admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, POLICY, World
 
 from dnsproxy.install import set_conflicts, sets_setup
 from dnsproxy.rules import own_sets

@@ -1,10 +1,10 @@
 from __future__ import annotations
 
 import pytest
-from cilium_vectors import NAME, VECTORS, expression, reference, wire
+from helpers.policies.cilium_vectors import NAME, VECTORS, expression, reference, wire
+from helpers.policies.rule_strategies import odd_names, pattern_texts, plain_names
 from hypothesis import example, given
 from hypothesis import strategies as st
-from rule_strategies import odd_names, pattern_texts, plain_names
 
 from dnsproxy.rules.pattern import MAX_PATTERN, Pattern, fits, is_sayable, match_name, match_pattern
 from dnsproxy.wire.names import from_labels, from_text, to_text

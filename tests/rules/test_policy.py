@@ -8,9 +8,9 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 import pytest
+from helpers.policies.rule_strategies import pattern_texts, plain_names
 from hypothesis import given
 from hypothesis import strategies as st
-from rule_strategies import pattern_texts, plain_names
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import pytest
-from cilium_vectors import wire
+from helpers.policies.cilium_vectors import wire
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import KINDS

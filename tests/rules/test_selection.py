@@ -6,8 +6,8 @@ import weakref
 from dataclasses import replace
 
 import pytest
-from embedded_router import allowing, endpoint, policy_text, statements
-from home import document
+from helpers.router.embedded_router import allowing, endpoint, policy_text, statements
+from helpers.router.home import document
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -6,8 +6,8 @@ import json
 from dataclasses import replace
 
 import pytest
-from embedded_router import endpoint, policy_text, statements
-from home import document
+from helpers.router.embedded_router import endpoint, policy_text, statements
+from helpers.router.home import document
 
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.pattern import match_pattern

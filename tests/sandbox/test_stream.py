@@ -5,7 +5,7 @@ import socket
 from termios import TIOCOUTQ
 
 import pytest
-from tls_hello import RETRY, hello, server_hello
+from helpers.engine.tls_hello import RETRY, hello, server_hello
 
 from dnsproxy.sandbox.sockets import Poller
 from dnsproxy.sandbox.stream import Stream, _queued, reset_on_close

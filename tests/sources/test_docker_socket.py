@@ -5,7 +5,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from users import as_ordinary_user
+from helpers.users import as_ordinary_user
 
 from dnsproxy.sources.docker import engine
 

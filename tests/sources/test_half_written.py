@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from home import ENDPOINTS, document, native
+from helpers.router.home import ENDPOINTS, document, native
 
 from dnsproxy import config
 from dnsproxy.sources.files import load_documents, opened

@@ -1,7 +1,7 @@
 """Which lists a policy file names, and which of them are refused before their lines are read."""
 
 import pytest
-from home import document, native
+from helpers.router.home import document, native
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.sources import list_files

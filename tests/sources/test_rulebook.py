@@ -4,7 +4,7 @@ import json
 import math
 
 import pytest
-from home import document
+from helpers.router.home import document
 
 from dnsproxy import config
 from dnsproxy.sources.files import load_documents

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 HERE = Path(__file__).parent
 

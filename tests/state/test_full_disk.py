@@ -5,7 +5,7 @@ import subprocess
 from contextlib import closing, contextmanager, suppress
 
 import pytest
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
 from releases.scenario import Daemon, unpack
 
 from dnsproxy.errors import DnsproxyError

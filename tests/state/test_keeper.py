@@ -4,7 +4,7 @@ import asyncio
 import threading
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.state.journal import Stored

@@ -5,7 +5,7 @@ import tracemalloc
 from itertools import chain
 
 import pytest
-from core import BOUNDS, as_stored, leases
+from helpers.engine.core import BOUNDS, as_stored, leases
 from hypothesis import given
 from hypothesis import strategies as st
 

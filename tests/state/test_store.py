@@ -15,9 +15,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from helpers.users import as_another_user
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from users import as_another_user
 
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
 from dnsproxy.state.journal import Batch

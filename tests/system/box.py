@@ -4,8 +4,8 @@ import subprocess
 import time
 from pathlib import Path
 
-import needs
 import pytest
+from helpers import needs
 
 SCRIPT = Path(__file__).with_name("box.sh")
 

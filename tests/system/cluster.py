@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trustme
 import yaml
-from netns import entered
+from helpers.netns import entered
 from system.box import Box, require, wait_for
 
 SERVER = "192.168.50.1"

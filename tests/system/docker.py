@@ -3,7 +3,7 @@
 import json
 from functools import partial
 
-from guide_end import assert_ends_well
+from helpers.guides.guide_end import assert_ends_well
 from system.box import require, wait_for
 
 

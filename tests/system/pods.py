@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import yaml
-from guide_end import assert_ends_well
+from helpers.guides.guide_end import assert_ends_well
 from system.box import wait_for
 from system.cluster import BUSYBOX, SITES, Cluster
 from system.image import project_image

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import trustme
-from sets_guide import block
+from helpers.guides.sets_guide import block
 from system import packages
 from system.box import wait_for
 from system.systemd import ROOT, Machine

@@ -5,7 +5,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from guide_end import assert_ends_well
+from helpers.guides.guide_end import assert_ends_well
 from system.box import require, run, wait_for
 from system.cache import INSTALL, WITH_MIRROR, cached, debian
 from system.image import busybox_image

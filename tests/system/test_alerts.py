@@ -5,7 +5,7 @@ import re
 
 import pytest
 import yaml
-from admin_world import World
+from helpers.commands.admin_world import World
 from system.box import require, run, wait_for
 from system.pods import TREE
 

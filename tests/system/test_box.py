@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from firewall_world import control_group
+from helpers.router.firewall_world import control_group
 from system.box import Box, wait_for
 
 

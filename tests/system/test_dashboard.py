@@ -1,6 +1,6 @@
 """After `init router --now`, a new device is restricted by clicks alone, within the rights of the service."""
 
-from browser import chromium_behind, open_link
+from helpers.router.browser import chromium_behind, open_link
 from system.box import Box, wait_for
 from system.services import GATEWAY, UNITS, WAN
 from system.systemd import DNSPROXY, Machine

@@ -6,11 +6,23 @@ from pathlib import Path
 
 import dns.exception
 import pytest
-from home import BLUE, BLUE6, BY_RED, BY_UPSTREAM, OFFICE, PROXY, ask, connects, document, native, passes
-from home import home as make_home
-from own_rulesets import ALLOWLIST, CLOSED, CONTAINERS, JOBS, NO_DNS, TEMPLATE, UPSTREAM
-from patience import PATIENCE, wait_for
-from sites import asking_the_proxy
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.home import (
+    BLUE,
+    BLUE6,
+    BY_RED,
+    BY_UPSTREAM,
+    OFFICE,
+    PROXY,
+    ask,
+    connects,
+    document,
+    native,
+    passes,
+)
+from helpers.router.home import home as make_home
+from helpers.router.own_rulesets import ALLOWLIST, CLOSED, CONTAINERS, JOBS, NO_DNS, TEMPLATE, UPSTREAM
+from helpers.router.sites import asking_the_proxy
 from system.cache import debian
 
 MANUAL = Path(__file__).parents[2] / "docs" / "dns-servers.md"

@@ -6,7 +6,7 @@ from e2e.test_isolation import (  # noqa: F401 - pytest collects them here, with
     test_a_huge_policy_comes_and_goes_by_reloads,
     test_a_huge_policy_is_enforced_by_the_first_start_and_stays_so_over_a_restart,
 )
-from huge_policies import HUGE
+from helpers.policies.huge_policies import HUGE
 
 
 @pytest.fixture

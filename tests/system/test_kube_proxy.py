@@ -18,7 +18,7 @@ import dns.message
 import dns.query
 import dns.rcode
 import pytest
-from netns import entered
+from helpers.netns import entered
 from system.box import require, wait_for
 from system.cluster import CLUSTER_DNS, POD_NETWORKS, SERVER, Cluster
 from system.pods import DB, SETTINGS, TREE, pod, policy, to

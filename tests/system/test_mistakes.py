@@ -5,7 +5,7 @@ import time
 from contextlib import ExitStack, suppress
 
 import pytest
-from patience import PATIENCE
+from helpers.patience import PATIENCE
 from system.box import Box
 from system.installations import Installation
 from system.internet import BAD

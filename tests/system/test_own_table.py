@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from sets_guide import OWN_TABLE, RESTRICT, block
+from helpers.guides.sets_guide import OWN_TABLE, RESTRICT, block
 from system.box import wait_for
 from system.sets_host import GATEWAY, HOME, LATER, OTHER, SITES, USUAL, Host, commands_after
 from system.systemd import ROOT

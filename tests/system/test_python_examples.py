@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from netns import network_namespace
+from helpers.netns import network_namespace
 
 ROOT = Path(__file__).parents[2]
 BLOCKS = re.findall(r"^```(\w+)\n(.*?)^```", (ROOT / "docs/python.md").read_text(), re.MULTILINE | re.DOTALL)

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from sets_guide import ADMIT, RESTRICT, VPN, blocks
+from helpers.guides.sets_guide import ADMIT, RESTRICT, VPN, blocks
 from system import packages
 from system.box import wait_for
 from system.sets_host import (

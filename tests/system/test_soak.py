@@ -19,12 +19,12 @@ from random import Random
 from statistics import median
 
 import pytest
-from huge_policies import PORTS
-from local_programs import hierarchy, running
-from netns import linux_from
-from patience import PATIENCE, wait_for
-from probes import long_connection, repeating, serving
-from sites import site
+from helpers.netns import linux_from
+from helpers.patience import PATIENCE, wait_for
+from helpers.policies.huge_policies import PORTS
+from helpers.router.local_programs import hierarchy, running
+from helpers.router.probes import long_connection, repeating, serving
+from helpers.router.sites import site
 from system.soak.model import CLOSED_PORT, VERSIONS, service_target
 from system.soak.scene import Scene
 from system.soak.table import compare_with_fresh_start

@@ -6,10 +6,10 @@ import socket
 import time
 from contextlib import contextmanager, suppress
 
-import needs
 import pytest
-from patience import PATIENCE, wait_for
-from sites import site
+from helpers import needs
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.sites import site
 
 ZONE, ZONE_SERVER = "t.tunnel.test", "198.51.100.7"
 FAR_END = "172.31.0.1", 7000  # inside the tunnel

@@ -16,15 +16,15 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import dns.update
-import faulty_line as faults
-import needs
 import pytest
 import trustme
-from core import Core, Held, Sent
-from dyndns_world import at_once
-from exchange_world import DOCUMENTS
+from helpers import needs
+from helpers.dyndns.dyndns_world import at_once
+from helpers.engine import faulty_line as faults
+from helpers.engine.core import Core, Held, Sent
+from helpers.engine.exchange_world import DOCUMENTS
+from helpers.patience import PATIENCE, wait_for
 from hyperframe.frame import DataFrame, GoAwayFrame
-from patience import PATIENCE, wait_for
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.proxy.servers import Routes, Server

@@ -6,8 +6,8 @@ import struct
 import sys
 from contextlib import ExitStack
 
-import needs
 import pytest
+from helpers import needs
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -5,10 +5,10 @@ import socket
 from contextlib import closing
 from pathlib import Path
 
-import needs
 import pytest
-from netns import network_namespace
-from users import as_ordinary_user
+from helpers import needs
+from helpers.netns import network_namespace
+from helpers.users import as_ordinary_user
 
 from dnsproxy.errors import NetworkError, RightsError
 from dnsproxy.transport.sockets import BUFFER, UNDELIVERED, bound, enlarge, resolve

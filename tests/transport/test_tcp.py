@@ -8,12 +8,12 @@ import resource
 import socket
 from contextlib import asynccontextmanager, contextmanager
 
-import needs
 import pytest
+from helpers import needs
+from helpers.engine.transport_fakes import Echo, Later, TcpClient, message, reply_to
+from helpers.patience import PATIENCE, soon, until
 from hypothesis import given
 from hypothesis import strategies as st
-from patience import PATIENCE, soon, until
-from transport_fakes import Echo, Later, TcpClient, message, reply_to
 
 from dnsproxy.errors import FormError
 from dnsproxy.transport import tcp

@@ -6,10 +6,10 @@ import random
 import socket
 from contextlib import asynccontextmanager, contextmanager
 
-import needs
 import pytest
-from patience import soon, until
-from transport_fakes import Echo, Later, ask, message, reply_to, udp_client
+from helpers import needs
+from helpers.engine.transport_fakes import Echo, Later, ask, message, reply_to, udp_client
+from helpers.patience import soon, until
 
 from dnsproxy.transport.mmsg import BATCH, CONNECTED, LARGEST_DATAGRAM, Receiver, Sender
 from dnsproxy.transport.sockets import LARGEST_QUERY, bound

@@ -9,12 +9,22 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import needs
 import pytest
 import trustme
-from patience import soon, until
-from transport_fakes import Echo, Forwarder, Inbox, TcpClient, ask, message, one_port, reply_to, udp_client
-from users import as_ordinary_user
+from helpers import needs
+from helpers.engine.transport_fakes import (
+    Echo,
+    Forwarder,
+    Inbox,
+    TcpClient,
+    ask,
+    message,
+    one_port,
+    reply_to,
+    udp_client,
+)
+from helpers.patience import soon, until
+from helpers.users import as_ordinary_user
 
 from dnsproxy.proxy.servers import Server
 from dnsproxy.transport import upstream

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 import pytest
-from users import ORDINARY_USER, as_ordinary_user, give
+from helpers.users import ORDINARY_USER, as_ordinary_user, give
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.util.files import (

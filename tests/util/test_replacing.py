@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from users import NOBODY, as_another_user, give
+from helpers.users import NOBODY, as_another_user, give
 
 from dnsproxy.util.replacing import encoded_like, replace_file
 

@@ -1,7 +1,7 @@
 import random
 
 import pytest
-from tls_hello import hello
+from helpers.engine.tls_hello import hello
 
 from dnsproxy.wire.clienthello import IncompleteError, name_in, server_name
 

@@ -7,10 +7,10 @@ from ipaddress import ip_network
 from types import SimpleNamespace
 
 import pytest
-from fake_cluster import background
-from fakes import Writer
-from home import document
-from patience import PATIENCE, soon
+from helpers.engine.fakes import Writer
+from helpers.patience import PATIENCE, soon
+from helpers.pods.fake_cluster import background
+from helpers.router.home import document
 
 from dnsproxy.daemon.plane import revocation
 from dnsproxy.firewall.settings import Settings

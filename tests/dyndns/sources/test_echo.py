@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import needs
 import pytest
-from web_server import HANG_UP, SILENCE, reply, serving
+from helpers import needs
+from helpers.dyndns.web_server import HANG_UP, SILENCE, reply, serving
 
 from dnsproxy.dyndns.sources import SourceError, echo
 from dnsproxy.util.http_client import Limits

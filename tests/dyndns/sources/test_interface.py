@@ -6,9 +6,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from helpers.netns import network_namespace
 from hypothesis import given
 from hypothesis import strategies as st
-from netns import network_namespace
 
 from dnsproxy.dyndns.detect import Detector
 from dnsproxy.dyndns.outcomes import Search, Wanted

@@ -9,8 +9,8 @@ import dns.flags
 import dns.message
 import dns.rcode
 import dns.rrset
-import needs
 import pytest
+from helpers import needs
 
 from dnsproxy.dyndns.sources import SourceError, resolvers
 from dnsproxy.wire.addresses import from_text

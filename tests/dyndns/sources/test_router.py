@@ -6,7 +6,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from web_server import HANG_UP, SILENCE, reply, serving
+from helpers.dyndns.web_server import HANG_UP, SILENCE, reply, serving
 
 from dnsproxy.dyndns.agreement import Prefix
 from dnsproxy.dyndns.sources import SourceError, router

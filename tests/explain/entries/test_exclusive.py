@@ -4,7 +4,7 @@ import io
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from patience import wait_for
+from helpers.patience import wait_for
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.entries.exclusive import locked

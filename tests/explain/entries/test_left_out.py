@@ -1,7 +1,7 @@
 """The comments that keep `learn` from adding an entry which the user has left out."""
 
 import pytest
-from home import document, native
+from helpers.router.home import document, native
 
 from dnsproxy.explain.entries import left_out
 from dnsproxy.rules.loading import load

@@ -1,7 +1,7 @@
 """The note of `check` for an entry of `allow` that `deny` leaves nothing of."""
 
 import pytest
-from home import ENDPOINTS, document
+from helpers.router.home import ENDPOINTS, document
 
 from dnsproxy.explain.entries import overrides
 from dnsproxy.rules.loading import load

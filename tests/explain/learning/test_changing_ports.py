@@ -1,7 +1,7 @@
 """Which records look like those of a server that chooses its ports."""
 
 import pytest
-from local_programs import documents
+from helpers.router.local_programs import documents
 
 from dnsproxy.explain.learning import changing_ports, learn
 from dnsproxy.rules.loading import load

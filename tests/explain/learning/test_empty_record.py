@@ -1,7 +1,7 @@
 """What `learn` says if an audit has seen nothing."""
 
 import pytest
-from home import document
+from helpers.router.home import document
 
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import learn_rules

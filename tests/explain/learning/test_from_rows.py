@@ -1,7 +1,7 @@
 """What `learn` takes from a record, and when it must not call its result complete."""
 
 import pytest
-from home import document
+from helpers.router.home import document
 
 from dnsproxy import config
 from dnsproxy.explain.findings import BYPASSED

@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from admin_world import World, rows
+from helpers.commands.admin_world import World, rows
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from exchange_world import CI
-from fake_cluster import background
-from resolver_world import DAY, DOCUMENTS, FIRST, HOUR, SECOND, THIRD, Idle, restarted
+from helpers.engine.exchange_world import CI
+from helpers.engine.resolver_world import DAY, DOCUMENTS, FIRST, HOUR, SECOND, THIRD, Idle, restarted
+from helpers.pods.fake_cluster import background
 
 from dnsproxy.explain.diagnosis.asking import ask_as
 from dnsproxy.proxy.own_lookups.first_answers import FirstAnswers

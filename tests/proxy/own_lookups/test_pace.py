@@ -6,9 +6,9 @@ from collections import Counter
 import dns.message
 import dns.rcode
 import pytest
-from fake_cluster import background
-from home import document
-from resolver_world import DAY, FIRST, HOUR, SECOND, Idle
+from helpers.engine.resolver_world import DAY, FIRST, HOUR, SECOND, Idle
+from helpers.pods.fake_cluster import background
+from helpers.router.home import document
 
 from dnsproxy.proxy.own_lookups.pace import Pace
 from dnsproxy.proxy.own_lookups.warmup import WarmUp, exact_names

@@ -4,7 +4,17 @@ import dns.flags
 import dns.message
 import dns.rcode
 import pytest
-from resolver_world import AUDITED_DENIAL, DAY, DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle, restarted
+from helpers.engine.resolver_world import (
+    AUDITED_DENIAL,
+    DAY,
+    DOCUMENTS,
+    FIRST,
+    HOUR,
+    SECOND,
+    WWW,
+    Idle,
+    restarted,
+)
 
 from dnsproxy.cache.renewals import LIFE, PATIENCE
 from dnsproxy.proxy.own_lookups.renewer import PER_ENDPOINT

@@ -7,8 +7,8 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
-from exchange_world import CI
-from resolver_world import DOCUMENTS, Resolver
+from helpers.engine.exchange_world import CI
+from helpers.engine.resolver_world import DOCUMENTS, Resolver
 
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import RefusedConnections

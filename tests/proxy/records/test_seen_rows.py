@@ -6,7 +6,7 @@ from contextlib import closing
 from itertools import islice
 
 import pytest
-from admin_world import CI, World
+from helpers.commands.admin_world import CI, World
 
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.proxy.records.senders import UNKNOWN, Sender

@@ -1,6 +1,6 @@
 """Which entries a lookup counts for."""
 
-from resolver_world import FIRST, WWW, Resolver
+from helpers.engine.resolver_world import FIRST, WWW, Resolver
 
 from dnsproxy.proxy.own_lookups import warmup
 from dnsproxy.wire import addresses, names

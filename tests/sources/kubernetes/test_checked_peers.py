@@ -1,6 +1,6 @@
 """Checks of the server name where the peers are Services and pods."""
 
-from cluster_world import CLIENT, World
+from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.rules import checks
 from dnsproxy.rules.compiled import Destination, Flow

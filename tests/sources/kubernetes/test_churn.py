@@ -5,9 +5,9 @@ from ipaddress import ip_network
 from types import SimpleNamespace
 
 import dns.message
-import exchange_world
 import pytest
-from cluster_world import CLIENT, World
+from helpers.engine import exchange_world
+from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.firewall import ruleset

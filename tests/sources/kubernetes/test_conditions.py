@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from fake_cluster import FakeClient, background
+from helpers.pods.fake_cluster import FakeClient, background
 
 from dnsproxy.config import KubernetesSection
 from dnsproxy.kube.client import ApiError, Resource

@@ -1,7 +1,7 @@
 """A selector with a value that no label can have gets a warning, and closes no pod."""
 
 import pytest
-from cluster_world import World
+from helpers.pods.cluster_world import World
 
 from dnsproxy.sources.kubernetes.conditions import outcome_of
 

@@ -1,7 +1,7 @@
 """Which pods a rule for port 53 opens as DNS servers, in a policy without names."""
 
 import pytest
-from cluster_world import CLIENT, World
+from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.config import KubernetesSection
 from dnsproxy.rules.resolvers import Via

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from cluster_world import CLIENT, World
+from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.rules.destinations import destination, goes_direct
 from dnsproxy.rules.query_limits import QueryLimits

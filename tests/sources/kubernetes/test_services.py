@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from cluster_world import CLIENT, World
-from core import BOUNDS
+from helpers.engine.core import BOUNDS
+from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.namemanager.plan import Plan

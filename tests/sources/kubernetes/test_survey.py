@@ -4,7 +4,7 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
-from netns import network_namespace
+from helpers.netns import network_namespace
 
 from dnsproxy.sources.kubernetes.node import survey
 

@@ -1,7 +1,7 @@
 """What policies from the API server mean, judged without traffic."""
 
 import pytest
-from cluster_world import CLIENT, SIBLING, World
+from helpers.pods.cluster_world import CLIENT, SIBLING, World
 
 from dnsproxy.sources.kubernetes import snapshot
 from dnsproxy.sources.kubernetes.node import LocalPods

@@ -1,7 +1,7 @@
 """Where `why` answers otherwise for a pod than for a machine."""
 
 import pytest
-from admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, POLICY, World
 
 from dnsproxy.admin.why import why
 from dnsproxy.rules.compiled import Destination

@@ -2,7 +2,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from exec_host import Host
+from helpers.sandbox.exec_host import Host
 from system.box import require, run
 
 from dnsproxy.demo.lab import Lab

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import trustme
-from exec_host import PUBLIC, Project
+from helpers.sandbox.exec_host import PUBLIC, Project
 from system.box import require, run
 from system.cache import cached
 from system.sandbox import model_api

@@ -6,8 +6,8 @@ import subprocess
 from base64 import b64encode
 
 import pytest
-from exec_host import status
-from exec_peers import OTHER, WWW, payload
+from helpers.sandbox.exec_host import status
+from helpers.sandbox.exec_peers import OTHER, WWW, payload
 from system.box import require, wait_for
 
 PASSWORD = "p@ss:w0rd"

@@ -4,7 +4,7 @@ import json
 from contextlib import contextmanager
 
 import pytest
-from exec_peers import WWW
+from helpers.sandbox.exec_peers import WWW
 from system.box import require, run, wait_for
 
 ALL = "--allow=*.example.test"

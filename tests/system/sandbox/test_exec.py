@@ -12,8 +12,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from exec_host import DEAD
-from exec_peers import OTHER, SIX, WWW, payload
+from helpers.sandbox.exec_host import DEAD
+from helpers.sandbox.exec_peers import OTHER, SIX, WWW, payload
 from system.box import wait_for
 
 from dnsproxy.sandbox.addresses import GATEWAY, UPLINK

@@ -5,7 +5,7 @@ import shlex
 from pathlib import Path
 
 import pytest
-from exec_host import COMMIT, Project
+from helpers.sandbox.exec_host import COMMIT, Project
 from system.box import require, run
 
 ALL = "--allow=*.example.test"

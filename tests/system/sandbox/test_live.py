@@ -7,8 +7,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from exec_host import ask, outside, probe, shell
-from exec_peers import OTHER
+from helpers.sandbox.exec_host import ask, outside, probe, shell
+from helpers.sandbox.exec_peers import OTHER
 from system.box import require, run, wait_for
 
 REFUSED, RESET = "ConnectionRefusedError", "ConnectionResetError"

@@ -5,7 +5,7 @@ import shlex
 from contextlib import contextmanager
 
 import pytest
-from exec_peers import OTHER, WWW
+from helpers.sandbox.exec_peers import OTHER, WWW
 from system.box import require
 
 REFUSED, RESET = "ConnectionRefusedError", "ConnectionResetError"

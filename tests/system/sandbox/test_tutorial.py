@@ -5,7 +5,7 @@ import re
 import shutil
 from pathlib import Path
 
-from exec_host import USER, Host
+from helpers.sandbox.exec_host import USER, Host
 from system.box import require, run
 
 from dnsproxy.demo.lab import Lab

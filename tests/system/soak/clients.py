@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from itertools import count, cycle
 from threading import RLock
 
-from probes import connects, resolve
+from helpers.router.probes import connects, resolve
 from system.soak.model import TARGETS, VERSIONS, Timeline, fresh_target
 
 DENIALS = ("NXDOMAIN", "REFUSED")

@@ -7,7 +7,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
 from system.soak.model import GRACE, LEASE, MOVING_SERVER, MOVING_ZONE, Timeline
 from system.soak.network import INSIDE
 

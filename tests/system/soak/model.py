@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from huge_policies import DESTINATIONS, HUGE
+from helpers.policies.huge_policies import DESTINATIONS, HUGE
 
 VERSIONS = (4, 6)
 COLOURS = ("red", "green", "blue")  # the services that policies gain and lose

@@ -10,7 +10,7 @@ from itertools import count
 import dns.message
 import dns.rdatatype
 import dns.rrset
-from probes import connects, repeating
+from helpers.router.probes import connects, repeating
 from system.soak.model import GRACE, LEASE, MOVED_TO, MOVING_SERVER, VERSIONS, once_target
 
 POLL_SECONDS = GRACE / 4

@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 from itertools import count
 from random import Random
 
-import program
 import pytest
-from huge_policies import add_routes, write_policy
-from local_programs import SUFFIX, LocalProgram, unit
-from patience import PATIENCE, wait_for
+from helpers.commands import program
+from helpers.patience import PATIENCE, wait_for
+from helpers.policies.huge_policies import add_routes, write_policy
+from helpers.router.local_programs import SUFFIX, LocalProgram, unit
 from system.soak.clients import Client
 from system.soak.daemon import Daemon
 from system.soak.model import BYSTANDER, COLOURS, TARGETS, Access

@@ -8,7 +8,7 @@ from collections import defaultdict
 from difflib import unified_diff
 from itertools import islice
 
-from patience import PATIENCE, wait_for
+from helpers.patience import PATIENCE, wait_for
 from system.soak.model import RECORDS
 
 from dnsproxy.firewall.maps import shape

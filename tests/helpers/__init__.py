@@ -1,0 +1,1 @@
+"""What the tests share. CONTRIBUTING.md tells which helper suits which test."""

@@ -1,0 +1,226 @@
+"""A running proxy as far as the admin API sees it: the real core, sets that only pretend."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from dnsproxy.admin.state import Row, State
+from dnsproxy.dyndns import documents, plan
+from dnsproxy.dyndns.status import Event, RecordView, status
+from dnsproxy.errors import RightsError
+from dnsproxy.namemanager.manager import NameManager
+from dnsproxy.namemanager.tracker import Tracker
+from dnsproxy.observe.querylog import Fan, Ring
+from dnsproxy.proxy.servers import Server
+from dnsproxy.sources.api import AddedEndpoints
+from dnsproxy.sources.grants import TimedGrants
+from dnsproxy.util.histogram import Histogram
+from dnsproxy.wire import addresses, names
+from helpers.engine.core import Core, Sent
+from helpers.engine.fakes import FakeSets
+from helpers.patience import soon
+
+AHEAD = 1_000_000_000.0
+POLICY = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: ci, namespace: default, labels: {app: ci}}
+spec: {addresses: [10.1.0.5, "fd00::5"]}
+---
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: web, namespace: shop, labels: {app: web}}
+spec: {addresses: [10.1.0.6], denyReply: refused}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: ci, namespace: default}
+spec:
+  endpointSelector: {matchLabels: {app: ci}}
+  allow:
+  - "*.example.com:443"
+  - {name: git.example.net, ports: [22, 443/TCP], set: git, cidrs: [10.0.0.0/8]}
+  resolve: ["*.corp.example"]
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {name: web, namespace: shop}
+spec:
+  endpointSelector: {matchLabels: {app: web}}
+  allow: ["**.example.org"]
+"""
+CI, WEB, HOST = "default/ci", "shop/web", "default/host"
+
+
+@dataclass
+class Reading:
+    """A look through a table of connections that is empty."""
+
+    live: dict[str, set[bytes]] = field(default_factory=dict)
+    entries: int = 17
+    whole: bool = True
+    untracked: frozenset[int] = frozenset()
+
+
+DOMAIN = """
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: www}
+spec: {fqdn: www.example.de, ipAddress: 93.184.216.34, password: {env: SECRET}}
+"""
+
+
+class Records:
+    """DynDNS as the API sees it: one record, with one event."""
+
+    def __init__(self):
+        (self.domain,) = documents.load([("domain.yaml", DOMAIN)]).domains
+        self.events = [Event(0.0, "Warning", "DynDnsUpdateHalted", self.domain.title, "www.example.de", "no")]
+        self.updates, self.checks = Counter({("www.example.de", "good"): 2}), Counter()
+        self.seconds = Histogram((1.0,))
+        self.refusal = None
+
+    def views(self):
+        target = plan.Target("", "www.example.de", "me", ("8.8.8.8",))
+        state = plan.RecordState(accepted=target, accepted_at=5.0, attempt_at=4.0)
+        view = RecordView(self.domain, state)
+        return [(view, status(view, plan.Clock(0.0, 0.0, "")))]
+
+    def problems(self):
+        return ["Domain default/www: halted"]
+
+    def force(self, name):
+        return self.refusal
+
+    resume = force
+
+
+class World(Core):
+    """The state, what is behind it, and a clock that stands still."""
+
+    def __init__(self, documents: str = POLICY, now: float = 1000.0) -> None:
+        bounds = {"minimum_ttl": 60, "names_per_endpoint": 1_000_000, "zombies_per_endpoint": 1000}
+        super().__init__(documents, now=now, **bounds)
+        self.faults: dict[str, str] = {}
+        self.listening: tuple[str, ...] = ("127.0.0.1:53",)
+        self.reloads = 0
+        self.reloaded_well = True
+        self.unreadable = ""
+        self.unreachable = ""
+        self.links: dict[str, str] = {}
+        self.tried: list[tuple[str, int]] = []
+        self.folder = Path("/proc/nowhere")  # not even root can make it
+        self.declared = self.endpoints
+        self.added = AddedEndpoints(self.add, self.remember)
+        self.grants = TimedGrants(
+            self.grant,
+            self.remember,
+            endpoints=lambda: len(self.endpoints.endpoints),
+            boot="1",
+            clock=self.clock,
+            wall=lambda: self.now + AHEAD,
+        )
+        self.sets = FakeSets()
+        self.manager = NameManager(self.plan, self.sets, self.collector, clock=self.clock)
+        self.server = Server("192.0.2.53")
+        self.following = [self.manager]  # the plan follows it
+        self.exchange = self.make_exchange([self.server], self.manager)
+        self.tracker = Tracker(self.read, self.caches, lambda: self.endpoints, clock=self.clock)
+        self.fan = Fan(self.exchange.set_events)
+        self.out = Sent()
+        self.domains = Records()
+        self.refused = Counter()
+        self.state = State(
+            plan=self.plan,
+            manager=self.manager,
+            exchange=self.exchange,
+            collector=self.collector,
+            sets=self.sets,
+            events=self.fan,
+            refused=self.refused,
+            endpoints=lambda: self.endpoints,
+            servers=lambda: self.routes,
+            listening=lambda: self.listening,
+            faults=lambda: self.faults,
+            broken=dict,
+            reach=self.reach,
+            link=lambda address: self.links.get(addresses.to_text(address), ""),
+            reload=self.reload,
+            reloaded=lambda: (self.reloaded_well, 999.0),
+            add=lambda document, seconds: self.added.add(document, seconds, self.declared),
+            remove=self.added.remove,
+            folder=lambda: self.folder,
+            drafting=asyncio.Lock(),
+            grants=self.grants,
+            tracker=self.tracker,
+            store=lambda: {"age": 2.5, "batches": 3, "problem": None},
+            domains=lambda: self.domains,
+            clock=self.clock,
+            wall=lambda: self.now + AHEAD,
+        )
+
+    async def reach(self, address: str, port: int) -> str:
+        self.tried.append((address, port))
+        return self.unreachable
+
+    async def reload(self) -> list[str]:
+        self.reloads += 1
+        return sorted(self.faults.values())
+
+    async def read(self, owner) -> Reading:
+        if self.unreadable:
+            raise RightsError(self.unreadable)
+        return Reading()
+
+    async def remember(self, key, value):
+        pass
+
+    async def add(self) -> None:
+        """Put the endpoints in force that were added."""
+        self.enforce(replace(self.force, endpoints=self.added.beside(self.declared)))
+
+    async def grant(self) -> None:
+        """Put the grants in force."""
+        self.policy.grant(self.grants.for_policy())
+        self.enforce(replace(self.force))
+
+    def learn(self, key: str, name: str, *found: str, ttl: int = 300) -> None:
+        """Let an endpoint have an answer."""
+        self.observe(name, *map(addresses.from_text, found), who=key, ttl=ttl)
+
+    def ask(self, name: str, source: str = "10.1.0.5", peer=None) -> None:
+        """Let a client ask for the addresses (A) of a name."""
+        wire = (
+            b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00" + names.from_text(name) + b"\x00\x01\x00\x01"
+        )
+        self.exchange.query(wire, addresses.from_text(source), self.out, peer, self.now, stream=False)
+
+    @asynccontextmanager
+    async def writing(self):
+        """Run the manager: what was learned gets into the sets."""
+        task = asyncio.ensure_future(self.manager.run())
+        try:
+            await soon(self.manager.ready.wait())
+            yield self
+        finally:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+
+def plain(row: Row) -> dict:
+    """Return a row as its reader gets it."""
+    return json.loads(json.dumps(row, default=Row.as_json))
+
+
+def rows(steps) -> list[dict]:
+    """Return all rows of a listing as their reader gets them."""
+    return [plain(row) for step in steps for row in step]
+
+
+__all__ = ["AHEAD", "CI", "HOST", "POLICY", "WEB", "Ring", "World", "plain", "rows"]

@@ -1,0 +1,1 @@
+"""Stand-ins for a DynDNS provider and for other web servers."""

@@ -1,0 +1,1 @@
+"""Reading the guides, for the tests that follow them."""

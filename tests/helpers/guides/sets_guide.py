@@ -1,0 +1,19 @@
+"""The blocks of the guide "Sets for your own firewall", as it is today and as release 0.5.0 had it."""
+
+import re
+from pathlib import Path
+
+GUIDE = Path(__file__).parents[3] / "docs/sets.md"
+RELEASED = Path(__file__).parents[2] / "releases/6fbe045a/sets.md"
+RESTRICT, CONTAINER = "Restrict a host", "Restrict a container or pod"
+OWN_TABLE = "Use your own table"  # a part of the first step under RESTRICT
+VPN, ADMIT = "Route some names through a VPN", "Admit a DynDNS name"
+
+
+def blocks(heading, language, guide=GUIDE):
+    section = guide.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)
+
+
+def block(heading, language, guide=GUIDE):
+    return blocks(heading, language, guide)[0]

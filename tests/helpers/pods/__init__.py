@@ -1,0 +1,1 @@
+"""Kubernetes without a real API server."""

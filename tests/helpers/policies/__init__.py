@@ -1,0 +1,1 @@
+"""Random and huge policies, and independent models of what they mean."""

@@ -1,0 +1,1 @@
+"""Routers and hosts in network namespaces, with real nftables and real traffic. These need root."""

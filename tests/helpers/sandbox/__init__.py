@@ -1,0 +1,1 @@
+"""A host for `dnsproxy exec`, with its servers and clients. These need root."""
