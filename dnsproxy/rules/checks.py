@@ -82,13 +82,15 @@ def judge(
     need not have led to the address.
     """
     connections = policy.connections(endpoint)
-    name = name.lower() if name else None  # no length octet is the code of a letter
+    name = name.lower() if name else None  # This is safe, since no length octet is the code of a letter.
     view = policy.view(endpoint)
     denial = denial_of(view.denied_names, name) if name else None
     is_denied = denial is not None and not denial.audit
+    # A denied name counts as no name, so only a rule that needs no name can let the connection pass.
     shown = None if is_denied else name
 
-    # A grant without a check lets either its own name pass, or every name.
+    # `own_grants` are those of the name that is shown, and `other_grants` those of any name with this
+    # address. A grant without a check usually lets every name pass, but with `by_default` only its own.
     own_checks = (None, check) if by_default else (check,)
     other_checks = (check,) if by_default else (None, check)
 
@@ -109,6 +111,7 @@ def judge(
     decision = decide(for_this_name, flow, own_grants)
     if not decision.allowed and decision.rule is None:
         decision = decide(for_this_name, flow, other_grants)
+    # An entry of `deny` matters only if the rule that allows the connection looks at the name.
     if decision.allowed and not (denial and decision.checked):
         return Judgement(Outcome.ALLOWED, decision.rule)
     # Only an entry of `deny` in audit mode comes here with an allowed connection.
@@ -142,6 +145,7 @@ def _is_listed(name: bytes | None, patterns: Iterable[Pattern]) -> bool:
 
 
 def _reason(view: View, flow: Flow, check: Check, name: bytes | None) -> str:
+    """Return the sentence that tells the user why no rule allows a name."""
     if name is None:
         return "it shows no server name"
     grants = view.grants(name).grants

@@ -26,6 +26,7 @@ def unrelated(document: Document, known: Collection[str]) -> Problem:
     close = get_close_matches(str(kind)[:100].lower(), spellings, 1, 0.8)
     hint = f"did you mean {spellings[close[0]]!r}?" if close else f"supported kinds: {', '.join(known)}"
     message = placeholder(f"{kind} {version}") or f"unknown kind {kind!r}; {hint}"
+    # Only a well-formed object of another program can be skipped. An unknown kind of ours is an error.
     if isinstance(kind, str) and kind.isalnum() and isinstance(version, str) and "dnsproxy" not in version:
         # Other groups have kinds that only look like ours, such as DNSEndpoint.
         misspelt = close and version.partition("/")[0] in ("v1", "cilium.io") and kind != "Endpoints"

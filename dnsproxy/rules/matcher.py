@@ -44,22 +44,21 @@ class _Node:
     def __init__(self) -> None:
         self.exact: dict[bytes, _Node] = {}
         self.star: _Node | None = None
-        self.starred: dict[
-            int, dict[bytes, _Backs]
-        ] = {}  # length of the part before the first star -> that part
+        # The children for labels like `api-*`, by the length of the part before the star and by that part.
+        self.starred: dict[int, dict[bytes, _Backs]] = {}
         self.here: tuple[int, ...] = ()  # patterns that end here
         self.deep: tuple[int, ...] = ()  # patterns that go on with `**.`
 
     def child(self, pieces: Pieces) -> _Node:
         """Return the child for a label of a pattern; a missing one is made."""
         if len(pieces) == 1:
-            return _made(self.exact, pieces[0])
+            return _get_or_add(self.exact, pieces[0])
         if pieces == _STAR:
             self.star = self.star or _Node()
             return self.star
         fronts = self.starred.setdefault(len(pieces[0]), {})
         backs = fronts.setdefault(pieces[0], {}).setdefault(len(pieces[-1]), {})
-        return _made(backs.setdefault(pieces[-1], {}), pieces)
+        return _get_or_add(backs.setdefault(pieces[-1], {}), pieces)
 
     def fitting(self, label: bytes) -> Iterator[_Node]:
         """Yield the children that match a label by an inner star."""
@@ -70,7 +69,7 @@ class _Node:
                         yield node
 
 
-def _made(nodes: dict[K, _Node], key: K) -> _Node:
+def _get_or_add(nodes: dict[K, _Node], key: K) -> _Node:
     if (node := nodes.get(key)) is None:
         node = nodes[key] = _Node()
     return node
@@ -88,6 +87,7 @@ class Matcher:
         node = self._root
         for pieces in reversed(pattern.split()):
             node = node.child(pieces)
+        # `*` alone is entered twice at the root: for all names with labels, and for the root name itself.
         if pattern.deep or pattern.everything:
             node.deep += (number,)
         if not pattern.deep:
@@ -97,18 +97,19 @@ class Matcher:
         """Return the ids of all patterns that match a wire name, in ascending order."""
         parts = labels(name)
         found: list[int] = []
-        open_: list[tuple[_Node | None, int]] = [(self._root, len(parts))]
-        while open_:
-            node, left = open_.pop()
+        # The inner loop follows exact labels. A child with a star waits here, with the number of labels left.
+        branches: list[tuple[_Node | None, int]] = [(self._root, len(parts))]
+        while branches:
+            node, left = branches.pop()
             while node is not None and left:
                 if node.deep and plain(b"".join(parts[:left])):
                     found += node.deep
                 left -= 1
                 label = parts[left]
                 if node.star is not None and plain(label):
-                    open_.append((node.star, left))
+                    branches.append((node.star, left))
                 if node.starred:
-                    open_ += [(child, left) for child in node.fitting(label)]
+                    branches += [(child, left) for child in node.fitting(label)]
                 node = node.exact.get(label)
             if node is not None:
                 found += node.here

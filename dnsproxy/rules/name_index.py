@@ -78,12 +78,15 @@ class NameIndex:
         ids = self._match_written(name)
         if not self._lists:
             return tuple([PatternMatch(self._texts[number]) for number in ids])
+        # Put the matches of each list between the written patterns, where the list's entry stands.
         texts, waiting = [], list(ids)
         for listed, written_before in self._lists.items():
             while waiting and waiting[0] < written_before:
                 texts.append(self._texts[waiting.pop(0)])
             texts += (listed.pattern(number).text for number in listed.matching(name))
         texts += map(self._texts.__getitem__, waiting)
+        # Another entry may have the same pattern as a list whose `except` has this name. The text alone would
+        # then find the rules of that list too.
         excepting = tuple([listed for listed in self._lists if listed.excepted and listed.excepts(name)])
         return tuple([PatternMatch(text, excepting) for text in dict.fromkeys(texts)])
 

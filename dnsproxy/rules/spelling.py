@@ -83,7 +83,8 @@ def _advice_for_document(word: str, *, is_endpoint: bool) -> str:
 def of_container_label(key: str) -> str:
     """Return what is wrong with a label that is meant for us and lacks our prefix, or ""."""
     word = _meant_word(key)
-    if word is None or key.lower().startswith("dnsproxy."):  # Those are read, and close their container.
+    # A label with our prefix is checked where it is read, and a wrong one closes its container.
+    if word is None or key.lower().startswith("dnsproxy."):
         return ""
     return f"the label {key!r} has no effect: {_advice_for_container(word)}"
 

@@ -73,6 +73,7 @@ def stood_for(commands: Sequence[str], parts: Iterable[str]) -> list[str]:
 
     `commands` and `parts` are its properties ExecStart and ConsistsOf, as `systemctl show` has them.
     """
+    # Such a service has no command, or only /bin/true.
     if not all(re.match(r"\{ path=(\S*/)?true ", command) for command in commands if command):
         return []
     return sorted({template_of(part) for part in parts if part.endswith(".service")})
