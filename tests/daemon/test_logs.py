@@ -15,7 +15,9 @@ logging.getLogger("y").warning("from %s", "elsewhere")
 
 def said(level, style):
     script = SAY.format(level=level, style=style)
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    # pytest's filter for warnings does not reach a child, where Python hides the use of a deprecated argument.
+    python = sys.executable, "-W", "error"
+    done = subprocess.run([*python, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == ""
     return done.stderr.splitlines()
 
@@ -30,8 +32,7 @@ def test_a_collector_gets_one_json_object_per_entry_from_both_kinds_of_loggers(s
 
 def test_a_person_gets_a_line_without_colours_off_a_terminal():
     ours, theirs = said("info", "text")
-    assert "hello" in ours
-    assert "number=7" in ours
+    assert "hello number=7" in ours
     assert "from elsewhere" in theirs
     assert "\033" not in ours + theirs
 

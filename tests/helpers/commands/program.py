@@ -17,6 +17,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import warnings
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -127,6 +128,8 @@ def _main(arguments, files, namespace, environment):
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = ["dnsproxy", *arguments]
+    # pytest's filter for warnings does not reach this process, and Python hides this kind by default.
+    warnings.filterwarnings("error", category=DeprecationWarning, module="dnsproxy")
     from dnsproxy.cli import main  # noqa: PLC0415 - the server has loaded it
 
     main()
