@@ -1,4 +1,4 @@
-"""Writes the JSON Schemas, the tables of the settings and the page of all options: `make generate`."""
+"""Writes the JSON Schemas, the references of settings and options, and the sample rules: `make generate`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from dnsproxy.cli.root import cli
-from tools.reference import defaults, documents, options, settings
+from tools.reference import defaults, documents, host_rules, options, settings
 
 TREE = Path(__file__).resolve().parents[2]
 
@@ -24,12 +24,14 @@ def main() -> None:
         "docs/configuration.md": settings.with_tables(_read("docs/configuration.md")),
         "docs/compatibility.md": defaults.with_table(_read("docs/compatibility.md")),
         "docs/options.md": options.page(cli),
+        **host_rules.files(),
     }
     stale = [name for name, text in files.items() if _read(name) != text]
     if arguments.check and stale:
         sys.exit(
             f"These files are out of date: {', '.join(stale)}. Run `make generate`. It takes the texts from "
-            "the help of the commands and from tools/reference/*.yaml, so make your changes there."
+            "the help of the commands, tools/reference/*.yaml and dnsproxy/install/files, so make your "
+            "changes there."
         )
     for name in stale:
         (TREE / name).write_text(files[name], encoding="utf-8")
