@@ -15,7 +15,7 @@ logging.getLogger("y").warning("from %s", "elsewhere")
 
 def said(level, style):
     script = SAY.format(level=level, style=style)
-    # pytest's filter for warnings does not reach a child, where Python hides the use of a deprecated argument.
+    # pytest's filter for warnings does not reach a child, where Python hides deprecation warnings.
     python = sys.executable, "-W", "error"
     done = subprocess.run([*python, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout == ""

@@ -75,6 +75,23 @@ def findings(host):
     return {finding["code"]: finding["severity"] for finding in host.admin("GET", "/v1/status")["findings"]}
 
 
+@pytest.mark.parametrize("rules", ["", SETS.replace("allowed4", "other")], ids=["no table", "no set"])
+def test_learn_warns_of_a_missing_set_and_its_advice_works(host, rules):
+    start(host, AUDIT, rules)
+    look_up(host)
+    warning = "until dnsproxy can fill the set 4#inet#allowlist#allowed4"
+    assert warning in "".join(host.admin("GET", "/v1/endpoints/default/host/review")["warnings"])
+
+    learned = run(host, "learn", "host", "--apply")
+
+    assert ALL_ALLOWED not in learned
+    assert warning in learned
+    for command in re.findall("`(nft add .*?)`", learned):
+        host.router.run("sh", "-c", command)
+    wait_for(lambda: "set-failing" not in findings(host), "the repair")
+    look_up(host)
+
+
 @also_beside_router
 def test_the_rules_from_learn_admit_what_was_reached_without_a_name(host, inside):
     start(host, AUDIT, inside=inside)

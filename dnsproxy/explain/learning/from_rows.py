@@ -10,14 +10,16 @@ from dnsproxy.explain.learning.changed_answers import ChangedAnswers
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import LearnedRules, learn_rules
 from dnsproxy.explain.learning.senders import SenderRemarks
+from dnsproxy.firewall.rule_lines import UserSet
 from dnsproxy.linux import hosts_file
+from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sources.inputs import governs
 from dnsproxy.sources.inside import inside_prefixes
 from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from dnsproxy.config import Config
@@ -48,8 +50,12 @@ def learn_from_rows(
     review_path: Path | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
     watch: bare_addresses.HostWatch | None = None,
+    failing_sets: Callable[[], Mapping[str, str]] = dict,
 ) -> LearnedRules:
-    """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`."""
+    """Return `learn_rules` for the rows of `/v1/seen`, which may be only a part of the `whole_record`.
+
+    `failing_sets` returns the sets that the daemon cannot fill, each with the reason.
+    """
     audited, refused, bare = [], [], []
     has_own_rules = not governs(settings.firewall, endpoint)
     if watch is None or not (has_own_rules and endpoint.is_host):
@@ -81,7 +87,10 @@ def learn_from_rows(
         saw_connections=watch.is_on or bool(bare),
     )
     hosts = hosts_file.read_table() if bare and endpoint.is_host else hosts_file.HostsTable()
-    if unsettled := [*watch.gaps, *bare_addresses.warnings(bare, hosts)]:
+    # The daemon itself creates the sets in its own table, so only those of the user can be missing.
+    user_sets = [text for text in learned.sets if has_user_set([text])]
+    unfilled = _about_failing_sets(user_sets, failing_sets()) if user_sets else ()
+    if unsettled := [*unfilled, *watch.gaps, *bare_addresses.warnings(bare, hosts)]:
         learned = replace(learned, warnings=[*learned.warnings, *unsettled], complete=False)
     if private := _private_in_audit(rows, learned, settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
@@ -89,6 +98,15 @@ def learn_from_rows(
     if caveat:
         return replace(learned, warnings=[*learned.warnings, caveat], complete=False)
     return learned
+
+
+def _about_failing_sets(needed: Sequence[str], failing: Mapping[str, str]) -> Iterator[str]:
+    """Warn of each needed set that cannot be filled. An audit hides that, because it answers anyway."""
+    for text in needed:
+        user_set = UserSet.of(text)
+        if reason := failing.get(f"{user_set.table} {user_set.name}"):
+            yield f"Warning: the learned names will fail until dnsproxy can fill the set {text}:"
+            yield f"  {reason}"
 
 
 def _private_in_audit(rows: Sequence[Row], learned: LearnedRules, settings: Config) -> str:

@@ -1,0 +1,134 @@
+"""The section "Run it in the foreground" of docs/sets.md, command for command, without systemd."""
+
+import re
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+import trustme
+from helpers.guides.guide_end import assert_ends_well
+from helpers.guides.sets_guide import blocks
+from system.box import require, wait_for
+from system.docker import Docker
+from system.image import TREE, project_image
+from system.sets_host import DYNDNS, GATEWAY, WAN, connect_to
+from system.test_image import RUN
+
+SECTION = "Run it in the foreground"
+START, POINT, REFUSE, GO_BACK = blocks(SECTION, "sh")
+LISTED, MATCHED, OTHER = "example.com", "en.wikipedia.org", "example.org"
+SITES = {LISTED: "93.184.216.1", MATCHED: "93.184.216.2", OTHER: "93.184.216.3"}
+CLONE = "/opt/clone"
+STATE = f"nft list ruleset; cat /etc/resolv.conf; find /etc /run /var {CLONE} ! -name 'box-*' | sort"
+
+
+@pytest.fixture
+def host(box):
+    """A box with an internet, a DynDNS provider, and those files of a clone that the section uses."""
+    require("dnsmasq", "busybox", "nft", "make")
+    box.sh(f"""
+        mkdir {CLONE}; cd {TREE}; cp -a Makefile pyproject.toml requirements config {CLONE}
+        ln -s {sys.prefix} {CLONE}/.venv
+        ip netns add internet
+        ip link add wan up type veth peer eth0 netns internet
+        ip -n internet link set eth0 up; ip -n internet link set lo up
+        ip -n internet address add {GATEWAY}/24 dev eth0
+        ip -n internet route add local 93.184.216.0/24 dev lo
+        ip address add {WAN}/24 dev wan; ip route add default via {GATEWAY}
+    """)
+    # As in a container, the file is a mount point, which cannot be replaced.
+    box.write("/run/resolv.conf", f"search wikipedia.org\nnameserver {GATEWAY}\n")
+    box.sh("mount --bind /run/resolv.conf /etc/resolv.conf")
+
+    there, authority = ("ip", "netns", "exec", "internet"), trustme.CA()
+    records = (f"--host-record={name},{address},300" for name, address in (SITES | DYNDNS).items())
+    box.start(
+        "dns", *there, "dnsmasq", "-kRh", "--pid-file", "--conf-file=/dev/null", "--local=/#/", *records
+    )
+    box.start("echo", *there, "busybox", "nc", "-ll", "-p", "7", "-e", "cat")
+    box.write("/run/ca.pem", authority.cert_pem.bytes().decode())
+    box.write(
+        "/run/provider.pem", authority.issue_cert(*DYNDNS).private_key_and_cert_chain_pem.bytes().decode()
+    )
+    box.start(
+        "provider", *there, sys.executable, Path(__file__).with_name("provider.py"), "/run/provider.pem"
+    )
+    wait_for(lambda: reaches(box, OTHER) == [True], "the internet")
+    return box
+
+
+def reaches(host, *targets):
+    return [host.succeeds(*connect_to(target)) for target in targets]
+
+
+def follow(host, commands, **options):
+    return host.sh(f"cd {CLONE}\n{commands}", **options)
+
+
+def start_daemon(host, commands=START):
+    *preparation, daemon = commands.splitlines()
+    follow(host, "\n".join(preparation))
+    host.start("daemon", "sh", "-c", f"cd {CLONE}; SSL_CERT_FILE=/run/ca.pem exec {daemon}")
+    wait_for(lambda: "] ready" in host.log("daemon"), "the daemon")
+
+
+def dnsproxy(host, *words):
+    (export,) = re.findall("export .*", REFUSE)
+    return follow(host, f"{export}; dnsproxy {' '.join(words)}", check=False)
+
+
+def test_the_section_from_the_sets_to_the_way_back(host):
+    host.write("/etc/dyndns-password", "secret\n")
+    host.sh("chmod 600 /etc/dyndns-password")
+    before = host.sh(STATE)
+    start_daemon(host)
+
+    assert f"elements = {{ {SITES[LISTED]} " in follow(host, POINT)
+    follow(host, POINT)  # A reader who repeats the step must not lose the copy.
+    assert reaches(host, LISTED, OTHER, SITES[OTHER]) == [True, False, True]
+
+    assert "your firewall rules restrict default/host" in follow(host, REFUSE)
+    assert reaches(host, SITES[MATCHED], OTHER, SITES[OTHER]) == [False] * 3
+    assert reaches(host, LISTED, MATCHED, "en") == [True] * 3
+
+    assert "update" not in host.log("provider")
+    follow(host, "sed -i 's/enabled: false/enabled: true/' config/host/policies.d/dyndns.yaml")
+    wait_for(lambda: WAN in dnsproxy(host, "domains", "list"), "the address")
+    wait_for(lambda: f"hostname=home.example.de&myip={WAN}" in host.log("provider"), "the update")
+    mentioned = ["the previous servers are used"]
+    assert_ends_well("sets.md", lambda *words: dnsproxy(host, *words), host.log("daemon"), mentioned)
+
+    host.stop("daemon", "INT")
+    start_daemon(host)  # resolv.conf now leads to the proxy itself.
+    assert reaches(host, MATCHED, SITES[OTHER]) == [True, False]
+
+    host.stop("daemon", "INT")
+    follow(host, GO_BACK)
+    assert host.sh(STATE) == before
+    assert reaches(host, LISTED, OTHER) == [True, True]
+
+
+def test_the_image_can_take_the_place_of_the_daemon(host):
+    Docker(host).load(project_image())
+    follow(host, "nft -f config/host/sets.nft")
+    follow(host, RUN.replace("-v /etc/dnsproxy:", "-v $PWD/config/host:"))
+    wait_for(lambda: "] ready" in host.sh("docker logs dnsproxy 2>&1"), "the proxy")
+
+    follow(host, POINT + "nft -f config/host/rules.nft")
+
+    assert reaches(host, LISTED, MATCHED, OTHER, SITES[OTHER]) == [True, True, False, False]
+
+
+@pytest.mark.parametrize("has_systemctl", [False, True], ids=["no systemd", "an image with systemd"])
+def test_init_writes_its_files_and_names_the_section(host, has_systemctl):
+    # A service cannot see a clone in a home or in /tmp, so `init` would refuse to run from there.
+    host.sh(f"cp -r {TREE}/dnsproxy {CLONE}; mkdir /opt/bin; ln -s {shutil.which('nft')} /opt/bin")
+    if has_systemctl:
+        host.sh("ln -s /bin/false /opt/bin/systemctl")
+
+    said = follow(host, f"PATH=/opt/bin {CLONE}/.venv/bin/python -m dnsproxy init sets")
+
+    assert SECTION in said
+    assert ("systemctl" in said) == ("learn host --apply" in said) == has_systemctl
+    assert host.succeeds("test", "-e", "/etc/systemd/system/dnsproxy.service")
