@@ -402,6 +402,13 @@ async def test_a_port_is_not_surely_lost_while_another_name_opens_it_at_the_same
     assert await changes(world, CI + native("ci", "a.test:80", "b.test:443")) == {"unknown a.test"}
 
 
+async def test_a_name_may_need_a_port_that_only_another_name_opened_at_its_address():
+    world = await having_used(CI + native("ci", "a.test:443", "b.test:22/TCP"))
+    world.learn("default/ci", "b.test", ADDRESS)
+    row = await row_of_ci(world, CI + native("ci", "a.test:443"))
+    assert [change["ports"] for change in row["unknown"] if change["target"] == "a.test"] == [["22/tcp"]]
+
+
 async def test_a_name_is_not_surely_lost_while_one_of_its_addresses_stays_open():
     world = await having_used(CI + native("ci", {"name": "a.test", "cidrs": ["10.9.0.0/16"]}))
     world.learn("default/ci", "a.test", "10.9.0.1")
