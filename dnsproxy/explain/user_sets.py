@@ -26,13 +26,8 @@ class Leftover(NamedTuple):
     command: str  # that removes the address
 
 
-def warnings(plan: Plan) -> list[str]:
-    """Return a sentence for each of the first leftovers, and one for the rest."""
-    return [text for text, _ in warnings_with_fixes(plan)]
-
-
 def warnings_with_fixes(plan: Plan) -> list[tuple[str, str]]:
-    """Return each of the `warnings` with its command."""
+    """Return a sentence and a command for each of the first leftovers, and one pair for the rest."""
     found = [(leftover.text, leftover.command) for leftover in leftovers(plan)]
     if len(found) > SHOWN:
         rest = f"{len(found)} merged addresses stay in all; remove these to see the next ones"
