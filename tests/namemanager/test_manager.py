@@ -283,6 +283,15 @@ async def test_a_revocation_that_the_kernel_refuses_is_repeated_with_growing_pau
         assert writer.manager.repairs < 15
 
 
+async def test_a_missing_set_is_reported_also_while_a_repair_tries_it_again():
+    sets = FakeSets(delay=milliseconds(20))  # without the user's set
+    async with Writer(POLICY, sets).running() as writer:
+        repairs_before = writer.manager.repairs
+        while writer.manager.repairs < repairs_before + 3:
+            assert writer.manager.status()["failing"]
+            await asyncio.sleep(0.01)
+
+
 async def test_a_refused_revocation_does_not_wait_for_the_long_pauses_of_another_set():
     sets = FakeSets()  # without the user's set
     async with Writer(POLICY, sets).running() as writer:
