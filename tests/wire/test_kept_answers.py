@@ -1,0 +1,67 @@
+"""What a cache keeps of an answer, and what a client gets back. dnspython writes and reads the messages."""
+
+import dns.edns
+import dns.message
+import dns.rcode
+import dns.rrset
+
+from dnsproxy.wire import addresses, message
+
+QUERY = dns.message.make_query("a.test.", "A", use_edns=0)
+NAME, END = message.read_query(QUERY.to_wire())
+ADDRESS = ("a.test.", 60, "IN", "A", "192.0.2.1")
+SERVER = ("test.", 30, "IN", "NS", "ns.test.")
+
+
+def answer(*records, authority=(), rcode=0, options=()):
+    response = dns.message.make_response(QUERY)
+    response.use_edns(0, options=list(options))
+    response.set_rcode(rcode)
+    response.answer = [dns.rrset.from_text(*record) for record in records]
+    response.authority = [dns.rrset.from_text(*record) for record in authority]
+    return response.to_wire()
+
+
+def from_cache(wire, *, plain=False, stale=False):
+    _, kept = message.keepable(wire, END, plain=plain)
+    return dns.message.from_wire(message.recalled(kept, QUERY.to_wire(), END, stale=stale))
+
+
+def test_the_least_ttl_of_the_addresses_counts():
+    wire = answer(ADDRESS, ("a.test.", 5, "IN", "A", "192.0.2.2"))
+    assert message.keepable(wire, END, plain=True)[0] == message.read_answer(wire, END, NAME)[1] == 5
+
+
+def test_a_mapped_address_is_read_as_ipv4():
+    wire = answer(("a.test.", 60, "IN", "AAAA", "::ffff:192.0.2.1"))
+    assert message.read_answer(wire, END, NAME)[0] == (addresses.from_text("192.0.2.1"),)
+
+
+def test_only_a_plain_client_loses_the_authority_section():
+    chain = [("a.test.", 60, "IN", "CNAME", "b.test."), ("b.test.", 60, "IN", "A", "192.0.2.1")]
+    for records in ([ADDRESS], chain):
+        wire = answer(*records, authority=[SERVER])
+        assert from_cache(wire).authority
+        assert not from_cache(wire, plain=True).authority
+
+
+def test_an_extended_error_code_is_not_kept():
+    assert message.keepable(answer(ADDRESS, rcode=dns.rcode.BADVERS), END) == (0, b"")
+
+
+def test_the_options_of_the_server_come_back_with_the_flags_of_the_client():
+    subnet = dns.edns.ECSOption("192.0.2.0", 24)
+    reply = from_cache(answer(ADDRESS, options=[subnet]))
+    assert (list(reply.options), reply.ednsflags) == ([subnet], 0)
+
+
+def test_a_stale_nxdomain_has_its_own_code():
+    soa = ("test.", 60, "IN", "SOA", "ns.test. admin.test. 1 1 1 1 60")
+    (error,) = from_cache(answer(authority=[soa], rcode=dns.rcode.NXDOMAIN), stale=True).options
+    assert error.code == dns.edns.EDECode.STALE_NXDOMAIN_ANSWER
+
+
+def test_the_authority_section_ages_with_the_addresses():
+    (wire,) = message.orders(answer(ADDRESS, authority=[SERVER]), END, 7)
+    reply = dns.message.from_wire(wire)
+    assert [records.ttl for records in reply.answer + reply.authority] == [7, 7]
