@@ -1,1 +1,1 @@
-"""DNS names, addresses and messages as bytes. Read `message.py` first."""
+"""DNS names, addresses and messages as bytes. Read `message/queries.py` first."""
