@@ -37,7 +37,7 @@ Chain, Set, Table = nft_chain_msg, nft_set_msg, nft_table_msg
 
 
 class _Anew:
-    """A class of ours with its own attributes. pyroute2 takes those of its parent if that was used before."""
+    """Makes pyroute2 compile the attributes of a subclass, instead of reusing those of its parent."""
 
     _nlmsg_base__compiled_nla = False
 
@@ -82,7 +82,10 @@ class Rule(_Anew, nft_rule_msg):
 
 
 def patched(make: Callable[..., bytes], name: str, *more: Hashable) -> bytes:
-    """Return `make(name, *more)`, called once for each length of `name`: pyroute2 takes 100 to 500 us."""
+    """Return `make(name, *more)`, by putting the name into a cached result for a name of the same length.
+
+    That avoids pyroute2, which takes 100 to 500 us for each message.
+    """
     letters = stand_in(name)
     return _sample(make, letters, *more).replace(letters.encode(), name.encode())
 

@@ -42,7 +42,7 @@ from dnsproxy.firewall.chains import (
 from dnsproxy.firewall.elements import comment
 from dnsproxy.linux import cgroups, labels
 from dnsproxy.linux.netlink import attributes, nested
-from dnsproxy.nftables import declarations
+from dnsproxy.nftables import declarations, nfta
 from dnsproxy.nftables.declarations import expression
 from dnsproxy.wire import addresses
 
@@ -57,7 +57,9 @@ _WITH_ADDRESS, _WITH_PORT = "NF_NAT_RANGE_MAP_IPS", "NF_NAT_RANGE_PROTO_SPECIFIE
 # Only in that second way does it leave a UDP checksum of 0 alone, which means that the sender made none.
 _TRANSPORT = ("NFT_PAYLOAD_L4CSUM_PSEUDOHDR",)
 _CHECKSUMS = {"ip": (10, _TRANSPORT), "ip6": (0, _TRANSPORT), "udp": (0, _TRANSPORT), "tcp": (16, ())}
-_CT_LABELS = 13  # NFT_CT_LABELS
+_MARK, _CT_LABELS, _CT_ZONE = 3, 13, 0x11  # keys of `ct`; `meta` has the same key for its mark
+_EQUAL, _DIFFERENT, _AT_MOST, _AT_LEAST = 0, 1, 3, 5  # operators of `cmp`
+_SNAT, _DNAT = 0, 1  # types of `nat`
 _TAG_WORD = b"\xaa" * 4
 _PACKED: dict[str, bytes] = {}
 _VERDICTS = {"drop": 0, "accept": 1, "jump": -3, "goto": -4, "return": -5}
@@ -141,7 +143,7 @@ FIELDS = {
     ),
     "ct status": Field("ct", {"key": 2}, 4, values={"confirmed": 0x08, "dnat": 0x20}, little=True),
     "ct direction": Field("ct", {"key": 1}, 1, values={"original": 0, "reply": 1}),
-    "ct original zone": Field("ct", {"key": 0x11, "direction": 0}, 2, little=True),
+    "ct original zone": Field("ct", {"key": _CT_ZONE, "direction": 0}, 2, little=True),
     "ct original ip daddr": Field("ct", {"key": 0x14, "direction": 0}, 4),
     "ct original ip6 daddr": Field("ct", {"key": 0x16, "direction": 0}, 16),
     "ct original ip saddr": Field("ct", {"key": 0x13, "direction": 0}, 4),
@@ -163,6 +165,7 @@ FIELDS = {
 
 def packed(rules: tuple[Rule, ...], endpoint: str) -> list[bytes]:
     """Return the expressions of each rule; `endpoint` is the name that `{}` stands for."""
+    # The samples have stand-ins for the endpoint's name and for its tag, which is a hash of that name.
     letters = declarations.stand_in(endpoint)
     any_tag = _packed_tag()
     before, between, after = any_tag.split(_TAG_WORD)
@@ -184,7 +187,8 @@ def _packed_tag() -> bytes:
 def _load_tag() -> Iterator[Tree]:
     """Yield the expressions that fill the first two words of a key with a stand-in for the endpoint's tag."""
     for register in (_register(0), _register(1)):
-        yield expression("meta", {"key": 3, "dreg": register})
+        # nft cannot load a lookup that begins with a constant, so the packet's mark is turned into one.
+        yield expression("meta", {"key": _MARK, "dreg": register})
         yield _bits(bytes(4), _TAG_WORD, register)
 
 
@@ -209,7 +213,7 @@ def _packed_expression(tree: Tree) -> bytes:
 
 
 def _program(rule: Rule, endpoint: str) -> Iterator[Tree]:
-    """Yield the expressions of a rule; no comparison comes twice."""
+    """Yield the expressions of a rule. A comparison that several of its fields need comes only once."""
     known: set[tuple[str, str]] = set()
     for statement in rule:
         fields = (statement.field,) if isinstance(statement, Match | Rewrite) else ()
@@ -247,7 +251,7 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:  # noqa: 
         case SourceNat(address):
             yield expression("immediate", {"dreg": 1, "data": value_of(addresses.from_text(address))})
             family, registers = 2 if "." in address else 10, {"reg_addr_min": 1, "reg_addr_max": 1}
-            yield expression("nat", {"type": 0, "family": family, **registers, "flags": (_WITH_ADDRESS,)})
+            yield expression("nat", {"type": _SNAT, "family": family, **registers, "flags": (_WITH_ADDRESS,)})
         case InSlice():
             yield _load(field(statement.field), 1)
             yield _cmp(statement.number.to_bytes(8, sys.byteorder))
@@ -258,7 +262,7 @@ def _statement(statement: Statement, endpoint: str) -> Iterator[Tree]:  # noqa: 
             yield expression("tproxy", {"family": 0, "reg_port": 1})
         case Zone(number):
             yield expression("immediate", {"dreg": 1, "data": value_of(number.to_bytes(2, sys.byteorder))})
-            yield expression("ct", {"sreg": 1, "key": 0x11, "direction": 0})
+            yield expression("ct", {"sreg": 1, "key": _CT_ZONE, "direction": 0})
         case Mark():
             yield from _marked(statement)
         case Verdict(word, chain):
@@ -272,7 +276,7 @@ def _ending(word: str, chain: str) -> Tree:
 
 
 def _with_set(statement: Lookup | Update, endpoint: str) -> Iterator[Tree]:
-    """Yield the loads of some fields into registers in a row, and the use of them."""
+    """Yield the loads that build a key in adjacent registers, and then the lookup or the update."""
     registers, words = [], 0
     masks = iter(statement.masks if isinstance(statement, Lookup) else ())
     for name in (
@@ -354,7 +358,9 @@ def _redirected(to: Redirect) -> Iterator[Tree]:
     yield expression("immediate", {"dreg": 2, **port})
     registers = {"reg_addr_min": 1, "reg_addr_max": 1, "reg_proto_min": 2, "reg_proto_max": 2}
     family = 2 if "." in to.address else 10
-    yield expression("nat", {"type": 1, "family": family, **registers, "flags": (_WITH_ADDRESS, _WITH_PORT)})
+    yield expression(
+        "nat", {"type": _DNAT, "family": family, **registers, "flags": (_WITH_ADDRESS, _WITH_PORT)}
+    )
 
 
 def _marked(mark: Mark) -> Iterator[Tree]:
@@ -362,10 +368,10 @@ def _marked(mark: Mark) -> Iterator[Tree]:
     bit = mark.bit.to_bytes(4, sys.byteorder)
     others = (0xFFFFFFFF - mark.bit).to_bytes(4, sys.byteorder)
     value = bit if mark.on else bytes(4)
-    yield expression(mark.of, {"key": 3, "dreg": 1})
+    yield expression(mark.of, {"key": _MARK, "dreg": 1})
     if mark.sets:
         yield _bits(others, value)
-        yield expression(mark.of, {"key": 3, "sreg": 1})
+        yield expression(mark.of, {"key": _MARK, "sreg": 1})
     else:
         yield _bits(bit, bytes(4))
         yield _cmp(value)
@@ -395,13 +401,13 @@ def _bits(mask: bytes, xor: bytes, register: int = 1) -> Tree:
     return expression("bitwise", data)
 
 
-def _cmp(value: bytes, operator: int = 0) -> Tree:
-    """Return a comparison: 0 equal, 1 different, 3 at most, 5 at least."""
+def _cmp(value: bytes, operator: int = _EQUAL) -> Tree:
+    """Return a comparison of the first register with a value."""
     return expression("cmp", {"sreg": 1, "op": operator, "data": value_of(value)})
 
 
 def _compared(match: Match) -> Iterator[Tree]:
-    """Yield a load and its comparison. Of several bits, one is enough."""
+    """Yield the load of a field, and its comparison with a value or a range."""
     each = field(match.field)
     yield _load(each, 1)
     if match.field.endswith((" sport", " dport", " proto-dst", " saddr", " skuid")) and "-" in match.value:
@@ -411,13 +417,14 @@ def _compared(match: Match) -> Iterator[Tree]:
             )
             each = each._replace(little=False)
         first, last = match.value.split("-")
-        yield _cmp(_octets(each, first), 5)
-        yield _cmp(_octets(each, last), 3)
+        yield _cmp(_octets(each, first), _AT_LEAST)
+        yield _cmp(_octets(each, last), _AT_MOST)
         return
     value = _octets(each, match.value)
-    if match.field in ("ct state", "ct status", "tcp flags"):  # sets of bits
+    # These fields are sets of bits. One of the given bits has to be set, or with `differs` to be clear.
+    if match.field in ("ct state", "ct status", "tcp flags"):
         yield _bits(value, bytes(len(value)))
-        yield _cmp(value if match.differs else bytes(len(value)), 1)
+        yield _cmp(value if match.differs else bytes(len(value)), _DIFFERENT)
         return
     if mask := match.field.partition(" & ")[2]:
         yield _bits(_octets(each, mask), bytes(each.octets))
@@ -437,6 +444,7 @@ def field(name: str) -> Field:
 
 
 def _load(each: Field, register: int) -> Tree:
+    """Return the load of a field, with its attributes in the order in which the kernel lists them."""
     first = {"dreg": register}
     data = {**each.data, **first} if each.expression == "meta" else {**first, **each.data}
     if each.expression == "socket":
@@ -445,7 +453,11 @@ def _load(each: Field, register: int) -> Tree:
 
 
 def _register(words: int) -> int:
-    """Return the number of the register after so many words of 4 octets, as the kernel prefers it."""
+    """Return the register that begins after so many words of 4 octets.
+
+    Registers 1 to 4 have four words each, and those from 8 on name the same words singly. The kernel lists
+    the first kind wherever one fits.
+    """
     return 8 + words if words % 4 else 1 + words // 4
 
 
@@ -499,5 +511,8 @@ def _covers(found: bytes, wanted: bytes) -> bool:
 
 def _has(found: bytes, wanted: bytes) -> bool:
     one, other = attributes(found, 0), attributes(wanted, 0)
-    data = attributes(one.get(2, b""), 0).items()
-    return one[1] == other[1] and data >= attributes(other.get(2, b""), 0).items()
+    data = attributes(one.get(nfta.EXPR_DATA, b""), 0).items()
+    return (
+        one[nfta.EXPR_NAME] == other[nfta.EXPR_NAME]
+        and data >= attributes(other.get(nfta.EXPR_DATA, b""), 0).items()
+    )

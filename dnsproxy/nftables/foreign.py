@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux.netlink import attributes, text_of
-from dnsproxy.nftables import packing
+from dnsproxy.nftables import nfta, packing
 from dnsproxy.nftables.connection import Connection
 from dnsproxy.nftables.evaluation import (
     ACCEPT,
@@ -192,6 +192,7 @@ class Ruleset:
         hooks = _HOOKS_AROUND[packet.hook]
         for hook in hooks:
             for chain in self._chains_at(packet.version, hook):
+                # NAT chains see only the first packet of a connection.
                 if chain.is_nat and (has_left or packet.state != NEW):
                     continue
                 seen = _seen_at(hook, packet, marked)
@@ -208,6 +209,7 @@ class Ruleset:
 
     def telling_ports(self, packet: Packet) -> list[int]:
         """Return some ports such that the rules treat a packet on every other port as on one of them."""
+        # Port 0 leaves all conditions on the port undecided. Each can change only at or behind its numbers.
         ports = {1}
         for outcome in self.passage(packet._replace(port=0)).outcomes:
             for condition in outcome.run.undecided:
@@ -216,11 +218,13 @@ class Ruleset:
         return sorted(ports - {0, 1 << 16})
 
     def _filter_outcomes(self, packet: Packet) -> dict[str, Outcome]:
+        """Run each filter chain at the packet's own hook, and return the outcomes by the chains' names."""
         outcomes = {}
         for chain in self._base_chains(packet.version, packet.hook):
             if chain.is_nat:
                 continue
             seen = packet
+            # A chain that comes before DNAT sees the original port, and an address that we do not know.
             if packet.sent_to_port and packet.hook != "input" and chain.priority < _DNAT_PRIORITY:
                 seen = packet._replace(port=packet.sent_to_port, target=b"", redirected=False)
             outcomes[str(chain)] = self.outcome(chain, seen)
@@ -243,7 +247,7 @@ class Ruleset:
     def _base_chains(self, version: int, hook: str) -> Iterator[BaseChain]:
         for family in ("inet", "ip" if version == 4 else "ip6"):
             for row in self._listed(GET_CHAINS, family):
-                if 4 not in row:  # It has no hook.
+                if nfta.CHAIN_HOOK not in row:
                     continue
                 chain = _base_chain(family, row)
                 # Another instance of dnsproxy has its own clients.
@@ -280,6 +284,7 @@ def _seen_at(hook: str, packet: Packet, marked: Packet) -> Packet:
 
 def _seen_early(packet: Packet, priority: int) -> Packet:
     """Return a packet as a chain at its first hook sees it, which may come before conntrack and NAT."""
+    # Before conntrack, a packet has no connection, which `ct state` reports as invalid.
     if priority < _CONNTRACK_PRIORITY:
         packet = packet._replace(state=INVALID)
     if priority <= _DNAT_PRIORITY and packet.is_reply and packet.masqueraded:
@@ -290,13 +295,14 @@ def _seen_early(packet: Packet, priority: int) -> Packet:
 def _possible_ports(table: Table, condition: Expression) -> Iterator[int]:
     """Yield the numbers in a condition that could be ports. A number too many only costs another try."""
     if condition.name == "match":
-        options = condition.data[3]
+        options = condition.data[nfta.MATCH_INFO]
         yield from struct.unpack_from(f"={len(options) // 2}H", options)
     elif condition.name == "cmp":
         yield int.from_bytes(condition.compared[-2:])
     elif condition.name == "range":
-        yield from (int.from_bytes(constant(condition.data[end])[-2:]) for end in (3, 4))
+        ends = nfta.RANGE_FROM_DATA, nfta.RANGE_TO_DATA
+        yield from (int.from_bytes(constant(condition.data[end])[-2:]) for end in ends)
     elif condition.name == "lookup":
-        for key in table.keys(text_of(condition.data[1])):
+        for key in table.keys(text_of(condition.data[nfta.LOOKUP_SET])):
             # Each part of a concatenation begins at a multiple of four octets.
             yield from (int.from_bytes(key[start : start + 2]) for start in range(0, len(key), 4))

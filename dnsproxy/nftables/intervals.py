@@ -66,6 +66,7 @@ def changes(
             if address not in found or not _ends_behind(connection, spec, address):
                 in_ranges.add(address)
                 continue
+            # A wanted address stays as it is, unless it would expire. Then it is deleted and added again.
             if address not in unwanted and not found[address].expires:
                 continue
             leaving.append(address)
@@ -75,8 +76,9 @@ def changes(
 
 
 def _ends_behind(connection: Connection, spec: SetSpec, address: bytes) -> bool:
+    """Tell whether the interval that starts at an address has no other address."""
     end = successor(address)
-    if end is None:
+    if end is None:  # It is the highest address.
         return True
     # Kernels differ in how they answer a request for an end, so this asks where the next address belongs.
     return address not in connection.find([packing.get_element(spec, end)], messages.read_boundaries)

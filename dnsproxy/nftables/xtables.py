@@ -12,6 +12,8 @@ INVALID, ESTABLISHED, NEW = 0x01, 0x02, 0x08  # states of conntrack, which nft h
 SYN, ACK = 0x02, 0x10
 _SNAT, _DNAT, _DIRECTION, _STATE_ALIAS = 0x40, 0x80, 0x1000, 0x2000  # xt_conntrack.h
 _UNICAST, _LOCAL = 2, 4  # xt_addrtype.h
+_STATE, _CONNTRACK_FLAGS_AT = 1, 146  # XT_CONNTRACK_STATE; where xt_conntrack_mtinfo3 has `match_flags`
+_INVERT_TARGET_TYPE, _INVERT_TCP_FLAGS = 2, 4  # xt_addrtype.h and xt_tcpudp.h
 _BY_USER: Final = 1  # xt_owner.h
 _MULTI_PORTS: Final = 15
 
@@ -52,9 +54,9 @@ def matches(name: str, revision: int, options: bytes, facts: Facts) -> bool | No
             return _ports(options, facts, inverted=options[8])
         case "tcp", 0:
             option, mask, flags, inverted = options[8:12]
-            if (facts.tcp_flags & mask == flags) == bool(inverted & 4):
+            if (facts.tcp_flags & mask == flags) == bool(inverted & _INVERT_TCP_FLAGS):
                 return False
-            return _ports(options, facts, inverted) and (None if option else True)
+            return _ports(options, facts, inverted) and (None if option else True)  # TCP options are unknown.
     return None
 
 
@@ -62,27 +64,29 @@ def is_newly_understood(name: str, revision: int, options: bytes, facts: Facts) 
     """Tell whether release 0.7.0 doubted or misread a match."""
     if (name, revision) != ("conntrack", 3):
         return False
-    return facts.state == INVALID or bool(struct.unpack_from("=H", options, 146)[0] & _DIRECTION)
+    return facts.state == INVALID or bool(
+        struct.unpack_from("=H", options, _CONNTRACK_FLAGS_AT)[0] & _DIRECTION
+    )
 
 
 def _conntrack(options: bytes, facts: Facts) -> bool | None:
-    flags, inverted, states = struct.unpack_from("=3H", options, 146)  # struct xt_conntrack_mtinfo3
-    if flags & ~(_STATE_ALIAS | _DIRECTION) != 1:  # it compares more than the state and the direction
+    flags, inverted, states = struct.unpack_from("=3H", options, _CONNTRACK_FLAGS_AT)
+    if flags & ~(_STATE_ALIAS | _DIRECTION) != _STATE:  # it compares more than the state and the direction
         return None
     if flags & _DIRECTION and facts.is_reply != bool(inverted & _DIRECTION):  # REPLY is ORIGINAL inverted.
         return False
     if states & facts.state or (states & _DNAT and facts.redirected):
-        return not inverted & 1
+        return not inverted & _STATE
     if states & _SNAT or (states & _DNAT and facts.redirected is None):
         return None
-    return bool(inverted & 1)
+    return bool(inverted & _STATE)
 
 
 def _address_type(options: bytes, facts: Facts) -> bool | None:
     source_types, target_types, flags = struct.unpack_from("=2HI", options)
     if source_types or facts.local is None:
         return None
-    return bool(target_types & (_LOCAL if facts.local else _UNICAST)) != bool(flags & 2)
+    return bool(target_types & (_LOCAL if facts.local else _UNICAST)) != bool(flags & _INVERT_TARGET_TYPE)
 
 
 def _owner(options: bytes, facts: Facts) -> bool | None:
