@@ -374,3 +374,17 @@ def test_no_outcome_shows_the_query_of_a_url_because_it_may_be_a_token(answer):
     assert isinstance(asked.outcome, Known) is (answer == A)
     assert "https://ip.example/ip?..." in repr(asked.outcome)
     assert "secret" not in repr(asked.outcome)
+
+
+@pytest.mark.parametrize("text", ["127.0.0.1", "169.254.1.1", "224.0.0.1", "::1", "fe80::1", "fd00:1::"])
+def test_no_allowed_range_makes_an_unreachable_address_publishable(text):
+    assert not is_publishable(from_text(text), (ip_network("0.0.0.0/0"), ip_network("::/0")))
+
+
+def test_an_ipv6_address_with_the_same_first_octets_is_not_a_carriers():
+    assert not is_carriers(from_text("6440::1"))
+
+
+def test_only_the_votes_that_the_leading_address_lacks_are_asked_for():
+    _, rounds = poll({"a": A, "b": A, "c": B, "d": A, "e": A}, quorum=3)
+    assert rounds == [("a", "b", "c"), ("d",)]

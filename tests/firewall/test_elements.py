@@ -153,3 +153,7 @@ def test_elements_are_deleted_by_their_keys():
     assert delete_elements(PORTS, [Element(PORTS, key, "a.example.")]) == (
         "nft delete element inet dnsproxy ep.default.ci.port6 '{ ::1 . tcp . 443 }'"
     )
+
+
+def test_icmp_types_in_a_row_are_all_written():
+    assert ports_text({(1, 13), (1, 14)}) == ["ICMP type 13", "ICMP type 14"]
