@@ -11,7 +11,7 @@ from dnsproxy.dyndns.status import DomainStatus
 from dnsproxy.kube.crd import custom_resource, schema_of
 
 HEAD: Final = "# Generated from the models by `python -m dnsproxy.dyndns.crd`. Do not edit.\n"
-COLUMNS: Final = (  # those of the original; cli/domains.py has the same
+COLUMNS: Final = (  # as in the controller akyriako/strato-dyndns; cli/domains.py has the same columns
     ("Fqdn", ".spec.fqdn", "string"),
     ("IP Address", ".status.ipAddress", "string"),
     ("Mode", ".status.mode", "string"),

@@ -29,7 +29,7 @@ from dnsproxy.wire.addresses import Network, from_text
 ENDPOINT: Final = "https://dyndns.strato.com/nic/update"
 KEY: Final = "password"  # in a Secret
 LEAST_INTERVAL: Final = 5  # minutes
-LEAST_REFRESH: Final = 25  # days; a touch every 28 is what dyndns2 allows
+LEAST_REFRESH: Final = 25  # days; dyndns2 allows an update without a change every 28 days
 MAX_INTERVAL: Final = 2**31 - 1  # what an int32 of the original CRD holds
 
 # --- texts
@@ -59,6 +59,7 @@ def _fqdn(text: str) -> str:
     return text
 
 
+# This also matches an empty label, for which `_fqdn` has a message of its own.
 _LABEL: Final = re.compile(r"(?:[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?)?", re.ASCII).fullmatch
 
 
@@ -161,6 +162,7 @@ def _schema(**more: Any) -> Any:  # noqa: ANN401 - what goes into a JSON schema,
     return Field(json_schema_extra=more)
 
 
+# These patterns are only for the JSON Schema and the CRD, which cannot run the checks above.
 _HOST_PATTERN: Final = r"^[^\s*_.@:/]{1,63}(\.[^\s*_.@:/]{1,63})+$"
 _IPV4_PATTERN: Final = (
     r"^((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\.){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])$"
@@ -297,7 +299,7 @@ class DomainSpec(CamelModel):
 
     @property
     def managed(self) -> tuple[FamilyName, ...]:
-        """The managed families, IPv4 first."""
+        """The families to update, IPv4 first. By default, the fixed addresses and `suffix` imply them."""
         if self.families is not None:
             return tuple(family for family in ("ipv4", "ipv6") if family in self.families)
         if self.ipv6_address is None and self.suffix is None:

@@ -1,8 +1,11 @@
 """The sentences that people are told of a record, as notices.
 
 A notice has a topic and a key. It becomes an event only if the key differs from the last one of its topic,
-so an outage of a day is one event and not 288. The last keys are part of the stored state: a restart repeats
-nothing. A notice without a topic is always told; one without a key ends its topic.
+so an outage is one event, and not one for each check. The last keys are stored: a restart repeats nothing.
+A notice without a topic is always announced. One with a topic but no key, such as `Notice("hold")`, announces
+nothing and clears the topic, so that the same problem is announced again if it returns.
+
+The topic "trouble" has the reason of the last warning that the hook has heard, until that problem has ended.
 """
 
 from __future__ import annotations
@@ -149,6 +152,7 @@ def of_hold(hold: UpdateHold, text: str, domain: Domain | None = None) -> Notice
         )
         return Notice("hold", code, "DynDnsUpdateHalted", "Warning", halted)
     minutes = (hold.until - hold.since) / 60
+    # These holds last an hour or more, and get a reason that the hook hears.
     blocked = RULES[hold.code].kind is Kind.BLOCKED or hold.code is Code.ERROR_PAGE
     reason = "DynDnsUpdateBlocked" if blocked else "DynDnsUpdateFailed"
     delayed = f"{sentence}; retrying in {minutes:.0f} minutes, then at longer intervals"
@@ -156,6 +160,7 @@ def of_hold(hold: UpdateHold, text: str, domain: Domain | None = None) -> Notice
 
 
 def _of_success(state: RecordState, target: Target, reply: Reply) -> Iterator[Notice]:
+    """Clear the topics that an accepted update ends, announce it, and warn of anything odd in the reply."""
     yield Notice("hold")
     if not state.dns.mismatches:  # Otherwise, DynDnsRecovered follows when DNS is right.
         yield Notice("trouble")
@@ -167,8 +172,8 @@ def _of_success(state: RecordState, target: Target, reply: Reply) -> Iterator[No
         others = f"sent {', '.join(target.addresses)}, but the provider reports that it stored {stored}"
         yield Notice("", "", "DnsMismatch", "Warning", others)
     often = reply.code is Code.NOCHG and len(state.nochg) >= NOCHG_MOST
-    asks = (
+    warning = (
         "the provider returned nochg three times within a day: check whether another program also updates "
         "this record"
     )
-    yield Notice("nochg", "often" if often else "", "DynDnsUpdateDelayed", "Warning", asks)
+    yield Notice("nochg", "often" if often else "", "DynDnsUpdateDelayed", "Warning", warning)

@@ -24,8 +24,8 @@ POLLING_PERIOD: Final = 600.0  # after a change; a modem can need minutes to con
 POLL_INTERVAL: Final = 2.0
 CONNECT_INTERVAL: Final = 10.0  # the longest pause between two connections to the provider in that period
 SECOND_LOOK: Final = 5.0  # after a change; a new IPv6 address is usable only after duplicate detection
-FAMILY_WAIT: Final = 10.0
-OFFLINE_INTERVAL: Final = 4.0
+FAMILY_WAIT: Final = 10.0  # for the other family's new address, so that one update can have both
+OFFLINE_INTERVAL: Final = 4.0  # between two searches while the line is down
 OFFLINE_PERIOD: Final = plan.DAY  # A source that is unreachable for longer is probably mistyped or blocked.
 
 
@@ -74,7 +74,7 @@ class Pacing:
         return self._back_off(interval, now)
 
     def after_unsent_request(self, interval: float, now: float) -> float:
-        """Return the time of the next pass."""
+        """Return the time of the next pass after an attempt that did not reach the provider."""
         if self.is_polling(now):
             self._unsent += 1
             return now + min(POLL_INTERVAL * self._unsent, CONNECT_INTERVAL)
@@ -99,8 +99,8 @@ class Pacing:
 
 def family_may_follow(found: Found, accepted: Target | None) -> bool:
     """Tell whether only one family has a new address, although the other one is likely to get one too."""
-    findings = {4: found.ipv4, 16: found.ipv6}
-    if accepted is None:
+    findings = {4: found.ipv4, 16: found.ipv6}  # by the length of an address
+    if accepted is None:  # Before the first update, a family that was not found may just be late.
         return any(
             isinstance(each, Unavailable) and each.why is not Why.REJECTED for each in findings.values()
         )
@@ -109,4 +109,5 @@ def family_may_follow(found: Found, accepted: Target | None) -> bool:
     for length, finding in findings.items():
         if not isinstance(finding, Known) or finding.address in accepted.packed:
             unchanged.append(length)
+    # A family that was never published is not worth waiting for.
     return len(unchanged) == 1 and unchanged[0] in accepted.by_length

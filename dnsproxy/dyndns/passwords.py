@@ -79,6 +79,7 @@ class Passwords:
 
 def _file(path: Path) -> bytes | Missing:
     try:
+        # Without O_NONBLOCK, opening a named pipe would wait for a writer.
         handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         with open(handle, "rb") as file:  # noqa: PTH123 - of a descriptor
             if not stat.S_ISREG(os.fstat(handle).st_mode):

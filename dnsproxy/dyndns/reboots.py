@@ -45,7 +45,7 @@ def next_checkpoint(state: RecordState, stored_at: float) -> float | None:
 
 
 def with_downtime(state: RecordState, seconds: float, started: float) -> RecordState:
-    """Return the state in which the limits from before the start of this process are so much older."""
+    """Count `seconds` of downtime towards the limits that began before this process `started`."""
 
     def aged(time: float) -> float:
         return time - seconds if time <= started else time

@@ -1,6 +1,6 @@
 """Echo services: a web page that holds the address it was asked from, and nothing else.
 
-A name such as ipv4.example promises a family and does not keep it always, so the socket has the family.
+Even a name such as ipv4.example may have addresses of both families, so we choose the socket's family.
 An address in a page of HTML, or behind an HTTP error, is not taken: that is where captive portals and
 protections against robots put theirs.
 """

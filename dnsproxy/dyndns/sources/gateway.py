@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dnsproxy.util.http_client import Limits
 
 ROUTES: Final = Path("/proc/net/route")
+_NO_ADDRESS: Final = "00000000"  # 0.0.0.0; that file has addresses in hex, in the host's byte order
 OUTSIDE: Final = ("198.41.0.4", 53)  # any public address; nothing is sent to it
 
 
@@ -48,8 +49,12 @@ def own_address() -> bytes:
 
 def gateway(routes: str) -> bytes:
     """Return the default gateway in the text of /proc/net/route, the one with the lowest metric."""
-    rows = [line.split() for line in routes.splitlines()[1:]]
-    found = [(int(row[6]), row[2]) for row in rows if row[1] == row[7] == "00000000" != row[2]]
+    found = []
+    for line in routes.splitlines()[1:]:  # The first line has the titles of the columns.
+        _interface, destination, next_hop, _flags, _references, _uses, metric, mask, *_ = line.split()
+        if destination == mask == _NO_ADDRESS and next_hop != _NO_ADDRESS:
+            found.append((int(metric), next_hop))
     if not found:
         raise SourceError("this host has a private address and no gateway")
-    return int(min(found)[1], 16).to_bytes(4, "little")
+    _, next_hop = min(found)
+    return int(next_hop, 16).to_bytes(4, "little")

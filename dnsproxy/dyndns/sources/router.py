@@ -50,7 +50,7 @@ async def ask(source: str, length: int, limits: Limits) -> bytes | Prefix:
     """Return the packed IPv4 address of a router, or the IPv6 prefix that it delegates."""
     kind, _, where = source.partition(":")
     if kind == "fritzbox":
-        place = await _box(where or BOX)
+        place = await _fritzbox_service(where or BOX)
         return await (_address(place, limits) if length == 4 else _prefix(place, limits))
     if length != 4:
         raise SourceError("cannot detect IPv6 addresses: use fritzbox or interface:NAME, with a suffix")
@@ -63,12 +63,12 @@ async def ask(source: str, length: int, limits: Limits) -> bytes | Prefix:
     return await _address(places[-1], limits)
 
 
-async def _box(where: str) -> RouterService:
-    host, port = await _near(where, BOX_PORT)
-    return RouterService(f"http://{host}:{port}{BOX_PATH}", SERVICES[1])
+async def _fritzbox_service(where: str) -> RouterService:
+    host, port = await _resolve_router(where, BOX_PORT)
+    return RouterService(f"http://{host}:{port}{BOX_PATH}", SERVICES[1])  # WANIPConnection:1
 
 
-async def _near(where: str, port: int) -> tuple[str, int]:
+async def _resolve_router(where: str, port: int) -> tuple[str, int]:
     """Return the IPv4 address and the port of a router."""
     name, _, given = where.partition(":")
     try:
@@ -81,8 +81,8 @@ async def _near(where: str, port: int) -> tuple[str, int]:
         ) from None
     except ValueError:
         raise SourceError(f"invalid router address {where}: expected HOST or HOST:PORT") from None
-    host = str(found[0][4][0])
-    if host != name and is_public(from_text(host)):
+    host = str(found[0][4][0])  # the IP address in the first result's socket address
+    if host != name and is_public(from_text(host)):  # An address that the user has written may be public.
         raise SourceError(
             f"{name} resolves to {host}, which is not in the local network: add the router's address to the "
             "source, as in fritzbox:192.168.178.1"
@@ -136,6 +136,7 @@ async def _call(place: RouterService, action: str, limits: Limits) -> Mapping[st
     answer = root.find(f".//{{*}}{action}Response")
     if answer is None:
         raise SourceError(f"returned an unexpected response to {action}")
+    # ElementTree writes a tag as `{NAMESPACE}NAME`.
     return {value.tag.rpartition("}")[2]: value.text or "" for value in answer}
 
 
@@ -161,8 +162,9 @@ def _xml(response: Response) -> ET.Element:
 
 
 async def _discover(where: str, limits: Limits) -> list[RouterService]:
-    target = await _near(where, SSDP[1]) if where else SSDP
-    location = await _location(target, limits.connect)
+    """Find a router by SSDP, and return its services that can tell the address, in the order of SERVICES."""
+    target = await _resolve_router(where, SSDP[1]) if where else SSDP
+    location = await _description_url(target, limits.connect)
     response = await _fetch(Question(location, family=socket.AF_INET), limits)
     root = _xml(response)
     found = {
@@ -171,14 +173,14 @@ async def _discover(where: str, limits: Limits) -> list[RouterService]:
     }
     base = (root.findtext("{*}URLBase") or "").strip() or location
     places = [
-        RouterService(_joined(location, base, found[kind]), kind) for kind in SERVICES if found.get(kind)
+        RouterService(_control_url(location, base, found[kind]), kind) for kind in SERVICES if found.get(kind)
     ]
     if not places:
         raise SourceError("is not a router that reports its address (no WANIPConnection service)")
     return places
 
 
-def _joined(location: str, base: str, url: str) -> str:
+def _control_url(location: str, base: str, url: str) -> str:
     """Return the URL that a description names, which must be at the device that it describes."""
     try:
         whole = urljoin(base, url)
@@ -190,7 +192,7 @@ def _joined(location: str, base: str, url: str) -> str:
 
 
 class _Listener(asyncio.DatagramProtocol):
-    """Takes the first answer of a router that names a place at the device which sent it."""
+    """Takes the first SSDP answer of a router whose description is at the sender's own address."""
 
     def __init__(self) -> None:
         self.location: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -213,12 +215,13 @@ class _Listener(asyncio.DatagramProtocol):
 
 
 def _header(data: bytes, wanted: str) -> str:
+    """Return a header of a successful SSDP answer, or else an empty text."""
     lines = data.decode("latin-1").splitlines()
     named = (line.partition(":") for line in lines[1:] if lines[0].startswith("HTTP/1.1 200"))
     return next((value.strip() for name, _, value in named if name.strip().lower() == wanted), "")
 
 
-async def _location(target: tuple[str, int], patience: float) -> str:
+async def _description_url(target: tuple[str, int], patience: float) -> str:
     """Return where the description of the router is; asked twice, since a datagram may be lost."""
     message = (
         f'M-SEARCH * HTTP/1.1\r\nHOST: {target[0]}:{target[1]}\r\nMAN: "ssdp:discover"\r\n'
