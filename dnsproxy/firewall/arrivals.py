@@ -35,6 +35,7 @@ DIRECT: Final = 0
 
 _AFTER_CONNTRACK: Final = -180  # a priority
 _NEW: Final = Match("ct state", "new")  # conntrack takes a packet with a wrong checksum for invalid
+# These rules skip the packets that the kernel would not deliver as the start of a query.
 _MALFORMED: Final[tuple[Rule, ...]] = (
     (Match("tcp flags", "syn", differs=True), RETURN),
     (Match("meta pkttype", "host", differs=True), RETURN),
@@ -54,6 +55,7 @@ class Way(NamedTuple):
 
 def way_of(key: bytes, version: int) -> Way:
     """Return the way that the key of an element stands for."""
+    # The key has 16 octets for the interface's name, and then the protocol and the port, each padded to 4.
     interface = os.fsdecode(key[:16].rstrip(b"\0"))
     return Way(interface, version, key[16], int.from_bytes(key[20:22]))
 
@@ -71,6 +73,7 @@ def chains(settings: Settings) -> dict[str, Chain]:
         "dnsproxy/count-arrived": Chain(tuple(arriving), hook=Hook("filter", "input", AFTER_FILTERS + 1)),
     }
     if settings.inside:
+        # Our own rules drop a packet with a forged sender, so it must not count as sent.
         unroutable = _NEW, Match("fib saddr . iif oif", "missing"), ACCEPT
         sending = (
             (_NEW, Match("iifname", f'"{interface}"'), Verdict("goto", SENT_BY_CLIENTS))
@@ -107,7 +110,7 @@ def _tally_direct(settings: Settings, sets: Mapping[int, str]) -> Iterator[Rule]
         address = ip_address(text.partition("%")[0])
         if address.is_loopback:
             continue
-        if address.is_unspecified:
+        if address.is_unspecified:  # This listener has every address of this host.
             target: Rule = _family(address.version), Match("fib daddr . iif type", "local")
         else:
             target = (Match(f"{IP[address.version]} daddr", str(address)),)

@@ -38,7 +38,8 @@ def recording_rules(report: Log, rate: int, translated: Rule) -> tuple[Rule, ...
     """Return the rules of the chain THEN_RECORD. `translated` matches the connections behind DNAT."""
     skip_known: list[Rule] = []
     add_note: list[Rule] = []
-    # In the place of the destination port, ICMP has a checksum, which differs in each packet.
+    # In the place of the destination port, ICMP has a checksum, which differs in each packet. So for a
+    # protocol without ports, the key has the first two octets (ICMP's type and code) twice.
     for protocols, second_port in ((), "th dport"), (_NO_PORTS, "th sport"):
         for version, ip in _IP.items():
             name, key = AUDITED_FLOWS[version], (TAG, f"{ip} daddr", "th sport", second_port)
@@ -49,6 +50,7 @@ def recording_rules(report: Log, rate: int, translated: Rule) -> tuple[Rule, ...
         *skip_known,
         (Limit(rate, over=True), RETURN),  # The flow gets no note, so its next packet tries again.
         *add_note,
+        # The report needs the destination before DNAT, which common.py has noted only if the flow is new.
         (Match("ct state", "established"), *translated, Verdict("jump", "dnsproxy/original")),
         (report,),
     )

@@ -23,13 +23,14 @@ _SURELY_FITS: Final = 400  # pairs of a peer and a port, which need not be compi
 
 
 def oversized(policy: Policy, endpoints: Iterable[Endpoint], *, firewall: bool) -> list[Problem]:
-    """Return the limits that these endpoints exceed. That of the rules counts only with our `firewall`."""
+    """Return the limits that these endpoints exceed. Rules are counted only if our `firewall` is in use."""
+    # Endpoints with the same policies have the same problems, so one of them stands for all.
     examples = {policy.selection(endpoint): endpoint.key for endpoint in endpoints}
     return [problem for selection, key in examples.items() for problem in _excess(selection, key, firewall)]
 
 
 def problems(policy: Policy, endpoints: Collection[Endpoint], *, firewall: bool) -> Iterator[Problem]:
-    """Yield the same, and judge each statement alone that selects none of the endpoints."""
+    """Yield the problems of `oversized`, and those of each statement that selects no endpoint yet."""
     yield from oversized(policy, endpoints, firewall=firewall)
     in_use = {statement for endpoint in endpoints for statement in policy.selecting(endpoint)}
     for statement in policy.statements:
@@ -46,16 +47,16 @@ def _excess(selection: Selection, subject: str, firewall: bool) -> Iterator[Prob
 
 
 def _too_many_rules(selection: Selection, subject: str) -> Iterator[Problem]:
-    if sum(map(_pairs, selection.statements)) <= _SURELY_FITS:
+    if sum(map(_count_peer_port_pairs, selection.statements)) <= _SURELY_FITS:
         return
     try:
         Program(selection.connections)
     except TooLargeError as error:
-        largest = max(selection.statements, key=_pairs)
+        largest = max(selection.statements, key=_count_peer_port_pairs)
         yield replace(largest.place, message=f"cannot load the rules for {subject}: {error}")
 
 
-def _pairs(statement: Statement) -> int:
+def _count_peer_port_pairs(statement: Statement) -> int:
     return sum(
         len(access.ports) * max(1, len(access.peers.addresses(4)) + len(access.peers.addresses(6)))
         for access in (*statement.opened, *statement.denials)

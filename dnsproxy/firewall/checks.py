@@ -64,10 +64,10 @@ PASSED: Final = 0x08000000
 AUDITED: Final = 0x80000000  # nothing is dropped or refused, also while no daemon runs
 
 # The daemon's verdict, in bits of the packet's mark that common.py uses at other places of the packet's way.
-REFUSE: Final = 0x20000000  # on a packet of the client
-RECALL: Final = 0x30000000  # the same: it undoes PASS_SERVER
-PASS_SERVER: Final = 0x10000000  # on a packet of the server, as is the next one
-PASS_BOTH: Final = 0x30000000
+REFUSE: Final = 0x20000000  # on a packet of the client: reset the connection
+RECALL: Final = 0x30000000  # on a packet of the client: undo PASS_SERVER
+PASS_SERVER: Final = 0x10000000  # on a packet of the server: its further packets bypass the queue
+PASS_BOTH: Final = 0x30000000  # on a packet of the server: the packets of both sides bypass it
 TRANSLATED: Final = 0x10000000  # on a queued packet of the client: DNAT or IPVS may change its destination
 VERDICT_BITS: Final = 0x30000000
 
@@ -124,6 +124,7 @@ def is_used(rules: Iterable[Rule]) -> bool:
 
 def queue_numbers(table: TableId) -> tuple[int, int]:
     """Return the queues for enforced and for audited connections. Each table has its own."""
+    # A table with another name gets a pair between 10,000 and 59,999, so that two daemons can run at once.
     first = 5300 if table[1] == "dnsproxy" else 10_000 + 2 * (crc32(table[1].encode()) % 25_000)
     return first, first + 1
 
@@ -141,7 +142,7 @@ def sets(settings: Settings) -> NamedSets:
 def chains(settings: Settings) -> dict[str, Chain]:
     """Return the shared chains. If the kernel has no queue, checked ports stay closed, except under audit."""
     if not uses_queue(settings):
-        verdict = ACCEPT if settings.queue == "relay" else RETURN
+        verdict = ACCEPT if settings.queue == "relay" else RETURN  # The relay of `exec` checks the names.
         return {ENFORCE: Chain(((verdict,),)), AUDIT: Chain(((ACCEPT,),))}
     return {
         **_verdict_chains(),
@@ -171,7 +172,8 @@ def _verdict_chains() -> dict[str, Chain]:
     enforce = (
         (Match("ct state", "invalid,untracked"), DROP),
         (*opening, _set(AUDITED, on=False), _goto("data")),
-        (_has(AUDITED), _has(ASKING), RETURN),  # it has not been held to the rules so far
+        # A connection that an audit has not finished checking is refused when the audit ends.
+        (_has(AUDITED), _has(ASKING), RETURN),
         (_has(ASKING), ACCEPT),
         (_has(PASSED), ACCEPT),
     )
@@ -233,6 +235,7 @@ def _cleaning_chains(settings: Settings) -> dict[str, Chain]:
 
 
 def _client_hooks(place: str, scopes: Sequence[Rule], exempt: Iterable[Rule] = ()) -> dict[str, Chain]:
+    """Return the two chains at a hook for the client's packets. Each of `scopes` selects an interface."""
     ours = Match("ct direction", "original"), _TCP
     selecting = (*exempt, *((_has(ASKING), *ours, *scope, _goto("client")) for scope in scopes))
     obeying = tuple((Mark(REFUSE), *ours, *scope, _goto("refused")) for scope in scopes)
@@ -240,17 +243,24 @@ def _client_hooks(place: str, scopes: Sequence[Rule], exempt: Iterable[Rule] = (
 
 
 def _server_hooks(place: str, scopes: Sequence[Rule]) -> dict[str, Chain]:
-    def leading(name: str) -> tuple[Rule, ...]:
+    """Return the two chains at a hook for the server's packets."""
+
+    def rules_to(name: str) -> tuple[Rule, ...]:
         ours = Match("ct direction", "reply"), _TCP
+        # A SYN-ACK is queued even with PASSED, which may be left from a former connection on this port.
         states: tuple[Rule, ...] = (_has(ASKING), *ours), (_has(PASSED), *ours, _SYN)
         return tuple((*state, *scope, _goto(name)) for state in states for scope in scopes)
 
-    return _hooked(place, _AFTER_SNAT, leading("server"), leading("passed"))
+    return _hooked(place, _AFTER_SNAT, rules_to("server"), rules_to("passed"))
 
 
 def _hooked(
     place: str, priority: int, selecting: tuple[Rule, ...], obeying: tuple[Rule, ...]
 ) -> dict[str, Chain]:
+    """Return a chain that selects packets for the queue, and one that obeys the daemon's verdict.
+
+    A packet that comes back from a queue goes on with the next chain of the hook, not with the next rule.
+    """
     return {
         f"{ENFORCE}-{place}": Chain(selecting, hook=Hook("filter", place, priority)),
         f"{ENFORCE}-{place}-verdict": Chain(obeying, hook=Hook("filter", place, priority + 1)),
@@ -262,17 +272,18 @@ def _queue_chains(settings: Settings) -> dict[str, Chain]:
     enforced, audited = queue_numbers(settings.table)
     by_xtables = settings.queue == "xtables"
     clear_verdict = Mark(VERDICT_BITS, sets=True, on=False)
+    # Where an enforced connection would be dropped or reset, an audited one passes and is no longer read.
     stop_auditing: tuple[Statement, ...] = (
         _has(AUDITED),
         _set(PASSED, on=False),
         _set(ASKING, on=False),
         ACCEPT,
     )
-    translated = () if settings.ipvs else (Match("ct status", "dnat"),)
+    translated = () if settings.ipvs else (Match("ct status", "dnat"),)  # Conntrack does not show IPVS.
     rules: dict[str, tuple[Rule, ...]] = {
         "client": (
             (_SYN, Match("tcp flags", "ack", differs=True), ACCEPT),  # the endpoint's chain comes first
-            (Match("tcp flags", "fin,rst,urg"), _goto("queue")),
+            (Match("tcp flags", "fin,rst,urg"), _goto("queue")),  # The daemon sees these even without data.
             (_goto("data"),),
         ),
         # The SYN-ACK tells where both streams begin.
@@ -286,6 +297,7 @@ def _queue_chains(settings: Settings) -> dict[str, Chain]:
         ),
         "flood": (stop_auditing, (DROP,)),
         "refused": (
+            # RECALL includes the bit of REFUSE, so its packets come here too.
             (Mark(RECALL), _has(ASKING), _set(PASSED, on=False), clear_verdict, ACCEPT),
             # Packets that waited in the queue while their connection passed are unknown to the daemon.
             (_has(ASKING, on=False), _has(PASSED), clear_verdict, ACCEPT),
@@ -318,5 +330,6 @@ def _without_data() -> Iterator[Rule]:
     """Yield the rules that accept segments without data. nftables cannot subtract, so each size has one."""
     for words in _HEADER_WORDS:
         size = Match("tcp doff", str(words))
+        # The length of IPv4 includes its header of 20 octets, while that of IPv6 counts only the payload.
         yield size, Match("ip length", str(20 + 4 * words)), ACCEPT
         yield size, Match("ip6 length", str(4 * words)), ACCEPT

@@ -26,11 +26,12 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.maps import Key
     from dnsproxy.rules.compiled import Peer
 
-FEW: Final = 4  # lists of networks that keep rules of their own
-SERVICES: Final = 300_000  # for one protocol: more than a folder may have entries
+FEW: Final = 4  # Up to this many lists of networks keep rules of their own, and are not joined.
+SERVICES: Final = 300_000  # elements for one protocol; more than the entries that a policy folder may have
 _PORT_STEP: Final = 4  # bits; so ports have four masks, and a range has about a hundred prefixes at most
 _BITS: Final = {4: 32, 6: 128}
 
+# The lists of networks that are joined into common sets, each with its ports.
 _Entries: TypeAlias = tuple[tuple[Networks, spans.Spans], ...]
 
 
@@ -63,16 +64,19 @@ def compact(
     """
     services_of = cache(_services)  # TCP and UDP, before and after DNAT, mostly have the same ones
     divided = cache(_divided)
+
+    # The size is checked before any set is built. Each peer that stays apart needs at least one rule.
     divisions, least_rules = {}, 0
     for template, peers in _by_template(clauses).items():
         _, apart = divisions[template] = divided(tuple((peer, tuple(ports)) for peer, ports in peers.items()))
         if _has_ports(template):
             least_rules += sum(map(_has_addresses, apart))
             check_size(least_rules)
+
     for template, (entries, apart) in divisions.items():
         if entries and _has_ports(template):
             yield Compact(template, services=services_of(entries))
-        elif entries:
+        elif entries:  # Without ports, one set of networks is enough.
             networks = tuple(network for peer, _ in entries for network in peer.peers.networks)
             yield Compact(template._replace(peer=Networks(Peers(networks=networks))))
         for peer, ports in apart.items():
@@ -91,16 +95,21 @@ def _has_addresses(peer: Peer) -> bool:
 
 
 def _has_ports(clause: Clause) -> bool:
+    """Tell whether a clause is for some ports of TCP, UDP or SCTP, and not for a whole protocol or ICMP."""
     return clause.ports is not None and clause.ports.protocol in PROTOCOLS and not clause.ports.is_whole
 
 
 def _by_template(clauses: Iterable[Clause]) -> dict[Clause, dict[Peer, list[spans.Span]]]:
-    """Return the ports of each peer, under all else that its clauses say."""
+    """Group the clauses by their *template*, and return the ports of each peer in each group.
+
+    A template is a clause without its peer and its port numbers, such as "allow TCP after DNAT".
+    """
     found: dict[Clause, dict[Peer, list[spans.Span]]] = {}
     by_fields: dict[object, dict[Peer, list[spans.Span]]] = {}  # the same, since making a template is slow
     for clause in clauses:
         protocol, ports = clause.ports, []
         if clause.ports and _has_ports(clause):
+            # The template keeps only the protocol, and the peer gets the first and the last port.
             protocol, ports = PortRange(clause.ports.protocol, 0, 0), [clause.ports[1:]]
         fields = (
             clause.allows,
@@ -120,6 +129,7 @@ def _by_template(clauses: Iterable[Clause]) -> dict[Clause, dict[Peer, list[span
 
 def _worth_joining(ports_of: Mapping[Peer, spans.Spans]) -> Iterator[Networks]:
     """Yield the networks that go into one set: the smallest, as long as there is room."""
+    # A list needs one element for each pair of an address prefix and a port prefix.
     sizes = {
         peer: sum(spans.count_blocks(peer.peers.addresses(version)) for version in VERSIONS)
         * max(1, spans.count_blocks(ports, _PORT_STEP))
@@ -144,6 +154,7 @@ def _prefixes(peer: Networks, version: int) -> list[tuple[int, int]]:
 
 
 def _services(entries: _Entries) -> tuple[Services, ...]:
+    """Return the sets of services for these networks and ports: one for each IP version and pair of masks."""
     by_masks: dict[tuple[int, int, int], set[tuple[int, int]]] = {}
     for peer, ports in entries:
         port_prefixes = spans.blocks(ports, 16, _PORT_STEP)

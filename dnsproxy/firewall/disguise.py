@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _AFTER_NAT: Final = -99  # priorities
 AFTER_FILTERS: Final = 100_000
 
-# A rule that only a kernel takes which lets us write to packets. Newer ones refuse it in a user namespace.
+# This rule tests whether the kernel lets us write to packets. Newer kernels refuse it in a user namespace.
 SAMPLE: Final[Rule] = (Rewrite("udp dport", str(DNS_PORT)),)
 
 _NOT_INTERCEPTED: Final[Rule] = Match("ct original zone", "0"), ACCEPT
@@ -53,6 +53,7 @@ def chains(settings: Settings) -> dict[str, Chain]:
         for interface in interfaces
         for rule in _disguise(settings, ports)
     ]
+    # A transparent query has had port 53 all along, and gets the port of its socket here too.
     final_ports = *ports, *settings.transparent_ports
     restoring = [rule for port in final_ports for rule in _change_port(settings.zones(port), DNS_PORT, port)]
     found = {

@@ -46,6 +46,7 @@ def not_from_host(settings: Settings) -> tuple[Rule, ...]:
 
 def may_be_translated(settings: Settings) -> tuple[Match, ...]:
     """Return the matches for the two places behind IPVS, where conntrack does not tell of a translation."""
+    # On output, a packet has no incoming interface. On input, its destination is local.
     return (Match("iif", "0"), Match("fib daddr type", "local")) if settings.ipvs else ()
 
 

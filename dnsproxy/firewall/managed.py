@@ -41,6 +41,7 @@ def arrives(interface: ManagedInterface, *, differs: bool = False) -> Match:
 
 
 def _wrong_link(version: int) -> Rule:
+    """Return the rule that marks a packet if its source address is bound to another link than it came by."""
     sender = f"{IP[version]} saddr"
     return (
         Lookup((sender,), LINKED[version]),
@@ -71,7 +72,7 @@ _NEWCOMER_RULES: Final = tuple(
 def bridge_part(sets: NamedSets) -> tuple[Chain, NamedSets]:
     """Return the chain for the table of the family "bridge", and the sets that its rules name."""
     rules, names = BRIDGE_CHAIN.rules, [*LINKED.values(), *LINKS.values()]
-    if OPEN_LINKS in sets:
+    if OPEN_LINKS in sets:  # Only a container engine has this set; see `engine_sets`.
         rules += _NEWCOMER_RULES
         names += [*SINGLE.values(), OPEN_LINKS]
     return BRIDGE_CHAIN._replace(rules=rules), {name: sets[name] for name in names}
@@ -117,6 +118,7 @@ def published_ports(interfaces: Iterable[ManagedInterface]) -> Iterator[Rule]:
 
 
 def _has_engine(interfaces: Iterable[ManagedInterface]) -> bool:
+    """Tell whether one of the interfaces is a bridge of Docker or Podman. Only those have `others`."""
     return any(interface.others is not None for interface in interfaces)
 
 
@@ -140,6 +142,7 @@ def engine_sets(force: InForce) -> NamedSets:
         taken_servers = _taken_servers(force, endpoint)
         for address in endpoint.single_addresses:
             version = version_of(address)
+            # A key with b"" is a single value and no range, and the element of a set leads to no chain.
             sets[SINGLE[version]][address, b""] = ""
             for port in endpoint.published:
                 sets[PUBLISHED[version]][socket_key(address, *port), b""] = ""
@@ -150,8 +153,10 @@ def engine_sets(force: InForce) -> NamedSets:
 
 
 def _taken_servers(force: InForce, endpoint: Endpoint) -> tuple[bytes, ...]:
-    if is_selected(force, endpoint):
+    """Return the DNS servers on its bridge or on this host for which we intercept a container's queries."""
+    if is_selected(force, endpoint):  # A server on its own bridge would be a way around its policy.
         return endpoint.neighbour_servers
+    # A relay on this host passes queries on as the host's own, so the host's policy would judge them.
     return endpoint.relays if host_is_judged(force) else ()
 
 

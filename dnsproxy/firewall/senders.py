@@ -37,7 +37,8 @@ def sets(settings: Settings) -> NamedSets:
 
 def chains(settings: Settings) -> dict[str, Chain]:
     """Return the shared chain. A rule can load only a given level, so the deepest one that exists counts."""
-    if not settings.judges_programs:  # Both settings need Linux 5.13, which has brought `socket cgroupv2`.
+    # `socket cgroupv2` needs Linux 5.13, which only `firewall.host`, units and users require anyway.
+    if not settings.judges_programs:
         return {}
     rules: list[Rule] = []
     ports = "th sport", "th dport"

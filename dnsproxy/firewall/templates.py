@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 TABLE: TableId = ("inet", "dnsproxy")
 
+# These two are indexed by whether a set has ports.
 _KEYS = {False: "ipv{}_addr", True: "ipv{}_addr . inet_proto . inet_service"}
 _MATCHES = {False: "{} daddr", True: "{} daddr . meta l4proto . th dport"}
 _ESTABLISHED = "ct state established,related accept"
@@ -151,6 +152,7 @@ def uncovered(endpoints: EndpointTable, listen: Iterable[tuple[str, int]], port:
 
 
 def _routed(endpoints: EndpointTable) -> list[Endpoint]:
+    """Return the endpoints whose packets this host forwards: all but itself, its units and its users."""
     return [
         endpoint
         for endpoint in endpoints.endpoints
@@ -229,6 +231,7 @@ def _text(
             "set `sets: {table: inet NAME}`, or write your own rules that use the sets"
         )
     head = [f"# {line}".rstrip() for line in f"{what}\n\n{_ONCE_MORE.format(name=name)}".splitlines()]
+    # `flush chain` fails for a chain that does not exist, so each is first declared with only its hook.
     bare = [
         _block(f"chain {title}", [line for line in rules[:1] if "hook" in line])
         for title, rules in chains.items()

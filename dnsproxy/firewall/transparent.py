@@ -49,9 +49,10 @@ def own_addresses(force: InForce, settings: Settings) -> dict[int, str]:
 
 
 def choosing(addresses: Mapping[int, str], port: int, nat_only: Iterable[str] = ()) -> Iterator[Rule]:
-    """Yield the rules that choose this way for the query of a client. Other queries pass them."""
+    """Yield the rules that put a client's query into the zone of a transparent port, unless it needs NAT."""
     for version in addresses:
         server, by_nat = (f"{IP[version]} daddr",), NAT_SERVERS[version]
+        # Each query renews the timeout of such a server.
         yield Lookup(server, by_nat), Update(by_nat, server)
         yield (
             Match("iif", "0", differs=True),  # not from this host
@@ -69,6 +70,7 @@ def chains(addresses: Mapping[int, str], settings: Settings) -> dict[str, Chain]
     if not (settings.transparent_ports and settings.rewrites):
         return {}
     ours = [(Match("ct original zone", str(port)), _ORIGINAL) for port in settings.transparent_ports]
+    # If another program's DNAT has changed the port, the server is noted for NAT, and the query is dropped.
     other_port = (
         (Match(f"{protocol} dport", str(DNS_PORT), differs=True), Verdict("goto", "dnsproxy/other-port"))
         for protocol in ("udp", "tcp")
@@ -78,11 +80,13 @@ def chains(addresses: Mapping[int, str], settings: Settings) -> dict[str, Chain]
         (Match("meta nfproto", f"ipv{version}"), Update(NAT_SERVERS[version], (f"ct original {ip} daddr",)))
         for version, ip in IP.items()
     )
+    # A query that we drop ourselves must not count as one that another firewall has dropped.
     not_lost = Match("ct state", "new"), Verdict("jump", ARRIVAL)
     # An ICMP error belongs to the same connection, and has to stay as it is.
     is_query: list[Rule] = [
         (*rule, Match("meta l4proto", protocol)) for rule in ours for protocol in ("udp", "tcp")
     ]
+    # Conntrack still has the server's address, as the source of the reply that it expects.
     to_server = ((Rewrite(f"{ip} daddr", f"ct reply {ip} saddr"),) for ip in IP.values())
     replies = (
         (Match(field, str(port)), Rewrite(field, str(DNS_PORT)))
@@ -90,18 +94,18 @@ def chains(addresses: Mapping[int, str], settings: Settings) -> dict[str, Chain]
         for field in ("udp sport", "tcp sport")
     )
     return {
-        "dnsproxy/divert": _leading(is_query, Verdict("goto", "dnsproxy/to-host"), "prerouting", _LAST),
+        "dnsproxy/divert": _hook_chain(is_query, Verdict("goto", "dnsproxy/to-host"), "prerouting", _LAST),
         "dnsproxy/to-host": Chain((*other_port, *to_host)),
         "dnsproxy/other-port": Chain((*remembering, not_lost, (DROP,))),
-        "dnsproxy/undivert": _leading(
+        "dnsproxy/undivert": _hook_chain(
             is_query, Verdict("goto", "dnsproxy/to-server"), "input", _AFTER_OUR_FILTER
         ),
         "dnsproxy/to-server": Chain(tuple(to_server)),
         # If this host has just lost the address, the query must not travel on.
-        "dnsproxy/diverted": _leading(is_query, DROP, "forward", _FIRST),
+        "dnsproxy/diverted": _hook_chain(is_query, DROP, "forward", _FIRST),
         "dnsproxy/replies": Chain(tuple(replies), hook=Hook("filter", "output", _FIRST)),
     }
 
 
-def _leading(conditions: list[Rule], verdict: Verdict, place: str, priority: int) -> Chain:
+def _hook_chain(conditions: list[Rule], verdict: Verdict, place: str, priority: int) -> Chain:
     return Chain(tuple((*rule, verdict) for rule in conditions), hook=Hook("filter", place, priority))

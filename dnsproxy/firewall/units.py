@@ -49,13 +49,14 @@ DIRECT_DNS: Final = "dnsproxy/dns-units-direct"
 _LABELS: Final = "dnsproxy/label"
 _BEFORE_MASQUERADING, _BEFORE_OWN_PORTS, _AFTER_COUNTING = 90, -2, AFTER_FILTERS + 2  # priorities
 
-FROM_LINK: Final = Match("ip6 saddr", "fe80::-fe81::")
+FROM_LINK: Final = Match("ip6 saddr", "fe80::-fe81::")  # a link-local sender
 _TCP: Final = Match("meta l4proto", "tcp")
 # The last packets of a TCP connection are sent after its program has closed the socket. They have no user,
-# and some have no control group either.
+# and some have no control group either. No user has the ID 0xFFFFFFFF, so this matches each packet with one.
 _HAS_OWNER: Final = Match("meta skuid", str(0xFFFF_FFFF), differs=True)
 _KINDS: Final = (KEEPING_ZONES, PROXY_ZONES)
 _BOTH_KINDS: Final = 0xFFFF ^ KEEPING_ZONES ^ PROXY_ZONES  # a mask under which an endpoint's zones are equal
+# This mask also drops the endpoint's number, so the test matches the zones of all units and users.
 _IN_ANY_ZONE: Final = Match(
     f"ct original zone & {_BOTH_KINDS & -ZONES_OF_A_KIND}", str(KEEPING_ZONES & PROXY_ZONES)
 )
@@ -63,9 +64,9 @@ _IN_ANY_ZONE: Final = Match(
 # The outer packets of a tunnel count as those of the program that has sent the inner one. All programs share
 # that flow, so refusing one of them must not mark it as revoked.
 SHARED_FLOW: Final[Rule] = (
-    Match("iif", "0"),
+    Match("iif", "0"),  # from this host
     Match("meta l4proto", "udp"),
-    Label(labels.ANY, labels.ANY, differs=True),
+    Label(labels.ANY, labels.ANY, differs=True),  # No unit or user has opened the flow.
     PROHIBITED,
 )
 
@@ -92,6 +93,7 @@ def _label(endpoint: Endpoint) -> int:
 
 
 def _streams(endpoint: Endpoint) -> str:
+    """Return the name of the set with the source ports of an endpoint's DNS connections over TCP."""
     return unit_streams(number_of(endpoint.key))
 
 
@@ -104,13 +106,14 @@ def _dns_chain(endpoint: Endpoint) -> str:
 
 
 def to_endpoints(endpoints: Sequence[Endpoint], others: Verdict) -> Iterator[Rule]:
-    """Yield the rules that lead from the output hook to the chains. Other owners' go to `others`."""
+    """Yield the output rules that lead to these endpoints' chains. Other programs' packets go to `others`."""
     yield Match("ct state", "new"), Verdict("jump", _LABELS)
     # Conntrack may give a new connection the entry of an old one from the same port.
     yield Match("ct state", "established"), Match("tcp flags", "syn"), Verdict("jump", _LABELS)
     for sender, endpoint in _senders(endpoints):
         yield sender, Verdict("goto", chain_name(endpoint))
     yield _HAS_OWNER, others
+    # The packets that are left have no owner any more, so the label of their connection tells the endpoint.
     for endpoint in endpoints:
         yield _TCP, Label(_label(endpoint), labels.FIELD), Verdict("goto", chain_name(endpoint))
     # NAT leaves an invalid packet alone, so it would reach the server that the query was meant for.
@@ -120,6 +123,7 @@ def to_endpoints(endpoints: Sequence[Endpoint], others: Verdict) -> Iterator[Rul
 
 def _zone_numbers(endpoints: Sequence[Endpoint], settings: Settings) -> dict[Endpoint, int]:
     """Return the place of each endpoint among the zones of a kind. It changes only after a collision."""
+    # Each port of the proxy is also the number of a zone (intercept.py), which no endpoint may get.
     ports = (port for port in settings.redirect_ports if port - port % ZONES_OF_A_KIND in _KINDS)
     taken = {port % ZONES_OF_A_KIND for port in ports}
     if len(endpoints) + len(taken) > ZONES_OF_A_KIND:
@@ -149,7 +153,7 @@ def chains(
         _dns_chain(endpoint): Chain(tuple(_in_own_zones(endpoint, rules, kinds, zones[endpoint])))
         for endpoint, rules in dns_rules.items()
     }
-    direct: list[Rule] = []
+    direct: list[Rule] = []  # for queries that are sent to a listener on another port than 53
     labelling: list[Rule] = []
     for sender, endpoint in _senders(endpoints):
         direct.append((sender, Zone(PROXY_ZONES + zones[endpoint]), ACCEPT))
@@ -192,6 +196,8 @@ def _guard() -> Iterator[Rule]:
 def _source_rules(endpoint: Endpoint, number: int) -> Iterator[Rule]:
     """Yield the rules that give the queries in an endpoint's zones the addresses of that endpoint."""
     in_zones = Match(f"ct original zone & {_BOTH_KINDS}", str((KEEPING_ZONES + number) & _BOTH_KINDS))
+    # A socket that asks a server such as fe80::1 gets its reply only through a link-local address. That rule
+    # comes first, because the one for all of IPv6 would match too.
     for prefix in sorted(endpoint.prefixes, key=lambda prefix: not prefix.is_link_local):
         sender = FROM_LINK if prefix.is_link_local else Match("meta nfproto", f"ipv{prefix.version}")
         yield in_zones, sender, SourceNat(str(prefix.network_address))

@@ -59,6 +59,7 @@ def _noting_rules(versions: frozenset[int], skipped: Rule, verdict: Verdict) -> 
         # Behind DNAT these two differ, and either may be the learned one.
         original = TAG, f"ct original {_IP[version]} daddr"
         final = TAG, f"{_IP[version]} daddr"
+        # The limit is only for new notes. An existing note is always renewed.
         has_no_note = Lookup(original, USED[version], differs=True)
         rules.append((family, has_no_note, Limit(NEW_NOTES_RATE, NEW_NOTES_BURST, over=True), verdict))
         rules.append((family, Update(USED[version], original), Update(USED[version], final)))

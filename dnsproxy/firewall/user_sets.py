@@ -29,6 +29,7 @@ def with_mark(name: str, owner: str, address: bytes) -> str:
 
 def has_mark(text: str, owner: str, address: bytes) -> bool:
     """Tell whether a comment has our mark for this address."""
+    # The first test spares most other comments the checksum.
     return text.endswith(")") and text.endswith(mark_for(owner, address))
 
 
@@ -64,7 +65,10 @@ class UserContent(dict[bytes, str]):
         self._note_mark(address, text)
 
     def add_expiring(self, address: bytes, text: str) -> None:
-        """Add a single address with a timeout if it is surely the user's. Any other counts as missing."""
+        """Add a single address that has a timeout, if the lack of our mark shows that it is the user's.
+
+        An element that may be ours counts as missing, so that it is written again without a timeout.
+        """
         if self.owner and not has_mark(text, self.owner, address):
             self[address] = ""
 

@@ -29,9 +29,10 @@ _NO_PORTS: Final = tuple(Match("meta l4proto", name, differs=True) for name in (
 
 def chain(mark: int) -> Chain:
     """Return the chain that reports each destination once a minute. `mark` is that of our own queries."""
-    rules = [(*match, RETURN) for match in _without_destination(mark)]
+    rules = [(*match, RETURN) for match in _not_reported(mark)]
     notes: list[Rule] = []
-    # In the place of the destination port, ICMP has a checksum, which differs in each packet.
+    # In the place of the destination port, ICMP has a checksum, which differs in each packet. So for a
+    # protocol without ports, the key has the first two octets instead (ICMP's type and code).
     for protocols, port in ((), "th dport"), (_NO_PORTS, "th sport"):
         for version, ip in IP.items():
             name, key = WATCHED[version], (f"{ip} daddr", "meta l4proto", port)
@@ -41,7 +42,7 @@ def chain(mark: int) -> Chain:
     return Chain((*rules, *notes, (Log(WATCH_REPORT, LOG_GROUP),)), hook=_HOOK)
 
 
-def _without_destination(mark: int) -> list[Rule]:
+def _not_reported(mark: int) -> list[Rule]:
     """Return the matches for packets that need no rule of their own in the file from `init sets`."""
     matches: list[Rule] = [
         (Match("oifname", '"lo"'),),
