@@ -19,6 +19,7 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import TYPE_CHECKING
 
+from measure import process_time
 from page import print_if_missed, print_table
 
 from dnsproxy.demo.lab import require, wait_for
@@ -58,20 +59,13 @@ listen tls
 """
 
 
-def cpu_seconds(pid: int) -> float:
-    """Return the CPU time of all threads of a process."""
-    return (
-        sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
-    )
-
-
 def measure(pid: int, work: Callable[[], object], aftermath: float = 0.0) -> tuple[float, float]:
     """Return the CPU time of a process and the wall time of some work, in seconds."""
-    cpu, start = cpu_seconds(pid), time.monotonic()
+    cpu, start = process_time(pid), time.monotonic()
     work()
     seconds = time.monotonic() - start
     time.sleep(aftermath)
-    return cpu_seconds(pid) - cpu, seconds
+    return process_time(pid) - cpu, seconds
 
 
 def handshakes() -> None:
@@ -169,10 +163,10 @@ def print_floods() -> None:
     rows, percentiles = [], []
     for kind in "", *hello_flood.FLOODS:
         with hello_flood.flooded_site() as place:
-            before = cpu_seconds(place.proxy.pid)
+            before = process_time(place.proxy.pid)
             with hello_flood.flood(place, kind, FLOOD_RATE) if kind else nullcontext():
                 *waits, repeated = place.other.call(bystander)
-            load = (cpu_seconds(place.proxy.pid) - before) / FLOOD_SECONDS
+            load = (process_time(place.proxy.pid) - before) / FLOOD_SECONDS
         times = []
         for seconds in waits:
             percentiles.append(1e3 * quantiles(seconds, n=100)[98])

@@ -9,13 +9,13 @@ from __future__ import annotations
 import select
 import time
 from contextlib import nullcontext
-from pathlib import Path
 from statistics import median, quantiles
 from typing import TYPE_CHECKING
 
 import dns.message
 from helpers.router import flooded_home
 from helpers.router.home import BY_UPSTREAM, PROXY, outcome
+from measure import process_time
 from page import print_if_missed, print_table
 
 if TYPE_CHECKING:
@@ -26,14 +26,7 @@ AIM_MS = 20
 RATE = 200  # queries of the bystander in a second
 QUERIES = SECONDS * RATE
 TIMEOUT = 5  # seconds to wait after the last query
-TICKS = 100  # of a process's CPU time in a second
 CASES = (("", 0), ("a dead server", 20_000), ("denied names", 20_000), ("one cached name", 200_000))
-
-
-def cpu_seconds(pid: int) -> float:
-    """Return the CPU time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS
 
 
 def ask_steadily(sock: socket.socket) -> list[float]:
@@ -60,10 +53,10 @@ def ask_steadily(sock: socket.socket) -> list[float]:
 def measure(kind: str, rate: int) -> list[str]:
     """Return the row for one flood. Without a `kind`, there is none."""
     with flooded_home.flooded_home() as home, flooded_home.client_socket(home.app) as sock:
-        used_before, began = cpu_seconds(home.proxy.pid), time.monotonic()
+        used_before, began = process_time(home.proxy.pid), time.monotonic()
         with flooded_home.flood(home, home.pihole, kind, rate) if kind else nullcontext():
             seconds = ask_steadily(sock)
-        load = (cpu_seconds(home.proxy.pid) - used_before) / (time.monotonic() - began)
+        load = (process_time(home.proxy.pid) - used_before) / (time.monotonic() - began)
     times = median(seconds), quantiles(seconds, n=100)[98], max(seconds)
     label = f"up to {rate:,} a second for {kind}" if kind else "none"
     return [

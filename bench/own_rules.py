@@ -9,6 +9,7 @@ from statistics import median
 from helpers.router import sites
 from helpers.router.home import document
 from helpers.router.own_rulesets import ALLOWLIST, TEMPLATE
+from measure import process_time
 from page import print_if_missed
 
 RULES = 10_000
@@ -39,11 +40,6 @@ def status_seconds(site: sites.Site) -> float:
     return seconds
 
 
-def cpu_seconds(pid: int) -> float:
-    """Return the CPU time of all threads of a process."""
-    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
-
-
 def main() -> None:
     """Print the table."""
     with sites.site() as site:
@@ -61,12 +57,12 @@ def main() -> None:
         times = []
         for words, chain in CHAINS.items():
             site.router.run("iptables-restore", stdin=blocklist(chain))
-            start = cpu_seconds(pid)
+            start = process_time(pid)
             times.append(median(status_seconds(site) for _ in range(ROUNDS)))
-            before = cpu_seconds(pid)
+            before = process_time(pid)
             busy = (before - start) / ROUNDS
             time.sleep(IDLE_SECONDS)
-            idle = (cpu_seconds(pid) - before) / IDLE_SECONDS
+            idle = (process_time(pid) - before) / IDLE_SECONDS
             print(f"| {words} | {times[-1] * 1000:.0f} | {busy * 1000:.0f} | {idle * 1000:.1f} |")
         print_if_missed("the time that the other rules add to status", max(times) - times[0], 0.5)
 

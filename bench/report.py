@@ -1,6 +1,7 @@
 """What was measured, as tables and a chart, and how it compares with our aims.
 
-A ratio is taken within each round, and the median of these counts: a disturbance hits both sides.
+For an aim, a ratio is taken within each round, because a disturbance then hits both sides. The page instead
+divides the medians that its tables show, so that a reader can check the result.
 """
 
 from __future__ import annotations
@@ -241,23 +242,16 @@ def tables(results: Results) -> list[str]:
 
 
 def _real_traffic(results: Results) -> list[str]:
-    cases = [(name, traffic.title, "dnsdist") for name, traffic in TRAFFIC.items()]
-    ours = "dnsproxy, cached"
-    plain = _middle(results, "t plain", ours)
+    # The table of known names has the plain case already.
+    cases = [(name, traffic.title, "dnsdist") for name, traffic in TRAFFIC.items() if name != "t plain"]
     rows = []
     for scenario, title, peer in (*cases, ("n", "a node with 110 clients", "CoreDNS")):
-        cost = _middle(results, scenario, ours)
-        if not cost:
-            continue
-        beside_plain = f"{cost / plain:.2f}" if plain else f"({cost:.1f} µs)"
-        theirs = f"{peer.lower()}, cached"
-        beside_peer = ""
-        if ratio := _ratio(results, scenario, ours, theirs):
-            failures = _failures(results.loads[scenario][theirs], _expected_codes(scenario))
-            beside_peer = f"{ratio:.2f} of {peer}{failures}"
-        rows.append([title, beside_plain, beside_peer])
-    head = ["CPU for a cached query", "as a multiple of the first row", "beside another program"]
-    return page.table(head, rows)
+        loads, expected = results.loads.get(scenario, {}), _expected_codes(scenario)
+        ours = _spread(loads.get("dnsproxy, cached"), expected)
+        theirs = _spread(loads.get(f"{peer.lower()}, cached"), expected)
+        if ours:
+            rows.append([title, ours, f"{peer}: {theirs}" if theirs else ""])
+    return page.table(["other cached queries, CPU µs per query", "dnsproxy", "another program"], rows)
 
 
 def _known(results: Results) -> list[str]:
@@ -285,10 +279,11 @@ def _with_sets(results: Results) -> list[str]:
 
 
 def _beside_smartdns(results: Results) -> list[str]:
-    ratios = {title: _ratio(results, *case) for title, case in BESIDE_SMARTDNS.items()}
-    sentences = [
-        f"{title} takes {ratio:.2f} times the CPU of SmartDNS." for title, ratio in ratios.items() if ratio
-    ]
+    sentences = []
+    for title, (scenario, our_label, their_label) in BESIDE_SMARTDNS.items():
+        ours, theirs = _middle(results, scenario, our_label), _middle(results, scenario, their_label)
+        if ours and theirs:
+            sentences.append(f"{title} takes {ours / theirs:.1f} times the CPU of SmartDNS.")
     return [*sentences, ""] if sentences else []
 
 
@@ -298,7 +293,7 @@ def _ours(results: Results) -> list[str]:
     for kind in ("names", "patterns"):
         if sizes := results.loads.get(f"g {kind}"):
             few, many = sizes
-            ratio = _ratio(results, f"g {kind}", many, few)
+            ratio = _cost(sizes[many]) / _cost(sizes[few])
             lines.append(f"- With {many}, a query costs {ratio:.2f} times as much as with {few}.")
     if results.restarts:
         gap = median(each.gap for each in results.restarts)
