@@ -220,13 +220,17 @@ def test_the_map_names_every_page():
 # -- the first screen, and what the tables promise ------------------------------------------------------
 
 
-def test_the_readmes_first_screen_has_both_commands_and_the_guides():
-    first = "\n".join((TREE / "README.md").read_text().splitlines()[:32])
-    assert "pipx install ." in first
+def test_the_readme_begins_with_the_sample_policy_and_both_commands_and_then_has_the_guides():
+    lines = (TREE / "README.md").read_text().splitlines()
+    first, second = "\n".join(lines[:40]), "\n".join(lines[40:80])
+    excerpt = first.partition("```yaml\n")[2].partition("```")[0]
+    assert "matchPattern" in excerpt
+    assert excerpt in (TREE / "config/host/policies.d/names.yaml").read_text()
     assert "make run" in first
     assert "make test" in first
+    assert "pipx install ." in second
     for guide in "tutorial", "exec", "router", "host", "containers", "kubernetes", "dyndns":
-        assert f"docs/{guide}.md" in first
+        assert f"docs/{guide}.md" in second
 
 
 def test_the_reference_has_every_command_and_metric():

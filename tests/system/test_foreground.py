@@ -109,6 +109,20 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     assert reaches(host, LISTED, OTHER) == [True, True]
 
 
+def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
+    require("dig")
+    example = (TREE / "README.md").read_text().partition("```sh\n")[2].partition("```")[0]
+    first_terminal, second_terminal = re.split("(?m)^#.*", example)
+    start_daemon(host, first_terminal)
+
+    answer, _, listing = follow(host, second_terminal).partition("\n")
+
+    assert answer == SITES[LISTED]
+    assert answer in listing
+    assert "NXDOMAIN" in host.sh(f"dig @127.0.0.1 {OTHER}")
+    assert reaches(host, OTHER) == [True]
+
+
 def test_the_image_can_take_the_place_of_the_daemon(host):
     Docker(host).load(project_image())
     follow(host, "nft -f config/host/sets.nft")

@@ -23,7 +23,6 @@ from system.sets_host import (
     Host,
     commands_after,
 )
-from system.systemd import TREE
 
 NATIVE, CILIUM = blocks(RESTRICT, "yaml")
 # Like an SSH session, this connection is older than the rules, and this side speaks first after them.
@@ -49,10 +48,6 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host.step("5. Load your rules", **{"systemctl enable --now dnsproxy-rules": SESSION})
     host.assert_restricted(LISTED, MATCHED, USUAL)
     host.assert_ends_well("sets.md")
-    readme = (TREE / "README.md").read_text()
-    assert NATIVE in readme
-    assert host.sh(f"getent hosts {LISTED}") in readme
-    assert re.search("elements = { (.*) }", readme)[1] in host.sh("nft list set inet allowlist allowed4")
 
     host.sh(f"ip address add {NEXT_WAN}/24 dev wan; ip route add default via {GATEWAY} src {NEXT_WAN}")
     wait_for(lambda: f"myip={NEXT_WAN}" in box.log("provider"), "the update under the rules", 90)
