@@ -39,7 +39,7 @@ class Backlog:
         """Deliver an answer to its queries later. Return False if the caller has to do it now."""
         if self._call_later is None or self._octets >= OCTETS:
             return False
-        if not self._queues:
+        if not self._queues:  # Otherwise the next step is scheduled already.
             self._call_later(PAUSE, self._step)
         for query in queries:
             query.client.occupy(1)
@@ -54,7 +54,7 @@ class Backlog:
             endpoint = next(iter(self._queues))
             queue = self._queues.pop(endpoint)
             query, answer = queue.popleft()
-            if queue:
+            if queue:  # The endpoint goes to the end of the line with its other answers.
                 self._queues[endpoint] = queue
             query.client.occupy(-1)
             self._octets -= len(answer.wire)

@@ -53,7 +53,7 @@ class Bucket:
         self._names: OrderedDict[bytes, None] = OrderedDict()  # the last one that was paid for is at the end
 
     def resize(self, size: int) -> None:
-        """Follow another budget."""
+        """Change the size of the budget. After an increase, an earlier refusal no longer counts."""
         if size > self.size:
             self.refused_at = -inf
         self.size = size
@@ -72,7 +72,7 @@ class Bucket:
         return self.cost(name) <= self.left(now)
 
     def can_spare(self, name: bytes, now: float) -> bool:
-        """Tell whether to renew an answer that the cache has. The lower half is kept for new names."""
+        """Tell whether to refresh a cached answer. Only new names may use the last half of the budget."""
         is_repeat = name in self._names
         return self.left(now) >= self.size / 2 if is_repeat else self.can_pay(name, now)
 
@@ -121,6 +121,7 @@ class Budgets:
                 self._removed.discard(endpoint.key)
             elif endpoint.key in self.buckets:
                 self._removed.add(endpoint.key)
+        # An endpoint that comes back would get a full bucket, so its old one stays until it has refilled.
         for key in list(self._removed):
             if self.buckets[key].left(self._last_payment) == self.buckets[key].size:
                 del self.buckets[key]

@@ -29,10 +29,11 @@ class DeniedTargets:
         """Return the verdict that replaces that of a query, if a deny entry matches one of its targets."""
         key = view.endpoint.key
         denied = [target for target in targets if view.verdict(target).by_deny]
+        # An enforced denial takes precedence over an audited one.
         target = min(denied, key=lambda target: view.verdict(target).audited, default=None)
         if target is None:
             if self._targets.find(key, name, 0.0):
-                self._targets.add(Alias(key, name, -inf, b""))
+                self._targets.add(Alias(key, name, -inf, b""))  # An expired entry replaces the old target.
             return None
         self._targets.add(Alias(key, name, inf, target))
         return as_alias(verdict, target, view.verdict(target))
@@ -43,6 +44,7 @@ class DeniedTargets:
         known = self._targets.find(view.endpoint.key, name, 0.0) if view.denied_names else None
         if known is None or verdict.by_deny or not (denial := view.verdict(known.owner)).by_deny:
             return verdict
+        # A name that is refused itself must not appear to pass because its target is only audited.
         if denial.audited and not (verdict.allowed or verdict.audited):
             return verdict
         return as_alias(verdict, known.owner, denial)

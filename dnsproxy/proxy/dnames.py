@@ -41,7 +41,7 @@ def learn(aliases: Aliases, query: Query, answer: Answer, start: float, earliest
             expiry = min(expiry, aliases.expiry(key, query.name, query.owner))
         former_expiry = aliases.extend(key, DNAME + target, DNAME + owner, expiry, OLD_NAMES)
         aliases.extend(key, ANY_DNAME, ANY_DNAME, expiry)
-        if former_expiry <= start:
+        if former_expiry <= start:  # The DNAME is new to this endpoint.
             query.client.packets.clear()  # A ready reply would not count for the old name.
 
 
@@ -58,6 +58,7 @@ def link_old_names(aliases: Aliases, view: View, name: bytes, now: float) -> Non
             if len(found) > OLD_NAMES:
                 return
             verdict, expiry = view.verdict(old_name), min(new_expiry, dname_expiry)
+            # The search ends at a loop, and at a name that `deny` refuses.
             if old_name == name or (verdict.by_deny and not verdict.audited):
                 continue
             if verdict.allowed or verdict.grants.grants:
@@ -71,7 +72,7 @@ def link_old_names(aliases: Aliases, view: View, name: bytes, now: float) -> Non
 def _old_names(aliases: Aliases, key: str, name: bytes, now: float) -> Iterator[tuple[bytes, float]]:
     """Yield the names that a single DNAME turns into a name, each with the expiry of that DNAME."""
     cut = 0
-    while name[cut]:
+    while name[cut]:  # Try each zone above the name as the target of a DNAME.
         cut += 1 + name[cut]
         for alias in aliases.find_all(key, DNAME + name[cut:], now):
             old_name = name[:cut] + alias.owner.removeprefix(DNAME)

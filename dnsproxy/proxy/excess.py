@@ -16,12 +16,12 @@ MEMORY: Final = 1.0  # seconds after a flooder's last refusal during which its e
 
 
 class Excess:
-    """`limit` is that of all queries in flight. Until `floods_until`, some client counts as a flooder."""
+    """Divides the `limit` of all queries in flight among the clients."""
 
     def __init__(
         self, clients: Clients, flights: Flights, floods: Floods, counts: dict[str, int], limit: int
     ) -> None:
-        self.floods_until = 0.0
+        self.floods_until = 0.0  # Until then, at least one client counts as a flooder.
         self._clients = clients
         self._flights = flights
         self._floods = floods
@@ -30,6 +30,8 @@ class Excess:
 
     def is_crowded(self, client: Client) -> bool:
         """Tell whether a client has its share of the queries in flight. Room is always left for others."""
+        # `waiting` counts everybody's queries, so the endpoint's own count twice, and it can get only half of
+        # the room that others leave. Those of one address in a network count three times, for a third.
         taken = self._flights.waiting + client.places.taken
         if client.address_places is not None:
             taken += client.address_places.taken
@@ -48,11 +50,11 @@ class Excess:
         self, datagrams: list[Datagram], now: float, replies: list[bytes], peers: list[Any]
     ) -> list[Datagram]:
         """Add replies and their peers for the UDP queries of crowded flooders. Return the other datagrams."""
-        clients = self._clients.known[False]
+        clients = self._clients.known[False]  # the clients over UDP
         of_flooders: dict[Client, list[Datagram]] = {}
         others = []
         for datagram in datagrams:
-            client = clients.get(datagram[1])
+            client = clients.get(datagram[1])  # by the client's key
             if client is not None and now < client.floods_until:
                 of_flooders.setdefault(client, []).append(datagram)
             else:

@@ -23,12 +23,13 @@ class Pace:
     def __init__(self) -> None:
         self.sent = 0
         self.failed = 0
+        # Each query takes one, and RATE come back in a second. It can be negative.
         self._tokens = float(RATE)
         self._updated_at = -inf
         self._counted = 0  # the part of `sent` that has taken its tokens
-        self._judged = 0  # the part of `sent` that `failed` no longer refers to
+        self._sample_start = 0  # the value of `sent` when `failed` was last reset
         self._wanted = RATE  # the rate that we last aimed at
-        self._ceiling = inf
+        self._ceiling = inf  # the highest rate that we use; only failures lower it
         self._rests_until = -inf
 
     def allowance(self, now: float, backlog: int) -> int:
@@ -46,19 +47,21 @@ class Pace:
         self._update(now)
         if now < self._rests_until:
             return 1.0
+        # After its first burst, warm-up slows down to half of RATE.
         return max(1 / self._ceiling, 2 / RATE if self._tokens < -BURST else 0.0)
 
     def _update(self, now: float) -> None:
+        """Take the tokens for the queries since the last call, and slow down if many have failed."""
         elapsed, self._updated_at = now - self._updated_at, now
         tokens = self._tokens + elapsed * RATE - (self.sent - self._counted)
         self._tokens, self._counted = max(-MOST_DEBT, min(tokens, RATE)), self.sent
         self._ceiling += elapsed / RECOVERY
-        sample = self.sent - self._judged
+        sample = self.sent - self._sample_start
         was_idle = elapsed > REST  # Then our queries have not caused the failures.
         if sample < SAMPLE and not was_idle:
             return
-        if 4 * self.failed >= sample and not was_idle:
+        if 4 * self.failed >= sample and not was_idle:  # A quarter of the queries have failed.
             if now >= self._rests_until:  # One outage lowers the rate once, however long it lasts.
                 self._ceiling = max(1.0, min(self._ceiling, self._wanted) / 2)
             self._rests_until = now + REST
-        self._judged, self.failed = self.sent, 0
+        self._sample_start, self.failed = self.sent, 0

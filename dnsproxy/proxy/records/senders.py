@@ -73,8 +73,8 @@ def _beside_units(sender: Sender) -> str:
 
 
 def remember(senders: dict[Sender, float], sender: Sender, now: float) -> None:
-    """Add a sender to the last times of some. Transient units give way first."""
-    if "@" in sender.unit:
+    """Note when a sender was last seen. Beyond the limit, the oldest one goes, a transient unit first."""
+    if "@" in sender.unit:  # The instances that a socket starts for its connections count as one unit.
         sender = Sender(_INSTANCE_OF_CONNECTION.sub("@.service", sender.unit), sender.user)
     senders[sender] = now
     if len(senders) > SENDERS:
@@ -92,7 +92,7 @@ class QuerySenders:
         self.endpoints: Collection[str] = ()
         self.find: Callable[[object, object, float], Sender | None] = lambda _sink, _peer, _now: None
         self.on_rules: Callable[[InForce], None] = lambda _force: None
-        self.forwarders: dict[bytes, Forwarder] = {}  # of the host's names, if they were the last to ask
+        self.forwarders: dict[bytes, Forwarder] = {}  # by name, if a resolver was the last to ask for it
         self._of_endpoint: Counter[str] = Counter()  # the lookups in this second
         self._of_name: Counter[tuple[str, bytes]] = Counter()
         self._second_ends = 0.0

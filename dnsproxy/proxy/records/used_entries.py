@@ -59,7 +59,7 @@ class UsedEntries:
         recent = self._recent.get(endpoint)
         if (recent is not None and name in recent) or not query.is_from_client:
             return
-        if recent is None:
+        if recent is None:  # Any name uses a rule for `*`, so the endpoint's first one is enough.
             recent = self._recent[endpoint] = set()
             self._note_catch_alls(endpoint, now)
         recent.add(name)
