@@ -22,6 +22,7 @@ def inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
     """Return the present prefixes of the inside interfaces, if the settings' `defaults` ask for that."""
     if not config.has(Behaviour.INSIDE_PREFIXES):
         return ()
+    # The clients of this firewall are only pods or containers.
     if config.firewall.has_clients and not config.firewall.inside:
         return ()
     try:

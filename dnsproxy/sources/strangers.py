@@ -31,7 +31,7 @@ class HeldQueries:
         self, sender: bytes, judge: Callable[[float], None], interfaces: Iterable[ManagedInterface]
     ) -> bool:
         """Keep a query from behind one of the interfaces. False if it has waited, or if there is no room."""
-        if self._releasing:
+        if self._releasing:  # This query is being judged after its wait, and must not wait again.
             return False
         if sender not in self._held:
             if not _is_behind(sender, interfaces):
@@ -76,9 +76,9 @@ def is_newcomer(sender: bytes, endpoints: EndpointTable, interfaces: Sequence[Ma
         return False
     bridge, routed = _way_to(sender)
     others = next((interface.others for interface in holding if fnmatchcase(bridge, interface.name)), None)
-    if others is None or routed:
+    if others is None or routed:  # A container would be directly on one of these bridges.
         return False
-    if bridge not in others.bridges:
+    if bridge not in others.bridges:  # The bridge has only containers.
         return True
     # The bridge also has other machines, which must not wait. Only a look at its veths tells them apart.
     candidates = (veth for veth in veths.scan() if veth.master == bridge and veth.number not in others.veths)

@@ -34,6 +34,7 @@ class Unrestricted:
 
     def rules(self, endpoints: EndpointTable, policy: Policy) -> tuple[EndpointTable, Policy]:
         """Return the endpoints and the policy to put in force instead of these."""
+        # If endpoints already have 0.0.0.0/0 and ::/0, no client is without one.
         if self._admits_strangers and not all(claim in endpoints.claims for claim in _STRANGERS.prefixes):
             endpoints = endpoints.beside([_STRANGERS])
         if self._policy is None or policy.statements != self._originals:

@@ -1,4 +1,7 @@
-"""The work of a service that runs outside its slice, and so outside its policy: containers and sessions."""
+"""The work of a service that runs outside its slice, and so outside its policy: containers and sessions.
+
+`shown` are the properties of a service, as `systemctl show` prints them.
+"""
 
 from __future__ import annotations
 
@@ -123,6 +126,7 @@ def _engine_verb(command: Command) -> str:
 
 
 def _of_container(unit: str, command: Command, shown: Properties, coverage: Coverage) -> Finding:
+    """Return the finding for a command that uses a container. Only a certain way out is a Caveat."""
     if _is_rootless(command, shown):
         # Podman moves to the user's own systemd instance if there is one.
         problem = f"has {unit}, whose rootless containers may leave its policy"
@@ -144,6 +148,7 @@ def _of_container(unit: str, command: Command, shown: Properties, coverage: Cove
 
 
 def _of_session(unit: str, session: sessions.Session, coverage: Coverage) -> Finding:
+    """Return the finding for a login session, as `su` opens one, which moves programs out of the slice."""
     program, user, is_certain = session
     account = _account(user)
     if account is None:  # It may be a variable, so nobody can tell whether it has a policy.

@@ -1,4 +1,9 @@
-"""What this host knows of the units and users that documents list: their slices, and their ways around us."""
+"""What this host knows of the units and users that documents list: their slices, and their ways around us.
+
+The firewall knows the services of an endpoint by their systemd slice. Their *gate* is a unit that keeps them
+from starting before the kernel has the rules for that slice. A *caveat* says why a policy may not work.
+`shown` are the properties from `systemctl show`, and are empty if systemd does not answer.
+"""
 
 from __future__ import annotations
 
@@ -124,6 +129,7 @@ class LocalEndpoints:
         return EndpointTable([self._completed.get(each, each) for each in table.endpoints], table.host)
 
     def _present(self, endpoint: Endpoint) -> Endpoint:
+        """Return an endpoint with the present number of its slice, its user IDs and its caveat."""
         number = cgroups.number(slice_path(endpoint.key)) if endpoint.units else 0
         return replace(
             endpoint,
@@ -165,6 +171,8 @@ class LocalEndpoints:
             if endpoints == list(self._completed):  # Otherwise a reload has brought newer ones meanwhile.
                 self._subordinates = subordinates
             coverage = Coverage(users_with_policy, self._has_containers, self._counts_subordinates)
+            # Asking systemd is expensive, so it is done only if one of these cheap signs has changed.
+            # `period` changes by itself when a recheck is due.
             helpers = _shared_resolvers(), os.access(_SYSTEM_BUS, os.F_OK)
             has_caveats = any(map(_joined_caveat, self._findings.values()))
             period = time.monotonic() // (RECHECK_CAVEATS if has_caveats else RECHECK)
@@ -238,7 +246,7 @@ def findings(endpoint: Endpoint, coverage: Coverage) -> list[Finding]:
     for unit in endpoint.units:
         # systemd shows no template, but it shows any instance of one.
         shown = systemd.show(unit.replace("@.service", "@dnsproxy.service"), _PROPERTIES)
-        found += _of_unit(endpoint.key, unit, shown, running, resolvers)
+        found += _caveats_of_unit(endpoint.key, unit, shown, running, resolvers)
         if shown.get("LoadState") == ["loaded"]:
             found += unit_work.findings(unit, shown, coverage)
             found += filter_remarks(endpoint.key, unit, shown, _name_servers())
@@ -246,7 +254,7 @@ def findings(endpoint: Endpoint, coverage: Coverage) -> list[Finding]:
     for name in _unknown_names(endpoint):
         found.append(Caveat(f"lists the unknown user {name!r}", UNKNOWN_USER_FIX, gap=True))
     if endpoint.users:
-        found += _of_users(endpoint.users[0].name, resolvers)
+        found += _caveats_of_users(endpoint.users[0].name, resolvers)
         found += subordinate_remarks(endpoint.uids, coverage)
     return list(dict.fromkeys(found))
 
@@ -282,6 +290,7 @@ def subordinate_remarks(uids: Sequence[int], coverage: Coverage) -> Iterator[Rem
 
 
 def _resolv_conf_remarks(unit: str, shown: Properties, running: Mapping[str, str]) -> Iterator[Remark]:
+    """Yield a remark if a service sees a copy of systemd-resolved's files that is not kept up to date."""
     problem = f"has {unit}, whose resolv.conf does not follow the host's while it runs"
     mounts = _mounts(shown)
     if RESOLVED_FOLDER / "stub-resolv.conf" in mounts:  # The drop-ins of 0.4.0 mount the single files.
@@ -295,13 +304,13 @@ def _resolv_conf_remarks(unit: str, shown: Properties, running: Mapping[str, str
 def _mounts(shown: Properties) -> dict[Path, Path]:
     """Return the source of each read-only bind mount of a service, by its target."""
     mounts = {}
-    for entry in systemd.words(shown, "BindReadOnlyPaths"):
+    for entry in systemd.words(shown, "BindReadOnlyPaths"):  # [-]SOURCE[:TARGET[:OPTIONS]]
         source, _, rest = entry.removeprefix("-").partition(":")
         mounts[Path(rest.partition(":")[0] or source)] = Path(source)
     return mounts
 
 
-def _of_users(name: str, resolvers: Sequence[Path]) -> Iterator[Caveat]:
+def _caveats_of_users(name: str, resolvers: Sequence[Path]) -> Iterator[Caveat]:
     set_up = f"run `dnsproxy init user {shlex.quote(name)}`, and the steps that it prints"
     if RESOLVED_FOLDER in resolvers:
         problem = "has users whose lookups go through nss-resolve, around the proxy"
@@ -329,7 +338,7 @@ def _shared_resolvers() -> list[Path]:
     return found
 
 
-def _of_unit(
+def _caveats_of_unit(
     key: str, unit: str, shown: Properties, running: Mapping[str, str], resolvers: Sequence[Path]
 ) -> Iterator[Caveat]:
     set_up = f"run `dnsproxy init unit {unit}`, and the steps that it prints"
@@ -354,12 +363,12 @@ def _of_unit(
     if outside:
         fix = f"run `systemctl restart {' '.join(outside)}`" if is_gated else set_up
         yield Caveat(f"has {', '.join(outside)} running outside {slice_name(key)}", fix, gap=True)
-    elif shown and not is_gated and shown.get("LoadState") != ["masked"]:
+    elif shown and not is_gated and shown.get("LoadState") != ["masked"]:  # A masked unit cannot start.
         yield Caveat(f"has {unit}, which would start without its slice or its gate", set_up, gap=True)
     if systemd.words(shown, "PAMName"):
         problem = f"has {unit}, which PAMName= moves out of its slice"
         yield Caveat(problem, "remove that setting, or list its user under `users` instead", gap=True)
-    if shown and is_gated:
+    if shown and is_gated:  # Otherwise `init unit` has to be run anyway, which also mends these.
         for name in _loose_sockets(key, unit, shown):
             yield Caveat(f"has {unit}, which gets a socket from {name} outside its slice", set_up, gap=True)
         for folder in resolvers:

@@ -56,11 +56,12 @@ class Translator:
                     policies.get(ours) or self._policies.get(ours) or labels.policy_of(ours, self._host)
                 )
                 errors += [Problem(f"{SOURCE}/{container.name}", 0, 0, "", error) for error in policy.errors]
-            elif not container.started:
+            elif not container.started:  # A stopped container stays an endpoint only if it has our labels.
                 continue
             errors += [
                 Problem(f"{SOURCE}/{container.name}", 0, 0, "", error) for error in labels.misspelt(container)
             ]
+            # The caveat needs the original container, which still has the networks that we cannot filter.
             caveat = networks.caveat(inventory.containers[container.id], inventory, here, self._settings.dns)
             places = [(port.addresses, port.link) for port in container.attachments]
             resolution = self._resolution(container, inventory, here)
@@ -70,6 +71,7 @@ class Translator:
                 known = inputs, _endpoint(container, policy, caveat, resolution)
             endpoints[container.id] = known
         self._policies, self._endpoints = policies, endpoints
+
         bridges = dict.fromkeys((*networks.bridges(inventory, here), *self._settings.interfaces))
         gateways = {
             text for container in containers for port in container.attachments for text in port.gateways
@@ -78,6 +80,7 @@ class Translator:
         return Contribution(
             tuple(endpoint for _, endpoint in endpoints.values()),
             tuple(policies[key].statement for key in sorted(policies)),
+            # Podman's DNS server listens at the gateway of each network.
             dns_servers=frozenset(map(from_text, gateways if inventory.podman else ())),
             peers=self._peers(policies.values(), here),
             hosts=networks.podman_hosts(containers) if inventory.podman else {},
@@ -115,7 +118,7 @@ def _without_stale_claims(inventory: Inventory, here: Host) -> Iterator[Containe
     """
     names: set[str] = set()
     addresses: set[str] = set()
-    for container in reversed(inventory.containers.values()):
+    for container in reversed(inventory.containers.values()):  # The latest one wins a name or an address.
         attachments = tuple(
             attachment
             for attachment in container.attachments
@@ -126,7 +129,7 @@ def _without_stale_claims(inventory: Inventory, here: Host) -> Iterator[Containe
         )
         name = container.name
         if name in names or len(name) > MAX_ENDPOINT_NAME:
-            name = f"{name[: MAX_ENDPOINT_NAME - 13]}_{container.id[:12]}"
+            name = f"{name[: MAX_ENDPOINT_NAME - 13]}_{container.id[:12]}"  # with the engine's short ID
         names.add(name)
         addresses.update(address for attachment in attachments for address in attachment.addresses)
         unchanged = (name, attachments) == (container.name, container.attachments)
@@ -136,7 +139,8 @@ def _without_stale_claims(inventory: Inventory, here: Host) -> Iterator[Containe
 def _endpoint(
     container: Container, policy: LabelPolicy | None, caveat: Caveat | None, resolution: _Resolution
 ) -> Endpoint:
-    # To a selector, `any:dnsproxy.name` is `dnsproxy.name`.
+    # Only we may set NAME and POLICY, or a container could choose another one's policy. That includes keys
+    # with a prefix, because a selector takes `any:dnsproxy.name` for `dnsproxy.name`.
     given = {
         key: value for key, value in container.labels.items() if key.rpartition(":")[2] not in (NAME, POLICY)
     }
@@ -151,7 +155,7 @@ def _endpoint(
         ),
         source=SOURCE,
         managed=True,
-        links=links if all(links) else (),
+        links=links if all(links) else (),  # If one veth is unknown, it may send through any.
         inherited=inherited,
         caveat=caveat,
         published=container.published,

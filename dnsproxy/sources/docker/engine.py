@@ -61,8 +61,8 @@ class Engine:
         self._session = aiohttp.ClientSession(
             f"http://{'engine' if scheme == 'unix' else place}",
             connector=aiohttp.UnixConnector(place) if scheme == "unix" else None,
-            timeout=aiohttp.ClientTimeout(),
-            read_bufsize=MAX_EVENT // 2,
+            timeout=aiohttp.ClientTimeout(),  # no limit, because the stream of events never ends
+            read_bufsize=MAX_EVENT // 2,  # aiohttp accepts a line of twice this size.
         )
         return self
 

@@ -24,8 +24,8 @@ THIS_HOST: Final = "host-gateway"  # in the place of an address
 HOST_NAMES: Final = ("host.docker.internal", "host.containers.internal")
 
 
-def _table(extra_hosts: Iterable[str]) -> dict[str, list[str]]:
-    """Return the addresses of each name. The engine's names for the host mean it, unless they have others."""
+def _addresses_by_name(extra_hosts: Iterable[str]) -> dict[str, list[str]]:
+    """Parse entries of the form NAME:ADDRESS. The HOST_NAMES mean this host, unless an entry has them."""
     table: dict[str, list[str]] = {}
     for entry in extra_hosts:
         aliases, _, address = entry.partition(":")
@@ -39,9 +39,10 @@ def with_fixed_names(statement: Statement, extra_hosts: Iterable[str], host: Gro
 
     Only a name that is written out counts: `*` does not open the services of the host.
     """
-    table = _table(extra_hosts)
+    table = _addresses_by_name(extra_hosts)
     accesses: list[Access] = []
     for pattern, grant in statement.grants:
+        # With a check, a connection has to show one of these names.
         shown = (grant.server_names or (pattern,)) if grant.check else ()
         for peers in _peers(table.get(pattern.text.removesuffix("."), ()), host):
             name, ports = names.from_text(pattern.text), port_ranges(grant)
@@ -71,7 +72,8 @@ def addresses(container: Container, inventory: Inventory) -> dict[bytes, bytes]:
     if not inventory.podman:  # Docker means the gateway of its default network
         gateways = [*inventory.networks.get(DEFAULT_NETWORK, Network()).gateways, *gateways]
     found = {}
-    for name, (address, *_) in _table(container.extra_hosts).items():
+    for name, (address, *_) in _addresses_by_name(container.extra_hosts).items():
+        # Podman always writes the HOST_NAMES into the file, but Docker does so only on request.
         is_given = inventory.podman or any(name in entry.lower() for entry in container.extra_hosts)
         if is_given and gateways:
             with suppress(ValueError):

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Statement
     from dnsproxy.sources.docker.objects import Container
 
+_MOST_ERRORS: Final = 5  # that are reported for one container
 _EVERYTHING: Final[list[object]] = ["*", "0.0.0.0/0", "::/0"]
 
 
@@ -31,7 +32,7 @@ class PolicyLabels(NamedTuple):
     own: tuple[tuple[str, str], ...]
     inherited: tuple[str, ...]
     extra_hosts: tuple[str, ...] = ()  # of the container: these names have their address without a query
-    lost_image: bool = False
+    lost_image: bool = False  # The image is gone, so any label may have come from it.
     inherited_deny: str | None = None  # the value of the image's DENY, which counts because it only restricts
 
 
@@ -59,7 +60,7 @@ def misspelt(container: Container) -> list[str]:
         *map(spelling.of_container_label, own),
         *map(spelling.of_container_annotation, container.annotations),
     )
-    return sorted(filter(None, errors))[:5]
+    return sorted(filter(None, errors))[:_MOST_ERRORS]
 
 
 def policy_of(labels: PolicyLabels, host: Group | None = None) -> LabelPolicy:
@@ -73,6 +74,7 @@ def policy_of(labels: PolicyLabels, host: Group | None = None) -> LabelPolicy:
         return policy._replace(statement=with_fixed_names(policy.statement, labels.extra_hosts, host))
     except Exception as error:  # whatever is in these labels, other containers go on
         reason = error.problems[0].message if isinstance(error, DocumentError) else repr(error)
+        # We do not know what DENY should deny, and a policy in a file may allow that, so it denies all.
         denies = DENY in dict(labels.own) or labels.inherited_deny is not None
         statement = _statement(name, [], "enforce", _EVERYTHING if denies else None)
         return LabelPolicy(name, statement, (f"{ALLOW}: {reason}; its labels allow nothing",))
@@ -97,15 +99,17 @@ def _policy_name(labels: PolicyLabels) -> str:
 
 
 def _read(name: str, labels: PolicyLabels) -> LabelPolicy:
+    """Make a policy of the labels. Each known label is taken out of `own`, so the unknown ones remain."""
     own = dict(labels.own)
     deny_text = own.pop(DENY, labels.inherited_deny)
+    # With DENY alone, everything else stays allowed.
     # An empty DENY is how a container switches off that of its image.
     only_denies = deny_text is not None and ALLOW not in own and not labels.inherited
     allow, errors = _entries(own.pop(ALLOW, ""))
     deny, deny_errors = _entries(deny_text or "", DENY)
     if (mode := own.pop(MODE, "enforce")) not in ("audit", "enforce"):
         errors.append(f"{MODE}: expected audit or enforce, not {mode!r}")
-    # That of the image counts as "true", which only restricts.
+    # If the image has CHECK_NAMES, it counts as "true" whatever its value, because that only restricts.
     check_names = own.pop(CHECK_NAMES, "true" if CHECK_NAMES in labels.inherited else "false")
     if check_names not in ("true", "false"):
         errors.append(f"{CHECK_NAMES}: expected true or false, not {check_names!r}")
@@ -124,7 +128,7 @@ def _read(name: str, labels: PolicyLabels) -> LabelPolicy:
         f"{key}: this label may be inherited from the image, so it can only restrict access; {advice}"
         for key in labels.inherited
     ]
-    return LabelPolicy(name, statement, tuple(errors[:5]))
+    return LabelPolicy(name, statement, tuple(errors[:_MOST_ERRORS]))
 
 
 def _statement(
@@ -132,7 +136,7 @@ def _statement(
 ) -> Statement:
     """Return one statement for both labels. Each is read alone, so that a rule names its own label."""
     denying = _read_document(DENY_PLACE, containers.document(name, None, mode, deny or []))
-    if allow is None:
+    if allow is None:  # Unlike an empty list, this leaves open whatever is not denied.
         return denying
     allowing = _read_document(PLACE, containers.document(name, allow, mode, check_names=check_names))
     return replace(allowing, denials=denying.denials, denied_names=denying.denied_names)

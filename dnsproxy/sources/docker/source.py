@@ -54,10 +54,10 @@ class DockerSource:
         self._former = FormerFirewall()
         self._read_former: Callable[[], Awaitable[FormerFirewall]] | None = None
         self._unlisted: Contribution | None = None  # in force until the inventory is complete
-        self._is_overdue = False  # the first listing
+        self._is_overdue = False  # The first listing has taken longer than FIRST_LISTING.
         self._watcher: Watcher | None = None
         self._addresses: set[bytes] = set()  # of the containers that were published last
-        self._outage = ""
+        self._outage = ""  # why the engine cannot be reached
         self._logged: tuple[Problem, ...] = ()
         self._changed = asyncio.Event()
 
@@ -108,6 +108,7 @@ class DockerSource:
             self._watcher.links_changed()
 
     def _route_changed(self, gateway: bytes | None) -> None:
+        """Publish again if a route through a container has changed. None means that events were lost."""
         if gateway is None or gateway in self._addresses:
             self._changed.set()
 
@@ -148,12 +149,14 @@ class DockerSource:
             )
 
     async def _publish_unlisted(self, publish: Publish) -> None:
+        """Publish provisional rules (unlisted.py) while the engine has never listed its containers."""
         reason = self._outage or ("the engine has not responded" if self._is_overdue else "")
         errors = (Problem(SOURCE, 0, 0, "", f"no container is known yet: {reason}"),) if reason else ()
         self._log(errors)
         if self._unlisted is None:
             here, links = await asyncio.to_thread(lambda: (networks.survey(), veths.scan()))
             containers = Unlisted(self._settings, here, links, self._former)
+            # These rules would treat running containers as unknown, so the engine first gets some time.
             if containers.are_running and not reason:
                 return
             self._unlisted = containers.contribution()

@@ -32,7 +32,7 @@ def usual_bridges(settings: DockerSection, here: networks.Host) -> list[str]:
 
 
 class Unlisted:
-    """The containers as the kernel shows them. `are_running`: there is one at least."""
+    """The containers as far as the kernel shows them. `are_running` tells whether there are any."""
 
     def __init__(
         self, settings: DockerSection, here: networks.Host, links: Sequence[Veth], former: FormerFirewall
@@ -40,6 +40,7 @@ class Unlisted:
         self._holds = settings.unknown == "hold"
         self._former = former
         self._bridges = usual_bridges(settings, here)
+        # These bridges have containers that the firewall of an earlier process knew.
         self._governed = sorted(
             {link.master for link in links if link.master and link.addresses & former.addresses}
         )

@@ -32,7 +32,9 @@ UNEXPLAINED: Final = (0.5, 1.0, 2.0, 3.5, 5.0)
 LATE_ADDRESS: Final = (0.05, 0.05, 0.1, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)  # pauses between questions for one
 STOPPED: Final = 100  # containers that are kept after their end, for `learn` and `why`
 
-_NETWORKS, _BUILDS, _NEWEST = "networks", "builds", "newest"  # keys of work, beside the IDs of containers
+# A *key* names something to read: it is the ID of a container, or one of these words. They stand for all
+# networks, the running steps of BuildKit, and the containers that were created last.
+_NETWORKS, _BUILDS, _NEWEST = "networks", "builds", "newest"
 
 
 class Watcher:
@@ -46,8 +48,8 @@ class Watcher:
         self._changed = changed
         self._tasks = asyncio.TaskGroup()
         self._reading: dict[str, asyncio.Task[None]] = {}
-        self._outdated: set[str] = set()
-        self._failed: set[str] = set()
+        self._outdated: set[str] = set()  # the keys that have to be read, or read again
+        self._failed: set[str] = set()  # the keys whose last reading has failed
         self._addressless: set[str] = set()  # the IDs of running containers whose address is being asked for
         self._starting: dict[str, float] = {}  # IDs, with the time of their last event
         self._links_changed = asyncio.Event()
@@ -62,7 +64,7 @@ class Watcher:
         subscribed = asyncio.Event()
         async with self._tasks:
             self._tasks.create_task(self._follow_events(subscribed))
-            await subscribed.wait()
+            await subscribed.wait()  # before the listing, so that no change falls between the two
             await self._list()
             await asyncio.wait(self._reading.values())
             self.listed = True
@@ -94,7 +96,7 @@ class Watcher:
                 self._refresh(_NETWORKS)
 
     async def _follow_links(self) -> None:
-        """Read who may have a new link: a build step has no event, and those of Podman come late."""
+        """Look for the owner of a new link at once: a build step has no event, and Podman's come late."""
         while True:
             await self._links_changed.wait()
             self._links_changed.clear()
@@ -112,12 +114,12 @@ class Watcher:
             present = {port.number for port in await asyncio.to_thread(veths.bridge_ports) if port.is_veth}
             self._inventory.other_veths &= present
             if new := present - seen:
-                self._tasks.create_task(self._explain(new))
+                self._tasks.create_task(self._find_owners(new))
             seen = present
             await asyncio.sleep(0.2)  # one new link makes a dozen events
             await self._ports_changed.wait()
 
-    async def _explain(self, links: set[int]) -> None:
+    async def _find_owners(self, links: set[int]) -> None:
         """List the containers until some veths are theirs. Those that remain belong to other programs."""
         for earlier, later in pairwise((0.0, *UNEXPLAINED)):
             await asyncio.sleep(later - earlier)
@@ -171,6 +173,8 @@ class Watcher:
         links = {link.number for link in (await self._scan()).values()}
         for key in running.keys() | known.keys():
             container, entry = known.get(key), running.get(key, {})
+            # A known container is up to date if the list agrees on whether it runs, and on its addresses.
+            # An address whose veth is gone counts as a difference.
             if not (
                 self.listed
                 and container
@@ -184,6 +188,7 @@ class Watcher:
             self._refresh(_BUILDS)
 
     def _refresh(self, key: str) -> None:
+        """Have an object read. If that is under way, its task reads it once more afterwards."""
         self._outdated.add(key)
         if key not in self._reading:
             self._reading[key] = self._tasks.create_task(self._read(key))
@@ -219,12 +224,14 @@ class Watcher:
         self._changed()
 
     async def _read_newest(self) -> None:
+        """Find new containers of Podman before their events arrive."""
         for entry in await self._engine.get("/containers/json", limit="5"):
             if entry["Id"] not in self._inventory.containers:
                 self._starting[entry["Id"]] = asyncio.get_running_loop().time()
                 self._refresh(entry["Id"])
 
     async def _read_containers(self, key: str) -> None:
+        """Bring one container up to date, or with the key _BUILDS all build steps."""
         containers = await self._inspect(key)
         for container in containers:
             _check_addresses(container)
@@ -235,7 +242,7 @@ class Watcher:
             if await self._inspect(key) != containers:
                 self._outdated.add(key)
                 return
-        self._put(key, [await self._completed(container, links) for container in containers])
+        self._update_inventory(key, [await self._completed(container, links) for container in containers])
         if key not in self._addressless and any(container.awaits_address for container in containers):
             self._addressless.add(key)
             self._tasks.create_task(self._ask_for_address(key))
@@ -247,9 +254,9 @@ class Watcher:
             container = objects.read_container(await self._engine.get(f"/containers/{key}/json"))
         except NotFoundError:
             return []
-        return [await self._with_way_out(container)]
+        return [await self._with_overlay_gateway(container)]
 
-    async def _with_way_out(self, container: Container) -> Container:
+    async def _with_overlay_gateway(self, container: Container) -> Container:
         """Add the link that Docker gives a container in an overlay network, if no other one has a gateway."""
         if any(port.gateways for port in container.attachments):
             return container
@@ -270,7 +277,7 @@ class Watcher:
         """Return the newest link of each address, from a shared scan that begins after this call."""
         begun = self._scans
         async with self._scanning:
-            if self._scans == begun:
+            if self._scans == begun:  # Otherwise another task has scanned while we waited for the lock.
                 self._scans += 1
                 links = await asyncio.to_thread(veths.scan)
                 self._links = {address: link for link in links if link.master for address in link.addresses}
@@ -279,6 +286,7 @@ class Watcher:
     async def _completed(self, container: Container, links: dict[bytes, veths.Veth]) -> Container:
         """Return a container with its links, and with the origin of its labels."""
         known = self._inventory.containers.get(container.id)
+        # A restarted container has new veths, so its former links do not count.
         same_run = known.attachments if known and known.started == container.started else ()
         attachments = tuple(_linked(attachment, links, same_run) for attachment in container.attachments)
         if any(not port.link and port.network not in self._inventory.networks for port in attachments):
@@ -303,7 +311,8 @@ class Watcher:
             return None
         return objects.inherited_keys(container.labels, (image.get("Config") or {}).get("Labels") or {})
 
-    def _put(self, key: str, containers: Sequence[Container]) -> None:
+    def _update_inventory(self, key: str, containers: Sequence[Container]) -> None:
+        """Replace what was known under a key. No containers means that they were removed."""
         known = self._inventory.containers
         former = [step.id for step in known.values() if step.is_build_step] if key == _BUILDS else [key]
         for gone in former:
@@ -316,7 +325,7 @@ class Watcher:
         for oldest in stopped[:-STOPPED]:
             del known[oldest]
             self._starting.pop(oldest, None)
-        if key not in stopped:
+        if key not in stopped:  # It runs or is gone, so it is no longer about to start.
             self._starting.pop(key, None)
         if former or containers:
             self._changed()

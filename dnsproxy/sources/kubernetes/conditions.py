@@ -48,7 +48,7 @@ class Outcome(NamedTuple):
 
     @property
     def condition_reason(self) -> str:
-        """The reason in the condition, which tells apart a policy whose egress is enforced whole."""
+        """The reason in the condition. It is `EgressOnly` if only the ingress rules are not enforced."""
         return "EgressOnly" if self.reason == "PartlyEnforced" and not self.warning else self.reason
 
 
@@ -78,7 +78,10 @@ def _joined(problems: Iterable[Problem]) -> str:
 
 
 def ranked(cluster: Cluster, policies: Policies) -> Iterator[tuple[Policy, int]]:
-    """Yield each policy with this node's place in the line of its reporters. A node not ready has none."""
+    """Yield each policy with this node's rank among its reporters, or nothing if the node is not ready.
+
+    All agents work out the same order. It starts at a node that depends on the policy, to spread the work.
+    """
     nodes = sorted(node.name for node in cluster.nodes.objects.values() if node.ready)
     if cluster.node in nodes:
         place = nodes.index(cluster.node)
@@ -145,6 +148,7 @@ class Conditions:
         return now < start + length
 
     def _due(self, now: float) -> Iterator[tuple[Resource, Policy, _Status]]:
+        """Yield the policies whose condition is missing or outdated, and is this node's to write by now."""
         stored = {
             status.uid: (resource, status)
             for resource, statuses in self._stored.items()
@@ -163,6 +167,7 @@ class Conditions:
             if is_missing:
                 self._missing_since[uid, generation] = formerly_missing.get((uid, generation), now)
                 waited = now - self._missing_since[uid, generation]
+            # The first REPORTERS nodes write at once, and their number doubles every STEP_IN seconds.
             is_our_turn = (rank // REPORTERS).bit_length() * STEP_IN <= waited
             if is_our_turn and not self._is_paused(resource, now):
                 outcome = outcome_of(policy)

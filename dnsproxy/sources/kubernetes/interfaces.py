@@ -27,7 +27,7 @@ def arrives_by(link: Veth) -> str:
 
 
 def pattern_of(link: Veth) -> str:
-    """Return that interface as a pattern."""
+    """Return the bridge of a link, or else a pattern such as `cali*` for its name and those of its kind."""
     if link.master:
         return link.master
     for pattern in USUAL_INTERFACES:

@@ -45,6 +45,7 @@ def while_waiting(wanted: Assignment, in_force: Assignment, waiting: Collection[
                     kept[policy] = None
         else:
             pods.append(pod)
+    # A new pod stays unknown if it would lack one of its policies, or would get an outdated one.
     pods += [pod for pod in newcomers if not any(policy.selects(pod) for policy in (*waiting, *kept))]
     return Assignment(pods, [*kept, *ready])
 

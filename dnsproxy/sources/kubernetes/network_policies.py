@@ -57,6 +57,7 @@ class NetworkPolicies:
             if policies and not is_allowed:
                 names = tuple(sorted(policy["metadata"]["name"] for policy in policies))
                 other_end = _workload(peer) if peer is not None else None
+                # Any of these selectors would do for a further policy, because its pods are isolated already.
                 simplest = min((policy["spec"].get("podSelector", {}) for policy in policies), key=len)
                 refusals.append(
                     PluginRefusal(direction, names, _workload(subject), other_end, address, port, simplest)
@@ -70,12 +71,13 @@ class NetworkPolicies:
         service = next((service for service in services if address in service.addresses), None)
         if service is None:
             return await self._pod_at(address), destination
-        unknown = None, destination._replace(port=None)
+        unknown = None, destination._replace(port=None)  # Without a port, the caller reports no refusal.
         if not service.selector or port is None or port not in service.targets:
             return unknown
         selector = ",".join(f"{key}={value}" for key, value in service.selector.items())
         target = service.targets[port]
         for pod in await self._pods(service.namespace, labelSelector=selector, limit="20"):
+            # A Service's target is a number, or the name of a port that each pod defines for itself.
             number = next((named.number for named in pod.ports if named.name == target), target)
             for own in pod.addresses:
                 if isinstance(number, int) and len(own) == len(address):
@@ -127,6 +129,7 @@ class NetworkPolicies:
 
 
 def _has_port(entries: list[Json] | None, port: Port, server: Pod | None) -> bool:
+    """Tell whether the ports of a rule include a port. An empty list means all ports."""
     if not entries:
         return True
     protocol, number = port
@@ -134,7 +137,7 @@ def _has_port(entries: list[Json] | None, port: Port, server: Pod | None) -> boo
         if PROTOCOLS[entry.get("protocol", "TCP")] != protocol:
             continue
         first = entry.get("port")
-        if isinstance(first, str):
+        if isinstance(first, str):  # the name of a port of the server's pod
             if server is not None and (first, protocol, number) in server.ports:
                 return True
         elif first is None or first <= number <= (entry.get("endPort") or first):

@@ -57,7 +57,7 @@ class Survey(NamedTuple):
     attachments: Sequence[Attachment] = ()
     addresses: frozenset[bytes] = frozenset()
     local_dns: frozenset[bytes] = frozenset()
-    ebpf: str = ""
+    ebpf: str = ""  # the name of a network plugin that forwards packets past netfilter
     uplinks: frozenset[str] = frozenset()
     bridges: frozenset[str] = frozenset()
     ways_out: Mapping[int | None, Sequence[rtnetlink.Link]] = MappingProxyType({})
@@ -127,18 +127,16 @@ class Placed(NamedTuple):
 
 
 class LocalPods:
-    """Finds the links of pods. `bound` has, by UID, the last known restarts and links of each.
-
-    `configured` are the interfaces that the operator has named. `further` has, by UID, the links of each pod
-    that only the kernel knows of.
-    """
+    """Finds the links of pods. `configured` are the interfaces that the operator has named."""
 
     def __init__(self, configured: Sequence[str] = ()) -> None:
+        # By UID, the links of each pod that only the kernel knows of, and neither the cache nor the API.
         self.further: dict[str, dict[bytes, Veth]] = {}
         self._configured = list(configured)
+        # By UID, each pod's count of restarts and the numbers of its links, as of when it last had links.
         self.bound: dict[str, tuple[int, list[int]]] = {}
         self.interfaces: set[str] = set()  # that pods were ever seen behind
-        self._linked: dict[str, Pod] = {}
+        self._linked: dict[str, Pod] = {}  # the pods that had a link in the last call of `place`
 
     def place(self, listed: Iterable[Pod], node: Survey) -> list[Placed]:
         """Return all pods that run or are about to, also those that have no link yet."""
@@ -150,10 +148,13 @@ class LocalPods:
             for attachment in node.attachments
             for address, link in _attached(attachment, node)
         }
+
+        # First find the links that the cache or the API tells. Addresses are reused, so the newest pod wins.
         taken = set(owners)
         found = []
         for pod in sorted(pods, key=lambda pod: pod.created, reverse=True):
-            # An annotation must not give a pod the sandbox of another. A static pod's UID has no dashes.
+            # The cache knows a static pod by the UID in an annotation, which has no dashes. Any other value
+            # is ignored, or a pod could claim the sandbox of an ordinary one by writing that annotation.
             uid = pod.uid if "-" in pod.sandbox_uid else pod.sandbox_uid
             own = {address: owner for address, owner in owners.items() if owner[0].uid == uid}
             links = {address: link for address, (_, link) in own.items()} or self._by_address(
@@ -165,7 +166,9 @@ class LocalPods:
                 self.interfaces.update(map(pattern_of, links.values()))
             if links or pod.uid in current:
                 found.append((pod, links, {attachment for attachment, _ in own.values()}))
-        # Only now, and for the oldest pod first: a pod with NET_ADMIN can give a further link any address.
+
+        # Then add the further links in each pod's namespace. A pod with NET_ADMIN can give these any address,
+        # so they get only the addresses that are left, and the oldest pod comes first.
         self.further, placed = {}, []
         for pod, links, attached in reversed(found):
             every_link = _in_same_namespace(links.values(), node)
@@ -173,7 +176,9 @@ class LocalPods:
             taken.update(further)
             self.interfaces.update(pattern_of(link) for link in further.values() if not link.master)
             bypass = self._bypass(pod, links | further, attached, node)
-            placed.append(Placed(pod, links | further, bypass or _unseen(every_link, links | further, node)))
+            placed.append(
+                Placed(pod, links | further, bypass or _unknown_way_out(every_link, links | further, node))
+            )
         self._linked = {pod.uid: pod for pod, links, _ in placed if links}
         self.bound = {pod.uid: self.bound[pod.uid] for pod, _, _ in placed if pod.uid in self.bound}
         return placed[::-1]
@@ -201,6 +206,7 @@ class LocalPods:
         }
 
     def _bypass(self, pod: Pod, links: dict[bytes, Veth], attached: set[Attachment], node: Survey) -> str:
+        """Return why the packets of a pod can go around the firewall, or "" if no reason is known."""
         if node.ebpf:
             return f"{node.ebpf} forwards its packets"
         if pod.addresses and pod.uid not in self.bound:
@@ -208,6 +214,7 @@ class LocalPods:
                 f"no veth interface on this node has its address {to_text(pod.addresses[0])}; it may use "
                 "macvlan or ipvlan"
             )
+        # Each network that the runtime has attached to the pod must have all its addresses behind our links.
         sandboxes = {attachment.sandbox for attachment in attached}
         if any(
             other.sandbox in sandboxes and not (other.addresses and links.keys() >= {*other.addresses})
@@ -258,7 +265,7 @@ def _unclaimed(links: Iterable[Veth], known: Collection[Veth], taken: set[bytes]
     return {address: link for link in links if link not in known for address in link.addresses - taken}
 
 
-def _unseen(every_link: Sequence[Veth], governed: Mapping[bytes, Veth], node: Survey) -> str:
+def _unknown_way_out(every_link: Sequence[Veth], governed: Mapping[bytes, Veth], node: Survey) -> str:
     """Return why packets can leave a pod's namespace without being known as its own; "" if they cannot."""
     for link in every_link:
         for way in node.ways_out.get(link.namespace, ()):

@@ -142,7 +142,7 @@ def peer(item: Json) -> Pod | None:
     reduced = pod(item)
     if reduced is None or reduced.finished or not reduced.addresses:
         return None
-    return reduced._replace(created="", restarts=0)
+    return reduced._replace(created="", restarts=0)  # so that a restart is no change of the peer
 
 
 def node(item: Json) -> Node:
@@ -211,7 +211,7 @@ def policy(item: Json) -> PolicyText:
         key: value for key, value in metadata.get("annotations", {}).items() if key.startswith("dnsproxy/")
     }
     document: Json = {key: item[key] for key in ("apiVersion", "kind", "spec", "specs") if key in item}
-    # Of misspelt and misplaced ones, a note needs only the keys.
+    # Our annotations get a note if they are misspelt, or written as labels. That needs only their keys.
     misspelt = dict.fromkeys(filter(spelling.is_meant_for_us, metadata.get("annotations", {})), "")
     document["metadata"] = head | {"annotations": misspelt | ours}
     if misplaced := dict.fromkeys(filter(spelling.is_meant_for_us, metadata.get("labels") or ()), ""):
@@ -220,16 +220,20 @@ def policy(item: Json) -> PolicyText:
         item["apiVersion"], item["kind"], head.get("namespace", ""), head["name"], metadata["uid"]
     )
     return PolicyText(
-        reference, metadata.get("generation", 0), json.dumps(_cut(document), separators=(",", ":"))
+        reference,
+        metadata.get("generation", 0),
+        json.dumps(_without_deep_values(document), separators=(",", ":")),
     )
 
 
-def _cut(value: object, levels: int = 32) -> object:
+def _without_deep_values(value: object, levels: int = 32) -> object:
     """Return a value without what is deeper than any policy, and might be too deep to read again."""
     if isinstance(value, dict):
-        return {key: _cut(inner, levels - 1) for key, inner in value.items()} if levels else None
+        return (
+            {key: _without_deep_values(inner, levels - 1) for key, inner in value.items()} if levels else None
+        )
     if isinstance(value, list):
-        return [_cut(inner, levels - 1) for inner in value] if levels else None
+        return [_without_deep_values(inner, levels - 1) for inner in value] if levels else None
     return value
 
 

@@ -26,6 +26,7 @@ _DNS_APPS: Final = frozenset({"kube-dns", "node-local-dns"})  # values of the la
 
 def open_port_53(statement: Statement, groups: Groups) -> None:
     """Add a connection rule for each DNS rule of a statement that does not limit the names of queries."""
+    # Before the defaults of 0.5.0 (`as_in_cilium`), a statement with any names got no such rules.
     if statement.has_names and (not groups.as_in_cilium or _limits_queries(statement)):
         return
     for dns in statement.dns_rules:
@@ -60,4 +61,4 @@ def _is_usual_dns(pods: Pods) -> bool:
         return True
     if "k8s-app" in values:
         return namespaces in (None, ("kube-system",)) and _DNS_APPS.issuperset(values["k8s-app"])
-    return namespaces == ("kube-system",) and len(pods.terms) == 1
+    return namespaces == ("kube-system",) and len(pods.terms) == 1  # all pods of kube-system

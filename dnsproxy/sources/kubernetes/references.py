@@ -41,6 +41,7 @@ class CheckedPolicies(Policies):
                 )
                 for access, group in external:
                     match self._groups.selections[group]:
+                        # `cidrGroupRef` makes a selection with a single term, which has one name.
                         case CidrGroups(((key, _, (name,)),)) if key == NAME and name not in existing:
                             message = f"the CIDR group {name} does not exist, so it {verb} nothing: create it"
                             yield Problem(access.rule.file, 0, 0, access.rule.path, message, _MISSING)

@@ -79,13 +79,16 @@ class ServiceIndex:
         for text in selection.patterns:
             for pattern, service in self._resolve(Pattern(text, text), MAX_ALIASES):
                 keys.add(service.key)
-                is_whole = pattern.matches(self._wire_name(service))
+                # Otherwise the pattern can only match single backends, as `db-0.db.shop.svc` does.
+                names_service = pattern.matches(self._wire_name(service))
                 if selection.backends:
-                    members += self._sockets(service, selection.ports) if is_whole else ()
+                    members += self._sockets(service, selection.ports) if names_service else ()
                 elif selection.cluster_ips:
-                    members += service.addresses if is_whole else ()
+                    members += service.addresses if names_service else ()
                 else:
-                    members += self._addresses(service) if is_whole else self._named(service, pattern)
+                    members += (
+                        self._addresses(service) if names_service else self._backends_named(service, pattern)
+                    )
         return members, keys
 
     def named(self, selection: NamedServices) -> Iterator[Service]:
@@ -134,11 +137,12 @@ class ServiceIndex:
         if API_SERVICE_KEY in known:
             behind.append(known[API_SERVICE_KEY])
         for service in behind:
-            if front := self._front(service, destination):
+            if front := self._front_for_backend(service, destination):
                 return self._wire_name(service), front
         return None
 
-    def _front(self, service: Service, backend: Destination) -> Destination | None:
+    def _front_for_backend(self, service: Service, backend: Destination) -> Destination | None:
+        """Return the address and port of a Service that lead to a backend, or None if none do."""
         slices = [backends for backends in self.slices(service) if backend.address in backends.addresses]
         if not service.addresses:  # clients of a headless Service use the backends' ports
             return backend if slices else None
@@ -170,9 +174,11 @@ class ServiceIndex:
                 yield from self._resolve(Pattern(target, target), aliases - 1)
 
     def _candidates(self, pattern: Pattern) -> Iterable[Service]:
+        """Return the Services that fit the two labels before `.svc` in a pattern."""
         services = self._cluster.services.objects
         # `**.shop.svc` has no label for the Service's name, and `**.svc` none for the namespace either.
         own_labels = pattern.labels[: 1 - self._suffix.count(".")]
+        # A label is a tuple of the pieces between its stars, so the missing ones are filled with `*`.
         name, namespace = ((b"", b""), (b"", b""), *own_labels)[-2:]
         if len(name) == len(namespace) == 1:  # without stars
             service = services.get(f"{namespace[0].decode()}/{name[0].decode()}")
@@ -192,7 +198,7 @@ class ServiceIndex:
             return service.addresses
         return [address for backends in self.slices(service) for address in backends.addresses]
 
-    def _named(self, service: Service, pattern: Pattern) -> Iterator[bytes]:
+    def _backends_named(self, service: Service, pattern: Pattern) -> Iterator[bytes]:
         """Yield the backends whose own names match. One without a host name is named after its address."""
         for backends in self.slices(service):
             for address in backends.addresses:
