@@ -32,7 +32,7 @@ class WayToRun(Enum):
     """Whose process the daemon runs in."""
 
     STANDALONE = auto()  # `dnsproxy run`: the process, its signals and its service manager are the daemon's.
-    EMBEDDED = auto()  # The Python API: standard output and systemd's sockets are the program's too.
+    EMBEDDED = auto()  # The Python API: standard output and systemd's sockets belong to the calling program.
     FROM_SOURCES = auto()  # `app.running`: inside another program, and without any file of policies.
 
     @classmethod

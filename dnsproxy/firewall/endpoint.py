@@ -305,9 +305,8 @@ class Program:
                 yield self._in_set(clause, version, name)
 
     def _in_set(self, clause: Clause, version: int, name: str, *port: str) -> Rule:
-        return Lookup((_address_field(version, clause.address_side), *port), name), *self._exceptions(
-            clause, version
-        )
+        lookup = Lookup((_address_field(version, clause.address_side), *port), name)
+        return lookup, *self._exceptions(clause, version)
 
     def _exceptions(self, clause: Clause, version: int) -> Rule:
         """Return the statements that match only addresses outside the groups in `clause.without`."""

@@ -209,7 +209,8 @@ class Ruleset:
 
     def telling_ports(self, packet: Packet) -> list[int]:
         """Return some ports such that the rules treat a packet on every other port as on one of them."""
-        # Port 0 leaves all conditions on the port undecided. Each can change only at or behind its numbers.
+        # Port 0 leaves all conditions on the port undecided. The result of a condition can change only at
+        # a port that it names, or at the next port.
         ports = {1}
         for outcome in self.passage(packet._replace(port=0)).outcomes:
             for condition in outcome.run.undecided:

@@ -64,9 +64,10 @@ def is_newly_understood(name: str, revision: int, options: bytes, facts: Facts) 
     """Tell whether release 0.7.0 doubted or misread a match."""
     if (name, revision) != ("conntrack", 3):
         return False
-    return facts.state == INVALID or bool(
-        struct.unpack_from("=H", options, _CONNTRACK_FLAGS_AT)[0] & _DIRECTION
-    )
+    if facts.state == INVALID:
+        return True
+    (flags,) = struct.unpack_from("=H", options, _CONNTRACK_FLAGS_AT)
+    return bool(flags & _DIRECTION)
 
 
 def _conntrack(options: bytes, facts: Facts) -> bool | None:

@@ -37,7 +37,7 @@ def read_query(wire: bytes, known: Container[bytes] = ()) -> tuple[bytes, int]:
     """
     end = wire.find(0, HEADER_SIZE) + offsets.ROOT_TO_END
     name = wire[HEADER_SIZE : end - TYPE_AND_CLASS_SIZE].lower()
-    # A label may contain a zero octet, so the first zero is the end only of a name that we know.
+    # A label may contain a zero octet, so the first zero need not be the end of an unknown name.
     if name not in known:
         end = records.after_question(wire)
         name = wire[HEADER_SIZE : end - TYPE_AND_CLASS_SIZE].lower()

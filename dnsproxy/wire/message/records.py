@@ -37,7 +37,8 @@ ADDRESS_SIZES: Final = {A: 4, AAAA: 16}
 HINT_SIZES: Final = {4: 4, 6: 16}  # the size of an address in the SVCB parameters ipv4hint and ipv6hint
 _PRIORITY_SIZE = 2  # The data of an SVCB record begins with its priority.
 
-# Between the owner and the data are the kind, the TTL and RDLENGTH. The TTL is signed (RFC 2181 section 8).
+# Between the owner and the data are the kind, the TTL and RDLENGTH. We unpack the TTL as a signed number,
+# so that one with the top bit, which counts as 0 (RFC 2181 section 8), is negative.
 FIELDS: Final = struct.Struct(">IiH")
 POINTED: Final = struct.Struct(">HIiH")  # an owner that is a pointer, and these fields
 PAIR: Final = struct.Struct(">HH")  # such as the code and the length of an EDNS option or an SVCB parameter
