@@ -5,7 +5,7 @@ import dns.message
 import dns.rcode
 import dns.rrset
 
-from dnsproxy.wire import addresses, message
+from dnsproxy.wire import addresses, message, offsets
 
 QUERY = dns.message.make_query("a.test.", "A", use_edns=0)
 NAME, END = message.read_query(QUERY.to_wire())
@@ -47,6 +47,17 @@ def test_only_a_plain_client_loses_the_authority_section():
 
 def test_an_extended_error_code_is_not_kept():
     assert message.keepable(answer(ADDRESS, rcode=dns.rcode.BADVERS), END) == (0, b"")
+
+
+def test_the_ttl_of_an_address_does_not_keep_an_nxdomain():
+    wire = answer(ADDRESS, rcode=dns.rcode.NXDOMAIN)
+    assert message.keepable(wire, END, plain=True) == message.keepable(wire, END) == (0, b"")
+
+
+def test_an_opt_record_outside_the_additional_section_is_not_kept():
+    wire = bytearray(answer(ADDRESS))
+    wire[offsets.AUTHORITY_COUNT], wire[offsets.ADDITIONAL_COUNT] = message.ONE, message.ZERO
+    assert message.keepable(bytes(wire), END) == (0, b"")
 
 
 def test_the_options_of_the_server_come_back_with_the_flags_of_the_client():
