@@ -1,6 +1,7 @@
 """What a Service in `allow` or `toServices` opens, judged without traffic."""
 
 import json
+from dataclasses import replace
 
 import pytest
 from helpers.engine.core import BOUNDS
@@ -8,7 +9,9 @@ from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.namemanager.plan import Plan
-from dnsproxy.rules.compiled import Destination
+from dnsproxy.rules.compiled import Destination, opens_some_port
+from dnsproxy.rules.destinations import destination
+from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.kubernetes import snapshot
 from dnsproxy.sources.kubernetes.node import LocalPods
 from dnsproxy.sources.kubernetes.peers import Groups
@@ -136,6 +139,19 @@ def test_an_upgrade_keeps_a_service_of_host_network_pods_open(rules, kind, direc
     world.backends("shop/db", node, metadata)
     assert [ip for ip in (node, metadata) if world.connects(DB, 8080, (ip, 80))] == [node]
     assert (world.connects(node), world.connects(metadata)) == (directly, False)
+
+
+@pytest.mark.parametrize(("settings", "is_open"), [({}, False), ({"node_backends": "allow"}, True)])
+def test_the_proxy_takes_a_node_backend_for_open_only_if_the_firewall_does(settings, is_open):
+    peers, node = "toServices: [{k8sService: {serviceName: db}}]", "192.168.0.1"
+    dns = "toPorts: [{ports: [{port: '53'}], rules: {dns: [{matchName: a.test}]}}]"
+    world = World(f"egress: [{{{peers}}}, {{{peers}, {dns}}}]", **settings)
+    world.backends("shop/db", POD, node)
+    force = replace(world.force, dns=DnsSettings(any_server=True))
+    for ip, expected in (POD, True), (node, is_open):
+        stays_in_answers = opens_some_port(force.policy.connections(CLIENT), from_text(ip), local=ip == node)
+        gets_queries = destination(force, CLIENT, from_text(ip), "UDP").server == from_text(ip)
+        assert (world.connects(ip), stays_in_answers, gets_queries) == (expected,) * 3
 
 
 def test_an_upgrade_opens_no_node_by_a_name_or_as_a_headless_member():
