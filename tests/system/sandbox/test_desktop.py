@@ -144,3 +144,20 @@ def test_two_runs_at_once_have_distinct_process_ids(host):
     with host.started(script) as first, host.started(script) as second:
         numbers = [*answer(first).split(), *answer(second).split()]
     assert len(set(numbers)) == 4
+
+
+def test_ssh_reads_the_files_of_root_that_its_settings_include(host):
+    """A stand-in for Fedora, whose drop-in includes a link to the system's choice of ciphers."""
+    layout = """
+        mkdir -p /etc/crypto-policies/back-ends; cd /etc/crypto-policies
+        printf 'Ciphers aes256-ctr\\ninclude = missing "with space.*"  # relative\\n' >default.txt
+        ln -s ../default.txt back-ends/openssh.config
+        echo 'ConnectTimeout 77' >'/etc/ssh/with space.conf'
+        printf 'Match final all\\n\\tInclude %s\\n' $PWD/back-ends/* >/etc/ssh/ssh_config.d/ciphers.conf
+    """
+    host.near.run("sh", "-ec", layout)
+    try:
+        done = host.exec("ssh", "-G", "git.example.test")
+    finally:
+        host.near.run("rm", "/etc/ssh/ssh_config.d/ciphers.conf")
+    assert {"ciphers aes256-ctr", "connecttimeout 77"} <= set(done.stdout.splitlines()), done.stderr
