@@ -54,14 +54,3 @@ def parse_groups(text: str) -> tuple[tuple[str, ...], ...]:
         if servers and set(servers) not in map(set, groups):
             groups.append(tuple(servers))
     return tuple(groups)
-
-
-def running_programs() -> dict[int, str]:
-    """Return the resolvers in `PROGRAMS` that run outside of containers, by their process IDs."""
-    found = {}
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended, or belongs to another user
-            name = (process / "comm").read_text(errors="replace").strip()
-            if name in PROGRAMS and (process / "ns/net").samefile("/proc/self/ns/net"):
-                found[int(process.name)] = name
-    return found

@@ -53,7 +53,7 @@ def for_units(
         if not _runs_as_set_up(setup, root, unit, key):
             commands = _commands_to_restart(unit)
             restarts += commands
-            if unit.name in _ENGINES:
+            if unit.name in _ENGINES or (machine.docker and unit.name == machine.docker.unit):
                 setup.manual |= dict.fromkeys(commands, "restarts a container engine")
     # The last step shows the status.
     setup.steps[-1:-1] = restarts

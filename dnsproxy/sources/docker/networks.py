@@ -30,7 +30,7 @@ ASKS_FROM_HOST: Final = (
     28  # from this version on, Docker asks all servers of the host's resolv.conf from there
 )
 SET_DNS: Final = (
-    "set your real DNS servers under `dns` in /etc/docker/daemon.json, restart Docker and the container, and "
+    "set your real DNS servers under `dns` in Docker's daemon.json, restart Docker and the container, and "
     "set the same servers in `docker.dns`"
 )
 
