@@ -62,6 +62,14 @@ def _isolated(request):
 
 
 @pytest.fixture(scope="session", autouse=True)
+def _without_the_chrony_of_this_machine():
+    """An ordinary user's tests are not isolated, and would learn entries for its time servers."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dnsproxy.linux.chrony.nts_sources", lambda: ("", []))
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
 def _skip_when_a_lab_lacks_a_program():
     enter = Namespace.enter
 

@@ -1,4 +1,4 @@
-"""For `dnsproxy doctor`: whether this host can find its time servers while its clock is wrong.
+"""For `dnsproxy doctor`: whether this host can reach its time servers, also while its clock is wrong.
 
 DNS over TLS needs the right time, and a machine without a battery for its clock needs DNS to get the time.
 """
@@ -8,16 +8,22 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.linux import systemd
+from dns.inet import is_address
+
+from dnsproxy.explain.entries.proposal import allow_command
+from dnsproxy.explain.learning import nts_needs
+from dnsproxy.linux import chrony, systemd
+from dnsproxy.sources.inputs import governs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from dnsproxy.config import UpstreamSection
+    from dnsproxy.config import Config, UpstreamSection
+    from dnsproxy.rules.endpoints import EndpointTable
+    from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import ServerAddress
 
 _NTP_FILES: Final = (
@@ -39,7 +45,7 @@ def problems(upstream: UpstreamSection, root: Path) -> Iterator[tuple[str, str]]
     routes = {}
     for name in _time_servers(root):
         servers = _servers_for(name, upstream)
-        if _is_address(name) or not servers or not all(server.certificate for server in servers):
+        if is_address(name) or not servers or not all(server.certificate for server in servers):
             return  # One time server is enough.
         domain = _POOL if name.endswith(f".{_POOL}") else name
         routes[domain] = [server.address for server in servers]
@@ -50,6 +56,22 @@ def problems(upstream: UpstreamSection, root: Path) -> Iterator[tuple[str, str]]
             "be after a power cut; the clock would then never be set"
         )
         yield problem, f"look them up without TLS, by adding this under `upstream`: routes: {{{entries}}}"
+
+
+def blocked_keys(settings: Config, policy: Policy, table: EndpointTable) -> Iterator[tuple[str, str]]:
+    """Yield the problem and its fix, if an enforced policy keeps chrony from renewing its keys for NTS."""
+    unit, sources = chrony.nts_sources()
+    endpoint = table.of_unit(unit) or table.host
+    is_enforced = policy.restricts(endpoint) and not policy.selection(endpoint).audited
+    if not (is_enforced and governs(settings.firewall, endpoint)):
+        return
+    if entries := list(nts_needs.missing(policy, endpoint, sources)):
+        problem = (
+            f"the policy of {endpoint.key} does not let chrony renew its keys for NTS, so within weeks the "
+            f"clock will get no time from {', '.join(entry.subject for entry in entries)}"
+        )
+        texts = [entry.as_option() or entry.as_entry() for entry in entries]
+        yield problem, allow_command(texts, "-e", endpoint.key, "--save")
 
 
 def _time_servers(root: Path) -> list[str]:
@@ -82,11 +104,3 @@ def _servers_for(name: str, upstream: UpstreamSection) -> Sequence[ServerAddress
     while name and name not in routes:
         name = name.partition(".")[2]
     return routes.get(name, upstream.servers)
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True
