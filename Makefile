@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
 .PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults
-.PHONY: test-pythons test-main
+.PHONY: test-newest test-pythons test-main
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -50,7 +50,7 @@ test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as D
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m "not (packaging or long or release)"
 
-RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults test-pythons test-ipvs test-old-kernel soak
+RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-newest test-deep test-old-defaults test-pythons test-ipvs test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -74,6 +74,10 @@ test-sets-guide: $(VENV)/.dev $(BIN)/uv ## `init sets` with each DHCP client, an
 test-networks: $(VENV)/.dev ## a machine with NetworkManager that changes its network, as root
 	@tools/parts system
 	$(BIN)/python -m pytest -q tests/system/test_networks.py
+
+test-newest: $(VENV)/.dev $(BIN)/uv ## the guides for sets and containers on this week's Debian unstable, as root
+	@tools/parts system
+	$(BIN)/python -m pytest -q tests/system/test_newest.py
 
 test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
 	@tools/parts deep

@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import os
 import shutil
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -11,13 +12,15 @@ from system.box import require, run
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dnsproxy"
 KEPT = 10  # versions of one kind
+UNSTABLE = "sid"
 
+UPDATE = "apt-get -o Acquire::Languages=none update"
 # Runs in a Debian's root folder. It enables the services of the packages, but starts none.
-INSTALL = """
+INSTALL = f"""
     export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8
     mount -t proc proc /proc
     printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d
-    apt-get -o Acquire::Languages=none update
+    {UPDATE}
     apt-get -o Dpkg::Options::=--force-unsafe-io install --yes --no-install-recommends "$@"
     apt-get clean
     rm /usr/sbin/policy-rc.d
@@ -54,6 +57,8 @@ def cached(kind, inputs, make):
 
 def debian(release, *packages):
     """Return the root folder of a minimal Debian with these packages. It is shared: do not write to it."""
+    if release == UNSTABLE:
+        return _unstable(packages)
 
     def make(root):
         run("cp", "--archive", "--no-target-directory", _bootstrapped(release), root, timeout=600)
@@ -63,11 +68,22 @@ def debian(release, *packages):
     return cached("debian", (release, packages), make)
 
 
-def _bootstrapped(release):
-    require("debootstrap")
+def _unstable(packages):
+    """Return this week's Debian unstable. It installs from the index that debootstrap has just fetched."""
 
     def make(root):
-        run("unshare", "--mount", "debootstrap", "--variant=minbase", release, root, timeout=1200)
-        run("chroot", root, "apt-get", "clean")
+        _bootstrap(UNSTABLE, root)
+        install = INSTALL.replace(UPDATE, "")
+        run(*WITH_MIRROR, "chroot", root, "sh", "-euc", install, "sh", *packages, timeout=1200)
 
-    return cached("bootstrap", release, make)
+    return cached("debian", (UNSTABLE, time.strftime("%G-%V"), packages), make)
+
+
+def _bootstrapped(release):
+    return cached("bootstrap", release, lambda root: _bootstrap(release, root))
+
+
+def _bootstrap(release, root):
+    require("debootstrap")
+    run("unshare", "--mount", "debootstrap", "--variant=minbase", release, root, timeout=1200)
+    run("chroot", root, "apt-get", "clean")

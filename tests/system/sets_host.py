@@ -8,7 +8,9 @@ import trustme
 from helpers.guides.sets_guide import block
 from system import packages
 from system.box import wait_for
-from system.systemd import ROOT, Machine
+from system.containers import fetch
+from system.image import BUSYBOX
+from system.systemd import ROOT, Machine, Server
 
 # Public addresses, since the guide permits no others. They are local to the box, which has no way out.
 GATEWAY, WAN, NEXT_WAN, ROUTER = "93.184.215.53", "93.184.215.2", "93.184.215.3", "10.1.0.1"
@@ -123,6 +125,19 @@ class Host(Machine):
         self.step("Undo it")
         assert self.reaches(LISTED, OTHER, SITES[OTHER]) == [True] * 3
         assert "allowlist" not in self.sh("nft list tables; dnsproxy status")
+
+
+class DockerHost(Host, Server):
+    """The same machine with Docker and Podman. All sites have a web server."""
+
+    def prepare(self):
+        self._box.write("/run/www/index.html", "ok\n")
+        self._box.start("web", "busybox", "httpd", "-f", "-h", "/run/www")
+
+    def container_fetches(self, options, *hosts, engine="docker"):
+        """Run a container with some options, and return a word for each host, as `fetch` does."""
+        self.write("/root/fetch", fetch(*hosts))
+        return self.sh(f'{engine} run {options} {BUSYBOX} sh -c "$(cat /root/fetch)"').split()
 
 
 def connect_to(target):

@@ -11,7 +11,6 @@ from system.cache import INSTALL, WITH_MIRROR, cached, debian
 from system.image import busybox_image
 
 TREE = Path(__file__).parents[2]
-PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
 PACKAGES = (
     "systemd-sysv", "dbus", "nftables", "iproute2", "python3-venv", "systemd-resolved", "libnss-resolve",
     "dnsmasq-base",
@@ -89,7 +88,8 @@ class Machine:
         self._box, self._links, self._connect = box, links, connect
         self._boots = 0
         base = debian(self.release, *self.packages)
-        layers = f"{_dependencies(box, base, PYTHONS[self.release])}:{base}"
+        python = (base / "usr/bin/python3").readlink().name.removeprefix("python")
+        layers = f"{_dependencies(box, base, python)}:{base}"
         if self.more_packages:
             layers = f"{_more_packages(base, self.more_packages)}:{layers}"
         install = f"""
