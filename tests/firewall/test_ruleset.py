@@ -2,16 +2,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
+from itertools import product
 
 import pytest
 from helpers.router.firewall_world import endpoint, force
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import Hook, Lookup, Verdict
 from dnsproxy.firewall.maps import DNS_MAPS
-from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, differences, wanted
+from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, detour, differences, wanted
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.loading import load
@@ -258,6 +259,21 @@ def test_changes_lead_from_any_firewall_to_any_other(there, goal, size):
         there = applied(there, goal, change)
     assert there == goal
     assert differences(there, goal) == []
+
+
+@given(walls, walls, st.integers(1, 3))
+@example(wanted(force(endpoint("ci", "10.9.0.1")), INSIDE), wanted(force(CI, restricted=["ci"]), INSIDE), 3)
+def test_with_the_detour_no_chain_changes_while_it_has_a_client_that_comes_or_goes(there, goal, size):
+    for step in filter(None, (detour(there, goal), goal)):
+        for change in changes(there, step, size):
+            before, there = there, applied(there, step, change)
+            for chain, name in product(change.filled, CLIENTS.values()):
+                clients = [
+                    {key for key, to in wall.maps[name].items() if to == chain}
+                    for wall in (before, there, step)
+                ]
+                assert not (clients[0] or clients[1]) or clients[0] == clients[1] == clients[2]
+    assert there == goal
 
 
 def test_no_change_is_no_transaction():
