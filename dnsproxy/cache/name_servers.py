@@ -47,6 +47,16 @@ class NameServers:
             return entry
         return self.default if len(self.default) == 1 and self.has_addresses(name) else ()
 
+    def possible(self, name: bytes) -> Servers:
+        """Return all servers that may have answered a name. Without any note, that is the proxy itself."""
+        return self._entry(name) or self.default or (b"",)
+
+    def add(self, name: bytes, servers: Servers) -> None:
+        """Note the servers of another endpoint's name. Call this before its addresses are copied."""
+        self.note(name, servers[0], by_client=True)
+        if len(servers) > 1:
+            self.put(name, tuple(dict.fromkeys((*servers, *self.possible(name))))[:MOST])
+
     def has_addresses(self, name: bytes) -> bool:
         """Tell whether the endpoint still has an address of a name."""
         if self._zombies.addresses(name) or self._cache.addresses(name):

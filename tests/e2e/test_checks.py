@@ -401,6 +401,24 @@ def test_a_connection_ends_when_its_endpoint_loses_the_label_for_its_name(changi
         declare(ENDPOINTS)
 
 
+def test_checked_connections_follow_their_client_to_another_endpoint(fresh):
+    fresh.start()
+    enforce(fresh, [*ALLOWED, f"{BAD}:443/TLS"])
+    await_queues(fresh)
+    for name in GOOD, BAD:
+        dig(fresh.client, name)
+    with secure(fresh, BAD) as revoked, secure(fresh) as kept, connect(fresh, port=80) as plain:
+        assert goes_on(plain, GOOD, request(GOOD))
+        (fresh.directory / "draft").write_text(ENDPOINTS.replace("name: client", "name: renamed"))
+        (fresh.directory / "draft").replace(fresh.policies / "endpoints.yaml")
+        fresh.admin("POST", "/v1/reload")
+        assert goes_on(plain, GOOD, request(GOOD))
+        with reported(fresh, endpoint="default/renamed", server_name=f"{BAD}."):
+            enforce(fresh)
+        assert not goes_on(revoked, BAD, request(BAD))
+        assert goes_on(kept, GOOD, request(GOOD))
+
+
 def test_all_names_of_an_address_still_count_after_a_restart(changing):
     enforce(changing, [*ALLOWED, f"{BAD}:443/TLS"])
     look_up(changing, BAD)  # the element in the kernel has the other name only

@@ -3,8 +3,8 @@
 import pytest
 from helpers.router.home import document
 
-from dnsproxy.explain.diff.edits import successions
 from dnsproxy.rules.loading import load
+from dnsproxy.rules.successions import successions
 
 MAC = {"macs": ["02:00:00:00:00:05"]}
 EVERYBODY = {"addresses": ["0.0.0.0/0"]}

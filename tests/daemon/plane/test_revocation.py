@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import ip_network
 from types import SimpleNamespace
@@ -14,7 +15,7 @@ from helpers.router.home import document
 
 from dnsproxy.daemon.plane import revocation
 from dnsproxy.firewall.settings import Settings
-from dnsproxy.linux import flows
+from dnsproxy.linux import conntrack, flows, host, interfaces
 from dnsproxy.namemanager.rejudge import Rejudge
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.groups import Group
@@ -115,3 +116,31 @@ async def test_all_flows_are_judged_again_without_a_change(listings, monkeypatch
     changed.set()
     async with background(revocation.follow(SimpleNamespace(force=rules([A])), Settings(), changed)):
         assert [await soon(listings.get()) for _ in range(3)] == ["all"] * 3
+
+
+async def test_all_of_many_flows_are_marked_while_only_a_portion_is_in_memory(monkeypatch):
+    count, marked, waiting = 3 * revocation.PORTION + 1, [], []
+    done, loop = asyncio.Event(), asyncio.get_running_loop()
+
+    def flows_of_a_stranger(_protocol):
+        for number in range(count):
+            waiting.append(number - len(marked))
+            sent = flows.Direction(17, bytes([10, 9, 9, 9]), number, bytes([192, 0, 2, 1]), 443)
+            yield flows.Tracked(sent, sent.reversed(), 0, b"")
+
+    def set_mark(_sock, reply, *_arguments, **_options):
+        marked.append(reply.port)
+        if len(marked) == count:
+            loop.call_soon_threadsafe(done.set)
+
+    monkeypatch.setattr(flows, "tracked", flows_of_a_stranger)
+    monkeypatch.setattr(flows, "set_mark", set_mark)
+    monkeypatch.setattr(conntrack, "open_socket", nullcontext)
+    monkeypatch.setattr(interfaces, "is_inside", lambda *_, **__: True)
+    monkeypatch.setattr(host, "link_of", lambda _: "")
+    changed = Rejudge()
+    changed.set()
+    async with background(revocation.follow(SimpleNamespace(force=rules([A])), Settings(), changed)):
+        await soon(done.wait())
+    assert marked == list(range(count))
+    assert max(waiting) < revocation.PORTION

@@ -1,0 +1,98 @@
+"""What an endpoint inherits with its clients. tests/e2e/test_moves.py has the packets."""
+
+from dataclasses import replace
+
+import pytest
+from helpers.engine.resolver_world import DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle
+from helpers.router.home import document, native
+
+from dnsproxy.daemon.moves import keeping_addresses
+from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.wire import addresses, names
+
+NAME, SERVER = "www.example.com", "198.51.100.99"
+RENAMED = DOCUMENTS.replace("{name: ci, labels", "{name: heir, labels")
+WITH_SERVER = WWW.replace("]", f", '{SERVER}:53']")
+
+
+def reload(world, text=RENAMED + WWW):
+    with keeping_addresses(world.exchange, world.plan, world.now):
+        world.swap(text)
+
+
+def has(world, address=FIRST, who="heir"):
+    return world.caches.has(f"default/{who}", names.from_text(NAME), addresses.from_text(address))
+
+
+def test_a_lease_keeps_its_expiry_and_gets_the_ports_of_the_heir():
+    world = Idle()
+    world.look_up(NAME)
+    leases = world.caches.of("default/ci").records_of(names.from_text(NAME))
+    world.now += 30
+    reload(world, RENAMED + WWW.replace("443", "80"))
+    assert world.caches.of("default/heir").records_of(names.from_text(NAME)) == leases
+    assert (world.ports(FIRST, "heir"), world.ports(FIRST, "other")) == ({80}, set())
+
+
+@pytest.mark.parametrize("is_cleaned", [False, True])
+def test_a_zombie_moves_and_is_renewed_at_its_server_unless_it_was_forced_out(is_cleaned):
+    world = Idle(WITH_SERVER)
+    world.look_up(NAME, server=addresses.from_text(SERVER))
+    world.connected = {FIRST}
+    world.wait(3 * HOUR)
+    if is_cleaned:
+        world.clean(NAME)
+    reload(world, RENAMED + WITH_SERVER)
+    assert has(world)
+    world.connected = set()
+    world.wait(6 * HOUR)
+    assert has(world) != is_cleaned
+    assert {channel.server.address for channel, _ in world.log} == {SERVER}
+
+
+def test_the_client_can_still_ask_for_the_target_of_its_alias():
+    world = Idle()
+    world.zone = {NAME: "CNAME edge.cdn.test.", "edge.cdn.test": f"A {SECOND}"}
+    world.look_up(NAME)
+    reload(world)
+    assert world.look_up("edge.cdn.test") == ("NOERROR", [SECOND])
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "address"),
+    [
+        pytest.param(WWW, "  allow: [else.example.com]", FIRST, id="another name"),
+        pytest.param(WWW, WWW + "\n  deny: [edge.cdn.test]", FIRST, id="a denied target"),
+        pytest.param(f"  allow: [{{name: {NAME}, cidrs: [10.0.0.0/8]}}]", WWW, "10.0.0.7", id="private"),
+        pytest.param(WITH_SERVER, WWW, FIRST, id="another server"),
+        pytest.param(WITH_SERVER, f"  allow: [{{name: {NAME}, set: web}}, '{SERVER}:53']", FIRST, id="a set"),
+    ],
+)
+def test_what_its_own_lookup_would_not_get_stays_behind(before, after, address):
+    world = Idle(before)
+    world.zone = {NAME: "CNAME edge.cdn.test.", "edge.cdn.test": f"A {address}"}
+    world.look_up(NAME, server=addresses.from_text(SERVER))
+    assert has(world, address, "ci")
+    reload(world, RENAMED + after)
+    assert not has(world, address)
+
+
+@pytest.mark.parametrize("source", ["api", "docker", "kubernetes"])
+def test_an_endpoint_of_another_source_inherits_nothing(source):
+    world = Idle()
+    world.look_up(NAME)
+    rules = world.rules(RENAMED + WWW)
+    table = EndpointTable([replace(rules.endpoints.named("heir"), source=source)], rules.endpoints.host)
+    with keeping_addresses(world.exchange, world.plan, world.now):
+        world.enforce(replace(rules, endpoints=table))
+    assert not has(world)
+
+
+def test_an_heir_does_not_pass_on_what_it_inherits_in_the_same_reload():
+    world = Idle()
+    world.look_up(NAME)
+    moved = {"other": "192.0.2.10", "heir": "192.0.2.20"}
+    reload(
+        world, "".join(document("Endpoint", who, addresses=[moved[who]]) + native(who, NAME) for who in moved)
+    )
+    assert (has(world, who="other"), has(world)) == (True, False)

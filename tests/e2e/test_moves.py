@@ -1,0 +1,297 @@
+"""A reload beside open connections, which moves clients between endpoints and changes their policies."""
+
+import random
+import re
+import select
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from fnmatch import fnmatch
+from ipaddress import ip_address, ip_network
+from itertools import product
+from threading import Event
+from typing import NamedTuple
+
+import pytest
+from helpers.patience import PATIENCE, wait_for
+from helpers.router.home import ask, connects, document, native
+from helpers.router.sites import mac_of, site
+
+from dnsproxy.defaults import LATEST
+
+pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
+
+ZONE = """
+a.one A 198.51.100.1
+b.one A 198.51.100.2
+c.two A 198.51.100.3
+alias.two CNAME edge.cdn
+edge.cdn A 198.51.100.4
+"""
+NAMES = API, *_ = "a.one.test", "b.one.test", "c.two.test", "alias.two.test"
+ADDRESSES = {name: f"198.51.100.{number}" for number, name in enumerate(NAMES, 1)}
+TARGETS = *NAMES, "*.one.test", "*.two.test", "198.51.100.2/31"
+CLIENTS = TV, _, PHONE = "10.1.0.5", "10.1.0.6", "10.2.0.5"
+PORTS = 80, 443
+LAN = document("Endpoint", "lan", addresses=["10.0.0.0/8"])
+USER_SET = "4#inet#mine#allowed"
+USER_RULES = """table inet mine {
+    set allowed { type ipv4_addr; }
+    chain forward {
+        type filter hook forward priority 0
+        ip daddr 198.51.100.0/24 ip daddr != @allowed meta l4proto tcp reject with tcp reset
+    }
+}
+"""
+
+
+@pytest.fixture
+def place():
+    with site() as place, place.serve(80) as plain, place.serve(443) as secure:
+        place.listeners = {80: plain, 443: secure}
+        place.client.address("router", "10.1.0.6/24")
+        place.write("", defaults=LATEST, firewall={"inside": ["client", "other"]})
+        (place.policies / "endpoints.yaml").unlink()
+        (place.directory / "new").mkdir()
+        place.nsd({"test": ZONE})
+        yield place
+
+
+def machine_of(place, client):
+    return place.other if client == PHONE else place.client
+
+
+def look_up(place, client, name):
+    return ask(machine_of(place, client), name, "10.1.0.1", source=client)
+
+
+def apply(place, text):
+    (place.directory / "draft").write_text(text)
+    (place.directory / "draft").replace(place.policies / "policy.yaml")
+    if place.proxy is None:
+        place.start()
+    else:
+        place.admin("POST", "/v1/reload")
+
+
+def diff(place, text):
+    (place.directory / "new/policy.yaml").write_text(text)
+    return place.dnsproxy("diff", str(place.directory / "new"), "--config", str(place.config), check=False)
+
+
+@contextmanager
+def connection(place, client, name=API, port=443):
+    """Yield both ends of a TCP connection."""
+    with machine_of(place, client).call(socket.socket) as near:
+        near.settimeout(PATIENCE)
+        near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        near.bind((client, 0))
+        near.connect((ADDRESSES[name], port))
+        place.listeners[port].settimeout(PATIENCE)
+        with place.listeners[port].accept()[0] as far:
+            yield near, far
+
+
+def goes_on(ends):
+    """Send a byte, and tell whether it arrives. One refused packet resets the connection."""
+    near, far = ends
+    with suppress(OSError):
+        near.send(b"x")
+        readable, _, _ = select.select(ends, [], [], PATIENCE)
+        return readable == [far] and far.recv(1) == b"x"
+    return False
+
+
+@contextmanager
+def busy(*connections):
+    """Keep packets on their way during the block."""
+    done = Event()
+
+    def send():
+        while connections and not done.is_set() and all(map(goes_on, connections)):
+            pass
+
+    with ThreadPoolExecutor(1) as thread:
+        sending = thread.submit(send)
+        try:
+            yield
+        finally:
+            done.set()
+        sending.result()
+
+
+def matches(entry, name, port):
+    target, _, only_port = entry.partition(":")
+    if only_port and int(only_port) != port:
+        return False
+    return ip_address(ADDRESSES[name]) in ip_network(target) if "/" in target else fnmatch(name, target)
+
+
+class Version(NamedTuple):
+    """The endpoint of each client, and the policy of each endpoint that has one."""
+
+    owners: dict
+    specs: dict
+    by_mac: bool
+
+    def allows(self, client, name, port):
+        spec = self.specs.get(self.owners[client])
+        if spec is None or spec.get("mode") == "audit":
+            return True
+        is_denied = any(matches(entry, name, port) for entry in spec.get("deny", ()))
+        return not is_denied and any(matches(entry, name, port) for entry in spec["allow"])
+
+    def text(self, place):
+        text = LAN
+        for name in sorted(set(self.owners.values()) - {"lan"}):
+            spec = {"addresses": [client for client in CLIENTS if self.owners[client] == name]}
+            if self.by_mac and spec["addresses"] == [PHONE]:
+                spec = {"macs": [mac_of(place.other)]}
+            text += document("Endpoint", name, **spec)
+        for name, spec in self.specs.items():
+            text += document("EgressPolicy", name, endpointSelector={"matchLabels": {"app": name}}, **spec)
+        return text
+
+
+def random_spec(chance, *, user_rules):
+    if user_rules:
+        return {"allow": chance.sample(TARGETS[:-1], 2), "set": USER_SET}
+    allow = [target + chance.choice(["", ":80", ":443"]) for target in chance.sample(TARGETS, 4)]
+    extras = ("mode", "audit"), ("deny", [chance.choice(["198.51.100.1/32", "198.51.101.0/24"])])
+    # With `resolve`, a client also has the name of an address that only a network allows.
+    return {"allow": allow, "resolve": ["**.test"]} | dict(each for each in extras if chance.random() < 0.2)
+
+
+def random_version(chance, former=None, *, user_rules):
+    names = ["lan", "red", "green", "blue"]
+    owners = {client: chance.choice(names) for client in CLIENTS}
+    if former and chance.random() < 0.3:  # The endpoints trade their names, and all clients keep their rules.
+        renamed = dict(zip(names, ["lan", *chance.sample(names[1:], 3)], strict=True))
+        owners = {client: renamed[name] for client, name in former.owners.items()}
+        return former._replace(
+            owners=owners, specs={renamed[name]: spec for name, spec in former.specs.items()}
+        )
+    specs = {}
+    for name in names:
+        if former and name in former.specs and chance.random() < 0.4:
+            specs[name] = former.specs[name]
+        elif user_rules or chance.random() < 0.85:
+            specs[name] = random_spec(chance, user_rules=user_rules)
+    return Version(owners, specs, by_mac=chance.random() < 0.5)
+
+
+@pytest.mark.parametrize("user_rules", [False, True], ids=["firewall", "user-rules"])
+@pytest.mark.parametrize(
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 60))]
+)
+def test_what_both_versions_allow_goes_on_and_what_the_new_one_forbids_is_closed(place, seed, user_rules):
+    chance = random.Random(seed)
+    if user_rules:
+        place.amend(firewall={"inside": []})
+        place.router.run("nft", "-f", "-", stdin=USER_RULES)
+    new = random_version(chance, user_rules=user_rules)
+    apply(place, new.text(place))
+    for _ in range(6):
+        old, new = new, random_version(chance, new, user_rules=user_rules)
+        for client, name in product(CLIENTS, NAMES):
+            look_up(place, client, name)
+        with ExitStack() as stack:
+            uses = [use for use in product(CLIENTS, NAMES, PORTS) if old.allows(*use)]
+            opened = {use: stack.enter_context(connection(place, *use)) for use in uses}
+            kept = {use for use in uses if new.allows(*use)}
+            predicted = diff(place, new.text(place))
+            with busy(*map(opened.get, kept)):
+                apply(place, new.text(place))
+            alive = {use for use in uses if goes_on(opened[use])}
+
+        story = f"{old}\n{new}\n{predicted.stdout}"
+        assert kept <= alive, story
+        assert predicted.returncode in ((0, 7, 8) if alive == set(uses) else (7, 8)), story
+        if not user_rules:
+            assert alive == kept, story
+            continue
+        # All endpoints share the set, so an element has to go only if none of them allows its name.
+        entries = [entry for owner in {"lan", *new.owners.values()} for entry in new.specs[owner]["allow"]]
+        allowed = {ADDRESSES[name] for name, entry in product(NAMES, entries) if matches(entry, name, 443)}
+        listed = place.router.run("nft", "list set inet mine allowed").stdout
+        assert set(re.findall(r"198[\d.]+", listed)) <= allowed, story
+
+
+def device(name, **spec):
+    return document("Endpoint", name, **spec or {"addresses": [TV]}) + native(name, f"{API}:443")
+
+
+RESTRICTED_LAN = LAN + native("lan", f"{API}:443")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(device("tv"), device("television"), id="renamed"),
+        pytest.param(RESTRICTED_LAN, RESTRICTED_LAN + device("tv"), id="out of its network"),
+        pytest.param(RESTRICTED_LAN + device("tv"), RESTRICTED_LAN, id="back into its network"),
+    ],
+)
+def test_a_move_loses_nothing_not_even_over_a_restart(place, before, after):
+    apply(place, before)
+    look_up(place, TV, API)
+    assert diff(place, after).returncode == 0
+    with connection(place, TV) as ends:
+        with busy(ends):
+            apply(place, after)
+        place.stop()
+        place.router.run("nft", "flush ruleset")
+        place.start()
+        assert goes_on(ends)
+
+
+@pytest.mark.parametrize("by_mac", [False, True])
+def test_a_free_device_that_never_asked_us_gets_its_first_lookups(place, by_mac):
+    apply(place, LAN)
+    with connection(place, TV) as allowed, connection(place, TV, "c.two.test") as forbidden:
+        with busy(allowed):
+            apply(place, LAN + (device("tv", macs=[mac_of(place.client)]) if by_mac else device("tv")))
+        assert (goes_on(allowed), goes_on(forbidden)) == (True, False)
+
+
+def test_another_machine_at_the_same_address_inherits_nothing_and_diff_says_so(place):
+    apply(place, device("tv", addresses=[TV], macs=[mac_of(place.client)]))
+    look_up(place, TV, API)
+    after = device("radio", addresses=[TV], macs=["02:00:00:00:00:99"])
+    predicted = diff(place, after)
+    assert (predicted.returncode, "closed until the next lookup" in predicted.stdout) == (8, True)
+    apply(place, after)
+    assert not connects(place.client, ADDRESSES[API])
+
+
+def test_the_answer_of_a_server_that_the_heir_cannot_ask_stays_behind_and_diff_says_so(place):
+    place.nsd({"test": ZONE}, "198.51.101.53")
+    apply(place, document("Endpoint", "tv", addresses=[TV]) + native("tv", f"{API}:443", "198.51.101.53:53"))
+    assert connects(place.client, ask(place.client, API, "198.51.101.53"))
+    assert "another DNS server" in diff(place, device("television")).stdout
+    apply(place, device("television"))
+    assert not connects(place.client, ADDRESSES[API])
+
+
+def test_diff_warns_that_a_new_name_means_other_sets_for_the_rules_of_the_user(place):
+    place.amend(firewall={"inside": []})
+    apply(place, device("tv"))
+    look_up(place, TV, API)
+    predicted = diff(place, device("television"))
+    assert (predicted.returncode, "the sets of default/television" in predicted.stdout) == (8, True)
+
+
+def test_a_device_keeps_its_connection_through_the_steps_of_the_dashboard(place):
+    (place.directory / "saved").mkdir()
+    place.amend(policy={"saved": "saved"})
+    apply(place, LAN + native("lan", "*.one.test:443"))
+    place.await_refusal_log()
+    look_up(place, TV, API)
+    with connection(place, TV) as ends:
+        with busy(ends):
+            place.admin("POST", f"/v1/clients/draft?address={TV}&name=tv")
+            review = "/v1/endpoints/default/tv/review"
+            wait_for(lambda: API in str(place.admin("GET", review)), "the name of the open connection")
+            place.admin("POST", f"{review}?review={place.admin('GET', review)['review']}&ticked=0")
+        assert goes_on(ends)
+    assert not connects(place.client, ADDRESSES["c.two.test"])
