@@ -42,7 +42,7 @@ def opening_command(policy: Policy, table: EndpointTable, governs: Callable[[End
     connections = judge.enforced(policy.connections(sender), governed=True)
     # IPv4 is enough, and a host without IPv6 learns no entry for the second group.
     decision = decide(connections, Flow(Destination(from_text(GROUP4), (IPPROTO_UDP, PORT))))
-    if decision.allowed or decision.rule or not governs(sender):
+    if decision.allowed or decision.rule or not governs(sender):  # A refusal with a rule is a `deny`.
         return ""
     entries = f"{GROUP4}:{PORT}/UDP", f"[{GROUP6}]:{PORT}/UDP"
     return shlex.join(["dnsproxy", "allow", *entries, "-e", sender.key, "--save"])

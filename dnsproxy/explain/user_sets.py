@@ -62,6 +62,7 @@ def _split_command(spec: SetSpec, around: str, ours: list[bytes]) -> str:
     first, last = map(ip_address, around.split("-"))
     as_address = type(first)
     start, rest = int(first), []
+    # Collect the pieces between our addresses. The address behind the range ends the last piece.
     for gap in (*sorted(map(int.from_bytes, ours)), int(last) + 1):
         if gap == start + 1:
             rest.append(str(as_address(start)))

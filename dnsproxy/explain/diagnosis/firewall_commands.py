@@ -85,7 +85,7 @@ class Opening(NamedTuple):
 
     @property
     def has_every_port(self) -> bool:
-        """Whether it is the way out for all clients, where dnsproxy refuses what their policies do."""
+        """Whether all ports are opened for forwarding, which leaves the refusals to dnsproxy's policies."""
         return self.is_forwarded and self.scope == WHOLE_INTERFACE
 
 
@@ -216,6 +216,7 @@ def nft_rules(opening: Opening) -> list[str]:
         rule.append(nft_service(packet))
     rules = [" ".join(rule)]
     if opening.is_forwarded and not opening.is_one_way:
+        # The replies pass the same chain on their way back to the client.
         client = f" {ip} daddr {scope.source_text}" if scope.source else ""
         rules.append(f'oifname "{packet.incoming}"{client} ct state established,related')
     elif opening.dns_ports and not opening.is_one_way:  # for the replies of the servers, or of the proxy
@@ -252,6 +253,7 @@ def iptables(tool: str, chain: str, opening: Opening, table: str = "filter") -> 
         port = ["--dport", str(packet.port)] if packet.port else []
         rules = [[*rule, "-p", PROTOCOLS.get(packet.protocol, str(packet.protocol)), *port]]
     if opening.is_forwarded and not opening.is_one_way:
+        # The replies pass the same chain on their way back to the client.
         client = ["-d", scope.source_text] if scope.source else []
         rules.append(["-o", opening.incoming, *client, *_ESTABLISHED])
     elif ports and not opening.is_one_way:  # for the replies of the servers, or of the proxy

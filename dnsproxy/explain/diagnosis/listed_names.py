@@ -52,7 +52,7 @@ def exceptions_for(statements: Iterable[Statement], name: bytes) -> Iterator[str
         if not numbers or listed.matching(name):
             continue
         cause = f"`except` at {entry.place}"
-        if not listed.excepts(name) and (own := listed.own_exceptions):
+        if not listed.excepts(name) and (own := listed.own_exceptions):  # The exception is in the list file.
             strongest = max(own.matching(name), key=own.is_important)
             cause = f"the exception at {own.entry(strongest, entry).place}"
         line = listed.entry(numbers[0], entry)

@@ -46,6 +46,7 @@ def find(
 
 
 def _entry_with_cidrs(name: str, address: str, grant: Grant, statement: Statement) -> str:
+    """Return advice for an entry that permits a private address, and fills the same sets as `grant`."""
     own_sets = [text for text in grant.sets if text not in statement.sets]
     fields = (("set", json.dumps(own_sets)),) if own_sets else ()
     proposal = Proposal(subject=name, cidrs=(lasting_range(address),), other_fields=fields)

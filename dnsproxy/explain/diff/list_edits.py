@@ -21,11 +21,11 @@ def doubtful_rows(listed: Listed, other: Listed) -> Sequence[int]:
     domains = {pattern.fixed_labels for pattern, _ in other.exceptions - listed.exceptions}
     if not domains:
         return missing
-    rows = {*missing, *table.irregular}
+    rows = {*missing, *table.irregular}  # A search by name would miss rows such as `api-*.example.com`.
     for domain in domains:
         rows.update(table.names.containing(f"{domain}\n"))  # the domain itself, and the names below it
         parent = domain
-        while parent := parent.partition(".")[2]:
+        while parent := parent.partition(".")[2]:  # The row of a domain above may include it too.
             rows.update(table.names.find(parent))
     return sorted(rows)
 
@@ -33,7 +33,7 @@ def doubtful_rows(listed: Listed, other: Listed) -> Sequence[int]:
 def uncovered_rows(
     listed: Listed, rows: Iterable[int], has_all_below: Callable[[str], bool]
 ) -> Iterator[int]:
-    """Yield those rows of a list that are below no domain which passes the test."""
+    """Yield the rows of a list that no wider pattern covers. `has_all_below` looks for `**.DOMAIN`."""
     has_all_below = lru_cache(has_all_below)  # Most names share their last labels.
     for row in rows:
         parent = listed.table.names[row].partition(".")[2]

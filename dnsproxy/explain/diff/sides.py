@@ -72,7 +72,7 @@ class EndpointRules:
         if server not in self._views:
             self._views[server] = destination(self.force, self.endpoint, server, "UDP").view
         view = self._views[server]
-        if view.denied_names:
+        if view.denied_names:  # A `deny` for one of the CNAME targets refuses the whole answer.
             for verdict in map(view.verdict, targets):
                 if verdict.by_deny and not verdict.audited:
                     return verdict
@@ -87,6 +87,7 @@ class EndpointRules:
         """Return the grants by which some names open an address."""
         opening = []
         for verdict in verdicts:
+            # One of our own DynDNS names may point into the local network.
             inside = () if verdict.grants.is_own_name else self.force.inside
             grants, private = grants_in([verdict]), self.force.private
             opening += [grant for grant in grants if name_may_open(address, private, grant.cidrs, inside)]
@@ -126,7 +127,7 @@ class EndpointRules:
         if passes_in_timed_audit(self.connections, flow):
             return Decision(allowed=True)
         connections, grants = self.connections, self.opening(seen.address, verdicts)
-        if seen.server_name is not None:
+        if seen.server_name is not None:  # After a name check, only the rules that admit that name count.
             shown = seen.server_name or None
             connections = checks.listing(connections, shown)
             grants = [grant for grant in grants if checks.admits(grant, shown, is_own=shown in seen.names)]
@@ -137,6 +138,7 @@ def loses_policy(old: EndpointRules, new: EndpointRules) -> bool:
     """Tell whether clients would be left without the policies that restrict them now."""
     before, after = old.selection.deciding, new.selection.deciding
     if new.restriction == "free":
+        # An endpoint whose policies only deny is "free" already, and loses something if they all go.
         return bool(before) and (old.selection.restricted or not after)
     if (old.restriction, new.restriction) != ("restricted", "audited"):
         return False

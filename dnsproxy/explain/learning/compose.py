@@ -61,6 +61,7 @@ def was_removed(service: str, labels: Mapping[str, str]) -> bool:
 
 
 def _may_define(path: Path, service: str) -> bool:
+    """Tell whether a Compose file may define a service. With `include` or a YAML merge, we cannot know."""
     try:
         # This loader builds nothing but texts, lists and mappings, and takes tags such as `!reset`.
         document = yaml.load(read_text(path), yaml.BaseLoader)

@@ -63,7 +63,9 @@ def learn_from_rows(
     for row in rows:
         # The operator may have deleted an entry of an earlier audit mode. It must not come back.
         is_wanted = "in-audit" in row if is_timed else is_from_audit(row)
-        is_from_own_rules = has_own_rules and (endpoint.is_host or not is_wanted)  # Only the host is watched.
+        # Under the user's own rules, we watch only the host's connections. Of other endpoints, we learn only
+        # the connections that those rules have refused.
+        is_from_own_rules = has_own_rules and (endpoint.is_host or not is_wanted)
         if is_from_own_rules and bare_addresses.is_bare(row):  # No entry of a policy would open it.
             bare.append(row)
         elif is_wanted:
@@ -86,6 +88,8 @@ def learn_from_rows(
         parsed=parsed,
         saw_connections=watch.is_on or bool(bare),
     )
+
+    # Add the warnings about all that no entry of a policy can settle.
     hosts = hosts_file.read_table() if bare and endpoint.is_host else hosts_file.HostsTable()
     # The daemon itself creates the sets in its own table, so only those of the user can be missing.
     user_sets = [text for text in learned.sets if has_user_set([text])]
