@@ -57,8 +57,8 @@ class Entry:
         self, name: bytes, bucket: Bucket, place: int, addresses: Sequence[bytes], lookup: Lookup
     ) -> None:
         self.name = name
-        self.bucket = bucket
-        self.place = place
+        self.bucket = bucket  # where the name is in the cache's schedule
+        self.place = place  # its index in the cache's list of entries
         self.lookup = lookup  # of all addresses, while they are a tuple
         self.addresses: tuple[bytes, ...] | dict[bytes, Lookup] = ()
         self.add(addresses, lookup)
@@ -88,7 +88,7 @@ class Entry:
         return (min(known.values()) if isinstance(known, dict) else self.lookup).expiry
 
     def renew(self, addresses: Sequence[bytes], lookup: Lookup) -> bool:
-        """Extend the leases of these addresses. Return False if one is unknown; some are extended then."""
+        """Extend the leases of these addresses. Return False, perhaps halfway, if one is unknown."""
         known = self.addresses
         if isinstance(known, tuple):
             found = set(addresses)
@@ -99,7 +99,7 @@ class Entry:
             if len(found) == len(known):  # all addresses, in another order
                 self.lookup = lookup
                 return True
-            known = self._apart()
+            known = self._split_lookups()
         for address in addresses:
             former = known.get(address)
             if former is None:
@@ -114,9 +114,9 @@ class Entry:
         if not known and len(addresses) <= FEW:
             self.lookup = lookup
             new = tuple(addresses if len(set(addresses)) == len(addresses) else dict.fromkeys(addresses))
-            self.addresses = new  # tuple(a tuple) is that tuple
+            self.addresses = new  # `tuple` does not copy a tuple, so that of the answer is shared.
             return new
-        known = self._apart()
+        known = self._split_lookups()
         new = tuple(dict.fromkeys([each for each in addresses if each not in known]))
         for address in addresses:
             former = known.get(address)
@@ -137,7 +137,7 @@ class Entry:
         else:
             self.addresses = tuple(each for each in self.addresses if each != address)
 
-    def _apart(self) -> dict[bytes, Lookup]:
+    def _split_lookups(self) -> dict[bytes, Lookup]:
         """Give each address a lookup of its own."""
         if isinstance(self.addresses, tuple):
             self.addresses = dict.fromkeys(self.addresses, self.lookup)
