@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.snapshot import InForce
 
-MOST: Final = 1_000  # keys that are kept; without a firewall, nobody takes them
+MOST: Final = 1_000  # More keys count as all endpoints. Without a firewall, nobody would ever take them.
 
 
 class Rejudge(asyncio.Event):

@@ -31,7 +31,10 @@ class Requests:
 
     @contextmanager
     def served(self) -> Iterator[None]:
-        """Do the job in this block. Any exception but a known error leaves the requests for the next time."""
+        """Wrap one run of the job, and give its result to the callers that have asked so far.
+
+        They get a DnsproxyError or an OSError. After any other exception, they wait for the next run.
+        """
         futures, self._futures = self._futures, []
         try:
             yield

@@ -19,7 +19,9 @@ RELIEVED: Final = SET_SIZE * 72 // 100  # elements that evictions leave in a set
 FILLING: Final = SET_SIZE * 80 // 100  # From here on, idle addresses are evicted.
 URGENT: Final = SET_SIZE * 88 // 100  # From here on, that does not wait for their notes of use.
 GROWTH: Final = SET_SIZE * 2 // 100  # further elements after which another collection comes early
-MANY_NAMES: Final = 1_000  # A few names with wide ranges of ports may nearly fill a set, and stay.
+# With fewer names, no lease ends early: a few names with wide ranges of ports may nearly fill a set.
+MANY_NAMES: Final = 1_000
+_RESERVED: Final = SET_SIZE / 2  # elements that preferred zombies may keep; a shared set divides them
 
 
 def announce_shortages(plan: Plan) -> bool:
@@ -32,7 +34,7 @@ def announce_shortages(plan: Plan) -> bool:
             if size >= FILLING:
                 is_short = True
                 size_of = partial(plan.elements_kept, place, spec)
-                shortage = Shortage(size - RELIEVED, SET_SIZE / 2, size_of, is_urgent=size >= URGENT)
+                shortage = Shortage(size - RELIEVED, _RESERVED, size_of, is_urgent=size >= URGENT)
                 place.zombies.shortages.append(shortage)
     for spec in plan.shared_sets():
         if plan.kernel.size(spec) >= FILLING:
@@ -45,7 +47,7 @@ def _announce_shared(plan: Plan, spec: SetSpec) -> None:
     """Have only the endpoints above an equal share make room, so that none can push another one out."""
     size, users = plan.kernel.size(spec), plan.users_of(spec)
     for place in users:
-        share, size_of = SET_SIZE / 2 / len(users), partial(plan.elements_kept, place, spec)
+        share, size_of = _RESERVED / len(users), partial(plan.elements_kept, place, spec)
         shortage = Shortage(size - RELIEVED, share, size_of, is_urgent=size >= URGENT, share=share)
         place.zombies.shortages.append(shortage)
 

@@ -34,29 +34,36 @@ def for_kernel(
         for key, name in _known(kernel, spec).items()
         if key[:-END_SIZE] in keys
     ]
+
+    # The end is the last part of a key, so of the sorted elements, the one that ends last wins.
     deleted = {(spec, key) for spec, key, _ in deletes}
     remaining = [element for element in present if element[:2] not in deleted]
     remaining += (element for element in adds if element.spec.until)
     latest = {(element.spec, split_end(element.key)[0]): element for element in sorted(remaining)}
-    lasting = [element for element in adds if not element.spec.until]
-    return [*deletes, *remaining], [*lasting, *latest.values()]
+    untimed = [element for element in adds if not element.spec.until]
+    # Adding an existing element may not change its timeout, so the remaining ones are deleted first.
+    return [*deletes, *remaining], [*untimed, *latest.values()]
 
 
 def from_kernel(kernel: Kernel, spec: SetSpec, content: dict[bytes, str]) -> dict[bytes, str]:
-    """Return the content of a set, with the known elements that one with a later end stands for."""
+    """Translate the content of a set, as the kernel lists it, into the elements of the plan.
+
+    An element that we know counts as present if the kernel's element lasts at least as long. The kernel's
+    element is also returned itself if its end is that of no known element.
+    """
     if not spec.until:
         return content
     listed = {split_end(key)[0]: key for key in content}
     covered: dict[bytes, str] = {}
     unknown = dict(content)
     for key, name in _known(kernel, spec).items():
-        plain, end = split_end(key)
-        if plain in listed:
-            surplus = split_end(listed[plain])[1] - end
-            if surplus >= -TOLERANCE:
+        key_without_end, end = split_end(key)
+        if key_without_end in listed:
+            seconds_longer = split_end(listed[key_without_end])[1] - end
+            if seconds_longer >= -TOLERANCE:
                 covered[key] = name
-            if abs(surplus) <= TOLERANCE:
-                unknown.pop(listed[plain], None)
+            if abs(seconds_longer) <= TOLERANCE:
+                unknown.pop(listed[key_without_end], None)
     return covered | unknown
 
 
