@@ -25,17 +25,18 @@ Servers: TypeAlias = tuple[bytes, ...]  # packed, the latest first; an empty add
 
 
 class NameServers:
-    """`default` counts for names without an entry. It has several servers only in the state of 0.4.0.
+    """The servers of one endpoint's names.
 
-    `only` is the server of all names, if they have the same. `changed` has the pages to store.
-    `general` has those that were the machine's or the cluster's default server when they last answered.
+    Release 0.4.0 stored only which servers an endpoint had used. If its state has several, they all become
+    the `default`, and the server of a name is unknown until a client asks for that name again.
     """
 
     def __init__(self, cache: LookupCache, zombies: Zombies) -> None:
-        self.default: Servers = ()
-        self.only: bytes | None = None
+        self.default: Servers = ()  # for the names without an entry
+        self.only: bytes | None = None  # the server of all names, if they all have the same
         self.pages: dict[int, dict[bytes, Servers]] = {}
-        self.changed: set[int] = set()
+        self.changed: set[int] = set()  # the numbers of the pages that have to be stored
+        # These servers were the machine's or the cluster's default server when they last answered.
         self.general: Servers = ()
         self.general_has_changed = False  # since it was stored
         self._cache = cache
@@ -61,7 +62,7 @@ class NameServers:
         """Tell whether the endpoint still has an address of a name."""
         if self._zombies.addresses(name) or self._cache.addresses(name):
             return True
-        return name in map(itemgetter(0), self._cache.departures)
+        return name in map(itemgetter(0), self._cache.departures)  # These are about to become zombies.
 
     def addresses(self, name: bytes) -> set[bytes]:
         """Return the addresses of a name, with or without a lease."""
@@ -114,7 +115,10 @@ class NameServers:
         return self.pages.get(_page_number(name), {}).get(name, ())
 
     def _prune(self, number: int) -> None:
-        """Look at two old entries for each new one, which keeps them in proportion to the names in use."""
+        """Drop the two oldest entries of a page, or move them to its end if they still have addresses.
+
+        Doing so for each new entry keeps the number of entries in proportion to the names in use.
+        """
         page = self.pages[number]
         if len(page) <= SPARE:
             return
