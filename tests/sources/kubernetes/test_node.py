@@ -127,3 +127,17 @@ def test_a_bridge_with_the_uplink_is_governed_only_if_the_operator_says_so(confi
     told = ungoverned(placed[0], local.managed(survey, placed), survey)
     assert reason in told
     assert bool(told) == bool(reason)
+
+
+def test_of_two_further_links_with_one_address_that_of_the_older_pod_has_it():
+    address = bytes([10, 244, 1, 6])
+    main = Veth(5, "cali5", frozenset([address]), namespace=2)
+    survey = Survey([MAIN, FURTHER, main, Veth(6, "veth6", frozenset([SPARE]), namespace=2)])
+    placed = LocalPods().place([OLD, NEW._replace(addresses=(address,))], survey)
+    assert [entry.pod.name for entry in placed if SPARE in entry.links] == ["old"]
+
+
+def test_a_pod_that_was_deleted_before_it_had_a_link_gets_none_later():
+    local = LocalPods()
+    assert links(local, [OLD], []) == {}
+    assert links(local, [], [FIRST]) == {}

@@ -250,3 +250,33 @@ def test_a_connection_without_a_lookup_is_named_after_its_service(used, proposed
     assert world.force
     found = world.resolver.name_of(Destination(from_text(used[0]), (6, used[1])))
     assert (found and (names.to_text(found[0]).removesuffix("."), found[1].port[1])) == proposed
+
+
+@pytest.mark.parametrize("listed", [[], ["kubernetes.default.svc:443"]])
+def test_among_many_services_the_api_server_is_open_only_if_it_is_listed(listed):
+    world = allowing(*(f"s{number}:443" for number in range(40)), *listed)
+    world.api_servers("192.168.0.1")
+    assert world.connects("192.168.0.1", 6443) is bool(listed)
+
+
+def test_among_many_services_one_with_a_check_stays_checked():
+    world = allowing(*(f"s{number}:8080/tcp" for number in range(40)), "db:8080/tls")
+    (statement,) = world.read.statements
+    assert f"{NAME}." in {name.text for access in statement.checked for name in access.server_names}
+
+
+def test_only_a_service_lets_the_names_below_it_resolve():
+    world = allowing("a.test", "one.db.shop.svc")
+    for name in "a.test", f"one.{NAME}":
+        assert (world.resolves(name), world.resolves(f"below.{name}")) == (True, False)
+
+
+def test_a_loopback_address_does_not_stay_in_the_answer_for_a_service():
+    force = allowing("db").force
+    plan, view = Plan(force, caches=Caches(**BOUNDS)), force.policy.view(CLIENT)
+    assert not plan.permits(view.grants(names.from_text(NAME)), from_text("127.0.0.1"))
+
+
+def test_a_name_beside_a_service_opens_no_reserved_address():
+    world = allowing("db", "a.test")
+    assert [ip for ip in ("8.8.8.8", "100.64.0.1") if world.connects(ip, after="a.test")] == ["8.8.8.8"]
