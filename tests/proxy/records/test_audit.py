@@ -13,6 +13,7 @@ from helpers.engine.resolver_world import DOCUMENTS, Resolver
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.named import MOST, OBSERVED, PER_ENDPOINT, REPLACEABLE, NamedServers
+from dnsproxy.proxy.own_lookups import lookup, warmup
 from dnsproxy.proxy.records import audit
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.proxy.servers import Routes, Server
@@ -251,3 +252,20 @@ def test_a_timed_audit_searches_a_limited_number_of_names_for_open_ports(monkeyp
     seen = world.exchange.seen
     ports = {each.port for each in seen.connections(audit.timed_key(seen, KEY))}
     assert (ports == {22, 443}) is finds_both
+
+
+@pytest.mark.parametrize("stream", [False, True], ids=["UDP", "TCP"])
+@pytest.mark.parametrize("by_client", [False, True], ids=["daemon", "client"])
+def test_a_timed_audit_records_a_removed_address_only_for_a_client(stream, by_client):
+    world = Resolver("  allow: [web.test:443]", dns=SETTINGS, strip=True)
+    world.policy.audit(world.endpoints.endpoints, {KEY: TimedAudit(KEY, 10**6, reachable(()))})
+    world.enforce(replace(world.force))
+    name = names.from_text("web.test")
+    if by_client:
+        wire, peer = lookup.query(1, name, 1), None if stream else "peer"
+        world.act(world.exchange.query(wire, CI, world.client, peer, world.now, stream=stream))
+    else:
+        stand_in = replace(warmup.stand_in_for(world.exchange, KEY, name), stream=stream)
+        lookup.look_up(world.exchange, stand_in, name, 1, world.clock)
+    world.answer_last([("web.test.", 60, "IN", "A", "10.0.0.5")], now=world.now)
+    assert changes(world) == ({("stripped", "10.0.0.5", "web.test.")} if by_client else set())
