@@ -6,6 +6,7 @@ import dns.rcode
 import dns.rrset
 
 from dnsproxy.wire import addresses, message, offsets
+from dnsproxy.wire.message import codes
 
 QUERY = dns.message.make_query("a.test.", "A", use_edns=0)
 NAME, END = message.read_query(QUERY.to_wire())
@@ -56,7 +57,7 @@ def test_the_ttl_of_an_address_does_not_keep_an_nxdomain():
 
 def test_an_opt_record_outside_the_additional_section_is_not_kept():
     wire = bytearray(answer(ADDRESS))
-    wire[offsets.AUTHORITY_COUNT], wire[offsets.ADDITIONAL_COUNT] = message.ONE, message.ZERO
+    wire[offsets.AUTHORITY_COUNT], wire[offsets.ADDITIONAL_COUNT] = codes.ONE, codes.ZERO
     assert message.keepable(bytes(wire), END) == (0, b"")
 
 
