@@ -172,7 +172,7 @@ def _verdict_chains() -> dict[str, Chain]:
     enforce = (
         (Match("ct state", "invalid,untracked"), DROP),
         (*opening, _set(AUDITED, on=False), _goto("data")),
-        # A connection that an audit has not finished checking is refused when the audit ends.
+        # If an audit ends during the check, the connection has not been held back, so it cannot pass here.
         (_has(AUDITED), _has(ASKING), RETURN),
         (_has(ASKING), ACCEPT),
         (_has(PASSED), ACCEPT),

@@ -37,7 +37,7 @@ def sets(settings: Settings) -> NamedSets:
 
 def chains(settings: Settings) -> dict[str, Chain]:
     """Return the shared chain. A rule can load only a given level, so the deepest one that exists counts."""
-    # `socket cgroupv2` needs Linux 5.13, which only `firewall.host`, units and users require anyway.
+    # `socket cgroupv2` needs Linux 5.13, which we require only with `firewall.host`, units or users.
     if not settings.judges_programs:
         return {}
     rules: list[Rule] = []

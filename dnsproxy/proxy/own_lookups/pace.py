@@ -23,7 +23,7 @@ class Pace:
     def __init__(self) -> None:
         self.sent = 0
         self.failed = 0
-        # Each query takes one, and RATE come back in a second. It can be negative.
+        # Each query takes a token, and RATE tokens come back in a second. The count can be negative.
         self._tokens = float(RATE)
         self._updated_at = -inf
         self._counted = 0  # the part of `sent` that has taken its tokens

@@ -155,7 +155,7 @@ def _endpoint(
         ),
         source=SOURCE,
         managed=True,
-        links=links if all(links) else (),  # If one veth is unknown, it may send through any.
+        links=links if all(links) else (),  # If one veth is unknown, no address is bound to a link.
         inherited=inherited,
         caveat=caveat,
         published=container.published,

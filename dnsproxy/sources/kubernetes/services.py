@@ -79,7 +79,7 @@ class ServiceIndex:
         for text in selection.patterns:
             for pattern, service in self._resolve(Pattern(text, text), MAX_ALIASES):
                 keys.add(service.key)
-                # Otherwise the pattern can only match single backends, as `db-0.db.shop.svc` does.
+                # A pattern matches the whole Service, or at most single backends, as `db-0.db.shop.svc` does.
                 names_service = pattern.matches(self._wire_name(service))
                 if selection.backends:
                     members += self._sockets(service, selection.ports) if names_service else ()

@@ -125,7 +125,7 @@ def _with_stored_peers(policy: Policy, stored: Container[str], policies: Policie
     # 0.3.0 did not store the implied groups, and the policy works as it did there while they are empty.
     if all(group.name in stored or policies.is_implied(group) for group in needed):
         return policy
-    # The snapshot is from 0.2.0, which lacks the groups of Services.
+    # Groups are missing, as those of Services are in a snapshot from 0.2.0.
     return replace(policy, statements=tuple(map(without_service_lists, policy.statements)))
 
 
