@@ -18,7 +18,7 @@ from dnsproxy.sources.docker.engine import EngineError, NotFoundError
 from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from dnsproxy.sources.docker.engine import Engine
     from dnsproxy.sources.docker.objects import Attachment, Container, Inventory
@@ -173,15 +173,7 @@ class Watcher:
         links = {link.number for link in (await self._scan()).values()}
         for key in running.keys() | known.keys():
             container, entry = known.get(key), running.get(key, {})
-            # A known container is up to date if the list agrees on whether it runs, and on its addresses.
-            # An address whose veth is gone counts as a difference.
-            if not (
-                self.listed
-                and container
-                and bool(container.started) == bool(entry)
-                and [port.addresses for port in container.attachments if port.link in links]
-                == [port.addresses for port in objects.read_attachments(entry)]
-            ):
+            if not self.listed or container is None or _differs_from_listing(container, entry, links):
                 self._refresh(key)
         self._refresh(_NETWORKS)
         if not self._inventory.podman:
@@ -329,6 +321,15 @@ class Watcher:
             self._starting.pop(key, None)
         if former or containers:
             self._changed()
+
+
+def _differs_from_listing(container: Container, entry: Mapping[str, object], links: set[int]) -> bool:
+    """Compare a container with its entry in the engine's list, which is empty unless the container runs."""
+    if bool(container.started) != bool(entry):
+        return True
+    # An address counts only while its veth is among the `links`, since a restart may keep the address.
+    known = [port.addresses for port in container.attachments if port.link in links]
+    return known != [port.addresses for port in objects.read_attachments(entry)]
 
 
 def _links_of(containers: Iterable[Container]) -> set[int]:

@@ -153,13 +153,10 @@ class LocalPods:
         taken = set(owners)
         found = []
         for pod in sorted(pods, key=lambda pod: pod.created, reverse=True):
-            # The cache knows a static pod by the UID in an annotation, which has no dashes. Any other value
-            # is ignored, or a pod could claim the sandbox of an ordinary one by writing that annotation.
-            uid = pod.uid if "-" in pod.sandbox_uid else pod.sandbox_uid
+            uid = _uid_in_cache(pod)
             own = {address: owner for address, owner in owners.items() if owner[0].uid == uid}
-            links = {address: link for address, (_, link) in own.items()} or self._by_address(
-                pod, node, taken
-            )
+            from_cache = {address: link for address, (_, link) in own.items()}
+            links = from_cache or self._by_address(pod, node, taken)
             taken.update(links)
             if links:
                 self.bound[pod.uid] = pod.restarts, [link.number for link in links.values()]
@@ -171,17 +168,22 @@ class LocalPods:
         # so they get only the addresses that are left, and the oldest pod comes first.
         self.further, placed = {}, []
         for pod, links, attached in reversed(found):
-            every_link = _in_same_namespace(links.values(), node)
-            further = self.further[pod.uid] = _unclaimed(every_link, links.values(), taken | node.addresses)
-            taken.update(further)
-            self.interfaces.update(pattern_of(link) for link in further.values() if not link.master)
-            bypass = self._bypass(pod, links | further, attached, node)
-            placed.append(
-                Placed(pod, links | further, bypass or _unknown_way_out(every_link, links | further, node))
-            )
+            placed.append(self._with_further_links(pod, links, attached, node, taken))
         self._linked = {pod.uid: pod for pod, links, _ in placed if links}
         self.bound = {pod.uid: self.bound[pod.uid] for pod, _, _ in placed if pod.uid in self.bound}
         return placed[::-1]
+
+    def _with_further_links(
+        self, pod: Pod, links: dict[bytes, Veth], attached: set[Attachment], node: Survey, taken: set[bytes]
+    ) -> Placed:
+        """Return a pod with the other links in its namespace too, and add their addresses to `taken`."""
+        every_link = _in_same_namespace(links.values(), node)
+        further = self.further[pod.uid] = _unclaimed(every_link, links.values(), taken | node.addresses)
+        taken.update(further)
+        self.interfaces.update(pattern_of(link) for link in further.values() if not link.master)
+        governed = links | further
+        bypass = self._bypass(pod, governed, attached, node) or _unknown_way_out(every_link, governed, node)
+        return Placed(pod, governed, bypass)
 
     def managed(self, node: Survey, selected: Iterable[Placed]) -> list[str]:
         """Return the patterns of the interfaces to govern. `selected` are the pods that have a policy."""
@@ -252,6 +254,13 @@ def _attached(attachment: Attachment, node: Survey) -> Iterator[tuple[bytes, Vet
         for address in attachment.addresses if is_named or by_address else ():
             if address in link.addresses or (is_named and not link.addresses):  # gVisor takes them away
                 yield address, link
+
+
+def _uid_in_cache(pod: Pod) -> str:
+    """Return the UID by which the CNI cache knows a pod."""
+    # For a static pod, that is the UID in an annotation, which has no dashes. Any other value is ignored,
+    # or a pod could claim the sandbox of an ordinary one by writing that annotation.
+    return pod.uid if "-" in pod.sandbox_uid else pod.sandbox_uid
 
 
 def _in_same_namespace(links: Iterable[Veth], node: Survey) -> list[Veth]:
