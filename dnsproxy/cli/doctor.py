@@ -43,10 +43,12 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
     if netns is not None and pid is not None:
         raise click.UsageError("--netns and --pid cannot be used together")
     case = checks.Case(config, partial(client.connect, socket, config), probes.client(netns, pid))
-    # Whoever has a daemon asks about that. Programs still get the row, which earlier releases had.
+    # A user with a settings file wants to know about the daemon, so the table omits the check of `exec`.
+    # The other formats keep that row, because scripts may rely on it.
     case.tries_exec = output != "table" or not os.path.exists(config)  # noqa: PTH110 - false without rights too
     rows = []
     for check, finding in checks.examine(case):
+        # A row has the keys of a finding in `status`, and also doctor's own, such as `result` and `hint`.
         rows.append({"check": check, **vars(finding.in_common_form(check)), **finding._asdict()})
         if output == "table":
             _line(check, finding)

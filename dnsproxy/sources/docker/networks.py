@@ -84,6 +84,7 @@ def _patterns(prefix: str, others: Sequence[str]) -> Iterator[str]:
 
 def other_ports(pattern: str, inventory: Inventory, here: Host) -> OtherPorts:
     """Return the ports with other senders than containers, of the bridges whose names match a pattern."""
+    # A container that routes, such as a VPN server without NAT, also sends with the addresses of others.
     other_veths = inventory.other_veths | _links_of_routers(inventory, here)
     ports = [
         port
@@ -125,7 +126,7 @@ def caveat(
     move = "attach it to bridge networks only"
     if container.mode.startswith(FOREIGN_MODES):
         return Caveat(f"is not restricted: its network is {container.mode}", move, gap=True)
-    embedded = False  # it asks Docker's own resolver
+    docker_forwards = False  # Docker's embedded resolver passes the container's queries on.
     for attachment in container.attachments:
         network = inventory.networks.get(attachment.network, Network())
         if not is_routed(attachment, inventory, here):
@@ -135,9 +136,10 @@ def caveat(
                 move,
                 gap=True,
             )
-        embedded |= not (inventory.podman or network.internal or attachment.network == DEFAULT_NETWORK)
+        # Podman and Docker's default bridge lack that resolver, and no query leaves an internal network.
+        docker_forwards |= not (inventory.podman or network.internal or attachment.network == DEFAULT_NETWORK)
     effect = "so denied names resolve and allowed connections are refused"
-    if embedded and asks_from_host(inventory.version, container.dns or default_dns, here):
+    if docker_forwards and asks_from_host(inventory.version, container.dns or default_dns, here):
         fix = "set a non-loopback server under its `dns:`" if container.dns else SET_DNS
         return Caveat(f"has its DNS queries sent from the host by Docker, {effect}", fix, asks_as_host=True)
     for server in neighbour_servers(container, here, default_dns):
@@ -187,7 +189,7 @@ def _is_loopback(server: str) -> bool:
 
 
 def podman_hosts(containers: Iterable[Container]) -> Hosts:
-    """Return the names of each container's neighbours.
+    """Return the names of each container's neighbours: for each of its addresses, one table per network.
 
     Podman's server chooses them by the sender of a query, and gives them a TTL of up to a day. So they can
     be neither forwarded nor cached.
@@ -195,6 +197,7 @@ def podman_hosts(containers: Iterable[Container]) -> Hosts:
     zones: dict[str, dict[bytes, list[bytes]]] = defaultdict(dict)
     hosts = {}
     for container in containers:
+        # The containers of a network share one table, so this one also sees the names that are added later.
         own = tuple(zones[attachment.network] for attachment in container.attachments)
         for attachment, zone in zip(container.attachments, own, strict=True):
             addresses = list(map(from_text, attachment.addresses))
