@@ -41,7 +41,7 @@ def for_kernel(
     remaining += (element for element in adds if element.spec.until)
     latest = {(element.spec, split_end(element.key)[0]): element for element in sorted(remaining)}
     untimed = [element for element in adds if not element.spec.until]
-    # Adding an existing element may not change its timeout, so the remaining ones are deleted first.
+    # Not every kernel updates the timeout of an element that is added again, so it is deleted first.
     return [*deletes, *remaining], [*untimed, *latest.values()]
 
 

@@ -89,7 +89,7 @@ def learn_from_rows(
         saw_connections=watch.is_on or bool(bare),
     )
 
-    # Add the warnings about all that no entry of a policy can settle.
+    # Warn of the problems that no entry of a policy can solve.
     hosts = hosts_file.read_table() if bare and endpoint.is_host else hosts_file.HostsTable()
     # The daemon itself creates the sets in its own table, so only those of the user can be missing.
     user_sets = [text for text in learned.sets if has_user_set([text])]

@@ -41,8 +41,8 @@ def _gets_queries(server: str, local: Collection[bytes]) -> bool:
     address = ip_address(server.partition("%")[0])
     target = address.packed
     if address.is_loopback or address.is_link_local or target in local:
-        # No rule redirects the queries for such a server. It is enough that queries to the outside are
-        # redirected, since those of a local resolver, or for the next server, then reach the proxy.
+        # No rule redirects the queries for such a server. So we try a query to the outside, as a local
+        # resolver would send it, or a program that goes on to the next server in resolv.conf.
         target = ANY_TARGETS[4][0]
     query = packet_of_host(target, (socket.IPPROTO_UDP, DNS_PORT))
     if query is None or has_legacy_tables(query.version):
