@@ -3,17 +3,20 @@
 from unittest.mock import AsyncMock
 
 import pytest
-from helpers.commands.admin_world import CI, POLICY, World
+from helpers.commands.admin_world import CI, HOST, POLICY, World
 
+from dnsproxy.explain.diagnosis import probe
 from dnsproxy.explain.diagnosis.case import Case
-from dnsproxy.explain.diagnosis.causes import Target
+from dnsproxy.explain.diagnosis.causes import Reply, read_target
 from dnsproxy.explain.diagnosis.surroundings import CONNECTION, Obstacle
 from dnsproxy.explain.own_rules import questions
-from dnsproxy.explain.own_rules.report import Answer
+from dnsproxy.explain.own_rules.report import NO_DNS, Answer, Fault
+from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.wire import addresses
 
 ADDRESS, BACKEND = "93.184.216.34", "93.184.216.35"
+IN_NO_SET = "93.184.216.99"
 ALLOWING = """---
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
@@ -35,14 +38,16 @@ def world():
 
 @pytest.fixture
 def explain(world, monkeypatch):
-    async def explain(*, translated=None, obstacles=(), rules=None):
-        monkeypatch.setattr(world.sets, "count_rules", AsyncMock(return_value=1))
+    monkeypatch.setattr(world.sets, "count_rules", AsyncMock(return_value=1))
+    reply = Reply("NOERROR", (addresses.from_text(ADDRESS),))
+    monkeypatch.setattr(probe.Client, "ask", AsyncMock(return_value=reply))
+
+    async def explain(target=f"{ADDRESS}:443", *, client=CI, translated=None, obstacles=(), rules=None):
         monkeypatch.setattr(world.state.surroundings, "translation", AsyncMock(return_value=translated))
         monkeypatch.setattr(world.state.surroundings, "obstacles", AsyncMock(return_value=list(obstacles)))
         monkeypatch.setattr(questions, "about_connection", AsyncMock(return_value=rules or Answer()))
-        target = Target(address=addresses.from_text(ADDRESS), port=(6, 443))
         async with world.writing():
-            return await Case(world.state, world.plan.places[CI], target).explain()
+            return await Case(world.state, world.plan.places[client], read_target(target)).explain()
 
     return explain
 
@@ -69,3 +74,65 @@ async def test_rules_that_refuse_an_allowed_address_are_the_cause(explain):
     finding, _ = await explain(rules=Answer(refuser="chain mine", fix="accept the set"))
     assert "chain mine" in finding.answer
     assert "accept the set" in finding.advice
+
+
+@pytest.mark.parametrize(("target", "end"), [(f"{ADDRESS}:22", "it on port 22/tcp"), (ADDRESS, "refuses it")])
+async def test_a_refusal_names_the_port_if_there_is_one(explain, target, end):
+    finding, _ = await explain(target, rules=Answer(refuser="chain mine"))
+    assert finding.answer.endswith(end)
+
+
+@pytest.mark.parametrize(("client", "is_fault"), [(CI, False), (HOST, True)])
+async def test_refusing_an_address_in_no_set_is_a_fault_only_without_a_policy(explain, client, is_fault):
+    finding, _ = await explain(IN_NO_SET, client=client, rules=Answer(refuser="chain mine"))
+    assert ("chain mine" in finding.answer) == is_fault
+
+
+@pytest.mark.parametrize(
+    ("target", "open_port", "expected"),
+    [
+        (f"{ADDRESS}:22", None, "your firewall rules accept it on port 22/tcp"),
+        (ADDRESS, (6, 25), "your firewall rules accept it on port 25/tcp"),
+        (IN_NO_SET, None, "none of your sets, but your rules accept it on port 443/tcp"),
+    ],
+)
+async def test_the_answer_says_on_which_port_the_rules_accept(explain, target, open_port, expected):
+    finding, _ = await explain(target, rules=Answer(passes=True, port=open_port))
+    assert expected in finding.answer
+
+
+@pytest.mark.parametrize(("target", "is_cause"), [("api.example.com", True), (ADDRESS, False)])
+async def test_rules_that_refuse_queries_are_the_cause_only_for_a_name(explain, target, is_cause):
+    fault = Fault(NO_DNS, CI, "chain mine refuses its queries", "accept port 53")
+    finding, _ = await explain(target, rules=Answer(passes=True, lookup=fault))
+    assert (finding.advice == fault.fix) == is_cause
+
+
+@pytest.mark.parametrize(
+    ("target", "is_our_set", "is_from_user"),
+    [(IN_NO_SET, False, True), (IN_NO_SET, True, False), (ADDRESS, False, False)],
+)
+async def test_an_element_that_only_the_user_has_added_is_named(explain, target, is_our_set, is_from_user):
+    spec = SetSpec("inet", "filter", "allowed4", version=4, ports=False, ours=is_our_set)
+    finding, _ = await explain(target, rules=Answer(passes=True, sets=[spec]))
+    assert ("your own element" in finding.answer) == is_from_user
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [
+        (Answer(passes=True), "no firewall rule uses the sets"),
+        (Answer(refuser="chain mine"), "not in the sets"),
+    ],
+)
+async def test_rules_that_use_no_set_may_still_refuse(world, explain, rules, expected):
+    world.sets.count_rules.return_value = 0
+    finding, _ = await explain(IN_NO_SET, rules=rules)
+    assert expected in finding.answer
+
+
+async def test_an_element_of_the_user_does_not_answer_a_question_about_a_name(explain):
+    probe.Client.ask.return_value = Reply("NOERROR", (addresses.from_text(IN_NO_SET),))
+    spec = SetSpec("inet", "filter", "allowed4", version=4, ports=False, ours=False)
+    finding, _ = await explain("api.example.com", rules=Answer(passes=True, sets=[spec]))
+    assert "api.example.com" in finding.answer

@@ -1,6 +1,9 @@
 """What a cache keeps of an answer, and what a client gets back. dnspython writes and reads the messages."""
 
+import struct
+
 import dns.edns
+import dns.flags
 import dns.message
 import dns.rcode
 import dns.rrset
@@ -77,3 +80,52 @@ def test_the_authority_section_ages_with_the_addresses():
     (wire,) = message.orders(answer(ADDRESS, authority=[SERVER]), END, 7)
     reply = dns.message.from_wire(wire)
     assert [records.ttl for records in reply.answer + reply.authority] == [7, 7]
+
+
+def test_a_ttl_above_the_limit_is_reported_so_that_the_answer_gets_shortened():
+    wire = answer(("a.test.", 900, "IN", "CNAME", "b.test."), ("b.test.", 60, "IN", "A", "192.0.2.1"))
+    assert message.read_answer(wire, END, NAME, most=300)[1] == 900
+
+
+def test_only_an_answer_with_an_alias_has_a_longest_ttl():
+    *_, longest = message.read_answer(answer(ADDRESS, ("a.test.", 5, "IN", "A", "192.0.2.2")), END, NAME)
+    assert longest == 0
+
+
+def test_an_answer_with_a_record_behind_its_opt_record_is_not_kept():
+    glue = b"\xc0\x0c" + struct.pack(">HHIH4B", 1, 1, 60, 4, 192, 0, 2, 53)
+    wire = bytearray(answer(ADDRESS) + glue)
+    wire[11] += 1  # the count of additional records
+    assert message.keepable(bytes(wire), END) == (0, b"")
+
+
+def test_an_answer_with_the_address_before_its_alias_is_kept():
+    wire = answer(("b.test.", 60, "IN", "A", "192.0.2.1"), ("a.test.", 60, "IN", "CNAME", "b.test."))
+    assert message.keepable(wire, END)[0] == 60
+
+
+def test_a_client_that_wants_dnssec_gets_its_flag_back():
+    query = dns.message.make_query("a.test.", "A", want_dnssec=True).to_wire()
+    _, kept = message.keepable(answer(ADDRESS), END)
+    assert dns.message.from_wire(message.recalled(kept, query, END)).ednsflags == dns.flags.DO
+
+
+def test_an_additional_record_ages_with_the_addresses():
+    response = dns.message.from_wire(answer(ADDRESS))
+    response.use_edns(False)
+    response.additional = [dns.rrset.from_text("ns.test.", 60, "IN", "A", "192.0.2.53")]
+    (wire,) = message.orders(response.to_wire(), END, 7)
+    assert dns.message.from_wire(wire).additional[0].ttl == 7
+
+
+def test_each_of_two_addresses_comes_first_equally_often():
+    wires = message.orders(answer((*ADDRESS, "192.0.2.2")), END, 7)
+    firsts = [dns.message.from_wire(wire).answer[0][0].address for wire in wires]
+    assert sorted(firsts) == ["192.0.2.1", "192.0.2.2"]
+
+
+def test_a_record_without_data_ages_too():
+    response = dns.message.make_response(dns.message.make_query("a.test.", "APL"))
+    response.answer = [dns.rrset.from_text("a.test.", 60, "IN", "APL", "")]
+    (wire,) = message.orders(response.to_wire(), END, 7)
+    assert dns.message.from_wire(wire).answer[0].ttl == 7

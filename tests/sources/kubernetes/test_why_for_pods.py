@@ -1,9 +1,14 @@
 """Where `why` answers otherwise for a pod than for a machine."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from helpers.commands.admin_world import CI, POLICY, World
+from helpers.pods import cluster_world
 
 from dnsproxy.admin.why import why
+from dnsproxy.explain.diagnosis import probe
+from dnsproxy.explain.diagnosis.causes import Reply
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.wire import addresses, names
 
@@ -70,3 +75,38 @@ async def test_the_advice_is_never_to_move_a_policy_that_restricts_somebody():
     world = World(POLICY.replace("matchLabels: {app: web}", ""))
     async with world.writing():
         assert (await why(world.state, "a.example.org:443", CI)).entry == '"a.example.org:443/TCP"'
+
+
+@pytest.mark.parametrize(
+    ("client", "known_name", "subject"),
+    [(CI, "www.example.com", "www.example.com"), ("shop/web", "", "93.184.216.34")],
+)
+async def test_no_service_is_proposed_for_a_known_name_or_to_a_machine(world, client, known_name, subject):
+    front = Destination(addresses.from_text("10.96.0.7"), (6, 8080))
+    world.state.name_of = lambda _: (names.from_text(SERVICE), front)
+    if known_name:
+        world.learn(client, known_name, "93.184.216.34")
+    assert subject in (await why(world.state, "93.184.216.34:80", client)).advice
+
+
+@pytest.mark.parametrize(
+    ("name", "address", "is_translated", "blames_backend"),
+    [
+        ("a.test", "93.184.216.34", True, True),
+        ("db.shop.svc.cluster.local", "192.168.0.1", False, True),
+        ("a.test", "192.168.0.1", False, False),
+    ],
+    ids=["DNAT", "headless Service", "ordinary name"],
+)
+async def test_a_backend_on_a_node_is_named_as_the_cause(
+    world, monkeypatch, name, address, is_translated, blames_backend
+):
+    world.enforce(cluster_world.World("allow: [db, a.test]", "EgressPolicy").force)
+    world.plan.governs = lambda endpoint: endpoint.is_pod
+    node = Destination(addresses.from_text("192.168.0.1"), (6, 80))
+    world.state.backend = lambda _: node if is_translated else None
+    reply = Reply("NOERROR", (addresses.from_text(address),))
+    monkeypatch.setattr(probe.Client, "ask", AsyncMock(return_value=reply))
+    found = await why(world.state, f"{name}:80", cluster_world.CLIENT.key)
+    assert not found.fine
+    assert ("it leads to 192.168.0.1" in found.answer) == blames_backend
