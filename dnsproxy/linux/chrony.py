@@ -35,6 +35,9 @@ def nts_sources() -> tuple[str, list[NtsSource]]:
             # The daemon cannot see other processes, so a review in the dashboard relies on the usual files.
             named = dict(processes.options_of(int(pid))).get("-f")
             return unit, read_sources([named] if named else _USUAL_FILES)
+    # D-Bus may turn the daemon's temporary user away, and then systemd shows nothing.
+    if not shown and (started := next(filter(systemd.is_started, UNITS), None)):
+        return started, read_sources(_USUAL_FILES)
     return "", []
 
 
@@ -46,8 +49,8 @@ def read_sources(files: Sequence[str]) -> list[NtsSource]:
             if directive in _INCLUDED:
                 for pattern in map(_INCLUDED[directive].format, arguments):
                     files += sorted(set(glob.glob(pattern)) - set(files))  # noqa: PTH207 - an absolute pattern
-            elif directive in ("server", "pool") and "nts" in arguments[1:]:
-                numbers = {key: value for key, value in pairwise(arguments) if value.isdecimal()}
+            elif directive in ("server", "pool") and "nts" in map(str.lower, arguments[1:]):
+                numbers = {key.lower(): value for key, value in pairwise(arguments) if value.isdecimal()}
                 time_port, key_port = numbers.get("port", 123), numbers.get("ntsport", 4460)
                 host = arguments[0].lower().removesuffix(".")
                 sources.append(NtsSource(host, f"{time_port}/UDP", f"{key_port}/TCP"))

@@ -110,6 +110,11 @@ def is_running() -> bool:
     return os.path.isdir("/run/systemd/system")  # noqa: PTH112 - raises nothing
 
 
+def is_started(unit: str) -> bool:
+    """Tell whether a unit runs, without D-Bus. systemd keeps this link for the journal while it does."""
+    return os.path.lexists(f"/run/systemd/units/invocation:{unit}")
+
+
 def reload_stamp() -> int:
     """Return a number that changes with each `systemctl daemon-reload`, and sometimes without one."""
     try:

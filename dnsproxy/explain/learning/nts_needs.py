@@ -43,11 +43,9 @@ def missing(
 ) -> Iterator[Proposal]:
     """Yield an entry for each source whose port for keys is not allowed or denied, and was not `seen`."""
     recorded = {need.subject: need for need in seen}
-    for source in sources:
+    for source in filter(_fits_in_policy, sources):
         subject = source.host if is_address(source.host) else f"{source.host}."
         need = recorded.get(subject, learn.Need(subject, ports=(), times=0))
-        if need.is_name and not is_sayable(source.host):
-            continue
         # If chrony has looked the name up before the audit, the name lacks the port for the time too.
         unseen = [port for port in (source.time_port, source.key_port) if port not in (need.ports or ())]
         closed = [port for port in unseen if not learn.allows(policy, endpoint, need._replace(ports=(port,)))]
@@ -67,3 +65,16 @@ def missing(
             ports=tuple(closed),
             cidrs=tuple(dict.fromkeys(cidrs)),
         )
+
+
+def _fits_in_policy(source: chrony.NtsSource) -> bool:
+    """Tell whether an entry can name a source. chrony starts even if a name or a port is invalid."""
+    if not all(0 < int(port.partition("/")[0]) <= 65535 for port in (source.time_port, source.key_port)):
+        return False
+    if is_address(source.host):
+        return "%" not in source.host
+    try:
+        names.from_text(source.host)
+    except ValueError:
+        return False
+    return is_sayable(source.host)

@@ -47,12 +47,15 @@ def load(tmp_path, monkeypatch):
     [
         ("pool Seen.test. iburst nts\nserver seen.test nts", ["seen.test:4460/TCP"]),
         ("server seen.test nts ntsport 1234", ["seen.test:1234/TCP"]),
+        ("Server seen.test NTS NTSPort 1234", ["seen.test:1234/TCP"]),
         ("server old.test nts", ["{name: old.test, ports: [123/UDP, 4460/TCP]}"]),
         ("server 192.0.2.1 port 124 nts", ["{address: 192.0.2.1, ports: [124/UDP, 4460/TCP]}"]),
         ("server lan.test nts", ["{name: lan.test, ports: [4460/TCP], cidrs: [10.0.0.0/8]}"]),
         ("server listed.test nts\nserver denied.test nts", []),
         ("server seen.test\n# server old.test nts\nserver nts\nserver", []),
         ("server *.test nts\nserver a..test nts", []),
+        (f"server bücher.test nts\nserver {'a' * 64}.test nts\nserver fe80::1%1 nts", []),
+        ("server old.test nts ntsport 0\nserver old.test nts port 99999", []),
     ],
 )
 def test_a_source_gets_the_ports_that_it_lacks(load, line, added):
