@@ -161,3 +161,20 @@ def test_ssh_reads_the_files_of_root_that_its_settings_include(host):
     finally:
         host.near.run("rm", "/etc/ssh/ssh_config.d/ciphers.conf")
     assert {"ciphers aes256-ctr", "connecttimeout 77"} <= set(done.stdout.splitlines()), done.stderr
+
+
+@pytest.mark.parametrize(
+    "layout",
+    [
+        "echo 'Include ~/.ssh/more' >config; echo Include /etc/ssh/company >more",
+        "ln -s /etc/ssh/company config",
+    ],
+)
+def test_ssh_reads_the_files_of_root_in_the_settings_of_the_user(host, layout):
+    host.near.run("sh", "-ec", "echo ConnectTimeout 78 >/etc/ssh/company")
+    run(*host.enter("sh", "-ec", f"cd .ssh; {layout}"))
+    try:
+        done = host.exec("ssh", "-G", "git.example.test")
+    finally:
+        (host.home / ".ssh/config").unlink()
+    assert "connecttimeout 78" in done.stdout.splitlines(), done.stderr
