@@ -102,6 +102,12 @@ def describe(config: Config, resolver: HostResolver) -> str:
     if not resolver.kept:
         return f"{cause}, and no other server is known in this network; set `upstream.servers`"
     advice = f"set `upstream.servers` to {json.dumps(resolver.last.addresses)}"
+    local = [address for address in resolver.last.addresses if from_text(address) in _OTHER_RESOLVERS]
+    if local:
+        advice = (
+            f"set `upstream.servers` to the DNS servers of your network, because {local[0]} is a local "
+            "resolver, which rules that restrict this host cut off"
+        )
     if resolver.vacant and not config.firewall.host:
         advice += f', and add "{ServerAddress(resolver.vacant[0])}" to `listen`'
     return f"{cause}, so the previous servers are used while the host stays in this network; {advice}"

@@ -12,7 +12,8 @@ from helpers.guides.sets_guide import blocks
 from system.box import require, wait_for
 from system.docker import Docker
 from system.image import TREE, project_image
-from system.sets_host import DYNDNS, GATEWAY, WAN, connect_to
+from system.sets_host import DYNDNS, GATEWAY, LATER, USUAL, VIDEO, WAN, Host, connect_to
+from system.systemd import ROOT
 from system.test_image import RUN
 
 SECTION = "Run it in the foreground"
@@ -26,7 +27,7 @@ STATE = f"nft list ruleset; cat /etc/resolv.conf; find /etc /run /var {CLONE} ! 
 @pytest.fixture
 def host(box):
     """A box with an internet, a DynDNS provider, and those files of a clone that the section uses."""
-    require("dnsmasq", "busybox", "nft", "make")
+    require("dnsmasq", "busybox", "nft", "make", "dig")
     box.sh(f"""
         mkdir {CLONE}; cd {TREE}; cp -a Makefile pyproject.toml requirements config {CLONE}
         ln -s {sys.prefix} {CLONE}/.venv
@@ -109,8 +110,39 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     assert reaches(host, LISTED, OTHER) == [True, True]
 
 
+def test_a_container_without_ipv6_gets_no_error(host):
+    host.sh("echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6")
+    start_daemon(host)
+    assert "ERROR" not in follow(host, POINT + REFUSE + "dnsproxy doctor")
+
+
+class ResolvedHost(Host):
+    """Its programs ask systemd-resolved whatever resolv.conf says, as on Fedora."""
+
+    more_packages = ("bind9-dnsutils",)
+
+
+def test_the_section_beside_systemd_resolved(box):
+    host = ResolvedHost(box)
+    box.sh(f"cp -r {TREE}/config {ROOT}")
+    host.sh(f"sed -i s/{LISTED}/{USUAL}/ /config/host/policies.d/names.yaml; nft -f /config/host/sets.nft")
+    host.sh("systemd-run --unit=terminal -p Type=notify dnsproxy run --config /config/host/dnsproxy.yaml")
+    assert "elements" in host.sh(POINT.replace(LISTED, USUAL))
+
+    # The reader has overlooked the sentence on local resolvers, and follows the advice of `status`.
+    wait_for(lambda: "127.0.0.53 is a local resolver" in host.sh("dnsproxy status || true"), "the advice", 30)
+    host.sh(f"sed -i 's/servers: ../servers: [{GATEWAY}]/' /config/host/dnsproxy.yaml")
+    host.sh(f"echo '    - {LATER}' >>/config/host/policies.d/names.yaml; dnsproxy reload")
+    assert host.reaches(LATER) == [True]  # Now systemd-resolved has an address that is in no set.
+
+    host.sh(REFUSE)
+    assert host.reaches(USUAL, LATER, VIDEO) == [True, True, False]
+
+    host.sh(f"systemctl stop terminal\n{GO_BACK}")
+    assert host.reaches(VIDEO) == [True]
+
+
 def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
-    require("dig")
     example = (TREE / "README.md").read_text().partition("```sh\n")[2].partition("```")[0]
     first_terminal, second_terminal = re.split("(?m)^#.*", example)
     start_daemon(host, first_terminal)

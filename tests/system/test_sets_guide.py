@@ -35,9 +35,10 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host = Host(box)
     before = host.sh(RESOLVER_FILES)
     later = commands_after("Later", host.start())
+    of_guide = "".join(blocks(RESTRICT, "sh")).replace('"$ruleset"', "/etc/nftables.conf")
     for command in later.splitlines():
         if not command.startswith("  reboot"):  # The guide has that one in a sentence.
-            assert command.partition("   #")[0].strip() + "\n" in "".join(blocks(RESTRICT, "sh"))
+            assert command.partition("   #")[0].strip() + "\n" in of_guide
     assert "firewall." not in host.sh("dnsproxy doctor")
     # Otherwise the second update would wait for five minutes.
     host.sh(f"cd /usr/lib/{packages.NAME}/site/dnsproxy/dyndns; echo 'SPACING = 1.0' >>plan.py; rm -rf __py*")
