@@ -56,6 +56,14 @@ def test_the_rules_outlive_a_flush_by_the_unit_of_nftables(box):
 
     host.write(FEDORA_RULESET, "# no rules yet\n")
     host.sh(re.search(f"printf .*{FEDORA_RULESET}", host.sh("dnsproxy doctor"))[0])
+    assert FEDORA_RULESET not in host.sh("dnsproxy doctor")
+
+    host.write(FEDORA_RULESET, "# no rules yet\n")
+    host.step("5. Load your rules")
+    host.step("Add a recipe")
+    host.reboot()
+    host.sh("systemctl reload nftables")
+    assert host.reaches(SITES[OTHER]) == [False]
     host.undo()
     assert host.sh(f"grep . {FEDORA_RULESET}") == "# no rules yet\n"
 
@@ -73,7 +81,11 @@ def test_docker_from_a_snap_gets_its_own_file_and_unit(box):
     host = SnapHost(box)
     host.load_busybox()
     host.sh("docker network create apps")
-    host.init("docker")
+    steps = commands_after("Next", host.sh("dnsproxy init docker"))
+    host.sh(steps.replace("systemctl restart snap", "# The reader puts this off: "))
+    assert f"systemctl restart {SNAP}" in host.sh("dnsproxy doctor")
+    assert f"systemctl restart {SNAP}" in host.sh("dnsproxy init docker")
+    host.sh(steps)
     options = f"--network apps --label dnsproxy.allow={USUAL}:80"
     assert host.container_fetches(options, USUAL, OTHER, SITES[OTHER]) == ["ok", "denied", "refused"]
     assert json.loads(host.sh(f"cat {SNAP_SETTINGS}")) == {"log-level": "error", "dns": [GATEWAY]}
@@ -90,7 +102,7 @@ def test_docker_from_a_snap_gets_its_own_file_and_unit(box):
 class NtsHost(Host):
     """Its chrony has keys for NTS, and keeps them across restarts, as on Ubuntu."""
 
-    more_packages = ("chrony",)
+    more_packages = "chrony", "curl"
 
     def prepare(self):
         authority = trustme.CA()
@@ -120,6 +132,9 @@ def test_chrony_can_renew_its_keys_under_the_learned_policy(box, use):
     host.init(use)
     host.restart_and_get_time()
     wait_for(lambda: f"{TIME_SERVER}:123/UDP" in host.sh(f"dnsproxy learn {endpoint}"), "the record", 30)
+    # The dashboard's review is made by the daemon, which sees less of the machine than the command does.
+    review = f"http://localhost/v1/endpoints/default/{endpoint}/review"
+    assert "4460/TCP" in host.sh(f"curl -sS --unix-socket /run/dnsproxy/admin.sock {review}")
     host.sh(f"dnsproxy learn {endpoint} --apply")
     host.write("/etc/chrony/chrony.conf", CHRONY_SETTINGS + "ntsrefresh 1\n")  # Now the keys are too old.
     host.restart_and_get_time()
