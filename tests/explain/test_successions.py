@@ -1,5 +1,7 @@
 """Which endpoints get the clients of another one after an edit, for `dnsproxy diff`."""
 
+from ipaddress import ip_address
+
 import pytest
 from helpers.router.home import document
 
@@ -41,3 +43,10 @@ def test_a_device_that_is_no_longer_named_by_its_mac_goes_to_the_network_that_it
     before = table({"old": MAC}).on_host((), neighbours)
     after = table({"lan": {"addresses": ["10.1.0.0/24"]}, "all": EVERYBODY}).on_host_of(before)
     assert successions(before, after)[before.named("old")] == {after.named("lan")}
+
+
+def test_the_link_local_address_of_a_machine_needs_no_endpoint():
+    neighbours = {ip_address(each).packed: bytes.fromhex("020000000005") for each in ("10.1.0.5", "fe80::5")}
+    before = table({"tv": MAC}).on_host((), neighbours)
+    after = table({"lan": {"addresses": ["10.1.0.0/24"]}}).on_host_of(before)
+    assert successions(before, after)[before.named("tv")] == {after.named("lan")}
