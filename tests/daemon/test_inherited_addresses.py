@@ -1,12 +1,13 @@
 """What an endpoint inherits with its clients. tests/e2e/test_moves.py has the packets."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 from helpers.engine.resolver_world import DOCUMENTS, FIRST, HOUR, SECOND, WWW, Idle
 from helpers.router.home import document, native
 
-from dnsproxy.daemon.moves import keeping_addresses
+from dnsproxy.daemon.moves import STEP, keeping_addresses
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.wire import addresses, names
 
@@ -18,6 +19,7 @@ WITH_SERVER = WWW.replace("]", f", '{SERVER}:53']")
 def reload(world, text=RENAMED + WWW):
     with keeping_addresses(world.exchange, world.plan, world.now):
         world.swap(text)
+    list(world.plan.moves.copy())
 
 
 def has(world, address=FIRST, who="heir"):
@@ -85,6 +87,7 @@ def test_an_endpoint_of_another_source_inherits_nothing(source):
     table = EndpointTable([replace(rules.endpoints.named("heir"), source=source)], rules.endpoints.host)
     with keeping_addresses(world.exchange, world.plan, world.now):
         world.enforce(replace(rules, endpoints=table))
+    list(world.plan.moves.copy())
     assert not has(world)
 
 
@@ -96,3 +99,19 @@ def test_an_heir_does_not_pass_on_what_it_inherits_in_the_same_reload():
         world, "".join(document("Endpoint", who, addresses=[moved[who]]) + native(who, NAME) for who in moved)
     )
     assert (has(world, who="other"), has(world)) == (True, False)
+
+
+def test_names_are_copied_in_steps_but_a_connection_is_judged_as_if_all_were_there():
+    policy = '  allow: ["*.example.com:443"]'
+    world = Idle(policy)
+    world.zone = {f"n{number}.example.com": f"A 20.0.0.{number}" for number in range(3 * STEP)}
+    for name in world.zone:
+        world.look_up(name)
+    with keeping_addresses(world.exchange, world.plan, world.now):
+        world.swap(RENAMED + policy)
+    assert any(world.plan.grants_of("default/heir", addresses.from_text("20.0.0.7")))
+    world.wait(600)  # A collection must leave the former endpoint's names alone.
+    cache = world.caches.of("default/heir")
+    sizes = [0, *(len(cache) for _ in world.plan.moves.copy()), len(cache)]
+    assert max(after - before for before, after in pairwise(sizes)) <= STEP
+    assert len(cache) == 3 * STEP

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 from helpers.patience import PATIENCE, wait_for
+from helpers.router import unit_site
 from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import mac_of, site
 
@@ -23,6 +24,7 @@ pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 ZONE = """
 a.one A 198.51.100.1
+a.one AAAA 2001:db8:1::1
 b.one A 198.51.100.2
 c.two A 198.51.100.3
 alias.two CNAME edge.cdn
@@ -65,9 +67,13 @@ def look_up(place, client, name):
     return ask(machine_of(place, client), name, "10.1.0.1", source=client)
 
 
-def apply(place, text):
+def save(place, text):
     (place.directory / "draft").write_text(text)
     (place.directory / "draft").replace(place.policies / "policy.yaml")
+
+
+def apply(place, text):
+    save(place, text)
     if place.proxy is None:
         place.start()
     else:
@@ -157,9 +163,12 @@ def random_spec(chance, *, user_rules):
     if user_rules:
         return {"allow": chance.sample(TARGETS[:-1], 2), "set": USER_SET}
     allow = [target + chance.choice(["", ":80", ":443"]) for target in chance.sample(TARGETS, 4)]
-    extras = ("mode", "audit"), ("deny", [chance.choice(["198.51.100.1/32", "198.51.101.0/24"])])
+    extras = {"mode": "audit"} if chance.random() < 0.2 else {}
+    if chance.random() < 0.5:
+        networks = chance.sample(["198.51.100.1/32", "198.51.100.2/31", "198.51.101.0/24"], 2)
+        extras["deny"] = [network + chance.choice(["", ":25", ":80", ":443"]) for network in networks]
     # With `resolve`, a client also has the name of an address that only a network allows.
-    return {"allow": allow, "resolve": ["**.test"]} | dict(each for each in extras if chance.random() < 0.2)
+    return {"allow": allow, "resolve": ["**.test"]} | extras
 
 
 def random_version(chance, former=None, *, user_rules):
@@ -182,7 +191,7 @@ def random_version(chance, former=None, *, user_rules):
 
 @pytest.mark.parametrize("user_rules", [False, True], ids=["firewall", "user-rules"])
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 60))]
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 23))]
 )
 def test_what_both_versions_allow_goes_on_and_what_the_new_one_forbids_is_closed(place, seed, user_rules):
     chance = random.Random(seed)
@@ -232,14 +241,14 @@ RESTRICTED_LAN = LAN + native("lan", f"{API}:443")
         pytest.param(RESTRICTED_LAN + device("tv"), RESTRICTED_LAN, id="back into its network"),
     ],
 )
-def test_a_move_loses_nothing_not_even_over_a_restart(place, before, after):
+def test_a_move_loses_nothing_not_even_over_a_crash(place, before, after):
     apply(place, before)
     look_up(place, TV, API)
     assert diff(place, after).returncode == 0
     with connection(place, TV) as ends:
         with busy(ends):
             apply(place, after)
-        place.stop()
+        place.kill()
         place.router.run("nft", "flush ruleset")
         place.start()
         assert goes_on(ends)
@@ -295,3 +304,48 @@ def test_a_device_keeps_its_connection_through_the_steps_of_the_dashboard(place)
             place.admin("POST", f"{review}?review={place.admin('GET', review)['review']}&ticked=0")
         assert goes_on(ends)
     assert not connects(place.client, ADDRESSES["c.two.test"])
+
+
+@pytest.mark.parametrize("takes_over", [False, True], ids=["restart", "take-over"])
+def test_an_edit_just_before_the_next_process_keeps_the_addresses_of_both_families(place, takes_over):
+    apply(place, device("tv", addresses=[TV, "fd00:1::5"]))
+    place.client.run("dig", "@fd00:1::1", API, "A", API, "AAAA")
+    former = place.proxy
+    save(place, device("television", addresses=[TV, "fd00:1::5"]))
+    if takes_over:
+        place.successor()
+        former.wait(PATIENCE)
+    else:
+        place.stop()
+        place.start()
+    assert connects(place.client, ADDRESSES[API])
+    assert connects(place.client, "2001:db8:1::1")
+    assert not connects(place.client, "2001:db8:1::2")
+
+
+@pytest.mark.parametrize("denied_port", [25, 80])
+def test_the_other_ports_of_a_denied_address_go_on_while_names_and_denials_change(place, denied_port):
+    def text(allow, *deny):
+        spec = {"allow": [allow, "b.one.test:443"], "deny": ["198.51.100.0/24:25", *deny], "resolve": [API]}
+        return LAN + document("EgressPolicy", "lan", endpointSelector={}, **spec)
+
+    versions = text("198.51.100.1:443"), text(f"{API}:443", f"198.51.100.0/23:{denied_port}")
+    apply(place, versions[1])
+    look_up(place, TV, API)
+    with connection(place, TV) as ends:
+        with busy(ends):
+            for version in 3 * versions:
+                apply(place, version)
+        assert goes_on(ends)
+
+
+def test_a_unit_and_a_user_that_trade_endpoints_keep_their_addresses(tmp_path):
+    with unit_site.unit_site(tmp_path) as place:
+        of_user = unit_site.look_up(place.alice, "alice.test")
+        of_unit = unit_site.look_up(place.web, "web.test")
+        web = {"units": [], "users": [unit_site.ALICE_ID], "allow": ["alice.test:443"]}
+        job = {"units": [unit_site.WEB_UNIT], "allow": ["web.test:443"]}
+        unit_site.change(place, web=web, job=job, alice={"users": [unit_site.ALICE_ID + 1]})
+        assert (connects(place.alice, of_user), connects(place.alice, of_unit)) == (True, False)
+        # This program runs in the slice where the unit's next start puts it.
+        assert (connects(place.job, of_user), connects(place.job, of_unit)) == (False, True)

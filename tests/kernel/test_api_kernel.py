@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 from helpers.patience import soon, until
 from helpers.router.embedded_router import API, TENANT, WWW, policy_text
-from helpers.router.home import document
+from helpers.router.home import document, native
 
 from dnsproxy import DnsproxyError, Endpoint, Policies, serve
 from dnsproxy.admin import state
@@ -174,5 +174,21 @@ def test_a_change_that_the_kernel_refuses_is_an_error(router, monkeypatch):
         assert not proxy.enforcing
         assert "the kernel refused" in proxy.problem
         assert not router.reaches(API)
+
+    run(router, scenario)
+
+
+def test_a_client_keeps_its_addresses_when_new_policies_rename_its_endpoint(router):
+    def named(name):
+        return Policies.from_text(
+            document("Endpoint", name, addresses=[TENANT]) + native(name, "www.test:443")
+        )
+
+    async def scenario(proxy):
+        await proxy.set_endpoints([])
+        await proxy.set_policies(named("tv"))
+        assert await router.resolve("www.test") == WWW
+        await proxy.set_policies(named("television"))
+        assert (router.reaches(WWW), router.reaches(API)) == (True, False)
 
     run(router, scenario)
