@@ -15,6 +15,7 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -120,6 +121,14 @@ class Site:
         self._clients[0].sendto(b"\0", ROUTER)
         if waits:
             self._serve_until(self._is_idle)
+
+    def serve_during(self, work: Callable[[], object]) -> None:
+        """Do slow work in a thread. If the upstream server paused for it, the daemon would halve its pace."""
+        with ThreadPoolExecutor(1) as thread:
+            running = thread.submit(work)
+            self._serve_until(running.done)
+        running.result()
+        self.skip(0)
 
     def _is_idle(self) -> bool:
         before = self.cpu()
@@ -249,7 +258,7 @@ def with_flows(site: Site) -> dict[str, float]:
 
     site.router.sysctl("net.netfilter.nf_conntrack_udp_timeout", HOUR)
     site.ask([(0, query(STREAMS, A))])
-    site.lan.call(send)
+    site.serve_during(lambda: site.lan.call(send))
     site.skip(60, waits=False)
     longest = 0.0
     for number in range(100):
