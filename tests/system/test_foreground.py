@@ -116,6 +116,19 @@ def test_a_container_without_ipv6_gets_no_error(host):
     assert "ERROR" not in follow(host, POINT + REFUSE + "dnsproxy doctor")
 
 
+@pytest.mark.parametrize("mode", ["enforce", "audit"])
+def test_doctor_without_root_does_not_take_the_redirect_for_the_upstream_server(host, mode):
+    follow(host, f"echo '  mode: {mode}' >>config/host/policies.d/names.yaml; rm config/host/*/dyndns.yaml")
+    start_daemon(host)
+    follow(host, "nft -f config/host/rules.nft")
+    doctor = ".venv/bin/dnsproxy doctor --config config/host/dnsproxy.yaml"
+
+    said = follow(host, f"setpriv --bounding-set -net_admin,-net_raw {doctor}", check=False)
+    assert "this proxy itself" not in said
+    assert "cannot query the upstream servers" in said
+    assert "over UDP answers" in follow(host, doctor, check=False)
+
+
 class ResolvedHost(Host):
     """Its programs ask systemd-resolved whatever resolv.conf says, as on Fedora."""
 
