@@ -1,5 +1,6 @@
 """Files and folders as people write them, through `check`, `why` and a reload."""
 
+import asyncio
 import io
 import json
 import subprocess
@@ -8,6 +9,7 @@ import sys
 import pytest
 import yaml
 from helpers.commands.command_line import TREE
+from helpers.patience import until
 
 from dnsproxy.daemon.build import UpstreamSource
 from dnsproxy.daemon.reload import Reloader
@@ -15,7 +17,7 @@ from dnsproxy.daemon.resolvconf import default_servers
 from dnsproxy.dyndns.documents import PasswordPlace
 from dnsproxy.dyndns.passwords import Passwords
 from dnsproxy.sources import inputs
-from dnsproxy.sources.files import load_documents, load_domains
+from dnsproxy.sources.files import load_documents, load_domains, watched
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.util.files import LARGEST, signature
 
@@ -316,6 +318,22 @@ def test_a_mounted_configmap_counts_once(site):
     site.file.write_text(SETTINGS + "policy: {recursive: true}")
     site.assert_enforced()
     assert site.run("check", site.folder) == "2 documents, 2 endpoints, 1 policy: ok"
+
+
+async def test_a_file_that_is_removed_right_after_its_reload_does_not_stay_in_force(site):
+    applied = []
+    loaded, upstream = load_documents(site.settings), UpstreamSource(frozenset())
+    reloader = Reloader(site.settings, site.file, loaded, upstream, lambda _, new: applied.append(new), id)
+    async with asyncio.TaskGroup() as group:
+        following = group.create_task(reloader.follow("policies", signature(watched(site.settings))))
+        running = group.create_task(reloader.run())
+        site.write("app.yaml", POLICY)
+        assert await reloader.now() == []
+        (site.folder / "app.yaml").unlink()
+        await until(lambda: not any(map(applied[-1].policy.restricts, loaded.endpoints.endpoints)))
+        following.cancel()
+        running.cancel()
+    assert any(map(applied[0].policy.restricts, loaded.endpoints.endpoints))
 
 
 async def test_a_reload_keeps_a_json_policy_that_got_an_error(site):
