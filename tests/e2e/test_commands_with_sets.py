@@ -252,3 +252,8 @@ def test_the_set_of_a_single_entry_is_not_taken(site):
     rules = "table inet dnsproxy { chain mine { ip daddr @ep.default.host.addr4 accept; }; }"
     site.router.run("nft", "-f", "-", stdin=f"flush chain inet mine output\n{rules}")
     assert why(site, "brief.example.com")["fine"]
+
+
+def test_a_grant_advises_no_name_check_since_own_rules_cannot_make_one(site):
+    start(site, f'{HEAD}  set: "{SET}"\n  allow: [old.example.com:443/TLS]\n')
+    assert "/TLS" not in run(site, "dnsproxy allow new.example.com:443 -e host --for 1m")
