@@ -55,10 +55,11 @@ async def _run(config: Config) -> None:
     loop.add_signal_handler(signal.SIGHUP, reload.set)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    read = partial(_read, config, domains, asyncio.Lock())
+    watcher = FileWatcher(lambda: [config.policy.directory])
+    read = partial(_read, config, domains, watcher, asyncio.Lock())
     async with Companions() as companions:
         companions.start("domains", domains.run)
-        companions.start("documents", partial(_follow, config, seen, reload))
+        companions.start("documents", partial(_follow, watcher, seen, reload))
         companions.start("reload", partial(_reload, read, reload))
         companions.start("addresses", partial(_follow_addresses, domains))
         companions.start("administration", partial(administer, config, lambda: domains.sync, read))
@@ -74,8 +75,8 @@ async def _run(config: Config) -> None:
     log.info("stopped; the records stay as they are")
 
 
-async def _follow(config: Config, seen: files.Signature, reload: asyncio.Event) -> None:
-    async for _ in FileWatcher(lambda: [config.policy.directory]).changes(seen):
+async def _follow(watcher: FileWatcher, seen: files.Signature, reload: asyncio.Event) -> None:
+    async for _ in watcher.changes(seen):
         reload.set()
 
 
@@ -87,9 +88,10 @@ async def _reload(read: Reload, reload: asyncio.Event) -> None:
         await read()
 
 
-async def _read(config: Config, domains: Domains, reading: asyncio.Lock) -> list[str]:
+async def _read(config: Config, domains: Domains, watcher: FileWatcher, reading: asyncio.Lock) -> list[str]:
     """Put the documents in force, and return their errors."""
     async with reading:
+        await watcher.note_reading()
         try:
             found = await asyncio.to_thread(load_domains, config)
         except DocumentError as error:

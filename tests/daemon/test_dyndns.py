@@ -24,7 +24,8 @@ spec: {fqdn: www.example.de, ipAddress: 93.184.216.34, password: {env: NO_SUCH_S
 """
 
 
-def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
+def start(tmp_path):
+    """Run `dnsproxy dyndns` with one record. Return the process and its admin socket."""
     (tmp_path / "policies").mkdir()
     (tmp_path / "policies" / "domain.yaml").write_text(DOMAIN)
     settings = {"policy": {"directory": "policies"}, "state": {"directory": "state"}}
@@ -34,6 +35,23 @@ def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
     process = Program("dyndns", "--config", tmp_path / "dnsproxy.yaml", error=tmp_path / "log")
     wait_for(lambda: '"ready"' in (tmp_path / "log").read_text(), "the start")
     wait_for(lambda: ask_admin(path, "GET", "/v1/domains")[1], "the record")  # raises if it does not listen
+    return process, path
+
+
+def test_a_file_that_is_removed_right_after_its_reload_does_not_stay_in_force(tmp_path):
+    process, path = start(tmp_path)
+    brief = tmp_path / "policies" / "brief.yaml"
+    brief.write_text(DOMAIN.replace("www", "brief"))
+    ask_admin(path, "POST", "/v1/reload")
+    wait_for(lambda: "brief.example.de" in str(ask_admin(path, "GET", "/v1/domains")), "the new record")
+    brief.unlink()
+    wait_for(lambda: "brief.example.de" not in str(ask_admin(path, "GET", "/v1/domains")), "its removal")
+    process.terminate()
+    assert process.wait(PATIENCE) == 0
+
+
+def test_it_can_be_asked_and_outlives_a_hangup(tmp_path):
+    process, path = start(tmp_path)
     process.send_signal(signal.SIGHUP)
     wait_for(lambda: "documents loaded" in (tmp_path / "log").read_text(), "the documents")
     assert ask_admin(path, "POST", "/v1/reload") == (
