@@ -14,6 +14,8 @@ from dnsproxy.wire import addresses, names
 NAME, SERVER = "www.example.com", "198.51.100.99"
 RENAMED = DOCUMENTS.replace("{name: ci, labels", "{name: heir, labels")
 WITH_SERVER = WWW.replace("]", f", '{SERVER}:53']")
+WILDCARD = '  allow: ["*.example.com:443"]'
+MANY_NAMES = [names.from_text(f"n{number}.example.com") for number in range(3 * STEP)]
 
 
 def reload(world, text=RENAMED + WWW):
@@ -115,3 +117,51 @@ def test_names_are_copied_in_steps_but_a_connection_is_judged_as_if_all_were_the
     sizes = [0, *(len(cache) for _ in world.plan.moves.copy()), len(cache)]
     assert max(after - before for before, after in pairwise(sizes)) <= STEP
     assert len(cache) == 3 * STEP
+
+
+def test_the_target_of_an_alias_is_answered_before_the_copy_has_reached_it():
+    world = Idle()
+    world.zone = {NAME: "CNAME edge.cdn.test.", "edge.cdn.test": f"A {SECOND}"}
+    world.look_up(NAME)
+    with keeping_addresses(world.exchange, world.plan, world.now):
+        world.swap(RENAMED + WWW)
+    assert world.look_up("edge.cdn.test") == ("NOERROR", [SECOND])
+
+
+def world_with_many_names():
+    """Return a world in which the copy has done its first step, the former cache, and the other steps."""
+    world = Idle(WILDCARD)
+    former = world.caches.of("default/ci")
+    for name in MANY_NAMES:
+        former.learn(name, (addresses.from_text(FIRST),), 60, world.now)
+    with keeping_addresses(world.exchange, world.plan, world.now):
+        world.swap(RENAMED + WILDCARD)
+    steps = world.plan.moves.copy()
+    next(steps)
+    return world, former, steps
+
+
+def test_names_that_are_evicted_during_the_copy_move_without_a_search_for_each():
+    comparisons = []
+
+    class CountedName(bytes):
+        __hash__ = bytes.__hash__
+
+        def __eq__(self, other):
+            comparisons.append(other)
+            return super().__eq__(other)
+
+    world, former, steps = world_with_many_names()
+    address = addresses.from_text(SECOND)
+    former.departures.add([(CountedName(name), address) for name in MANY_NAMES])
+    remaining = set(MANY_NAMES) - set(world.caches.of("default/heir").walk())
+    list(steps)
+    assert len(comparisons) < 10 * len(MANY_NAMES)
+    assert all(world.caches.has("default/heir", name, address) for name in remaining)
+
+
+def test_a_second_move_during_the_copy_passes_all_names_on():
+    world, _, steps = world_with_many_names()
+    reload(world, DOCUMENTS + WILDCARD)
+    list(steps)
+    assert set(world.caches.of("default/ci").walk()) == set(MANY_NAMES)

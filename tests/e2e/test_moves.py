@@ -349,3 +349,50 @@ def test_a_unit_and_a_user_that_trade_endpoints_keep_their_addresses(tmp_path):
         assert (connects(place.alice, of_user), connects(place.alice, of_unit)) == (True, False)
         # This program runs in the slice where the unit's next start puts it.
         assert (connects(place.job, of_user), connects(place.job, of_unit)) == (False, True)
+
+
+# This copy lasts until an answer has waited for twice `sets.hold`, or has failed.
+SLOW_COPY = """
+import time
+from dnsproxy.namemanager.courier import Courier
+
+async def stepwise(self, steps, real=Courier.stepwise):
+    while steps.__name__ == "copy" and not (self.waiting.timeouts or self.waiting.released):
+        if any(time.monotonic() - hold.since > 0.2 for hold in self.waiting):
+            break
+        await self.breathe()
+    return await real(self, steps)
+
+Courier.stepwise = stepwise
+"""
+
+
+def test_an_answer_waits_for_a_long_copy_instead_of_failing(place):
+    place.amend(sets={"hold": 0.1})
+    save(place, device("tv"))
+    place.start(patch=SLOW_COPY)
+    save(place, device("television"))
+    place.await_log("policy applied")
+    assert look_up(place, TV, API) == ADDRESSES[API]
+    assert connects(place.client, ADDRESSES[API])
+
+
+FAILING_RELOAD = """
+from dnsproxy.daemon import reload
+reload.load_documents = lambda *_, **__: __import__("removed_by_an_upgrade")
+reload.Reloader.tell = lambda *_: None
+"""
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_stop_reads_the_files_only_after_an_edit_and_survives_any_error_in_that(place, is_edited):
+    save(place, device("tv"))
+    place.start(patch=FAILING_RELOAD)
+    look_up(place, TV, API)
+    if is_edited:
+        save(place, LAN + device("tv"))
+    assert place.stop() == 0
+    assert ("cannot apply the last edit" in place.log.read_text()) == is_edited
+    place.router.run("nft", "flush ruleset")
+    place.start()
+    assert connects(place.client, ADDRESSES[API])

@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.namemanager.applied import Kernel
 from dnsproxy.namemanager.opened import Opened
-from dnsproxy.namemanager.waiting import LOOKS, Waiting
+from dnsproxy.namemanager.waiting import LOOKS, MOVE_WAIT, Waiting
+from dnsproxy.namemanager.worklist import Worklist
 
 SPEC = SetSpec("inet", "dnsproxy", "one", 4, ports=False, ours=True)
 OTHER = SPEC._replace(name="other")
@@ -29,7 +30,9 @@ class World:
     def __init__(self, **settings):
         self.kernel = Kernel(Opened())
         self.kernel.require([SPEC, OTHER])
-        self.plan = SimpleNamespace(kernel=self.kernel, places={}, edition=1)
+        self.plan = SimpleNamespace(
+            kernel=self.kernel, places={}, edition=1, worklist=Worklist(), under_way=Worklist()
+        )
         self.waiting = Waiting(self.plan, **settings)
         self.sent, self.ends = Sent(), {}
 
@@ -382,3 +385,14 @@ def test_no_answer_is_lost_and_all_are_counted_whatever_happens(steps):
     for _ in range(100):
         waiting.refuse(world.take(3)[1], "set refused", 1.0)
     assert (len(waiting), waiting._ended, waiting._elements) == (0, 0, 0)
+
+
+def test_the_wait_for_a_move_is_bounded_and_delays_no_other_endpoint():
+    world = World()
+    world.plan.under_way.moving.add("heir")
+    moved, other = world.keep("heir", 1), world.keep("other", 2)
+    moved.deadline = other.deadline = 1.0
+    world.waiting.expire(1.0, 10)
+    assert list(world.ends) == [other]
+    world.waiting.expire(MOVE_WAIT, 10)
+    assert list(world.ends) == [other, moved]
