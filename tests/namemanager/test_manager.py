@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 from dataclasses import replace
 from ipaddress import ip_network
 
@@ -290,6 +291,20 @@ async def test_a_missing_set_is_reported_also_while_a_repair_tries_it_again():
         while writer.manager.repairs < repairs_before + 3:
             assert writer.manager.status()["failing"]
             await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("moment", range(10, 200, 20))
+async def test_a_missing_set_is_no_error_once_its_policy_is_gone_even_if_a_repair_was_checking_it(moment):
+    sets = FakeSets(delay=milliseconds(20))  # without the user's set
+    async with Writer(POLICY, sets).running() as writer:
+        repairs_before = writer.manager.repairs
+        while writer.manager.repairs == repairs_before:
+            assert writer.manager.status()["failing"]
+            await asyncio.sleep(0.001)
+        await asyncio.sleep(moment / 1000)
+        writer.swap(re.sub(r"4#\w+#\w+#\w+", "ours", POLICY))
+        await writer.manager.in_force()
+        assert writer.manager.status()["failing"] == {}
 
 
 async def test_a_refused_revocation_does_not_wait_for_the_long_pauses_of_another_set():
