@@ -294,8 +294,9 @@ async def test_a_missing_set_is_reported_also_while_a_repair_tries_it_again():
 
 
 @pytest.mark.parametrize("moment", range(10, 200, 20))
-async def test_a_missing_set_is_no_error_once_its_policy_is_gone_even_if_a_repair_was_checking_it(moment):
-    sets = FakeSets(delay=milliseconds(20))  # without the user's set
+@pytest.mark.parametrize("cause", [Cause.TABLE_MISSING, Cause.SET_MISSING, Cause.MISMATCH])
+async def test_an_unusable_set_is_no_error_once_its_policy_is_gone_even_during_a_repair(cause, moment):
+    sets = FakeSets(delay=milliseconds(20), unfit={HUB: SetError(cause, cause.value)})
     async with Writer(POLICY, sets).running() as writer:
         repairs_before = writer.manager.repairs
         while writer.manager.repairs == repairs_before:
