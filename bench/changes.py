@@ -155,7 +155,7 @@ def print_changes(endpoints: int, first_costs: dict[str, float]) -> None:
             for _ in range(ROUNDS)
         ]
     for title in changes:
-        cpu = median(turn[title][0] for turn in costs)
+        cpu = round(median(turn[title][0] for turn in costs), 1)  # The ratio follows from the printed cells.
         cached, new = map(median, zip(*(turn[title] for turn in waits), strict=True))
         ratio = cpu / first_costs.setdefault(title, cpu)
         print(

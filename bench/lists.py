@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 NAMES = 120_000
 ROUNDS = 3  # of which the median counts
-UNKNOWN = 8  # the exit code of `diff` if an endpoint has no history
+EXIT_UNKNOWN = 8  # the exit code of `diff` if an endpoint has no history
 FIGURES = {  # -> the figure of dnsmasq that it is compared with
     "memory, MB": "memory, MB",
     "peak memory, MB": "memory, MB",
@@ -108,7 +108,8 @@ def _run(site: Site, *arguments: str, asks: bool = False) -> tuple[float, float]
             site.ask([(0, query(name_of(next(_unused_numbers)), A))])
             longest = max(longest, time.monotonic() - began)
             time.sleep(0.01)
-    if process.returncode not in (0, UNKNOWN):
+    lacks_history = arguments[0] == "diff" and process.returncode == EXIT_UNKNOWN
+    if process.returncode and not lacks_history:
         raise SystemExit(f"`dnsproxy {arguments[0]}` has failed with the exit code {process.returncode}")
     return sum(os.times()[2:4]) - before, longest
 
@@ -190,6 +191,11 @@ def _text(label: str, value: float) -> str:
     return f"{value:.0f}" if label.endswith("MB") else f"{value:.2f}"
 
 
+def _with_ratio(ours: str, theirs: str) -> str:
+    """Return our cell with its ratio to theirs. It divides the rounded figures, as a reader would."""
+    return f"{ours} ({float(ours) / float(theirs):.1f}×)"  # noqa: RUF001
+
+
 def main() -> None:
     """Print the table."""
     os.environ["PATH"] += ":/usr/sbin:/sbin"
@@ -198,8 +204,9 @@ def main() -> None:
     ours = [_added(_medians(of_dnsproxy(size, 1)), _medians(of_dnsproxy(size, NAMES))) for size in (1, 30)]
     rows = []
     for label, yardstick in FIGURES.items():
-        cells = [f"{_text(label, each[label])} ({each[label] / theirs[yardstick]:.1f}×)" for each in ours]  # noqa: RUF001
-        rows.append([label, _text(label, theirs[yardstick]), *cells])
+        their_cell = _text(label, theirs[yardstick])
+        our_cells = [_with_ratio(_text(label, each[label]), their_cell) for each in ours]
+        rows.append([label, their_cell, *our_cells])
     rows.append([WAIT, "", *(_text(WAIT, each[WAIT]) for each in ours)])
     print_table([f"added by {NAMES:,} domains", "dnsmasq", "1 endpoint", "30 endpoints"], rows)
 

@@ -242,7 +242,7 @@ def tables(results: Results) -> list[str]:
 
 
 def _real_traffic(results: Results) -> list[str]:
-    # The table of known names has the plain case already.
+    # Plain queries are left out, since the table of known names has nearly the same case.
     cases = [(name, traffic.title, "dnsdist") for name, traffic in TRAFFIC.items() if name != "t plain"]
     rows = []
     for scenario, title, peer in (*cases, ("n", "a node with 110 clients", "CoreDNS")):
@@ -283,7 +283,8 @@ def _beside_smartdns(results: Results) -> list[str]:
     for title, (scenario, our_label, their_label) in BESIDE_SMARTDNS.items():
         ours, theirs = _middle(results, scenario, our_label), _middle(results, scenario, their_label)
         if ours and theirs:
-            sentences.append(f"{title} takes {ours / theirs:.1f} times the CPU of SmartDNS.")
+            ratio = round(ours, 1) / round(theirs, 1)  # as the tables show them
+            sentences.append(f"{title} takes {ratio:.1f} times the CPU of SmartDNS.")
     return [*sentences, ""] if sentences else []
 
 
@@ -292,9 +293,8 @@ def _ours(results: Results) -> list[str]:
     lines = [f"- A denied name takes {_spread(loads, 'NXDOMAIN')} µs." for loads in denied]
     for kind in ("names", "patterns"):
         if sizes := results.loads.get(f"g {kind}"):
-            few, many = sizes
-            ratio = _cost(sizes[many]) / _cost(sizes[few])
-            lines.append(f"- With {many}, a query costs {ratio:.2f} times as much as with {few}.")
+            with_few, with_many = (f"{_spread(loads)} µs with {size}" for size, loads in sizes.items())
+            lines.append(f"- A query takes {with_few}, and {with_many}.")
     if results.restarts:
         gap = median(each.gap for each in results.restarts)
         cpu = median(each.cpu for each in results.restarts)

@@ -44,7 +44,6 @@ server:
   pidfile: "{own}/nsd.pid"
   xfrdfile: "{own}/nsd.xfrd"
   xfrdir: "{own}"
-  xfrdir: "{own}"
   zonelistfile: "{own}/nsd.zones"
   rrl-ratelimit: 0
   tcp-count: 400
