@@ -145,16 +145,18 @@ def test_no_command_advises_our_firewall_beside_the_users_rules(site):
     assert "other.example.com" in said(site, "learn", "jobs")
 
 
-def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site):
+@pytest.mark.parametrize(("defaults", "exit_code"), [("0.7.0", 0), (LATEST, 1)])
+def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site, defaults, exit_code):
     site.nsd({"example.com": ZONE})
     set_up(site, CONTAINER, "10.1.0.1:53")
+    site.amend(defaults=defaults)
     (site.policies / "admit.yaml").write_text(block(ADMIT, "yaml"))
     load(site, block(CONTAINER, "nft") + block(ADMIT, "nft"))
     site.start()
     assert "no firewall rule" not in said(site, "status")
     site.router.run("nft", "flush chain inet jobs forward")
     status = command(site, "status")
-    assert status.returncode == (1 if site.defaults else 0)
+    assert status.returncode == exit_code
     assert "no firewall rule uses 4#inet#jobs#allowed4 or 6#inet#jobs#allowed6" in status.stdout
 
 
