@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 SIZES, ENTRIES = (10, 100, 1_000), (10, 10_000)
 ROUNDS, PACKETS, NEW_NAMES = 9, 2_000, 20_000
 IDLE_SECONDS, IDLE_SHARE = 0.1, 0.03  # the daemon is idle when it takes less of a core for so long
+WATCHER_SECONDS = 3  # within this time, the daemon notices an edit by itself and reads the files again
 LEARNED_NAMES = tuple(f"www{number}.learned.test" for number in range(10))
 FIRST_CLIENT = IPv4Address("10.2.0.1")
 NEWCOMER = ("/v1/endpoints", "default", "newcomer")
@@ -119,6 +120,13 @@ class Router:
                 return
         raise SystemExit("the daemon does not become idle")
 
+    def rounds(self) -> Iterator[int]:
+        """Begin each round after the file watcher's reload, whose cost would count for another change."""
+        for number in range(ROUNDS):
+            time.sleep(WATCHER_SECONDS)
+            self.settle()
+            yield number
+
     def cost(self, change: Callable[[], object]) -> tuple[float, float]:
         """Return the milliseconds of CPU that a change takes, and the seconds that it lasts."""
         began, before = time.monotonic(), self.daemon.cpu()
@@ -148,11 +156,11 @@ def print_changes(endpoints: int, first_costs: dict[str, float]) -> None:
     with Lab() as lab:
         router = Router(lab, endpoints)
         changes = router.changes()
-        costs = [{title: router.cost(change) for title, change in changes.items()} for _ in range(ROUNDS)]
+        costs = [{title: router.cost(change) for title, change in changes.items()} for _ in router.rounds()]
         seconds = {title: median(turn[title][1] for turn in costs) for title in changes}
         waits = [
             {title: router.waits(change, seconds[title]) for title, change in changes.items()}
-            for _ in range(ROUNDS)
+            for _ in router.rounds()
         ]
     for title in changes:
         cpu = round(median(turn[title][0] for turn in costs), 1)  # The ratio follows from the printed cells.
