@@ -291,10 +291,10 @@ def _beside_smartdns(results: Results) -> list[str]:
 def _ours(results: Results) -> list[str]:
     denied = results.loads.get("d", {}).values()
     lines = [f"- A denied name takes {_spread(loads, 'NXDOMAIN')} µs." for loads in denied]
-    for kind in ("names", "patterns"):
+    for kind, query in ("names", "cached query"), ("patterns", "forwarded query"):
         if sizes := results.loads.get(f"g {kind}"):
             with_few, with_many = (f"{_spread(loads)} µs with {size}" for size, loads in sizes.items())
-            lines.append(f"- A query takes {with_few}, and {with_many}.")
+            lines.append(f"- A {query} takes {with_few}, and {with_many}.")
     if results.restarts:
         gap = median(each.gap for each in results.restarts)
         cpu = median(each.cpu for each in results.restarts)
