@@ -93,7 +93,7 @@ class Router:
         (self._policies / f"e{number}.yaml").write_text(text)
 
     def changes(self) -> dict[str, Callable[[], object]]:
-        """Return the changes, in an order that can be repeated."""
+        """Return the changes, in an order that can be repeated. The edit is last: see `rounds`."""
         return {
             "an endpoint comes": partial(self.admin.put, *NEWCOMER, addresses=ONE, labels="app=e0"),
             "an endpoint goes": partial(self.admin.delete, *NEWCOMER),
@@ -121,7 +121,7 @@ class Router:
         raise SystemExit("the daemon does not become idle")
 
     def rounds(self) -> Iterator[int]:
-        """Begin each round after the file watcher's reload, whose cost would count for another change."""
+        """Begin each round after the file watcher's reload, so that it counts for no other change."""
         for number in range(ROUNDS):
             time.sleep(WATCHER_SECONDS)
             self.settle()

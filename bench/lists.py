@@ -42,7 +42,7 @@ FIGURES = {  # -> the figure of dnsmasq that it is compared with
     "reload of one line, CPU s": "restart, CPU s",
     "`check`, CPU s": "restart, CPU s",
     "`diff`, CPU s of command and daemon": "restart, CPU s",
-    "`diff` that empties the list, CPU s": "restart, CPU s",
+    "`diff` to a list of one domain, CPU s": "restart, CPU s",
 }
 WAIT = "longest wait of a client during a reload, s"
 _unused_numbers = count(10**7, 2)
@@ -151,7 +151,7 @@ def of_dnsproxy(endpoints: int, names: int) -> Iterator[tuple[str, float]]:
             yield "`diff`, CPU s of command and daemon", _run(site, "diff", "new")[0] + site.cpu() - before
             (new / path.name).write_text(list_of(1, version + 1))
             before = site.cpu()
-            yield "`diff` that empties the list, CPU s", _run(site, "diff", "new")[0] + site.cpu() - before
+            yield "`diff` to a list of one domain, CPU s", _run(site, "diff", "new")[0] + site.cpu() - before
         _stop(site)
 
 

@@ -113,7 +113,7 @@ sets:
   # between endpoints, their answers get SERVFAIL only after 10 seconds.
   hold: 1.0
   # After that time, send `servfail`, because connections to the address would fail. `release` sends
-  # the answer anyway, always after `hold`.
+  # the answer anyway, after `hold` at the latest.
   on_timeout: servfail
 
 firewall:
