@@ -28,7 +28,8 @@ def host(request, tmp_path_factory):
 
 def is_protected(host):
     assert host.show("ActiveState", "nginx") == "active"
-    return not host.box.succeeds("busybox", "nc", "-w", "5", WAN, "80")
+    # nc only connects. If the rules came just after that, it would wait a minute for nginx to close.
+    return not host.box.succeeds("busybox", "nc", "-w", "5", WAN, "80", "-e", "true")
 
 
 def fixes(host):
