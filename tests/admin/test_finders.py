@@ -10,7 +10,7 @@ from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.admin.finders import findings
-from dnsproxy.errors import Problem
+from dnsproxy.errors import Cause, Problem, SetError
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.findings import CLOSED, OPEN
 from dnsproxy.explain.outsiders import Outsider
@@ -125,6 +125,22 @@ def test_a_missing_set_is_named_once_before_the_advice_and_its_fix_points_there(
     finding = only_finding(world)
     assert finding.message == prefix + reason
     assert finding.fix.startswith("remove the cause that the message names; if the error stays,")
+
+
+@pytest.mark.parametrize("checked", [["web4"], ["web6"], ["web4", "web6"]])
+async def test_the_advice_for_a_missing_table_is_complete_before_all_its_sets_are_checked(checked):
+    sets = ["4#inet#mine#web4", "6#inet#mine#web6", "4#inet#other#mail", "4#ip#mine#news"]
+    world = healthy(ENDPOINT + policy(allow=["a.test"], set=sets))
+    for spec in world.plan.shared_sets():
+        if spec.name in checked:
+            world.sets.unfit[spec] = SetError(Cause.TABLE_MISSING, "there is no table inet mine")
+            await world.manager.writer.check([spec])
+
+    assert only_finding(world).fix.endswith(
+        "`nft add table inet mine; "
+        "nft add set inet mine web4 '{ type ipv4_addr; }'; "
+        "nft add set inet mine web6 '{ type ipv6_addr; }'`"
+    )
 
 
 def test_a_firewall_that_is_not_in_place_has_a_fix_for_each_cause():
