@@ -28,7 +28,7 @@ def host(request, tmp_path_factory):
 
 def is_protected(host):
     assert host.show("ActiveState", "nginx") == "active"
-    # nc only connects. If the rules came just after that, it would wait a minute for nginx to close.
+    # `-e true` ends nc once it has connected. Without it, nc hangs for a minute if the rules load just then.
     return not host.box.succeeds("busybox", "nc", "-w", "5", WAN, "80", "-e", "true")
 
 
