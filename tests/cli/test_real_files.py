@@ -328,7 +328,8 @@ async def test_a_file_that_is_removed_right_after_its_reload_does_not_stay_in_fo
         following = group.create_task(reloader.follow("policies", signature(watched(site.settings))))
         running = group.create_task(reloader.run())
         site.write("app.yaml", POLICY)
-        # Tasks start in order, so the watcher exists by then. A direct call may end without ever yielding.
+        # The watcher must exist before the reload reads the files, and tasks start in order.
+        # A direct call could get ahead of it, because `to_thread` does not always yield.
         assert await group.create_task(reloader.now()) == []
         (site.folder / "app.yaml").unlink()
         await until(lambda: not any(map(applied[-1].policy.restricts, loaded.endpoints.endpoints)))
