@@ -83,8 +83,8 @@ def test_it_adds_to_the_files_of_a_release_and_keeps_their_defaults(run, tmp_pat
 def test_the_first_init_writes_the_defaults_and_a_further_one_leaves_them(run, tmp_path, use):
     run(use)
     file = tmp_path / SETTINGS
-    assert (inputs.settings(file).defaults, inputs.settings(file).cache.renew) == ("0.8.0", True)
-    file.write_text(file.read_text().replace('"0.8.0"', '"0.3.0"'))
+    assert (inputs.settings(file).defaults, inputs.settings(file).cache.renew) == ("0.9.0", True)
+    file.write_text(file.read_text().replace('"0.9.0"', '"0.3.0"'))
     for further in USES:
         assert "Next" in run(further)
     assert inputs.settings(file).defaults == "0.3.0"

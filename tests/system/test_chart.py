@@ -276,7 +276,7 @@ def test_rendered_manifests_install_and_only_the_guides_removal_frees_the_pods(c
 
     assert "OldDefaults" not in description()
     cluster.apply(cluster.helm("template", "dnsproxy", CHART, *SYSTEM, "-f", "-", input=json.dumps(VALUES)))
-    wait_for(lambda: re.search("OldDefaults.*Set agent.defaults=0.8.0", description()), "the Event")
+    wait_for(lambda: re.search("OldDefaults.*Set agent.defaults=0.9.0", description()), "the Event")
 
     follow_guide(cluster, "GitOps")
     assert "assumed-defaults" not in description()

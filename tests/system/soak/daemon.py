@@ -15,7 +15,7 @@ from dnsproxy.cli.client import Admin, WrongError
 from dnsproxy.errors import DnsproxyError
 
 SETTINGS = {
-    "defaults": "0.8.0",
+    "defaults": "0.9.0",
     "listen": ["0.0.0.0:53", "[::]:53"],
     "firewall": {"inside": INSIDE},
     "upstream": {"attempt": 1.0, "routes": {MOVING_ZONE: ["{}:{}".format(*MOVING_SERVER)]}},

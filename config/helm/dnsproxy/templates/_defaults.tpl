@@ -20,6 +20,8 @@
 0.6.0
 {{- else if regexMatch "^v?0\\.7\\." (toString .Values.image.tag) -}}
 0.7.0
+{{- else if regexMatch "^v?0\\.8\\." (toString .Values.image.tag) -}}
+0.8.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
