@@ -9,7 +9,7 @@ import sys
 
 import pytest
 import yaml
-from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block
+from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block, blocks
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
@@ -233,6 +233,23 @@ def test_route_names_through_a_vpn(site, guide):
         load(site, block(VPN, "nft"))
         wait_for(lambda: all(map(is_tunnelled, routed)))
         assert not any(map(is_tunnelled, others))
+
+
+def test_the_vpn_recipe_denies_the_names_by_which_devices_switch_to_encrypted_dns(site):
+    site.nsd({"example.com": ZONE, "icloud.com": "mask A 198.51.100.11"})
+    set_up(site, VPN, "10.1.0.1:53")
+    site.start()
+
+    def ask_for_relay():
+        return site.client.run("dig", "@10.1.0.1", "mask.icloud.com").stdout
+
+    assert "status: NOERROR" in ask_for_relay()
+    change_policy(site, "---\n".join(blocks(VPN, "yaml")))
+    assert "status: NXDOMAIN" in ask_for_relay()
+    assert resolve(site.client, "10.1.0.1", "other")
+    routed, _ = resolve(site.client, "10.1.0.1", "video")
+    assert routed in site.router.run("nft", "list set inet vpn routed4").stdout
+    assert command(site, "status").returncode == 0
 
 
 def stop_server(site, server):
