@@ -24,6 +24,7 @@ RECORDINGS = {
     "later_files.py": "file-formats.json",
     "formats_of_0_6.py": "0.6-formats.json",
     "formats_of_0_7.py": "0.7-formats.json",
+    "formats_of_0_8.py": "0.8-formats.json",
 }
 
 
