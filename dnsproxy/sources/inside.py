@@ -19,17 +19,22 @@ _ANY_PUBLIC: Final = from_text("2400::")  # to find the default route; nothing i
 
 
 def inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
+    """Return the result of `read_inside_prefixes`, or none if they cannot be read."""
+    try:
+        return read_inside_prefixes(config)
+    except OSError:  # The daemon reports that it cannot read the host's addresses.
+        return ()
+
+
+def read_inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
     """Return the present prefixes of the inside interfaces, if the settings' `defaults` ask for that."""
     if not config.has(Behaviour.INSIDE_PREFIXES):
         return ()
     # The clients of this firewall are only pods or containers.
     if config.firewall.has_clients and not config.firewall.inside:
         return ()
-    try:
-        entries = list(rtnetlink.addresses())
-        links = _inside_links(config, entries)
-    except OSError:  # The daemon reports that it cannot read the host's addresses.
-        return ()
+    entries = list(rtnetlink.addresses())
+    links = _inside_links(config, entries)
     prefixes = set()
     for entry in entries:
         if entry.link in links and len(entry.address) == 16 and is_public(entry.address):
