@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 HERE = Path(__file__).resolve().parent
 PARTS = {  # the name of the script and of its section -> its arguments
+    "waits": (),
     "encrypted": (),
     "changes": ("10", "1000"),
     "stalls": (),

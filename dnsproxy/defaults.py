@@ -106,6 +106,9 @@ class Behaviour(Enum):
     CUT_LISTS = "0.8.0", "a list that has lost most of its names waits for `dnsproxy reload`"
     WHOLE_USE_ERRORS = "0.8.0", "doctor fails if your own rules refuse the DNS or the replies of an endpoint"
 
+    EARLY_REPEATS = "0.9.0", "a lost query is repeated early, at the same server"
+    SHORT_FAILURES = "0.9.0", "a failed lookup is cached for five seconds at most"
+
     def __init__(self, version: str, gain: str) -> None:
         self.version = version
         self.gain = gain

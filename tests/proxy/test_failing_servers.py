@@ -8,9 +8,11 @@ from helpers.engine.exchange_world import CI, STRANGER, STRICT, WWW, World
 from helpers.router.home import document, native, outcome
 
 from dnsproxy.cache.answers import Answers
+from dnsproxy.proxy.own_lookups.lookup import look_up
 from dnsproxy.proxy.servers import Routes, Server
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings
+from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text as packed
 
 NAME, PUBLIC = "www.example.com", "93.184.216.34"
@@ -169,13 +171,19 @@ def test_a_query_does_not_wait_if_no_server_is_expected_or_its_server_is_unreach
     assert outcomes(world) == ["SERVFAIL"] * 2
 
 
-def test_a_flight_keeps_its_servers_when_others_are_configured():
+@pytest.mark.parametrize("answering", [0, 1])
+def test_after_a_reload_both_the_former_and_the_new_server_may_answer(answering):
     world = World(1)
     world.ask(NAME)
     world.add_server(Server("198.51.100.9"))
+    world.servers[0].udp = world.servers[0].tcp = []
     world.flights.set_routes(Routes(world.servers[1:], {}))
-    world.tick(101.0)
-    assert asked_servers(world) == [(0, False), (0, False)]
+    world.tick(100.05)
+    assert asked_servers(world) == [(0, False), (1, False)]
+    world.tick(101.1)
+    world.answer(WWW, answering, now=101.5)
+    world.acknowledge()
+    assert outcomes(world) == [PUBLIC]
 
 
 # -- connections ------------------------------------------------------------------------------------------
@@ -236,8 +244,9 @@ def test_a_server_that_has_declined_a_query_gets_no_retry_and_nothing_during_its
     world.ask("a.lookup.test", now=100.2)
     assert outcomes(world) == ["SERVFAIL"]
     world.tick(101.0)
-    assert outcomes(world) == ["SERVFAIL"] * 2
     assert len(world.log) == 1
+    world.answer_last(WWW, now=101.05)
+    assert outcomes(world) == ["SERVFAIL", PUBLIC], "the server has not declined this query"
     world.ask("b.lookup.test", now=101.1)
     assert len(world.log) == 2
 
@@ -332,6 +341,31 @@ def test_a_server_is_asked_once_without_edns_if_we_have_added_that(is_strict, rc
         world.answer_last([], rcode=rcode)
     assert asked_servers(world)[-1] == (1, False)
     assert world.exchange.counts["retries"] == len(world.log) - 1
+
+
+@pytest.mark.parametrize("source", [CI, b""], ids=["learned", "for the daemon"])
+def test_our_own_lookup_is_asked_again_without_edns(source):
+    world, answers, name = World(1), [], names.from_text(NAME)
+    stand_in = world.exchange.clients.stand_in(world.endpoint(), b"", name, source)
+    look_up(world.exchange, stand_in, name, 1, lambda: 100.0, answers.append)
+    world.answer_last([], rcode=dns.rcode.FORMERR)
+    assert [query.edns for _, query in world.log] == [0, -1]
+    world.answer_last(WWW)
+    assert [outcome(dns.message.from_wire(wire)) for wire in answers] == [PUBLIC]
+
+
+@pytest.mark.parametrize(
+    "records",
+    [WWW, [(f"{NAME}.", 60, "IN", "CNAME", "cdn.test."), ("cdn.test.", 60, "IN", "A", PUBLIC)]],
+    ids=["address", "alias"],
+)
+@pytest.mark.parametrize(("rcode", "questions"), [(dns.rcode.NOERROR, 1), (dns.rcode.BADVERS, 2)])
+def test_an_answer_with_an_extended_error_code_is_not_cached(records, rcode, questions):
+    world = cached()
+    world.ask(NAME, use_edns=0)
+    world.answer_last(records, rcode=rcode)
+    world.ask(NAME, use_edns=0, now=101.0)
+    assert len(world.log) == questions
 
 
 def test_the_answer_of_an_earlier_server_counts_after_the_next_one_is_asked_without_edns():

@@ -22,6 +22,12 @@ LISTED, MATCHED, OTHER = "example.com", "en.wikipedia.org", "example.org"
 SITES = {LISTED: "93.184.216.1", MATCHED: "93.184.216.2", OTHER: "93.184.216.3"}
 CLONE = "/opt/clone"
 STATE = f"nft list ruleset; cat /etc/resolv.conf; find /etc /run /var {CLONE} ! -name 'box-*' | sort"
+LOSS = """
+table ip loss {
+    chain queries { type filter hook input priority 0; udp dport 53 numgen inc mod 7 0 counter drop; }
+    chain answers { type filter hook output priority 0; udp sport 53 numgen inc mod 9 4 counter drop; }
+}
+"""
 
 
 @pytest.fixture
@@ -191,3 +197,36 @@ def test_init_writes_its_files_and_names_the_section(host, has_systemctl):
     assert SECTION in said
     assert ("systemctl" in said) == ("learn host --apply" in said) == has_systemctl
     assert host.succeeds("test", "-e", "/etc/systemd/system/dnsproxy.service")
+
+
+def test_the_first_screen_of_the_readme_behind_a_link_that_loses_packets(host):
+    there, servers = ("ip", "netns", "exec", "far"), ("93.184.217.1", "93.184.217.2")
+    sites = {f"n{number}.wikipedia.org": f"93.184.216.{number}" for number in range(10, 110)}
+    host.sh(f"""
+        ip netns add far
+        ip link add far up type veth peer eth0 netns far
+        ip -n far link set eth0 up
+        ip address add 93.184.217.9/24 dev far
+        printf 'nameserver %s\\n' {" ".join(servers)} >/etc/resolv.conf
+    """)
+    records = [f"--host-record={name},{address},300" for name, address in (SITES | sites).items()]
+    for server in servers:
+        host.sh(f"ip -n far address add {server}/24 dev eth0")
+        options = "-kRhz", "--pid-file", "--conf-file=/dev/null", "--local=/#/", f"--listen-address={server}"
+        host.start(server, *there, "dnsmasq", *options, *records)
+        wait_for(lambda: host.succeeds("dig", "+time=1", f"@{server}", LISTED), "a server")  # noqa: B023
+    host.write("/run/loss.nft", LOSS)
+    host.sh("ip netns exec far nft -f /run/loss.nft")
+
+    first_screen = re.search(r"```sh\n(.*?)```", (TREE / "README.md").read_text(), re.DOTALL)[1]
+    start, second_terminal = re.split(r"\n# .*\n", first_screen)
+    start_daemon(host, start)
+    assert follow(host, second_terminal).count(SITES[LISTED]) == 2
+    for name, address in sites.items():
+        lookup = f"dig +short +tries=1 @127.0.0.1 {name}"
+        assert host.sh(f"{lookup}; nft get element inet allowlist allowed4 {{ {address} }}").startswith(
+            address
+        )
+    drops = re.findall(r"packets (\d+)", host.sh("ip netns exec far nft list ruleset"))
+    assert min(map(int, drops)) >= 10
+    assert re.search(rf"{servers[0]}:53 ok \(\d+ ms\)", dnsproxy(host, "status"))

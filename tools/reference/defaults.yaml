@@ -111,3 +111,8 @@ WHOLE_USE_ERRORS: >-
 DENIED_STARS: >-
   Such a line denies the names below NAME, but NAME still resolves
   ([more](policy.md#lists-in-files)).
+EARLY_REPEATS: >-
+  A lost query costs `upstream.attempt`, and then the next server answers it
+  ([more](dns-servers.md#several-upstream-servers)).
+SHORT_FAILURES: >-
+  The pause for a name that keeps failing grows to 30 seconds ([more](operations.md#when-no-server-answers)).

@@ -17,7 +17,8 @@ BOUNDS = {
     "minimum_ttl": 3600, "addresses_per_name": 1000, "names_per_endpoint": 100_000,
     "zombies_per_endpoint": 0, "grace": 0.0, "unobserved": 3600.0,
 }  # fmt: skip
-FLIGHTS = ("timeout", "attempt", "per_channel", "entropy")  # settings of the questions on their way
+# The settings of the questions on their way.
+FLIGHTS = ("timeout", "attempt", "per_channel", "entropy", "repeats_early", "fastest_first")
 
 
 class Sent(list):

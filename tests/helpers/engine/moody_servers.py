@@ -1,0 +1,206 @@
+"""The real exchange on a simulated clock, before servers that are slow, lossy or broken."""
+
+import heapq
+import random
+import struct
+from dataclasses import dataclass, field
+from itertools import count
+
+from dnsproxy.cache.answers import STALE_TTL, Answers
+from dnsproxy.proxy.servers import Channel, Routes, Server
+from dnsproxy.wire import names
+from helpers.engine.core import Core, Held
+from helpers.engine.exchange_world import CI, DOCUMENTS
+
+TICK, TTL = 0.05, 5
+SERVFAIL, REFUSED = 2, 5
+
+
+@dataclass
+class Habit:
+    """How a server treats the queries that reach it now."""
+
+    delay: float = 0.02
+    loss: float = 0.0
+    rcode: int = 0
+    is_closed: bool = False  # The network says so, after the delay.
+    loses_next: int = 0  # so many queries for names
+    refuses_repeats: bool = False
+    slow_names: float = 0.0  # further seconds for names that begin with `slow`
+
+
+@dataclass
+class Message:
+    """A query that the proxy has sent upstream, and what has become of it."""
+
+    channel: Channel
+    wire: bytes
+    sent_at: float
+    replied_at: float | None = None
+    rcode: int | None = None
+
+    @property
+    def name(self):
+        return self.wire[12 : self.wire.index(0, 12) + 1].lower()
+
+
+@dataclass
+class Lookup:
+    """A client's query. It is the sink of its replies."""
+
+    network: "Network" = field(repr=False)
+    name: bytes
+    started: float
+    ident: bytes | None = None  # of the flight that it has started
+    outcomes: list = field(default_factory=list)  # the number of the answering server, "stale" or "error"
+    wait: float | None = None
+
+    def send(self, wire, peer):
+        self.wait = self.network.now - self.started
+        if wire[3] & 15:
+            self.outcomes.append("error")
+        else:
+            ttl, server = struct.unpack("!I5xB", wire[-10:])
+            self.outcomes.append("stale" if ttl == STALE_TTL else server)
+
+    @property
+    def outcome(self):
+        [outcome] = self.outcomes
+        return outcome
+
+    @property
+    def messages(self):
+        # Another flight for the name can have the same ID by chance.
+        flown = self.network.flown.get((self.name, self.ident), [])
+        return [each for each in flown if 0 <= each.sent_at - self.started < 4]
+
+    @property
+    def asked(self):
+        """The number of the server of each message."""
+        return [self.network.servers.index(each.channel.server) for each in self.messages]
+
+
+class Wire:
+    def __init__(self, network, server, *, stream):
+        self.network, self.channel = network, Channel(server, self, stream=stream)
+
+    def send(self, wire, peer):
+        self.network.carry(Message(self.channel, wire, self.network.now))
+
+
+class Network(Core):
+    """One server for each habit. Those whose numbers are in `encrypted` have only streams."""
+
+    def __init__(self, *habits, seed=0, prefix="198.51.100", encrypted=(), stale=86_400, **settings):
+        super().__init__(DOCUMENTS)
+        self.random = random.Random(seed)
+        self.habits, self.encrypted = list(habits), encrypted
+        self.servers = [Server(f"{prefix}.{number + 1}") for number in range(len(habits))]
+        self.messages, self.probes, self.flown = [], [], {}
+        self.closed_at = {}  # by channel
+        self._events, self._numbers = [], count()
+        settings = {"repeats_early": True, "entropy": self.random.randbytes} | settings
+        self.exchange = self.make_exchange([], Held(), answers=Answers(1000, stale=stale), **settings)
+        self.reload(*range(len(habits)))
+        self._tick()
+        self.run(0.01)
+
+    def reload(self, *numbers, routes=None):
+        """Configure these servers, as the daemon does."""
+        routed = {names.from_text(suffix): self._chosen(each) for suffix, each in (routes or {}).items()}
+        self.routes = Routes(self._chosen(numbers), routed)
+        for number, server in enumerate(self.servers):
+            if server not in self.routes:
+                server.udp, server.tcp = [], []
+            elif not server.tcp:
+                server.tcp = [Wire(self, server, stream=True).channel for _ in range(3)]
+                if number not in self.encrypted:
+                    server.udp = [Wire(self, server, stream=False).channel for _ in range(4)]
+        self.exchange.answers.outdate(self.now)
+        self.flights.set_routes(self.routes)
+
+    def _chosen(self, numbers):
+        return [self.servers[number] for number in numbers]
+
+    def after(self, seconds, event):
+        heapq.heappush(self._events, (self.now + seconds, next(self._numbers), event))
+
+    def run(self, seconds):
+        until = self.now + seconds
+        while self._events[0][0] <= until:
+            self.now, _, event = heapq.heappop(self._events)
+            event()
+        self.now = until
+
+    def ask(self, label="n{}", *, source=CI, stream=False):
+        """Start a lookup. With `{}` in the label, the name is new."""
+        name = names.from_text(label.format(next(self._numbers)) + ".lookup.test")
+        lookup, before = Lookup(self, name, self.now), len(self.messages)
+        wire = b"id\1\0\0\1" + bytes(6) + name + b"\0\1\0\1"
+        self._act(self.exchange.query(wire, source, lookup, "peer", self.now, stream=stream))
+        if len(self.messages) > before:
+            lookup.ident = self.messages[-1].wire[:2]
+        return lookup
+
+    def look_up(self, label="n{}", **options):
+        """Start a lookup, and wait for its reply."""
+        lookup = self.ask(label, **options)
+        while not lookup.outcomes:
+            assert self.now - lookup.started < 10
+            self.run(0.01)
+        return lookup
+
+    def traffic(self, seconds, label="n{}", *, rate=10, **options):
+        """Start lookups at a steady rate, and return them."""
+        lookups = []
+        for _ in range(round(seconds * rate)):
+            lookups.append(self.ask(label, **options))
+            self.run(1 / rate)
+        return lookups
+
+    def carry(self, message):
+        """Let a server treat a message by its habit."""
+        habit = self.habits[self.servers.index(message.channel.server)]
+        delay, rcode = habit.delay + habit.slow_names * message.name.startswith(b"slow", 1), habit.rcode
+        if message.wire[-3] == 6:  # SOA
+            self.probes.append(message)
+        else:
+            self.messages.append(message)
+            flown = self.flown.setdefault((message.name, message.wire[:2]), [])
+            if habit.refuses_repeats and any(each.channel is message.channel for each in flown):
+                delay, rcode = 0.01, REFUSED
+            flown.append(message)
+            if habit.loses_next:
+                habit.loses_next -= 1
+                return
+        if habit.is_closed:
+            self.after(delay, lambda: self._close(message.channel))
+        elif self.random.random() >= habit.loss:
+            self.after(delay, lambda: self._reply(message, rcode))
+
+    def _close(self, channel):
+        self.closed_at[channel] = self.now
+        self._act(*self.exchange.lost(channel, self.now))
+
+    def _reply(self, message, rcode):
+        channel = message.channel
+        if self.closed_at.get(channel, 0) > message.sent_at:
+            return
+        message.replied_at, message.rcode = self.now, rcode
+        address = 20 << 24 | self.servers.index(channel.server)
+        record = b"" if rcode else struct.pack("!HHHIHI", 0xC00C, 1, 1, TTL, 4, address)
+        header = message.wire[:2] + struct.pack("!5H", 0x8180 | rcode, 1, bool(record), 0, 0)
+        question = message.wire[12 : 16 + len(message.name)]
+        self._act(self.exchange.answer(channel, header + question + record, self.now))
+        self.on_reply(message)
+
+    def on_reply(self, message):
+        """A test can replace this, to look at the proxy directly after a server's reply."""
+
+    def _tick(self):
+        self._act(*self.exchange.expire(self.now))
+        self.after(TICK, self._tick)
+
+    def _act(self, *actions):
+        for sink, wire, peer in filter(None, actions):
+            sink.send(wire, peer)
