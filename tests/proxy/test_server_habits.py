@@ -101,7 +101,9 @@ def test_an_answer_in_time_reaches_its_client_and_the_queries_are_bounded(fastes
             if is_answered_in_time(lookup):
                 assert lookup.outcome != "error", (seed, lookup)
             messages = lookup.messages
-            assert len(messages) <= 6 * len(story.servers), (seed, lookup)
+            # A stream that closes is opened again, which costs a server nothing if its port is closed.
+            for count in Counter(each.met_closed_port for each in messages).values():
+                assert count <= 6 * len(story.servers), (seed, lookup)
             datagrams = Counter(each.channel.server for each in messages if not each.channel.stream)
             if repeats_early:
                 assert max(datagrams.values(), default=0) <= 3, (seed, lookup)

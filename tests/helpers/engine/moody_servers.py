@@ -38,6 +38,7 @@ class Message:
     sent_at: float
     replied_at: float | None = None
     rcode: int | None = None
+    met_closed_port: bool = False
 
     @property
     def name(self):
@@ -174,6 +175,7 @@ class Network(Core):
                 habit.loses_next -= 1
                 return
         if habit.is_closed:
+            message.met_closed_port = True
             self.after(delay, lambda: self._close(message.channel))
         elif self.random.random() >= habit.loss:
             self.after(delay, lambda: self._reply(message, rcode))
