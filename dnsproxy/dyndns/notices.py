@@ -111,7 +111,7 @@ def of_recovery(told: Mapping[str, str], target: Target, *, seen_in_dns: bool = 
     if "trouble" in told:
         yield Notice("trouble")
         result = "is up-to-date again"
-        if told["trouble"] == "DnsMismatch" and not seen_in_dns:  # The check was switched off.
+        if told["trouble"] == "DnsMismatch" and not seen_in_dns:  # The check is off, or gets no answers.
             result = "is no longer reported as wrong in DNS, but no lookup has confirmed it"
         yield Notice("", "", "DynDnsRecovered", "Normal", f"{', '.join(target.addresses)} {result}")
 

@@ -239,7 +239,7 @@ def test_a_router_with_another_address_than_all_others_see_changes_nothing():
     asked, _ = poll({"fritzbox": B, "a": A, "b": A})
     assert (asked.outcome.why, asked.cgnat) == (Why.DISAGREE, True)
     asked, _ = poll({"fritzbox": B, "a": A, "b": A}, known=A)
-    assert (asked.outcome, asked.cgnat) == (Known(A, ("a", "b")), True)
+    assert (asked.outcome.why, asked.cgnat) == (Why.DISAGREE, True)
     asked, _ = poll({"fritzbox": A, "a": A, "b": B})
     assert (asked.outcome, asked.cgnat) == (Known(A, ("fritzbox", "a")), False)
 

@@ -6,6 +6,7 @@ import asyncio
 from ipaddress import ip_network
 
 import pytest
+from dyndns.sources.test_router import address
 from helpers.dyndns.web_server import SILENCE, reply, serving
 
 from dnsproxy.dyndns.agreement import is_witness
@@ -131,6 +132,19 @@ async def test_a_carriers_nat_is_recognised_at_the_router():
         assert all(word in found.ipv4.reason for word in (box, "100.64.1.2", "CGNAT"))
         permitted = only4([box], quorum=1, allow=(ip_network("100.64.0.0/10"),))
         assert (await Detector(QUICK).find(permitted)).ipv4 == Known(from_text("100.64.1.2"), (box,))
+
+
+async def test_a_router_that_has_missed_a_request_still_objects_to_the_address_of_a_vpn():
+    async def find(router, known):
+        web.answers = says(a="93.184.216.34", b="93.184.216.34", **{"igdupnp/control/WANIPConn1": router})
+        sources = f"fritzbox:127.0.0.1:{web.port}", *urls(web, "ab")
+        return (await detector.find(only4(sources, known))).ipv4
+
+    detector = Detector(QUICK, kept=0.0)
+    async with serving(says()) as web:
+        assert (await find(reply(503), known=None)).address == A
+        assert "goes through a VPN" in (await find(address("8.8.8.8"), known=A)).reason
+        assert (await find(address("93.184.216.34"), known=A)).address == A
 
 
 async def test_a_resolver_without_a_network_is_a_failed_source():

@@ -71,3 +71,8 @@ def test_rebinding_protection_block_lists_and_dns64_are_no_wrong_answer(ours, fo
     (family,) = after_lookup(DnsCheck(), {ours: DnsAnswer(found)}, 0).families
     assert family.problem
     assert family.wrong_for is None
+
+
+def test_an_address_that_the_resolver_has_made_up_is_no_further_address():
+    of_ipv6 = "2a01:238:64::5db8:d822", "fd00::1", "2a01:238:1::1"
+    assert after_lookup(DnsCheck(), {V4: DnsAnswer((V4,))}, 0, of_ipv6).further_addresses == of_ipv6[2:]

@@ -93,7 +93,7 @@ def world(monkeypatch):
 async def test_lookups_are_hourly_and_cause_no_detection(world):
     async with world.running(domain(interval=DAY)):
         await minutes(3 * HOUR)
-    assert gaps(world.times() + world.lookups) == pytest.approx([300, 3600, 3600], abs=2)
+    assert gaps(world.times() + sorted(set(world.lookups))) == pytest.approx([300, 3600, 3600], abs=2)
     assert (world.home.searches, world.status().dns_addresses) == (1, [V4])
 
 
@@ -274,6 +274,46 @@ async def test_a_missing_family_is_only_reported_and_stays_so_until_dns_is_right
         "DnsMismatch",
         "DynDnsRecovered",
     ]
+
+
+async def test_an_unconfirmed_mismatch_ends_despite_reboots_and_new_addresses(world):
+    async with world.running(domain()):
+        world.override = (OTHER,)
+        await world.wait_for_alarm()
+    world.dead = True
+    phases = []
+    for number in range(5):
+        world.reboot()
+        world.home.ipv4 = f"93.184.217.{number + 1}"
+        async with world.running(domain()):
+            await minutes(2 * HOUR)
+            phases.append(world.status().phase)
+    assert (phases[:2], phases[-1]) == (["dns-mismatch"] * 2, "in-sync")
+    assert any("no lookup has confirmed it" in event.message for event in world.hooks)
+
+
+async def test_a_family_that_stays_hidden_after_a_mismatch_earns_no_repair(world):
+    world.home.ipv6 = V6
+    async with world.running(domain(interval=DAY, **BOTH)):
+        for _ in range(2):
+            await world.overwrite(V4, "2a01:238:1::2")
+        world.override = V4, "fd00::1"
+        await minutes(8 * DAY)
+        assert world.status().last_result
+        world.override = None
+        await minutes(3 * HOUR)
+    assert (world.status().phase, len(world.sent())) == ("dns-mismatch", 2)
+
+
+async def test_one_failed_lookup_after_a_long_pause_ends_no_mismatch(world):
+    async with world.running(domain()):
+        world.override = (OTHER,)
+        await world.wait_for_alarm()
+    for world.dead in [True, False] * 4:
+        await minutes(DAY)
+        async with world.running(domain()):
+            await minutes(10)
+            assert world.status().phase == "dns-mismatch"
 
 
 async def test_a_repair_waits_for_the_detection_of_each_address(world):

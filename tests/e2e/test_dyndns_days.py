@@ -64,7 +64,8 @@ class Line:
         """Write the document of a record, and the files with its addresses."""
         self.move(host, ipv4, ipv6)
         families = ["ipv4"] if ipv6 is None else ["ipv4", "ipv6"]
-        spec |= {"fqdn": f"{host}.example.de", "endpoint": f"https://127.0.0.1:{self._port}/nic/update"}
+        spec.setdefault("fqdn", f"{host}.example.de")
+        spec |= {"endpoint": f"https://127.0.0.1:{self._port}/nic/update"}
         spec |= {"password": {"file": str(self.folder / "password")}, "families": families}
         spec |= {"sources": {each: [f"file:{self.folder}/{host}.{each}"] for each in families}}
         document = {"apiVersion": "dyndns.contrib.strato.com/v1alpha1", "kind": "Domain"}
@@ -249,6 +250,7 @@ class Zone:
 
     def __init__(self, line, stack):
         self._file, nsd, unbound = (line.folder / name for name in ("zone", "nsd.conf", "unbound.conf"))
+        self._serial = 0
         self._write(OTHER)
         zones = f'zone:\n  name: example.de\n  zonefile: "{self._file}"'
         listen = f"  ip-address: {self.SERVER}"
@@ -267,16 +269,22 @@ class Zone:
         stack.callback(resolver.terminate)
         wait_for(lambda: self.address_at(self.RESOLVER) == OTHER, "Unbound")
 
-    def _write(self, address):
-        self._file.write_text(f"$TTL 600\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\nwww A {address}\n")
+    def _write(self, address, *records):
+        self._serial += 1
+        head = f"$TTL 600\n@ SOA ns hostmaster {self._serial} 60 60 60 60\n@ NS ns\nwww A {address}"
+        self._file.write_text("\n".join([head, *records, ""]))
 
-    def set(self, address):
-        self._write(address)
+    def set(self, address, *records):
+        self._write(address, *records)
         self._nsd.send_signal(signal.SIGHUP)
-        wait_for(lambda: self.address_at(self.SERVER) == address, "the new zone")
+        serial = f". {self._serial} 60"
+        wait_for(lambda: serial in self.dig(self.SERVER, "example.de", "SOA"), "the new zone")
 
     def address_at(self, server):
-        command = ["dig", "+short", "+tries=1", "+time=1", f"@{server}", "www.example.de"]
+        return self.dig(server, "www.example.de")
+
+    def dig(self, server, *question):
+        command = ["dig", "+short", "+tries=1", "+time=1", f"@{server}", *question]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
 
@@ -328,3 +336,88 @@ async def test_a_changed_record_is_right_again_within_two_hours(tmp_path, ca, ow
     assert f"in DNS       {OTHER}" in shown.stdout
     assert f"DNS has {OTHER}" in " ".join(doctor.stdout.split())
     assert doctor.returncode == 1
+
+
+FILTER = "127.0.0.4"
+
+
+def use_resolver(line, address):
+    (line.folder / "resolv.conf").write_text(f"nameserver {address}\n")
+
+
+def checked_zone(line, stack, *command):
+    """Start the zone, and a filtering resolver in front of it, which the line asks."""
+    zone = Zone(line, stack)
+    stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)
+    wait_for(lambda: zone.address_at(FILTER) == OTHER, command[0])
+    line.amend(defaults="0.8.0", upstream={"resolv_conf": "resolv.conf"})
+    use_resolver(line, FILTER)
+    return zone
+
+
+async def after_hours(line, hours):
+    for _ in range(2 * hours):
+        await line.pass_time(31 * MINUTE)
+    return line.records()
+
+
+def dnsmasq(*options):
+    needs.programs("dnsmasq")
+    return "dnsmasq", "-kRhz", "-c0", "--pid-file", "-C/dev/null", f"-a{FILTER}", f"-S{Zone.SERVER}", *options
+
+
+@pytest.mark.kernel
+async def test_an_alarm_ends_if_the_router_hides_the_corrected_record(tmp_path, ca, own_network):
+    async with provider(tmp_path, ca) as (line, requests):
+        # A router's protection against rebinding removes the addresses of its own prefix.
+        zone = checked_zone(line, own_network, *dnsmasq(f"--bogus-nxdomain={IPV6}"))
+        zone.set(IPV4, f"www AAAA {OTHER6}")
+        line.add("www", ipv6=IPV6)
+        async with line.running():
+            assert (await after_hours(line, 9))["www"]["phase"] == "dns-mismatch"
+            zone.set(IPV4, f"www AAAA {IPV6}")
+            assert (await after_hours(line, 2))["www"]["phase"] == "dns-mismatch"
+            shown = (await after_hours(line, 5))["www"]
+    assert (shown["lastResult"], len(requests["www"])) == (True, 1)
+    assert shown["lookupProblem"].startswith(f"could not check {IPV6}:")
+
+
+@pytest.mark.kernel
+async def test_an_invented_soa_record_is_no_deletion_but_that_of_the_apex_is(tmp_path, ca, own_network):
+    needs.programs("smartdns")
+    settings = tmp_path / "smartdns.conf"
+    settings.write_text(
+        f"bind {FILTER}:53\nserver {Zone.SERVER}\nforce-AAAA-SOA yes\nspeed-check-mode none\ncache-size 0\n"
+        f"cache-persist no\ndualstack-ip-selection no\nlog-file {tmp_path}/smartdns.log\n"
+    )
+    async with provider(tmp_path, ca) as (line, _):
+        zone = checked_zone(line, own_network, "smartdns", "-f", "-c", settings, "-p", tmp_path / "pid")
+        zone.set(IPV4, f"@ A {IPV4}", f"@ AAAA {IPV6}", f"www AAAA {IPV6}")
+        line.add("www", ipv6=IPV6)
+        line.add("apex", ipv6=IPV6, fqdn="example.de")
+        async with line.running():
+            for shown in (await after_hours(line, 3)).values():
+                assert shown["lastResult"], shown
+                assert f"could not check {IPV6}: the resolver seems to filter" in shown["lookupProblem"]
+            zone.set(IPV4, f"@ A {IPV4}")
+            use_resolver(line, zone.RESOLVER)
+            for shown in (await after_hours(line, 3)).values():
+                assert "may have been deleted" in shown["message"]
+
+
+@pytest.mark.kernel
+async def test_further_addresses_get_a_remark_and_no_alarm(tmp_path, ca, own_network):
+    async with provider(tmp_path, ca) as (line, requests):
+        zone = checked_zone(line, own_network, *dnsmasq())
+        zone.set(IPV4, f"www A {OTHER}", f"www AAAA {OTHER6}")
+        line.add("www")
+        async with line.running():
+            assert (await after_hours(line, 2))["www"]["lastResult"]
+            shown = line.command("domains", "show", "www.example.de")
+            assert f"up to date: DNS also has {OTHER6}, {OTHER}," in shown.stdout
+            assert shown.returncode == line.command("doctor").returncode == 0
+            zone.set(IPV4)
+            assert (await after_hours(line, 1))["www"]["message"] is None
+            assert len(requests["www"]) == 1
+            zone.set(OTHER)
+            assert (await after_hours(line, 3))["www"]["phase"] == "dns-mismatch"
