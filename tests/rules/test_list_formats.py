@@ -343,6 +343,19 @@ def test_a_miss_that_nobody_would_see_gets_a_note_until_the_entry_decides(text, 
     )
 
 
+@pytest.mark.parametrize("key", ["allow", "deny", "sets"])
+def test_an_exception_that_takes_out_less_than_it_seems_to_gets_a_note(key):
+    def notes_for(*excepted, text="video.test", subdomains=True):
+        return notes(text, key, subdomains=subdomains, **{"except": list(excepted)})
+
+    for text in "video.test", "*.video.test":
+        (note,) = notes_for("Video.test.", text=text)
+        assert 'add "**.video.test"' in note
+    (note,) = notes_for("whitelist.txt")
+    assert "whitelist.txt in `except` matches nothing" in note
+    assert notes_for("video.test", "**.video.test") == notes_for("video.test", subdomains=False) == []
+
+
 def test_denied_stars_with_older_defaults_get_a_note_on_them():
     (note,) = notes("*.a.test", "deny", "0.6.0", subdomains=True)
     assert 'set `defaults: "0.7.0"`' in note
