@@ -3,9 +3,13 @@
 from random import Random
 
 import pytest
+from e2e.test_firewall import ask, reaches
 from helpers import needs
+from helpers.patience import wait_for
+from helpers.router.home import document
 from helpers.router.own_rulesets import (
     BASICS,
+    BOTH,
     CLOSED,
     NO_DNS,
     OPEN,
@@ -16,7 +20,18 @@ from helpers.router.own_rulesets import (
     iptables,
     nft,
 )
-from helpers.router.rule_trials import ALLOWED, FIRST, IPV6, SECOND, STRANGER, Setup, Trial, network, try_out
+from helpers.router.rule_trials import (
+    ALLOWED,
+    FIRST,
+    IPV6,
+    LISTENERS,
+    SECOND,
+    STRANGER,
+    Setup,
+    Trial,
+    network,
+    try_out,
+)
 
 pytestmark = pytest.mark.kernel
 
@@ -98,6 +113,13 @@ def table_of_iptables(random):
     return iptables("\n".join([*lines, "-A INPUT -p tcp --dport 22 -j ACCEPT", "COMMIT"]))
 
 
+def dns_only_at(server, sender=""):
+    """Return a table under which clients have to ask one address of the router."""
+    family = "ip6" if ":" in server else "ip"
+    rules = f"{sender} {family} daddr {server} accept; udp dport 53 drop"
+    return nft(f"table inet dns {{ chain input {{ type filter hook input priority 5; {rules}; }}; }}")
+
+
 def generated(seed):
     random = Random(seed)
     client = random.choice([(), *CLIENTS])
@@ -105,6 +127,8 @@ def generated(seed):
     script += random.choice(["", "", table(random, "second"), table_of_iptables(random)])
     if client and random.random() < 0.3:
         script += through_tunnel(random.choice(["10.1.0.0/26", "10.1.0.64/26"]))
+    if random.random() < 0.5:
+        script += dns_only_at(random.choice(LISTENERS))
     return Setup(script, *client)
 
 
@@ -177,6 +201,52 @@ def test_why_names_the_chain_that_refuses_the_queries(site):
     assert "inet filter input refuses the DNS queries" in said["answer"]
     site.router.run("sh", "-ec", said["advice"])
     trial.assert_resolves("known.example.com")
+
+
+def why_exits_with(site, who="client", name="known.example.com"):
+    return site.dnsproxy("why", name, "-e", who, "--config", site.config, check=False).returncode
+
+
+@pytest.mark.parametrize(
+    ("setup", "works"),
+    [
+        (Setup(RESTRICTING + dns_only_at("10.1.0.2"), *CLIENTS[0]), True),
+        (Setup(RESTRICTING + dns_only_at("10.2.0.1"), *CLIENTS[0]), True),
+        (Setup(RESTRICTING + dns_only_at("10.1.0.1"), *CLIENTS[2]), True),
+        (Setup(RESTRICTING + dns_only_at("fd00:1::1"), *CLIENTS[2]), True),
+        (Setup(HOST + dns_only_at("10.2.0.1")), True),
+        (Setup(RESTRICTING + dns_only_at("192.0.2.1"), *CLIENTS[2]), False),
+    ],
+    ids=["second address", "other link", "only IPv4", "only IPv6", "host", "no listener"],
+)
+def test_why_fails_only_if_no_listener_answers(site, setup, works):
+    trial = Trial(site, setup, patience=0.3)
+    _, (_, working) = trial.compare()
+    assert bool(trial.lookups & working) == works
+    assert why_exits_with(site, trial.who) == (0 if works else 1)
+
+
+def test_a_wildcard_listener_and_a_real_device_outweigh_the_addresses_that_we_would_guess():
+    with network(listen=["0.0.0.0:53"], defaults="0.8.0") as site:
+        for admitted, severity, code in (FIRST, "warning", 0), ("10.9.0.5", "error", 1):
+            rules = RESTRICTING + dns_only_at("192.0.2.1", f"ip saddr {admitted}")
+            trial = Trial(site, Setup(rules, ("10.1.0.0/24",), (FIRST,)))
+            lookup = site.client.run("dig", "+time=1", "@192.0.2.1", "known.example.com", check=False)
+            assert (ALLOWED[4] in lookup.stdout) == (code == 0)
+            assert (trial.findings()[NO_DNS]["severity"], why_exits_with(site)) == (severity, code)
+
+
+def test_a_followed_name_works_for_a_client_that_asks_another_server(site):
+    rules = forward(f"{REPLIES}; udp dport 53 accept; {SETS}") + dns_only_at("127.0.0.1")
+    Trial(site, Setup(rules, *CLIENTS[0]))
+    allow = [{"name": "home.example.com", "follow": True}, "plain.example.com"]
+    spec = {"endpointSelector": {"matchLabels": {"app": "client"}}, "set": list(BOTH), "allow": allow}
+    (site.policies / "policy.yaml").write_text(document("EgressPolicy", "p", **spec))
+    site.admin("POST", "/v1/reload")
+    (address,) = ask(site.client, "home.example.com", "192.0.2.53")
+    wait_for(lambda: reaches(site.client, address))
+    assert why_exits_with(site, name="home.example.com") == 0
+    assert why_exits_with(site, name="plain.example.com") == 1
 
 
 def test_why_knows_an_element_of_the_users(site):

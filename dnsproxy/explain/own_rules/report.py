@@ -23,6 +23,7 @@ class Fault(NamedTuple):
     message: str
     fix: str
     is_newly_detected: bool = False  # Release 0.7.0 missed it, so it fails no command with older defaults.
+    is_avoidable: bool = False  # The endpoint may send other packets that pass, so it fails no command.
 
 
 class Answer(NamedTuple):
@@ -99,8 +100,8 @@ class Report:
         return sentence
 
     def subjects_of(self, code: str) -> list[str]:
-        """Return the endpoints or servers that have a fault."""
-        return [fault.subject for fault in self.faults if fault.code == code]
+        """Return the endpoints or servers that have a fault which they cannot avoid."""
+        return [fault.subject for fault in self.faults if fault.code == code and not fault.is_avoidable]
 
 
 def _who(keys: Sequence[str]) -> str:

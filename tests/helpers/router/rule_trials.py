@@ -23,6 +23,7 @@ ALLOWED = {4: "198.51.100.10", 6: "2001:db8:1::10"}
 STRANGER = {4: "198.51.100.77", 6: "2001:db8:1::77"}
 FIRST, SECOND, IPV6, BYSTANDER = "10.1.0.5", "10.1.0.70", "fd00:1::5", "10.1.0.200"
 ANY_PORT = 31_337
+LISTENERS = "127.0.0.1", "10.1.0.1", "10.1.0.2", "10.2.0.1", "fd00:1::1"
 _SOURCE_PORTS = cycle(
     range(33_000, 60_000)
 )  # With that of an earlier packet, a new one would be established.
@@ -89,8 +90,9 @@ def network(**settings):
             stack.enter_context(machine.call(lambda port=port: _server(port)))
             for machine, port in ((world, 443), (world, ANY_PORT), (router, 22), (client, 443))
         ]
-        listen = ["127.0.0.1:53", "10.1.0.1:53", "[fd00:1::1]:53"]
-        site.write(listen=listen, upstream=sites.asking_the_proxy(site), **settings)
+        router.address("client", "10.1.0.2/24")
+        listen = [f"[{address}]:53" if ":" in address else f"{address}:53" for address in LISTENERS]
+        site.write(upstream=sites.asking_the_proxy(site), **{"listen": listen} | settings)
         site.start()
         yield site
 
@@ -174,9 +176,10 @@ class Trial:
                 Probe(machine, source, STRANGER[version], ANY_PORT, each) for each in (TCP, UDP)
             }
             self.web.add(Probe(machine, source, STRANGER[version], 443))
-            self.lookups.add(Probe(machine, source, {4: "10.1.0.1", 6: "fd00:1::1"}[version], 53, UDP))
+            servers = (server for server in LISTENERS[1:] if version_of(server) == version)
+            self.lookups |= {Probe(machine, source, server, 53, UDP) for server in servers}
         if not setup.addresses:
-            self.lookups = {Probe(machine, "127.0.0.1", "127.0.0.1", 53, UDP)}
+            self.lookups = {Probe(machine, server, server, 53, UDP) for server in LISTENERS}
         self._load()
 
     def _load(self):
@@ -202,8 +205,8 @@ class Trial:
         admin = self.site.directory / "admin.sock"
         wait_for(lambda: sites.ask_admin(admin, "POST", "/v1/sets/resync")[0] == 200)
 
-    def assert_resolves(self, name):
-        probe = min(self.lookups)
+    def assert_resolves(self, name, lookups=()):
+        probe = min(lookups or self.lookups)
         command = "dig", "+short", "-b", probe.source, f"@{probe.target}", name, "A", name, "AAAA"
         output = getattr(self.site, probe.machine).run(*command).stdout
         assert output.split() == list(ALLOWED.values()), output
@@ -219,7 +222,7 @@ class Trial:
         real = {
             OPEN: self.forbidden & arrived,
             CLOSED: self.allowed - working,
-            NO_DNS: self.lookups - working,
+            NO_DNS: self._without_dns(working),
             UPSTREAM: {OUR_QUERY} - working,
         }
         found = self.findings()
@@ -228,14 +231,27 @@ class Trial:
         of_ipv4 = {probe for probe in self.allowed if probe.target == ALLOWED[4]}
         why = self.site.admin("GET", f"/v1/why?endpoint={self.who}&target={ALLOWED[4]}:443")
         assert why["fine"] == (of_ipv4 <= working), why
+        why = self.site.admin("GET", f"/v1/why?endpoint={self.who}&target=known.example.com:443")
+        if not self.lookups & working:
+            assert not why["fine"], why
+        elif {OUR_QUERY, *self.allowed} <= working:
+            assert why["fine"], why
         return found, (arrived, working)
+
+    def _without_dns(self, working):
+        """Return the sources that no listener answers. The host's source only follows from the listener."""
+        answered = {probe.source for probe in self.lookups & working}
+        if answered and not self.setup.addresses:
+            return set()
+        return {probe.source for probe in self.lookups} - answered
 
     def follow_advice(self):
         """Paste all fixes, and then add the lines for the file. Return the findings that remain."""
         found, before = self.compare()
         for _ in range(4):
             if not found:
-                self.assert_resolves(f"n{next(_NAMES)}.example.com")
+                _, working = before
+                self.assert_resolves(f"n{next(_NAMES)}.example.com", self.lookups & working)
                 break
             rules = self._rules()
             for finding in found.values():
