@@ -50,6 +50,10 @@ class Flight:
         # The late failure of an earlier server does not end the turn of the present one.
         return self.attempts > 0 and self.awaits(self.servers[self.attempts - 1])
 
+    def has_id(self, ident: bytes) -> bool:
+        """Tell whether the question was sent with this ID."""
+        return any(used_id == ident for _, used_id in self.sent)
+
     def awaits(self, server: Server) -> bool:
         """Tell whether a server may still answer."""
         return any(used.server is server and used.pending.get(ident) is self for used, ident in self.sent)
