@@ -6,6 +6,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import ip_network
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from helpers.engine.fakes import Writer
@@ -14,6 +15,7 @@ from helpers.pods.fake_cluster import background
 from helpers.router.home import document
 
 from dnsproxy.daemon.plane import revocation
+from dnsproxy.errors import KernelError
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.linux import conntrack, flows, host, interfaces
 from dnsproxy.namemanager.rejudge import Rejudge
@@ -159,3 +161,14 @@ async def test_all_of_many_flows_are_marked_while_only_a_portion_is_in_memory(mo
         await soon(done.wait())
     assert marked == list(range(count))
     assert max(waiting) < revocation.PORTION
+
+
+async def test_a_pass_that_conntrack_has_failed_is_repeated_without_another_change(listings, monkeypatch):
+    plan, changed = SimpleNamespace(force=rules([A])), Rejudge()
+    changed.set()
+    with monkeypatch.context() as broken:
+        broken.setattr(flows, "tracked", Mock(side_effect=KernelError("the list broke off")))
+        with pytest.raises(KernelError):
+            await revocation.follow(plan, Settings(), changed)
+    async with background(revocation.follow(plan, Settings(), changed)):
+        assert await soon(listings.get()) == "all"
