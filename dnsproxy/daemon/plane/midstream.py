@@ -10,9 +10,6 @@ from __future__ import annotations
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
-import structlog
-
-from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.common import MIDSTREAM
 from dnsproxy.linux import conntrack, flows, interfaces, sockets
 
@@ -22,19 +19,12 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.rules.snapshot import InForce
 
-log = structlog.get_logger("dnsproxy")
-
 
 def mark(force: InForce, settings: Settings) -> None:
     """Mark what the rules have missed. Call this in a thread, after they have come into force."""
-    try:
-        with conntrack.open_socket() as sock:
-            for flow in _missed(force, settings):
-                flows.set_mark(sock, flow.reply, MIDSTREAM, zone=flow.zone)
-    except (DnsproxyError, OSError) as error:
-        log.warning(
-            "forbidden downloads that started before the rules were loaded may continue", error=str(error)
-        )
+    with conntrack.open_socket() as sock:
+        for flow in _missed(force, settings):
+            flows.set_mark(sock, flow.reply, MIDSTREAM, zone=flow.zone)
 
 
 def _missed(force: InForce, settings: Settings) -> Iterator[flows.Tracked]:
