@@ -13,6 +13,7 @@ import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final
 
+import structlog
 import uvloop
 
 if TYPE_CHECKING:
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 MOST: Final = 256  # threads at a time; each one that hangs keeps some 100 KB
+RETRY: Final = 0.2  # seconds between two tries to start a thread that the system has refused
+
+log = structlog.get_logger("dnsproxy")
 
 
 class Threads(ThreadPoolExecutor):
@@ -28,9 +32,10 @@ class Threads(ThreadPoolExecutor):
     def __init__(self) -> None:
         super().__init__(1)
         self._room = threading.BoundedSemaphore(MOST)
+        self._lacks_threads = False
 
     def submit(self, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:  # noqa: ANN401 - as inherited
-        """Start a call at once; RuntimeError if MOST others hang."""
+        """Start a call as soon as the system has a thread for it; RuntimeError if MOST others hang."""
         if not self._room.acquire(blocking=False):
             raise RuntimeError(
                 f"{MOST} background calls are stuck: check for an unresponsive network share or name server"
@@ -46,8 +51,20 @@ class Threads(ThreadPoolExecutor):
                 self._room.release()
 
         done.set_running_or_notify_cancel()
-        threading.Thread(target=work, name="call", daemon=True).start()
+        self._start(work)
         return done
+
+    def _start(self, work: Callable[[], None]) -> None:
+        try:
+            threading.Thread(target=work, name="call", daemon=True).start()
+        except RuntimeError:
+            # Every caller copes with a slow call, but an error here would leave its work half done.
+            if not self._lacks_threads:
+                log.warning("cannot start a thread; retrying", hint="check the limits for tasks and memory")
+            self._lacks_threads = True
+            asyncio.get_running_loop().call_later(RETRY, self._start, work)
+        else:
+            self._lacks_threads = False
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Wait for nothing."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from unittest.mock import Mock
 
 import pytest
+from structlog.testing import capture_logs
 
 from dnsproxy.daemon import eventloop
 
@@ -40,3 +42,16 @@ def test_calls_that_hang_are_limited():
     finally:
         released.set()
     assert all(call.result() for call in calls)
+
+
+def test_calls_wait_while_the_system_has_no_thread_left(monkeypatch):
+    async def program():
+        loop = asyncio.get_running_loop()
+        with monkeypatch.context() as exhausted, capture_logs() as logged:
+            exhausted.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("no new thread")))
+            calls = [loop.run_in_executor(None, int, number) for number in range(eventloop.MOST)]
+        assert len(logged) == 1
+        assert await asyncio.gather(*calls) == list(range(eventloop.MOST))
+        return await asyncio.to_thread(int, 3)
+
+    assert eventloop.run(program()) == 3
