@@ -87,3 +87,24 @@ async def test_a_task_that_is_stopped_has_ended_and_leaves_no_fault():
         for name in ("reports", "faulty", "unknown"):
             await companions.stop(name)
         assert (ended, companions.faults) == ([True], {})
+
+
+@pytest.mark.parametrize("ending", ["stopped", "replaced", "left"])
+async def test_a_task_that_fails_while_it_is_cancelled_does_not_start_again(ending):
+    calls = []
+
+    async def fails_to_clean_up():
+        calls.append(True)
+        try:
+            await asyncio.sleep(3600)
+        except asyncio.CancelledError:
+            raise OSError("cannot close") from None
+
+    async with Companions() as companions:
+        companions.start("reports", fails_to_clean_up)
+        await asyncio.sleep(1)
+        if ending == "stopped":
+            await companions.stop("reports")
+        elif ending == "replaced":
+            companions.start("reports", Faulty(0))
+    assert (calls, companions.faults) == ([True], {})
