@@ -1,8 +1,11 @@
 """That the daemon calls the parts which other tests try alone. It runs inside the test's process."""
 
+import asyncio
 import json
+import sqlite3
 import threading
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from unittest.mock import AsyncMock, Mock
 
 import dns.asyncquery
 import dns.message
@@ -14,11 +17,14 @@ from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.cache.aliases import Alias
-from dnsproxy.daemon import ageing, app, build
+from dnsproxy.daemon import ageing, app, build, tasks
 from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.handover import Handover
+from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.service_status import service_status
+from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import host, uplinks
+from dnsproxy.state.store import Store
 from dnsproxy.wire import addresses, names
 
 pytestmark = pytest.mark.network
@@ -136,3 +142,46 @@ async def test_the_status_of_the_unit_does_not_quote_a_policy_that_is_left_out(s
         line = service_status(proxy.shown)
     assert f"{broken} is left out" in line
     assert "confidential" not in line
+
+
+@pytest.mark.parametrize(
+    ("step", "error"),
+    [("acquire", DnsproxyError("the disk is read-only")), ("close", sqlite3.OperationalError("I/O error"))],
+)
+async def test_a_daemon_goes_on_after_a_handover_during_which_its_disk_failed(
+    settings, monkeypatch, step, error
+):
+    def take_over_and_end():
+        with closing(Handover(settings.state.directory)) as former:
+            for sock in former.prepare():
+                sock.close()
+            former.take()
+
+    monkeypatch.setattr(tasks, "FIRST_PAUSE", 0.01)
+    async with running(settings) as proxy:
+        with monkeypatch.context() as broken:
+            broken.setattr(Store, step, Mock(side_effect=error))
+            await asyncio.to_thread(take_over_and_end)
+            assert (await ask(proxy)).answer
+        async with asyncio.timeout(PATIENCE):
+            while not await proxy.keeper.flush():  # noqa: ASYNC110 - no event tells of it
+                await asyncio.sleep(0.01)
+        assert proxy.manager.status()["collecting"]
+        async with taking_over(settings) as successor:
+            assert (await ask(successor)).answer
+
+
+async def test_a_reload_that_fails_does_not_swallow_a_change_of_resolv_conf(settings, tmp_path, monkeypatch):
+    monkeypatch.setattr(Reloader, "follow", AsyncMock())  # The test tells of the change in its place.
+    resolv_conf = tmp_path / "resolv.conf"
+    resolv_conf.write_text("nameserver 127.0.0.2\n")
+    upstream = settings.upstream.model_copy(update={"zone": None, "resolv_conf": resolv_conf})
+    async with running(settings.model_copy(update={"upstream": upstream})) as proxy:
+        (settings.policy.directory / "typo.yaml").write_text("kind: [")
+        resolv_conf.write_text("nameserver 127.0.0.3\n")
+        before = proxy.reloader.ended_at
+        proxy.reloader.tell("upstreams")
+        proxy.reloader.tell("settings")
+        await until(lambda: proxy.reloader.ended_at > before)
+        assert [server.address for server in proxy.servers()] == ["127.0.0.3"]
+        assert not proxy.reloader.succeeded
