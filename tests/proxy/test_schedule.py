@@ -94,6 +94,11 @@ def test_a_silent_server_in_the_middle_comes_last(repeats_early):
     assert network.look_up().asked == [0, 2]
 
 
+def test_a_server_whose_probes_take_longer_than_its_turn_is_often_passed_over():
+    lookups = measured(Habit(1.5), Habit()).traffic(30)
+    assert sum(each.asked == [1] for each in lookups) > len(lookups) / 4
+
+
 def test_a_name_that_keeps_failing_is_asked_again_after_five_seconds():
     failures, asked = Failures(SHORT_PAUSE), []
     for now in range(20):
