@@ -81,6 +81,18 @@ def test_what_its_own_lookup_would_not_get_stays_behind(before, after, address):
     assert not has(world, address)
 
 
+@pytest.mark.parametrize("is_permitted", [False, True])
+def test_an_expired_private_address_moves_only_if_the_heir_permits_it(is_permitted):
+    private = f"  allow: [{{name: {NAME}, cidrs: [10.0.0.0/8]}}]"
+    world = Idle(private)
+    world.zone = {NAME: "A 10.0.0.7"}
+    world.look_up(NAME)
+    world.wait(2 * HOUR)
+    assert len(world.caches.zombies["default/ci"]) == 1
+    reload(world, RENAMED + (private if is_permitted else WWW))
+    assert has(world, "10.0.0.7") == is_permitted
+
+
 @pytest.mark.parametrize("source", ["api", "docker", "kubernetes"])
 def test_an_endpoint_of_another_source_inherits_nothing(source):
     world = Idle()

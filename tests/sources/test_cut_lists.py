@@ -57,3 +57,9 @@ def test_an_octet_that_is_not_utf_8_spoils_only_its_line(tmp_path):
     loaded = load(tmp_path, f"# für alle\nmüll.example\n{filler(100)}")
     assert verdict(loaded, "n1.example").by_deny
     assert "1 line is skipped" in str(loaded.notes[0])
+
+
+def test_a_cut_list_of_addresses_is_held_too(tmp_path):
+    lines = [f"20.0.{number}.1\n" for number in range(200)]
+    held = load(tmp_path, "".join(lines[:20]), load(tmp_path, "".join(lines)))
+    assert "lost 180 of its 200" in str(held.cut_lists[0])
