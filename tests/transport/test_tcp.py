@@ -616,6 +616,19 @@ async def test_an_idle_connection_is_closed():
         await until(lambda: listener.streams.open == 0)
 
 
+async def test_a_client_that_ends_its_side_and_fetches_no_answer_is_closed_when_idle():
+    exchange = Large(60_000)
+    async with listening(exchange, idle=0.3) as (listener, port):
+        listener._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)  # The answer stays in our buffer.
+        with socket.socket() as client:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+            client.connect(("127.0.0.1", port))
+            client.sendall(framed(message(1)))
+            client.shutdown(socket.SHUT_WR)
+            await until(lambda: exchange.asked)
+            await until(lambda: listener.streams.open == 0)
+
+
 async def test_only_whole_messages_keep_a_connection_open():
     exchange = Later()
     async with listening(exchange, idle=1_000.0) as (listener, port), clients(port) as (client,):
