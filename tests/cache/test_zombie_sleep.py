@@ -102,7 +102,15 @@ def test_losing_conntrack_ends_the_sleep_once():
     collect(these, 4.0)
     mark(these, these.passes.begin(), 5.0)
     assert watched(these) == set()
-    assert collect(these, 10.0) == gone("unobserved", (A, ONE))
+    assert collect(these, GRACE - 1) == set()
+    assert collect(these, GRACE) == gone("unobserved", (A, ONE))
+
+
+def test_without_conntrack_a_name_that_was_forced_out_gets_no_grace():
+    these = asleep(unobserved=10.0, renews=True)
+    these.passes.observing = False
+    these.end_renewal(A, ONE)
+    assert collect(these, 10.0) == gone("forced", (A, ONE))
 
 
 def test_a_disregarded_pass_proves_nothing():
@@ -139,12 +147,12 @@ def test_a_sibling_keeps_all_its_names_even_if_they_take_several_steps():
 
 
 def test_without_conntrack_a_sibling_stays_as_long_as_the_last_connection_counts():
-    these = asleep((A, ONE), (A, TWO), unobserved=60.0)
+    these = asleep((A, ONE), (A, TWO), unobserved=160.0)
     scan(these, 50.0, ONE)
     these.passes.observing = False
-    for now in (51.0, 70.0, 109.0):
+    for now in (51.0, 170.0, 209.0):
         assert collect(these, now) == set()
-    assert collect(these, 110.0) == gone("unobserved", (A, ONE), (A, TWO))
+    assert collect(these, 210.0) == gone("unobserved", (A, ONE), (A, TWO))
 
 
 def test_a_pass_pauses_after_each_chunk_that_it_wakes_or_marks():
