@@ -174,3 +174,19 @@ def test_a_failure_with_one_entry_does_not_lose_the_others():
         for where in ("192.0.2.5", "2001:db8::5"):
             ip("neigh", "replace", where, "lladdr", MAC, "dev", "near")
         asyncio.run(main())
+
+
+def test_a_machine_that_has_moved_to_another_link_outlasts_its_former_entry():
+    async def main():
+        ip("link", "add", "former", "up", "type", "veth")
+        ip("neigh", "replace", "192.0.2.5", "lladdr", MAC, "dev", "former", "nud", "stale")
+        table = Neighbours({}, lambda address: None)
+        table.start()
+        ip("neigh", "replace", "192.0.2.5", "lladdr", MAC, "dev", "near", "nud", "reachable")
+        ip("neigh", "del", "192.0.2.5", "dev", "former")
+        table.catch_up()
+        assert (table.macs.get(NEAR[0]) or await asked(table, NEAR[0])).hex(":") == MAC
+        table.close()
+
+    with cable():
+        asyncio.run(main())
