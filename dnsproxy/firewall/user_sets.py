@@ -56,6 +56,7 @@ class UserContent(dict[bytes, str]):
         super().__init__()
         self.owner = owner
         self.marked: dict[bytes, str] = {}
+        self.listed = 0  # all elements that the kernel has listed, also those that are not kept here
         self._starts: list[bytes] = []
         self._ends: list[bytes | None] = []
 

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.plan import Plan
 
+ROOMY: Final = SET_SIZE * 40 // 100  # Below this, a set is no reason to limit its endpoint.
 RELIEVED: Final = SET_SIZE * 72 // 100  # elements that evictions leave in a set
 FILLING: Final = SET_SIZE * 80 // 100  # From here on, idle addresses are evicted.
 URGENT: Final = SET_SIZE * 88 // 100  # From here on, that does not wait for their notes of use.
@@ -50,6 +51,15 @@ def _announce_shared(plan: Plan, spec: SetSpec) -> None:
         share, size_of = _RESERVED / len(users), partial(plan.elements_kept, place, spec)
         shortage = Shortage(size - RELIEVED, share, size_of, is_urgent=size >= URGENT, share=share)
         place.zombies.shortages.append(shortage)
+
+
+def restore_limits(plan: Plan) -> None:
+    """Undo `Plan.make_room` for the endpoints whose sets have plenty of room again."""
+    usual_limit = plan.caches.addresses_per_endpoint
+    for place in plan.places.values():
+        is_lowered = place.cache.max_addresses < usual_limit
+        if is_lowered and all(plan.kernel.size(spec) < ROOMY for spec in place.sets.values()):
+            place.cache.max_addresses = usual_limit
 
 
 def limit_leases(plan: Plan) -> None:

@@ -3,6 +3,7 @@
 import os
 import re
 import resource
+import shutil
 import signal
 from contextlib import contextmanager
 from pathlib import Path
@@ -173,3 +174,30 @@ def test_each_kind_of_event_is_handled_after_a_fault(site, fault):
     load(site, RULES)
     site.start()
     assert in_set(site) == {1, 2, 3}
+
+
+@pytest.mark.parametrize("firewall", [{}, {"inside": ["client", "other"]}], ids=["sets only", "inside"])
+def test_a_start_without_the_state_keeps_the_elements_of_allowed_names(site, firewall):
+    site.write(policy(0, 1, mode="sets"), defaults=LATEST, firewall=firewall)
+    site.start()
+    for number in (0, 1):
+        look_up(site, number)
+    site.stop()
+    shutil.rmtree(site.directory / "state")
+    (site.policies / "policy.yaml").write_text(policy(1, mode="sets"))
+    site.start()
+    site.collect()
+    assert in_set(site) == {1}
+
+
+def test_a_set_that_is_too_small_is_filled_again_after_a_load_of_the_rules(site):
+    small = RULES.replace("ipv4_addr;", "ipv4_addr; size 20;")
+    load(site, small)
+    site.write(policy(*range(21)))
+    site.start()
+    assert [look_up(site, number) for number in range(21)].count("SERVFAIL") == 1
+    load(site, small)
+    site.admin("POST", "/v1/sets/resync")
+    assert len(in_set(site)) == 20
+    load(site, RULES)
+    await_set(site, set(range(21)))
