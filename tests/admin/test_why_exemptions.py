@@ -64,7 +64,9 @@ async def test_a_port_of_this_host_counts_as_the_container_that_it_leads_to(worl
 async def test_a_pod_needs_no_rule_for_a_service_whose_only_backend_it_is(world, other_backend, expected):
     world.state.backend = lambda _: web_server(POD)
     world.state.pod_network = Mock(
-        other_backend=Mock(return_value=other_backend), plugin_refusals=AsyncMock(return_value=[])
+        other_backend=Mock(return_value=other_backend),
+        plugin_refusals=AsyncMock(return_value=[]),
+        own_dns_server=lambda _: None,
     )
     assert expected in (await why(world.state, f"{VIRTUAL}:80", "default/pod")).answer
 
@@ -82,7 +84,9 @@ async def test_a_denial_holds_also_on_the_way_back_to_a_pod(world):
 async def test_a_backend_other_than_the_pod_itself_is_not_replaced(world):
     world.state.backend = lambda _: web_server("10.244.0.7")
     world.state.pod_network = Mock(
-        other_backend=Mock(return_value=web_server("10.244.0.6")), plugin_refusals=AsyncMock(return_value=[])
+        other_backend=Mock(return_value=web_server("10.244.0.6")),
+        plugin_refusals=AsyncMock(return_value=[]),
+        own_dns_server=lambda _: None,
     )
     found = await why(world.state, f"{VIRTUAL}:80", "default/pod")
     assert any("10.244.0.7" in line for line in found.evidence)

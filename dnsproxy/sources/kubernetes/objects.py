@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.kube.events import Reference
@@ -143,6 +144,16 @@ def peer(item: Json) -> Pod | None:
     if reduced is None or reduced.finished or not reduced.addresses:
         return None
     return reduced._replace(created="", restarts=0)  # so that a restart is no change of the peer
+
+
+def dns_server(item: Json) -> bytes | None:
+    """Reduce a pod to its first DNS server: b"" for the node's resolver, and None for the cluster's DNS."""
+    spec = item["spec"]
+    if spec.get("dnsPolicy") == "None":
+        server = packed(spec["dnsConfig"]["nameservers"])[0]
+        # We cannot know where a resolver inside the pod forwards to.
+        return None if ip_address(server).is_loopback else server
+    return b"" if spec.get("dnsPolicy") == "Default" else None
 
 
 def node(item: Json) -> Node:

@@ -1,6 +1,7 @@
 """Where `why` answers otherwise for a pod than for a machine."""
 
-from unittest.mock import AsyncMock
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from helpers.commands.admin_world import CI, POLICY, World
@@ -10,6 +11,7 @@ from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import probe
 from dnsproxy.explain.diagnosis.causes import Reply
 from dnsproxy.rules.compiled import Destination
+from dnsproxy.sources.kubernetes import objects
 from dnsproxy.wire import addresses, names
 
 SERVICE = "db.default.svc.cluster.local"
@@ -110,3 +112,31 @@ async def test_a_backend_on_a_node_is_named_as_the_cause(
     found = await why(world.state, f"{name}:80", cluster_world.CLIENT.key)
     assert not found.fine
     assert ("it leads to 192.168.0.1" in found.answer) == blames_backend
+
+
+@pytest.mark.parametrize(
+    ("dns_policy", "listed", "mode", "probed", "said"),
+    [
+        ("ClusterFirst", "192.168.0.53", "enforce", "10.96.0.10", "it asks 10.96.0.10, so"),
+        ("None", "127.0.0.1", "enforce", "10.96.0.10", "it asks 10.96.0.10, so"),
+        ("None", "192.168.0.53", "audit", "192.168.0.53", "it asks 192.168.0.53, so"),
+        ("None", "192.168.0.53", "enforce", "", "it asks 192.168.0.53, but the upstream servers answer"),
+        ("Default", "192.168.0.53", "enforce", "", ""),
+    ],
+)
+async def test_the_spec_of_a_pod_tells_its_server(world, monkeypatch, dns_policy, listed, mode, probed, said):
+    force = cluster_world.World(f"mode: {mode}, allow: [db]", "EgressPolicy").force
+    world.enforce(replace(force, dns_servers=frozenset([addresses.from_text("10.96.0.10")])))
+    server = objects.dns_server({"spec": {"dnsPolicy": dns_policy, "dnsConfig": {"nameservers": [listed]}}})
+    world.state.pod_network = Mock(
+        own_dns_server=lambda _: server, plugin_refusals=AsyncMock(return_value=[])
+    )
+    monkeypatch.setattr(
+        probe, "Client", Mock(return_value=Mock(ask=AsyncMock(return_value=Reply("NXDOMAIN"))))
+    )
+
+    found = await why(world.state, "db:80", cluster_world.CLIENT.key)
+    assert probe.Client.call_args.args[-1] == (addresses.from_text(probed) if probed else b"")
+    evidence = "\n".join(found.evidence)
+    assert said in evidence if said else "it asks" not in evidence
+    assert ("does not exist" in found.answer) == (probed == "10.96.0.10")

@@ -8,7 +8,7 @@ import pytest
 import yaml
 from system.box import wait_for
 from system.cluster import CLUSTER_DNS, INTERNET_DNS
-from system.pods import BAD, DB, GOOD, NODES, ask_agent, expect, install, policy, to, wrong
+from system.pods import BAD, DB, GOOD, NODES, ask_agent, expect, install, pod, policy, to, wrong
 
 COMPANY_DNS, WIKI = "198.51.100.54", "wiki.corp.example"
 ASKS_COMPANY = f"dns:{WIKI}@{COMPANY_DNS}"
@@ -148,6 +148,25 @@ def test_an_audited_pod_keeps_its_server_and_learn_proposes_it(cluster):
     cluster.kubectl("delete", "egp", "client")
     cluster.apply(text)
     expect(cluster, ASKS_COMPANY, "web:81")
+
+
+def test_why_names_the_server_in_the_dns_config_of_a_pod(cluster):
+    def why():
+        said = ask_agent(cluster, "lan", "why", f"{WIKI}:80").stdout
+        assert CLUSTER_DNS not in said
+        return said
+
+    cluster.apply(pod("lan", "n1", "lan", dnsPolicy="None", dnsConfig={"nameservers": [COMPANY_DNS]}))
+    try:
+        cluster.apply(policy("lan", f"allow: [{WIKI}:80]", "EgressPolicy"))
+        cluster.wait_until_ready("pod/lan")
+        wait_for(lambda: f"it asks {COMPANY_DNS}, but the upstream" in why(), "the redirect", 60)
+        cluster.apply(policy("lan", f"mode: audit, allow: [{WIKI}:80]", "EgressPolicy"))
+        wait_for(lambda: f"it asks {COMPANY_DNS}, so" in why(), "the audit", 60)
+        cluster.kubectl("exec", "lan", "--", "nc", "-w", "3", WIKI, "80", "-e", "true")
+        assert BAD in why()
+    finally:
+        cluster.kubectl("delete", "pod/lan")
 
 
 def limited_policy(rules, **annotations):
