@@ -22,6 +22,11 @@ SITES = {
     "bad.example": ("203.0.113.2", "2001:db8::2"),
     "intranet.example": ("172.20.0.1", "fd00:20::1"),
 }
+# The names of the guides need addresses that count as public. They too exist only inside the box.
+GUIDE_SITES = {"example.com": ("93.184.216.40",), "example.org": ("93.184.216.41",)}
+# These names lead to SERVER, and are in its certificate.
+SERVER_NAMES = "dyndns.provider.example", "provider.example"
+WILDCARD_DOMAIN = "home.example"  # Each name below it has the address of bad.example.
 BUSYBOX = "localhost/busybox:1"
 
 # The kubelet would set these for the whole machine. It reads plain files instead.
@@ -106,7 +111,7 @@ class Cluster:
     def _start_control_plane(self):
         authority, self.token = trustme.CA(), secrets.token_hex(16)
         authority.cert_pem.write_to_path(self.authority)
-        issued = authority.issue_cert(SERVER, "10.96.0.1", common_name="cluster")
+        issued = authority.issue_cert(SERVER, "10.96.0.1", *SERVER_NAMES, common_name="cluster")
         issued.private_key_and_cert_chain_pem.write_to_path(self.certificate)
         self.write_kubeconfig(self.kubeconfig, {"token": self.token})
         self.box.sh(f"""
@@ -166,12 +171,19 @@ class Cluster:
         self.kubectl("wait", "--for=condition=Ready", "--timeout=300s", *objects, timeout=330)
 
     def _start_internet(self):
-        addresses = [INTERNET_DNS, *(address for site in SITES.values() for address in site)]
+        sites = SITES | GUIDE_SITES
+        addresses = [INTERNET_DNS, *(address for site in sites.values() for address in site)]
         self.box.sh("\n".join(f"ip address add {address} dev lo" for address in addresses))
-        records = (f"--host-record={name},{','.join(site)},30" for name, site in SITES.items())
+        records = (f"--host-record={name},{','.join(site)},30" for name, site in sites.items())
         # The last record is like that of a LoadBalancer on a node.
         records = (*records, "--host-record=n1.example,n1.example.com,192.168.50.11,30")
-        server = "dnsmasq", "-dqRhz", "--conf-file=/dev/null", "--local=/#/", "-a", INTERNET_DNS
+        records += (
+            f"--host-record={','.join(SERVER_NAMES)},{SERVER},30",
+            f"--address=/{WILDCARD_DOMAIN}/{SITES['bad.example'][0]}",
+        )
+        # With -d, dnsmasq would answer nobody for the ten seconds that CoreDNS keeps a TCP connection.
+        foreground = "--keep-in-foreground", "--log-facility=-", "--pid-file=", "--user=root"
+        server = "dnsmasq", *foreground, "-qRhz", "--conf-file=/dev/null", "--local=/#/", "-a", INTERNET_DNS
         self.box.start("internet-dns", *server, *records)
         self.box.write("/run/www/index.html", "ok\n")
         for port in (80, 81):

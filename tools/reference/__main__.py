@@ -25,6 +25,7 @@ def main() -> None:
         "docs/compatibility.md": defaults.with_table(_read("docs/compatibility.md")),
         "docs/options.md": options.page(cli),
         **host_rules.files(),
+        "config/sidecar.yaml": host_rules.sidecar(_read("config/sidecar.yaml")),
     }
     stale = [name for name, text in files.items() if _read(name) != text]
     if arguments.check and stale:
