@@ -1,6 +1,7 @@
 """What Helm and the API server make of the chart. These tests need no nodes."""
 
 import json
+import re
 
 import pytest
 import yaml
@@ -10,6 +11,7 @@ from system.released import released_chart
 
 from dnsproxy import config
 from dnsproxy.defaults import LATEST
+from dnsproxy.dyndns import detect, models
 
 CHART = TREE / "config/helm/dnsproxy"
 DOMAINS, GROUPS = "domains.dyndns.contrib.strato.com", "ciliumcidrgroups.cilium.io"
@@ -282,3 +284,23 @@ def test_the_server_keeps_a_label_without_a_value_and_serves_both_versions_of_gr
     spec = {"externalCIDRs": ["192.0.2.0/24"]}
     cluster.apply(head | {"apiVersion": "cilium.io/v2alpha1", "kind": "CiliumCIDRGroup", "spec": spec})
     assert cluster.get("ciliumcidrgroups.v2.cilium.io", "a")["spec"] == spec
+
+
+@pytest.mark.parametrize("pages", [("kubernetes.md", "dyndns.md"), ("dyndns.md", "kubernetes.md")])
+def test_the_guides_for_the_agent_and_for_dyndns_work_in_either_order(cluster, pages):
+    try:
+        for page in pages:
+            text = (TREE / "docs" / page).read_text().replace("\\\n", "")
+            command = re.search("(?m)^helm install .*", text)[0]
+            cluster.box.sh(f"cd {TREE}; {command.replace(' --wait', '')}")  # No pod starts without nodes.
+        assert {DOMAINS, GROUPS} <= crds(cluster).keys()
+    finally:
+        for release in json.loads(cluster.helm("list", "--all-namespaces", "-o", "json")):
+            cluster.helm("uninstall", release["name"], "-n", release["namespace"], "--no-hooks")
+
+
+def test_the_controller_asks_for_its_built_in_names_before_it_tries_a_search_domain(server):
+    rendered = server.helm("template", CHART, "--set=controller.enabled=true")
+    ndots = int(re.search(r'name: ndots, value: "(\d)"', rendered)[1])
+    hosts = re.findall(r"https://([\w.-]+)", f"{models.ENDPOINT} {detect.BUILT_IN}")
+    assert min(host.count(".") for host in hosts) >= ndots
