@@ -63,7 +63,7 @@ class Client:
         self.credentials = credentials
 
     async def __aenter__(self) -> Self:
-        connector = aiohttp.TCPConnector(ssl=self.credentials.tls, limit=0, socket_factory=_probing_socket)
+        connector = aiohttp.TCPConnector(limit=0, socket_factory=_probing_socket)
         headers = {"User-Agent": f"dnsproxy/{__version__}"}
         self._session = aiohttp.ClientSession(connector=connector, headers=headers)
         return self
@@ -114,12 +114,16 @@ class Client:
                 headers=self.credentials.headers() | patch,
                 timeout=limits,
                 allow_redirects=False,
+                ssl=self.credentials.tls,
                 server_hostname=self.credentials.server_name,
             ) as response:
+                if response.status == HTTPStatus.UNAUTHORIZED:
+                    self.credentials = self.credentials.read_again()
                 if response.status >= HTTPStatus.MULTIPLE_CHOICES:
                     raise _refusal(response, await _body(response))
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:
+            self.credentials = self.credentials.read_again()
             raise ApiError(f"the API server {server} is not trusted: {error.certificate_error}") from None
         except (aiohttp.ClientError, OSError) as error:
             reason = getattr(error, "strerror", None) or str(error) or "timeout"
