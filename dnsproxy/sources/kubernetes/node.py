@@ -136,6 +136,7 @@ class LocalPods:
         # By UID, each pod's count of restarts and the numbers of its links, as of when it last had links.
         self.bound: dict[str, tuple[int, list[int]]] = {}
         self.interfaces: set[str] = set()  # that pods were ever seen behind
+        self.former_interfaces: list[str] = []  # the same, from the last process that has seen a pod
         self._linked: dict[str, Pod] = {}  # the pods that had a link in the last call of `place`
 
     def place(self, listed: Iterable[Pod], node: Survey) -> list[Placed]:
@@ -191,7 +192,9 @@ class LocalPods:
             return self._configured
         # A further bridge may carry anything, so it is left alone until a pod with a policy is on it.
         bridges = {link.master for entry in selected for link in entry.links.values() if link.master}
-        return avoiding(node.uplinks, sorted(self.interfaces | bridges) or USUAL_INTERFACES)
+        # The first pod after a boot has to be governed before it can show which interfaces the plugin uses.
+        likely = dict.fromkeys((*USUAL_INTERFACES, *self.former_interfaces))
+        return avoiding(node.uplinks, sorted(self.interfaces | bridges) or likely)
 
     def _by_address(self, pod: Pod, node: Survey, taken: set[bytes]) -> dict[bytes, Veth]:
         """Return the links that have the addresses from the API.

@@ -43,6 +43,7 @@ class _Layout(BaseModel):
     policies: list[tuple[tuple[str, str, str, str, str], int, str]]
     interfaces: list[tuple[str, bool, bool, list[str]]]
     gaps: list[str]
+    pod_interfaces: list[str] = []  # Releases before 0.9.0 did not store these.
 
 
 async def prepare(peers: Mapping[Group, Members]) -> None:
@@ -64,6 +65,7 @@ def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods
             for pod in contribution.endpoints
         ],
         "bound": pods.bound,
+        "pod_interfaces": sorted(pods.interfaces or pods.former_interfaces),
         "policies": [_policy_row(policy.in_force) for policy in policies],
         "peers": {group.name: _dumped(group, members) for group, members in contribution.peers.items()},
         "dns_groups": [group.name for group in named if group.has_dns],
@@ -95,7 +97,7 @@ def restore(text: bytes, policies: Policies, pods: LocalPods) -> tuple[Contribut
     _Layout.model_validate_json(text, strict=True)
     if stored["boot"] != times.boot():  # no pod outlives a reboot, and links are numbered anew
         stored |= {"pods": [], "bound": {}, "gaps": []}
-    pods.bound = stored["bound"]
+    pods.bound, pods.former_interfaces = stored["bound"], stored.get("pod_interfaces", [])
     texts = (PolicyText(Reference(*reference), *rest) for reference, *rest in stored["policies"])
     in_force = [_with_stored_peers(policies.put(text), stored["peers"], policies) for text in texts]
     statements = tuple(statement for policy in in_force for statement in policy.statements)
