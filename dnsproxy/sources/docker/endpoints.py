@@ -65,7 +65,15 @@ class Translator:
             caveat = networks.caveat(inventory.containers[container.id], inventory, here, self._settings.dns)
             places = [(port.addresses, port.link) for port in container.attachments]
             resolution = self._resolution(container, inventory, here)
-            inputs = container.name, places, container.published, policy, caveat, resolution
+            inputs = (
+                container.name,
+                container.inherited,
+                places,
+                container.published,
+                policy,
+                caveat,
+                resolution,
+            )
             known = self._endpoints.get(container.id)
             if known is None or known[0] != inputs:
                 known = inputs, _endpoint(container, policy, caveat, resolution)
