@@ -8,6 +8,7 @@ import random
 import socket
 import ssl
 import subprocess
+import sys
 import time
 from contextlib import ExitStack
 from itertools import count, product
@@ -389,3 +390,32 @@ async def test_the_age_of_a_response_counts_against_its_ttl(home):
         home.front.faults.append(faults.responding(from_cache))
         reply = await reply_in(home.ask())
         assert (reply.answer[0].ttl, reply.ednsflags) == (ttl, 0x8000)
+
+
+@pytest.mark.parametrize("delay", [2.5, 3.5])
+async def test_a_slow_answer_within_the_timeout_arrives(home, delay):
+    await expect_answers(home.ask())
+    await home.skip(0.75)
+    home.front.is_open.clear()
+    inbox = home.ask()
+    await until(lambda: home.front.held)
+    asked = list(home.front.connections)
+    await home.skip(delay, step=0.01)
+    for later in home.front.connections[len(asked) :]:  # A repeat would take as long again.
+        faults.forget(later, b"")
+    home.front.is_open.set()
+    await home.skip(2, step=0.0005)
+    await expect_answers(inbox)
+
+
+@only_https
+async def test_https_works_after_its_module_could_not_be_loaded(home, monkeypatch):
+    with monkeypatch.context() as broken:
+        broken.setitem(sys.modules, "dnsproxy.transport.doh", None)
+        for _ in range(10):
+            home.ask()
+            await home.skip(5, step=0.005)
+    await home.skip(30)
+    inbox = home.ask()
+    await home.skip(5, step=0.001)
+    await expect_answers(inbox)

@@ -661,8 +661,14 @@ async def test_a_stream_that_gives_no_answer_is_closed_and_the_next_query_opens_
         for _ in range(SILENT):
             assert not far.server.tcp[0].sink._transport.is_closing()
             upstreams.maintain(now)
+        if not timed_out:  # Its question keeps it open, but it gets no further one.
+            silent = far.server.tcp[0]
+            assert not silent.sink._transport.is_closing()
+            assert far.server.stream(silent.owner) is not silent
+            silent.pending.clear()
+            upstreams.maintain(now)
         await until(lambda: far.server.tcp[0].sink._transport is None)
-        assert len(inbox.got) == (not timed_out)
+        assert not inbox.got
         forward(exchange, 2, inbox, stream=True)
         await until(lambda: len(far.writers) == 2)
 
