@@ -121,6 +121,8 @@ def test_a_killed_sidecar_loses_no_connection_or_address_and_opens_nothing(clust
     wait_for_traffic()
     assert in_workload(cluster, "touch /tmp/end; cat /tmp/errors") == ""
     assert connects(cluster, service, 8080)
+    # The set alone would hide a lost state for a while.
+    assert service in in_sidecar(cluster, "cache", "list", "--source=lookup")
     assert connects(cluster, "example.com")
 
 
