@@ -74,6 +74,24 @@ def test_outsiders_are_found_by_their_mac_and_behind_routers_but_not_behind_the_
     assert codes(router) == ["outside-firewall"]
 
 
+def test_the_notes_on_exceptions_last_as_long_as_the_name_stays_in_the_list(router):
+    (router.policies / "names.txt").write_text("open.test\n")
+    router.start()
+    notes = {
+        "keep.txt": "matches nothing",
+        "open.test": 'add "**.open.test"',
+        'open.test, "**.open.test"': "",
+    }
+    for excepted, note in notes.items():
+        entry = f"{{file: names.txt, subdomains: true, except: [{excepted}]}}"
+        (router.policies / "policy.yaml").write_text(sites.POLICY.replace('"*.open.test:443/TCP"', entry))
+        router.admin("POST", "/v1/reload")
+        done = command(router, "check")
+        text = " ".join((done.stdout + done.stderr).split())
+        assert note in text
+        assert ("`except`" in text) == (ask(router.client, "www.open.test") == [WWW]) == bool(note)
+
+
 def test_a_server_is_ok_only_after_an_answer(router):
     router.start()
     code, text = said(router, "status")
