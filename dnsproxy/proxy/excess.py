@@ -28,14 +28,17 @@ class Excess:
         self._counts = counts
         self._limit = limit
 
-    def is_crowded(self, client: Client) -> bool:
-        """Tell whether a client has its share of the queries in flight. Room is always left for others."""
+    def is_crowded(self, client: Client, parts: int = 1) -> bool:
+        """Tell whether a client has its share of the queries in flight, or one of so many `parts` of that.
+
+        Room is always left for others.
+        """
         # `waiting` counts everybody's queries, so the endpoint's own count twice, and it can get only half of
         # the room that others leave. Those of one address in a network count three times, for a third.
         taken = self._flights.waiting + client.places.taken
         if client.address_places is not None:
             taken += client.address_places.taken
-        return taken >= self._limit
+        return taken * parts >= self._limit
 
     def note(self, client: Client, count: int, now: float) -> None:
         """Count queries that were refused because their client is crowded."""

@@ -32,13 +32,14 @@ class RoundTrips:
     """The latest measurements of one server. All times are seconds."""
 
     def __init__(self) -> None:
-        self.answers: deque[float] = deque(maxlen=_ANSWERS)  # A quick error is no answer, and is left out.
+        self._answers: deque[float] = deque(maxlen=_ANSWERS)
+        self.shortest = inf  # of all its answers, which no slow name can change
         self._probes: deque[_SentProbe] = deque(maxlen=_PROBES)
 
     @property
     def usual(self) -> float | None:
         """The median time of the latest answers, or None before the first one."""
-        return _median(self.answers)
+        return _median(self._answers)
 
     @property
     def probed(self) -> float | None:
@@ -71,6 +72,12 @@ class RoundTrips:
         failures_per_answer = failures / answers  # At least the median is an answer in time.
         return round_trip + failures_per_answer * (round_trip + _LOSS_SECONDS)
 
+    def note_answer(self, seconds: float) -> None:
+        """Note how long an answer has taken. A quick error is no answer."""
+        self._answers.append(seconds)
+        if seconds < self.shortest:  # `min` is slower, and each answer comes here.
+            self.shortest = seconds
+
     def note_probe(self, ident: bytes, now: float) -> None:
         """Note that a probe with this ID has left."""
         self._probes.append(_SentProbe(ident, now))
@@ -82,11 +89,12 @@ class RoundTrips:
                 probe.seconds = now - max(probe.sent_at, connected_at)
                 probe.got_error = with_error
                 if not with_error:
-                    self.answers.append(probe.seconds)
+                    self.note_answer(probe.seconds)
 
     def clear(self) -> None:
         """Forget all measurements, because the way to the server has changed."""
-        self.answers.clear()
+        self._answers.clear()
+        self.shortest = inf
         self._probes.clear()
 
     def _probe_timeout(self) -> float:

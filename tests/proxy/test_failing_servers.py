@@ -221,6 +221,20 @@ def test_a_udp_socket_that_fails_after_an_answer_leads_to_the_next_server():
     assert asked_servers(world)[1:] == [(0, False), (1, False)]
 
 
+@pytest.mark.parametrize("answered", [0, 1], ids=["old socket", "new socket"])
+def test_after_a_change_of_the_route_an_answer_counts_on_both_sockets(answered):
+    world = World(2)
+    world.ask("a.lookup.test")
+    [(old, _)] = world.log
+    old.server.udp.remove(old)
+    old.supersede()
+    world.tick(100.05)
+    assert [channel for channel, _ in world.log] == [old, *old.server.udp]
+    channel, query = world.log[answered]
+    world.act(world.exchange.answer(channel, dns.message.make_response(query).to_wire(), 103.0))
+    assert outcomes(world) == ["NOERROR"]
+
+
 def test_an_idle_connection_that_closes_is_no_failure():
     world = World(1)
     world.lose(world.servers[0].tcp[0])

@@ -99,6 +99,17 @@ def test_a_server_whose_probes_take_longer_than_its_turn_is_often_passed_over():
     assert sum(each.asked == [1] for each in lookups) > len(lookups) / 4
 
 
+def test_the_refreshes_of_an_outage_leave_room_for_another_route():
+    network = Network(Habit(), Habit(), queries=100)
+    network.reload(0, routes={"well.lookup.test": [1]})
+    for number in range(100):
+        network.look_up(f"known{number}")
+    network.habits[0].loss = 1
+    network.traffic(10, rate=0.2)
+    assert {network.ask(f"known{number}").outcome for number in range(1, 100)} == {"stale"}
+    assert network.look_up("well").outcome == 1
+
+
 def test_a_name_that_keeps_failing_is_asked_again_after_five_seconds():
     failures, asked = Failures(SHORT_PAUSE), []
     for now in range(20):
@@ -126,6 +137,33 @@ def test_a_lost_datagram_is_repeated_early_at_its_server(settings, asked, wait):
     network.habits[0].loses_next = 1
     lookup = network.look_up()
     assert (lookup.asked, lookup.wait) == (asked, pytest.approx(wait, abs=0.03))
+
+
+@pytest.mark.parametrize("seconds", [0.6, 9])
+@pytest.mark.parametrize("prefix", ["198.51.100", "10.0.0"])
+def test_after_many_slow_names_a_lost_datagram_still_stays_at_its_server(prefix, seconds):
+    network = measured(Habit(slow_names=seconds), Habit(), prefix=prefix)
+    network.traffic(5, "slow{}", source=STRICT)
+    network.run(10)
+    network.habits[0].loses_next = 1
+    assert network.look_up().asked == [0, 0]
+
+
+def test_a_server_that_has_refused_a_repeat_gets_few_more():
+    network = measured(Habit(refuses_repeats=True, slow_names=0.35))
+    lookups = [network.look_up(label) for label in ["slow{}", "n{}", "n{}"] * 10]
+    assert sum(len(each.asked) - 1 for each in lookups) == 1
+
+
+@pytest.mark.parametrize(("delay", "timeout"), [(0.6, 4), (0.02, 30)])
+def test_the_last_datagram_leaves_soon_after_an_outage(delay, timeout):
+    network = measured(Habit(delay), timeout=timeout)
+    network.habits[0].loss = 1
+    lookup = network.ask()
+    network.run(2.2)
+    network.habits[0].loss = 0
+    network.run(1.7)
+    assert lookup.outcome == 0
 
 
 def test_a_far_server_gets_no_repeats_once_it_is_measured():
@@ -206,6 +244,14 @@ def test_a_bad_server_loses_its_place_and_wins_it_back(habit, encrypted):
     assert lookups[-1].asked == [1]
     network.habits[0] = Habit(0.01)
     assert network.traffic(45)[-1].asked == [0]
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_only_the_probe_of_an_overtaken_server_can_be_taken_for_a_loop(is_overtaken):
+    network = Network(Habit(9 if is_overtaken else 0.2), Habit(0.2), fastest_first=True)
+    network.ask()
+    network.run(0.7 if is_overtaken else 0.1)
+    assert network.flights.probed(names.ROOT) == network.servers[:is_overtaken]
 
 
 def test_a_dead_server_is_reported_although_no_query_waits_for_it():

@@ -67,7 +67,7 @@ class Line:
     def send(self, wire, peer):
         assert peer is None
         query = dns.message.from_wire(wire)
-        is_probe = query.question[0].name == dns.name.root and wire[:2] == self.channel.probe
+        is_probe = query.question[0].name == dns.name.root and wire[:2] in self.channel.open_probes
         log = self.probes if is_probe else self.log
         log.append((self.channel, query))
 
