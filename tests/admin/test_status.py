@@ -34,6 +34,7 @@ def test_the_status_says_it_all(world):
             "usable": True,
             "problem": "",
             "clock-suspected": False,
+            "round-trip-seconds": None,
             "health": "not asked yet",
         }
     ]
