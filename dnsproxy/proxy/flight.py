@@ -68,11 +68,14 @@ class Flight:
         return [sent_at for used, sent_at in self.transmissions if used is channel]
 
     def datagrams_to(self, server: Server) -> int:
-        """Count the datagrams that a server has got for the oldest query that still waits."""
+        """Count the datagrams that a server has got for the oldest query that still waits.
+
+        Those of a superseded socket have probably not arrived.
+        """
         count = 0
         for channel, sent_at in self.transmissions:
-            could_arrive = channel.server is server and not channel.stream and not channel.is_superseded
-            if could_arrive and sent_at >= self.queries[0].started:
+            counts = channel.server is server and not channel.stream and not channel.is_superseded
+            if counts and sent_at >= self.queries[0].started:
                 count += 1
         return count
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 _ANSWERS: Final = 15  # the latest ones, which count
 _PROBES: Final = 8  # likewise
+_CREEP: Final = 0.001  # seconds by which each slower answer raises the shortest time
 _LOSS_SECONDS: Final = 0.2  # about what a client loses by a failed attempt, until the next server answers
 _HANDSHAKE_TRIPS: Final = 4  # round trips for a probe on a new connection with TLS 1.2
 
@@ -33,7 +34,7 @@ class RoundTrips:
 
     def __init__(self) -> None:
         self._answers: deque[float] = deque(maxlen=_ANSWERS)
-        self.shortest = inf  # of all its answers, which no slow name can change
+        self.shortest = inf  # of its answers; only hundreds of slow ones in a row raise it much
         self._probes: deque[_SentProbe] = deque(maxlen=_PROBES)
 
     @property
@@ -75,8 +76,10 @@ class RoundTrips:
     def note_answer(self, seconds: float) -> None:
         """Note how long an answer has taken. A quick error is no answer."""
         self._answers.append(seconds)
-        if seconds < self.shortest:  # `min` is slower, and each answer comes here.
+        if seconds < self.shortest:
             self.shortest = seconds
+        else:
+            self.shortest += _CREEP
 
     def note_probe(self, ident: bytes, now: float) -> None:
         """Note that a probe with this ID has left."""

@@ -235,6 +235,17 @@ def test_after_a_change_of_the_route_an_answer_counts_on_both_sockets(answered):
     assert outcomes(world) == ["NOERROR"]
 
 
+def test_after_a_change_of_all_routes_the_first_server_is_asked_first():
+    world = World(2)
+    world.ask(NAME)
+    world.tick(101.0)
+    for old, _ in world.log:
+        old.server.udp.remove(old)
+        old.supersede()
+    world.tick(101.2)
+    assert asked_servers(world)[2:] == [(0, False)]
+
+
 def test_an_idle_connection_that_closes_is_no_failure():
     world = World(1)
     world.lose(world.servers[0].tcp[0])

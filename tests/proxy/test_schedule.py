@@ -149,6 +149,22 @@ def test_after_many_slow_names_a_lost_datagram_still_stays_at_its_server(prefix,
     assert network.look_up().asked == [0, 0]
 
 
+def test_a_refused_name_does_not_cost_the_repeats():
+    network = measured(Habit(), Habit())
+    for _ in range(3):
+        network.habits[0] = Habit(loses_next=1)
+        assert network.look_up().asked == [0, 0]
+        network.habits[0] = Habit(rcode=REFUSED)
+        assert network.look_up().asked == [0, 1]
+
+
+def test_each_of_two_silent_servers_gets_its_last_datagram():
+    network = measured(Habit(), Habit())
+    network.habits = [Habit(loss=1), Habit(loss=1)]
+    network.look_up()
+    assert network.look_up().asked == [0, 0, 1, 1, 0, 1]
+
+
 def test_a_server_that_has_refused_a_repeat_gets_few_more():
     network = measured(Habit(refuses_repeats=True, slow_names=0.35))
     lookups = [network.look_up(label) for label in ["slow{}", "n{}", "n{}"] * 10]
@@ -166,12 +182,13 @@ def test_the_last_datagram_leaves_soon_after_an_outage(delay, timeout):
     assert lookup.outcome == 0
 
 
-def test_a_far_server_gets_no_repeats_once_it_is_measured():
+@pytest.mark.parametrize(("delay", "seconds"), [(0.3, 2), (0.6, 40)])
+def test_a_far_server_gets_no_repeats_once_it_is_measured(delay, seconds):
     network = measured(Habit())
-    network.habits[0] = Habit(0.3)
-    network.traffic(2)
-    assert network.look_up().asked == [0]
-    assert network.servers[0].round_trips.usual == 0.3
+    network.habits[0] = Habit(delay)
+    network.traffic(seconds)
+    assert [network.look_up().asked for _ in range(5)] == [[0]] * 5
+    assert network.servers[0].round_trips.usual == delay
 
 
 @pytest.mark.parametrize(("habit", "last"), [(Habit(loses_next=9), 2), (Habit(loss=1), 3)])
