@@ -5,7 +5,7 @@ import re
 import resource
 import shutil
 import signal
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -201,3 +201,44 @@ def test_a_set_that_is_too_small_is_filled_again_after_a_load_of_the_rules(site)
     assert len(in_set(site)) == 20
     load(site, RULES)
     await_set(site, set(range(21)))
+
+
+@pytest.mark.parametrize("firewall", [{}, {"inside": ["client", "other"]}], ids=["sets only", "inside"])
+def test_a_boot_with_saved_rules_does_not_reopen_an_address_that_has_ended(site, firewall):
+    site.write(policy(0, 1, mode="sets"), defaults=LATEST, firewall=firewall)
+    site.start()
+    for number in (0, 1):
+        look_up(site, number)
+    saved = site.router.run("nft", "list table ip mine").stdout
+    site.dnsproxy("cache", "clean", "-f", "-p", "n0.open.test", "--cut-connections", "--config", site.config)
+    await_set(site, {1})
+    site.stop()
+    load(site, f"flush ruleset\n{saved}")
+    site.start()
+    site.collect()
+    assert in_set(site) == {1}
+
+
+def test_connections_and_limits_count_again_after_a_failed_scan(site):
+    zombies = {"per_endpoint": 2, "grace": 0}
+    cache = {"minimum_ttl": 1, "maximum_ttl": 1, "renew": False}
+    site.write(policy(0, 1, 2, 3), defaults=LATEST, cache=cache, zombies=zombies)
+    load(site, RULES.replace("ct state established accept", ""))  # The kernel now tracks no connections.
+    site.start()
+    look_up(site, 0)
+    site.wait_for_collected(site.zombies, "the end of the lease")
+    assert sites.ask_admin(site.directory / "admin.sock", "POST", "/v1/conntrack/pass")[0] != 200
+
+    def is_left_after_a_scan(count):
+        site.look()
+        return len(in_set(site)) == count
+
+    load(site, RULES)
+    await_set(site, {0})
+    with ExitStack() as connections:
+        for number in (1, 2, 3):
+            connections.enter_context(sites.open_connection(site.client, look_up(site, number)))
+        site.wait_for_collected(lambda: is_left_after_a_scan(2), "the limit")
+        assert in_set(site) < {1, 2, 3}, "the idle address goes first"
+        site.router.run("conntrack", "--flush")
+        site.wait_for_collected(lambda: is_left_after_a_scan(0), "the end of the idle addresses")

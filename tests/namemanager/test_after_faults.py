@@ -109,7 +109,9 @@ async def test_what_a_start_without_state_learns_from_a_set_of_the_users(mode, c
     assert adopt(behind_our_firewall(rules(TO_HUB, mode=mode)), comment) == stays
 
 
-async def test_saved_rules_do_not_bring_back_the_former_address_of_a_followed_name():
+@pytest.mark.parametrize("has_address", [True, False])
+async def test_saved_rules_do_not_bring_back_the_former_address_of_a_followed_name(has_address):
     writer = behind_our_firewall(rules({"name": "a.test", "set": TO_HUB["set"], "follow": True}, mode="sets"))
-    writer.observe("a.test", TWO)
+    if has_address:
+        writer.observe("a.test", TWO)
     assert not adopt(writer, marked("a.test."))
