@@ -3,6 +3,8 @@
 In all layouts, the machine `world` is the network's usual router, and has the servers.
 """
 
+import socket
+
 import pytest
 from e2e.test_findings import said
 from e2e.test_firewall import OTHER, WWW, ZONES, ask, reaches
@@ -87,6 +89,17 @@ def test_only_names_are_blocked_despite_the_firewall(site, layout):
     assert site.admin("GET", "/readyz")["status"] == "ok"
 
 
+def test_a_server_on_this_host_is_still_behind_the_firewall(site):
+    start(site, beside_the_router(site), INSIDE)
+    with site.router.call(lambda: socket.create_server((PROXY, 443))):
+        assert not reaches(site.client, PROXY)
+        code, text = why(site, f"{PROXY}:443")
+        assert (code, "is closed to default/client:" in text) == (1, True), text
+        site.dnsproxy("allow", f"{PROXY}:443/TCP", "-e", "client", "--save", "--config", site.config)
+        assert reaches(site.client, PROXY)
+        assert why(site, f"{PROXY}:443")[0] == 0
+
+
 @pytest.mark.parametrize(("layout", "firewall"), [(beside_the_router, {}), (in_a_pod, {"host": True})])
 def test_a_firewall_that_would_not_help_is_not_advised(group, site, layout, firewall):
     start(site, layout(site), firewall, group)
@@ -112,6 +125,10 @@ def test_a_router_with_one_interface_speaks_of_the_traffic_through_it(site):
     assert (code, text.startswith("state ENFORCING: routed through this host")) == (0, True), text
     code, text = why(site, OTHER)
     assert (code, "is closed to default/client (if routed through this host)" in text) == (1, True), text
+
+    site.router.sysctl("net.ipv4.ip_forward", 0)
+    assert not reaches(site.client, WWW)
+    assert "forwarding is off on this host: sysctl -w net.ipv4.ip_forward=1" in why(site, "www.open.test")[1]
 
 
 def test_a_router_whose_clients_come_through_its_own_gateway_keeps_its_state(site):
