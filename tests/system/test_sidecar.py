@@ -135,6 +135,9 @@ def test_edits_apply_without_a_restart_and_a_job_is_restricted_from_its_first_re
     wait_for(lambda: all(connects(cluster, *target) for target in targets), "the new names")
     assert the_pod(cluster)["status"]["initContainerStatuses"] == before
 
+    # The followed name of the API server must not keep a grant out of the sets.
+    assert "go into 4#inet#allowlist#allowed4" in in_sidecar(cluster, "why", "example.net")
+
     attempts = {f"{BAD} 80": 1, "example.com 80": 0, "db.shop 8080": 0, "$KUBERNETES_SERVICE_HOST 443": 0}
     script = "".join(
         f"(nc -w 5 {target} -e true 2>/dev/null; test $? = {code} || echo wrong: {target}) & "
