@@ -135,6 +135,8 @@ def test_edits_apply_without_a_restart_and_a_job_is_restricted_from_its_first_re
     wait_for(lambda: all(connects(cluster, *target) for target in targets), "the new names")
     assert the_pod(cluster)["status"]["initContainerStatuses"] == before
 
+    assert "db.shop.svc.cluster.local" in in_sidecar(cluster, "why", "db.shop:8080").splitlines()[0]
+
     # The followed name of the API server must not keep a grant out of the sets.
     assert "go into 4#inet#allowlist#allowed4" in in_sidecar(cluster, "why", "example.net")
 
