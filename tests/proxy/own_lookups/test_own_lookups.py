@@ -104,7 +104,9 @@ async def first_answers(world):
 
 
 async def why(world):
-    state = SimpleNamespace(exchange=world.exchange, plan=world.plan, clock=world.clock, probed={})
+    state = SimpleNamespace(
+        pod_network=None, exchange=world.exchange, plan=world.plan, clock=world.clock, probed={}
+    )
 
     async def ask_both():
         for name in (PUBLIC, INTERNAL):
