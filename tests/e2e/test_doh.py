@@ -180,7 +180,8 @@ def test_doctor_has_the_same_reasons_and_nothing_shows_the_path(place):
     assert f"upstream https://{SERVER}:4432#dns.test answers" in said
     assert [reason for _, reason in FAULTY.values() if f".test: {reason}" not in said] == []
     metrics = place.admin("GET", "/metrics")
-    assert metrics.count(f'server="https://{SERVER}:4431#dns.test"') == 1
+    for metric in "upstream_usable", "upstream_round_trip_seconds":
+        assert metrics.count(f'{metric}{{server="https://{SERVER}:4431#dns.test"') == 1
     assert TOKEN not in said + metrics + place.log.read_text()
 
 
