@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 HERE = Path(__file__).resolve().parent
+MANUAL, README = HERE.parent / "docs/performance.md", HERE.parent / "README.md"
+README_SITUATIONS = "both are well", "both lose 3 %", "the first takes 300 ms"
+NOT_MEASURED = "Not measured in this run."
 PARTS = {  # the name of the script and of its section -> its arguments
     "waits": (),
     "encrypted": (),
@@ -51,5 +55,16 @@ def measure(names: Iterable[str], document: Path | None) -> list[str]:
             failed.append(name)
         if document is not None:
             # The figures of an earlier run must not stay among those of this one.
-            page.fill(document, name, "Not measured in this run." if done.returncode else done.stdout)
+            page.fill(document, name, NOT_MEASURED if done.returncode else done.stdout)
+            if name == "waits" and document.resolve() == MANUAL:
+                page.fill(README, name, NOT_MEASURED if done.returncode else mean_waits(done.stdout))
     return failed
+
+
+def mean_waits(table: str) -> str:
+    """Shorten the table of `waits.py` for the README: a few situations, and only the mean of each cell."""
+    header, _, *rows = (line.strip("| ").split(" | ") for line in table.strip().splitlines())
+    # A cell such as "162 / 5022 / 1.13, 2 failed" becomes "162, 2 failed".
+    means = [[re.sub(r" / [\d.]+", "", cell.strip()) for cell in row] for row in rows]
+    chosen = [row for row in means if row[0] in README_SITUATIONS]
+    return "\n".join(page.table([title.strip() for title in header], chosen))

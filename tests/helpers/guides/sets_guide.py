@@ -11,7 +11,9 @@ VPN, ADMIT = "Route some names through a VPN", "Admit a DynDNS name"
 
 
 def blocks(heading, language, guide=GUIDE):
-    section = guide.read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """Return the blocks of a section, with those of its subsections."""
+    _, rank, rest = re.split(f"\n(##+) {re.escape(heading)}\n", guide.read_text())
+    section = re.split(f"\n#{{2,{len(rank)}}} ", rest)[0]
     return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)
 
 
