@@ -72,8 +72,9 @@ BLOCKS = [block for page in PAGES for block in blocks(page)]
 
 
 def of(*languages: str) -> pytest.MarkDecorator:
-    # The steps of the tutorial depend on each other, so tests/system/sandbox/test_tutorial.py runs them.
-    chosen = [each for each in BLOCKS if each.language in languages and each.page.name != "tutorial.md"]
+    # The steps of these pages depend on each other, so test_tutorial.py and test_tour.py in system/ run them.
+    in_order = "tutorial.md", "tour.md"
+    chosen = [each for each in BLOCKS if each.language in languages and each.page.name not in in_order]
     return pytest.mark.parametrize("block", chosen, ids=str)
 
 
