@@ -1,1 +1,12 @@
-"""Sets, chains and the ruleset as plain values, without a kernel. Read `ruleset.py` first."""
+"""Sets, chains and the ruleset as plain values, without a kernel. Read `ruleset.py` first.
+
+- The vocabulary: `chains.py`, `elements.py`, `maps.py`, `marks.py` and `settings.py`.
+- The whole: `ruleset.py` joins the chains of `common.py` with each endpoint's part from `shares.py`.
+- One endpoint: `endpoint.py` and `checks.py`; `compaction.py` and `capacity.py` deal with large policies.
+- Bringing DNS to the proxy: `intercept.py`, `transparent.py`, `disguise.py`, `arrivals.py` and `floods.py`.
+- Kinds of senders: `managed.py` and `ipvs.py` for pods and containers, and `units.py` for services and users.
+  `upkeep.py` has the packets that every host needs.
+- Reporting traffic: `audit.py`, `usage.py` and `senders.py`.
+- During a boot: `closed.py` and `hold.py`.
+- Beside the user's own rules: `user_sets.py`, `rule_lines.py`, `templates.py` and `watch.py`.
+"""
