@@ -156,6 +156,16 @@ async def test_audit_mode_is_offered_only_if_it_lifts_nothing_of_roots(tmp_path,
         assert "mode" not in site.saved_spec()
 
 
+@pytest.mark.parametrize("has_firewall", [True, False])
+async def test_a_timed_audit_is_proposed_only_behind_our_firewall(tmp_path, monkeypatch, has_firewall):
+    site = Site(tmp_path, of_root=policy("root", allow=["a.test"]))
+    monkeypatch.setattr(site.state.plan, "governs", lambda _: has_firewall)
+    with pytest.raises(DnsproxyError) as refused:
+        await site.return_to_audit()
+    assert ("timed audit" in str(refused.value)) is has_firewall
+    assert (await site.table()).behind_firewall is has_firewall
+
+
 async def test_an_audited_endpoint_cannot_return_to_audit_mode(tmp_path):
     with pytest.raises(DnsproxyError, match="no policy of default/ci is enforced"):
         await Site(tmp_path, saved={"allow": ["a.test"], "mode": "audit"}).return_to_audit()

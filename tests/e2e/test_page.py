@@ -84,6 +84,24 @@ def test_the_page_shows_what_is_refused_and_allows_it(gateway):
         assert page.context.faults == []
 
 
+def test_the_sample_host_has_whole_names_and_a_way_to_audit_mode_that_works():
+    sample, name = Path(__file__).parents[2] / "config/host", "telemetry.eu-west.example.com"
+    with site() as made, chromium(made) as browser:
+        made.write("---\n".join(file.read_text() for file in sorted(sample.glob("policies.d/*.yaml"))))
+        made.router.run("nft", "-f", str(sample / "sets.nft"))
+        made.start()
+        page = log_in(made, browser)
+        assert ask(made.router, name) == []
+        for width in 1280, 360:
+            page.set_viewport_size({"width": width, "height": 800})
+            assert refusal(page, name).locator(".name").bounding_box()["height"] < 30, "more than one line"
+
+        page.locator("#endpoints").get_by_role("button", name="host").click()
+        page.get_by_text("every enforced policy in the table").wait_for()
+        assert page.get_by_role("button", name="Audit 30 min").count() == 0
+        assert page.context.faults == []
+
+
 def test_firefox_shows_a_daemon_without_any_traffic(gateway):
     with firefox(gateway) as browser:
         browser.wait_for_text("#word", "nforcing")

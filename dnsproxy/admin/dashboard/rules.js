@@ -56,9 +56,10 @@ async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   if (!isWanted()) return false;
   const actions = [], lead = [describeMode(endpoint)];
   if (endpoint.restricted && !isAudited(endpoint) && !endpoint.caveat) {
-    if (found["enforced-by"]) lead.push(`To go back to audit mode, change ${found["enforced-by"]}.`);
+    if (found["enforced-by"]) lead.push(`To go back to audit mode, change every enforced policy in the table. Start with ${found["enforced-by"]}.`);
     else actions.push(["Back to audit mode", () => confirmAuditMode(key, found.version)]);
-    actions.push(["Audit 30 min", () => audit(key)]);
+    if (found["behind-firewall"]) actions.push(["Audit 30 min", () => audit(key)]);
+    else lead.push("Audit mode does not lift firewall rules of your own.");
   }
   const review = isWanted => showReview(key, isWanted);
   if (found.reviewable && !isAudited(endpoint)) actions.push(["Review the last audit", review]);
