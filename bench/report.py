@@ -293,8 +293,10 @@ def _ours(results: Results) -> list[str]:
     lines = [f"- A denied name takes {_spread(loads, 'NXDOMAIN')} µs." for loads in denied]
     for kind, query in ("names", "cached query"), ("patterns", "forwarded query"):
         if sizes := results.loads.get(f"g {kind}"):
-            with_few, with_many = (f"{_spread(loads)} µs with {size}" for size, loads in sizes.items())
-            lines.append(f"- A {query} takes {with_few}, and {with_many}.")
+            # This scenario has another server than the tables, so its times would seem to contradict them.
+            few, many = sizes
+            ratio = _cost(sizes[many]) / _cost(sizes[few])
+            lines.append(f"- A {query} takes {ratio:.1f} times as much CPU with {many} as with {few}.")
     if results.restarts:
         gap = median(each.gap for each in results.restarts)
         cpu = median(each.cpu for each in results.restarts)

@@ -30,7 +30,7 @@ from dnsproxy.demo.lab import require
 from dnsproxy.errors import DnsproxyError
 
 _ALL = "".join(SCENARIOS)
-_PARTS = ["queries", *parts.PARTS]
+_PARTS = ["waits", "queries", *(name for name in parts.PARTS if name != "waits")]  # as the manual begins
 _PROGRAMS = {one.name for one in (*FORWARDERS, *FILLERS)}
 
 
@@ -45,9 +45,14 @@ def main() -> int:
     whole = options.scenario == _ALL and not (options.only or options.quick or options.parts)
     chosen = options.parts or (_PARTS if whole else ["queries"])
     document = options.write if whole else None  # it has the figures of one run
+    code = 0
+    failed: list[str] = []
     try:
-        code = _measure_queries(options, document) if "queries" in chosen else 0
-        failed = parts.measure((name for name in chosen if name != "queries"), document)
+        for name in chosen:
+            if name == "queries":
+                code = _measure_queries(options, document)
+            else:
+                failed += parts.measure([name], document)
     except DnsproxyError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
