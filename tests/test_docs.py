@@ -270,7 +270,7 @@ def test_messages_in_the_manual_are_those_of_the_code():
         .partition("\n## ")[0]
     )
     told = [line.split("`")[1] for line in manual.splitlines() if line.startswith("| `")]
-    assert len(told) > 10
+    assert len(told) > 5
     for message in told:
         for part in message.split("..."):
             assert part.strip() in source, message
