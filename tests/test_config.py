@@ -305,6 +305,7 @@ REFUSED = [
             "and then the name in its certificate, such as https://192.0.2.1/dns-query#dns.example.com"
         ),
     ),
+    ("upstream: 127.0.0.1:5353", "1:11: upstream: expected a mapping, found text; for example, upstream: {"),
     ("cache: 5", "1:8: cache: expected a mapping, found a number"),
     ("log: {level: verbose}", "1:14: log.level: expected 'debug', 'info', 'warning' or 'error'"),
     (

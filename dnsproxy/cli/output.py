@@ -37,17 +37,17 @@ class Outlet:
     `gone`.
     """
 
-    def __init__(self, stream: IO[str]) -> None:
-        self._stream = stream
+    def __init__(self, stream: IO[str], rewrite: Callable[[str], str] = lambda text: text) -> None:
+        self._stream, self._rewrite = stream, rewrite
         self.gone = False
 
     def write(self, text: str) -> int:
         """Write as the stream does."""
         try:
-            return self._stream.write(text)
+            self._stream.write(self._rewrite(text))
         except BrokenPipeError:
             self._leave()
-            return len(text)
+        return len(text)
 
     def flush(self) -> None:
         """Flush as the stream does."""

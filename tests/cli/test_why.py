@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 
 import pytest
 
@@ -108,5 +109,5 @@ def test_without_a_daemon_it_says_so_and_what_the_files_tell(dnsproxy, folder, m
         assert (code, err) == (4, "")
         answer, advice, *evidence = out.splitlines()
         assert answer.startswith("dnsproxy is not running")
-        assert advice == "systemctl start dnsproxy"
+        assert shlex.split(advice) == ["dnsproxy", "run", "--config", str(folder / "dnsproxy.yaml")]
         assert evidence[-1].startswith(told)

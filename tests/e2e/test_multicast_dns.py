@@ -67,8 +67,9 @@ def test_the_advice_opens_multicast_dns_and_then_one_port_of_the_device(host):
     assert why("db.cluster.local:80")["entry"] == '"db.cluster.local:80/TCP"'
     assert not finds_host(host.world, 0.5)
     for_avahi = why("printer.local:80")["advice"]
-    assert advice_of_allow() == for_avahi
-    assert command(host, "why", "printer.local:80", "-e", "host", check=False).stdout.count(for_avahi) == 1
+    printed = for_avahi.replace("--save", f"--save --config {host.config}")
+    assert advice_of_allow() == printed
+    assert command(host, "why", "printer.local:80", "-e", "host", check=False).stdout.count(printed) == 1
     assert for_avahi.partition("   #")[0] in command(host, "doctor", "-o", "json", check=False).stdout
     paste(host, for_avahi)
     wait_for(lambda: finds_host(host.world, PATIENCE), "the answer of the host")

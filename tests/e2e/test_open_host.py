@@ -81,7 +81,7 @@ def test_init_sets_is_not_stopped_or_warned_by_what_its_next_steps_do(host):
     start(host, ENFORCED)
     (host.directory / "resolv.conf").write_text(f"nameserver {SERVER}\n")
     usual = host.dnsproxy("status", "--config", host.config, check=False)
-    assert (usual.returncode, "init sets" in usual.stdout) == (1, True)
+    assert (usual.returncode, "`nameserver 127.0.0.1`" in usual.stdout) == (1, True)
     assert (
         "warning" not in host.dnsproxy("status", "--brief", "--before-rules", "--config", host.config).stdout
     )

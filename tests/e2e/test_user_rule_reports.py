@@ -221,7 +221,7 @@ def test_a_resolver_that_bypasses_the_proxy_is_reported_until_a_rule_redirects(h
     for command in ["status"], ["learn", "host"]:
         said = run(host, *command)
         assert f"names {SERVER}, so this host's lookups bypass the proxy" in said
-        assert "dnsproxy init sets" in said
+        assert "`nameserver 127.0.0.1`" in said
     assert "dport 53" not in said
 
     load(host, f"table inet mine {{ {rule_lines.redirecting_chain('inet', 53)}; }}")

@@ -20,6 +20,7 @@ SECTION = "Run it in the foreground"
 START, POINT, REFUSE, GO_BACK = blocks(SECTION, "sh")
 LISTED, MATCHED, OTHER = "example.com", "en.wikipedia.org", "example.org"
 SITES = {LISTED: "93.184.216.1", MATCHED: "93.184.216.2", OTHER: "93.184.216.3"}
+PRIVATE = {"mock.wikipedia.org": "192.0.2.7", "other.wikipedia.org": "192.0.2.8"}
 CLONE = "/opt/clone"
 STATE = f"nft list ruleset; cat /etc/resolv.conf; find /etc /run /var {CLONE} ! -name 'box-*' | sort"
 LOSS = """
@@ -49,7 +50,7 @@ def host(box):
     box.sh("mount --bind /run/resolv.conf /etc/resolv.conf")
 
     there, authority = ("ip", "netns", "exec", "internet"), trustme.CA()
-    records = (f"--host-record={name},{address},300" for name, address in (SITES | DYNDNS).items())
+    records = (f"--host-record={name},{address},300" for name, address in (SITES | DYNDNS | PRIVATE).items())
     box.start(
         "dns", *there, "dnsmasq", "-kRh", "--pid-file", "--conf-file=/dev/null", "--local=/#/", *records
     )
@@ -114,6 +115,31 @@ def test_the_section_from_the_sets_to_the_way_back(host):
     follow(host, GO_BACK)
     assert host.sh(STATE) == before
     assert reaches(host, LISTED, OTHER) == [True, True]
+
+
+def test_the_advice_can_be_pasted(host):
+    start_daemon(host)
+    lookups = f"dig @127.0.0.1 {' '.join(PRIVATE)} >/dev/null; nft list set inet allowlist allowed4"
+    assert "elements" not in host.sh(lookups)
+
+    why = re.search("goes into no set: see `(.*)` address=192.0.2.7", host.log("daemon"))[1]
+    host.sh(re.search("for good: (.*)", host.sh(why))[1])
+    assert re.findall(r"192[\d.]+", host.sh(lookups)) == ["192.0.2.7"]
+
+    for command in ("status", "doctor"):
+        said = dnsproxy(host, command)
+        assert "`nameserver 127.0.0.1`" in said
+        assert "init sets" not in said
+
+    host.sh(f"mount --bind -o ro {CLONE}/config {CLONE}/config")
+    assert re.findall("for now|for good", dnsproxy(host, "why", OTHER)) == ["for now"]
+
+    host.stop("daemon", "INT")
+    for command in ("run", "doctor"):
+        as_in_container = f"setpriv --bounding-set -net_admin .venv/bin/dnsproxy {command}"
+        said = follow(host, f"{as_in_container} -c config/host/dnsproxy.yaml 2>&1", check=False)
+        assert "--cap-add NET_ADMIN" in said
+        assert not re.search("as root|systemctl|install nftables", said)
 
 
 def test_a_container_without_ipv6_gets_no_error(host):

@@ -9,7 +9,10 @@ GRANT: Final = "grant"  # the command that allows the target for a while
 SAVE: Final = "save"  # the command that adds the missing entry to a policy file
 POLICY: Final = "policy"  # a whole document with the missing entry
 ADVICE: Final = "advice"  # the fix for the line above
+PRIVATE_ADDRESS: Final = "private"  # names an address that goes into no set
 MDNS: Final = "mdns"  # says that the name may come from multicast DNS
+
+NO_CIDRS: Final = "# such an address stays on the client or its link: is the name blocked upstream, or wrong?"
 
 INDENT: Final = 9
 # `allow --save` of 0.5.0 looks for "for good " in the daemon's JSON, so only the terminal gets the colons.

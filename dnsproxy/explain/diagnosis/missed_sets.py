@@ -41,6 +41,8 @@ def find(
             return MissedSet(text, f"no set takes its IPv{version} address {text}", advice)
         if not plan.permits(only_filling, address):
             problem = f"its address {text} is in no set, because that address is not public"
+            if addresses.is_own(address):
+                return MissedSet(text, problem, "# such an address stays on the client or its link")
             return MissedSet(text, problem, _entry_with_cidrs(name, text, filling[0], statement))
     return None
 

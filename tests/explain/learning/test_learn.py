@@ -383,7 +383,7 @@ def test_an_endpoint_without_labels_is_told_to_get_one(job, tmp_path):
 
 
 def test_a_file_that_cannot_be_written_is_named(tmp_path):
-    with pytest.raises(DocumentError, match="cannot be written: No such file or directory; run as root"):
+    with pytest.raises(DocumentError, match="cannot be written: No such file or directory; copy the text"):
         write(tmp_path / "missing" / "policies.d" / "learned.yaml", "")
 
 
