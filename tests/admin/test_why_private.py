@@ -29,6 +29,7 @@ async def test_the_log_names_each_address_once_and_only_ten(world):
     private = [f"10.9.0.{number}" for number in range(1, 30)]
     with capture_logs() as lines:
         world.learn(CI, "only.example.com", "10.8.0.1")
+        world.learn(CI, NAME, "93.184.216.35", "93.184.216.35")
         for address in ("0.0.0.0", "::", "93.184.216.34", private[0], *private):
             world.learn(CI, NAME, address)
     assert [line["address"] for line in lines] == private[:10]
