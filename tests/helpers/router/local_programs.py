@@ -31,6 +31,7 @@ os.setgid(uid); os.setuid(uid)
 while request := channel.recv(100):
     with make(*map(int, request.split())) as made:
         socket.send_fds(channel, [b"."], [made.fileno()])
+    channel.send(b"closed")
 """
 _current = threading.local()
 _plain_init = socket.socket.__init__
@@ -85,7 +86,9 @@ class LocalProgram:
     def descriptor(self, *kind):
         with self._lock:
             self._channel.send(" ".join(str(int(number)) for number in kind).encode())
-            return socket.recv_fds(self._channel, 1, 1)[1][0]
+            descriptor = socket.recv_fds(self._channel, 1, 1)[1][0]
+            self._channel.recv(100)  # Until the maker has closed its copy, closing ours would free no port.
+            return descriptor
 
     def call(self, function):
         """Call a function whose new sockets are this program's."""
