@@ -1,7 +1,8 @@
 """Keeps the tests away from the machine's firewall, connections and resolver, and from an installed dnsproxy.
 
 That matters for root: even a daemon with `sets.backend: show` uses the connection table. A user who cannot
-create namespaces cannot reach the firewall either, and `private_default_paths` covers the files.
+create namespaces cannot reach the firewall either. Then `private_default_paths` covers the files, and
+`other_resolver` the sockets on port 53.
 """
 
 import os
@@ -16,6 +17,7 @@ from dnsproxy.explain.diagnosis.surroundings import SAVED
 from dnsproxy.linux import libc, netns
 from dnsproxy.sandbox import mounts
 from dnsproxy.sources import inputs
+from helpers import other_resolver
 
 RESOLV_CONF = "nameserver 192.0.2.53\n"
 EMPTIED_FOLDERS = (
@@ -35,7 +37,10 @@ MS_BIND, MS_REC, MS_PRIVATE = 0x1000, 0x4000, 0x40000
 
 def isolate():
     """Give this thread, and all that it starts, its own loopback, /run and resolv.conf, if possible."""
+    # Each test brings its own authority. Loading the machine's would take 0.1 s for every TLS client.
+    os.environ["SSL_CERT_FILE"] = os.devnull
     if not _is_possible():
+        other_resolver.hide()
         return
     libc.call("unshare", netns.NEWNET | netns.NEWNS)
     libc.call("mount", None, "/", None, MS_REC | MS_PRIVATE, None)  # or the machine would get our mounts

@@ -19,7 +19,7 @@ AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 ENTER = """
     mount --bind "$0" "$0"; cd "$0"
     mount -t proc proc proc; mount --rbind /dev dev; mount --rbind /sys sys
-    pivot_root . mnt; umount --lazy /mnt; cd /root/dnsproxy
+    pivot_root . mnt; umount --lazy /mnt; cd "/root/my clone"
     exec env -i HOME=/root PATH=/usr/sbin:/usr/bin SSL_CERT_FILE=/root/ca.crt PIP_CERT=/root/ca.crt "$@"
 """
 # These are the capabilities that Docker gives to root by default.
@@ -35,7 +35,7 @@ def shell(tmp_path_factory):
     root = tmp_path_factory.mktemp("first-steps") / "root"
     run("cp", "--archive", debian("trixie", "git", "make", "python3"), root)
     shutil.copy(AUTHORITIES, root / "root/ca.crt")
-    clone = root / "root/dnsproxy"
+    clone = root / "root/my clone"
     clone.mkdir()
     copy = 'git ls-files -z --cached --others --exclude-standard | xargs -0 cp -a --parents -t "$0"'
     run("sh", "-c", copy, clone, cwd=TREE)
@@ -75,7 +75,12 @@ def test_make_test_passes_and_says_what_it_installs(shell):
 
 
 def test_make_test_passes_as_root_of_a_container(shell):
-    assert "cannot create namespaces" in shell(f"setpriv --bounding-set={CONTAINER} make test")
+    """The tests cannot isolate themselves here, so they meet the machine's resolver and its lack of IPv6."""
+    script = f"sysctl -w net.ipv6.conf.all.disable_ipv6=1; setpriv --bounding-set={CONTAINER} make test"
+    # The first two commands need the network.
+    output = shell(f"tools/parts test; make lint; tools/beside-resolver sh -ec '{script}'")
+    assert "cannot create namespaces" in output
+    assert "cannot use the address ::1" in output
 
 
 def test_make_deb_gives_a_package_that_installs(shell):

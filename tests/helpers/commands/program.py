@@ -22,6 +22,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from helpers import other_resolver
 from helpers.commands import daemon_logs
 from helpers.patience import PATIENCE
 
@@ -127,6 +128,7 @@ def _main(arguments, files, namespace, environment):
             _enter(f"/proc/{namespace}/ns/{kind}")
     os.environ.clear()
     os.environ.update(environment)
+    other_resolver.hide_if_the_tests_do()
     sys.argv = ["dnsproxy", *arguments]
     # pytest's filter for warnings does not reach this process, and Python hides this kind by default.
     warnings.filterwarnings("error", category=DeprecationWarning, module="dnsproxy")
