@@ -4,6 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 # Three files at a time, also on two cores: half of the time, a test waits for a timeout, a process or the kernel.
 PYTEST := $(BIN)/python -m pytest -q --numprocesses=3 --dist=loadfile
+MAIN_TESTS := -m "(not kernel or smoke) and not exhaustive"
 PINS := requirements/dev.txt
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 COMPILE := $(BIN)/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --no-annotate \
@@ -15,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
 .PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults
-.PHONY: test-newest test-pythons test-main
+.PHONY: test-newest test-pythons test-main test-exhaustive
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -29,20 +30,24 @@ run: $(VENV)/.run ## start the proxy on 127.0.0.1:5300 with the demo settings
 	@exec $(BIN)/dnsproxy run --config config/demo.yaml
 
 quick: lint ## lint, and the tests that need no kernel, no network and no random input: a minute
-	$(PYTEST) -m "not (kernel or network or hypothesis or fuzz)"
+	$(PYTEST) -m "not (kernel or network or hypothesis or fuzz or exhaustive)"
 
-test: ## lint, the tests that need no root, and as root the main ones with real nftables
+test: ## lint and the main tests; as root, some of them use real nftables
 	@tools/parts test
 	@$(MAKE) --no-print-directory lint
 	@$(MAKE) --no-print-directory test-main
+
+test-exhaustive: $(VENV)/.dev ## further variants of the main tests, and those at full size
+	$(PYTEST) -m exhaustive
 
 test-kernel: parts $(VENV)/.dev ## all other tests with real nftables, as root
 	$(PYTEST) -m "kernel and not smoke"
 
 # The code that these folders test uses no file, socket or process, so it is the same for every user.
 PURE := cache checker firewall flow namemanager proxy rules wire
-test-user: $(VENV)/.dev ## as root: the tests as an ordinary user, in a private copy of the checkout
-	tools/as-nobody $(PYTEST) -m "not kernel or smoke" $(PURE:%=--ignore=tests/%)
+test-user: $(VENV)/.dev ## as root: the main tests as an ordinary user, in a private copy of the checkout
+	@tools/parts test
+	tools/beside-resolver tools/as-nobody $(PYTEST) $(MAIN_TESTS) $(PURE:%=--ignore=tests/%)
 
 SYSTEM_TESTS ?= tests/system
 SYSTEM_PYTEST = $(BIN)/python -m pytest -q --numprocesses=2 --dist=loadgroup --no-loadscope-reorder $(SYSTEM_TESTS)
@@ -90,14 +95,14 @@ test-old-defaults: parts $(VENV)/.dev ## the end-to-end tests without the settin
 
 # Ubuntu 24.04 has 3.12.3, which never frees an interned string. Later releases of 3.12 would hide that.
 PYTHONS := 3.12.3 3.13 3.14
-test-pythons: $(PYTHONS:%=test-python-%) ## the tests of `make test` on other Pythons, from conda-forge (PYTHONS="3.12.3 3.13 3.14")
+test-pythons: $(PYTHONS:%=test-python-%) ## the main and the exhaustive tests on other Pythons, from conda-forge (PYTHONS="3.12.3 3.13 3.14")
 
 test-python-%:
 	@tools/parts test
-	python=$$(tools/conda-python $*) && $(MAKE) test-main VENV=$(VENV)/python-$* PYTHON="$$python"
+	python=$$(tools/conda-python $*) && $(MAKE) test-main test-exhaustive VENV=$(VENV)/python-$* PYTHON="$$python"
 
 test-main: $(VENV)/.dev
-	$(PYTEST) -m "not kernel or smoke"
+	$(PYTEST) $(MAIN_TESTS)
 
 # The workflow runs in a container, where Docker and the kubelet cannot rely on their control groups.
 HOSTED := alerts boot_lookups box chart_objects chart_releases controller firewalld generated guides install isolation kube_watch \
@@ -145,7 +150,7 @@ lint: $(VENV)/.dev ## format, lint, types, import contracts
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-suite: $(VENV)/.dev ## the tests of test and test-kernel together
+suite: $(VENV)/.dev ## the tests of test, test-exhaustive and test-kernel together
 	$(PYTEST)
 
 deep: $(VENV)/.dev ## the tests with 100,000 examples for every property, and full-size attacks

@@ -31,6 +31,8 @@ from dnsproxy.demo.lab import Namespace
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
 
+pytest_plugins = ["helpers.collection"]
+
 # A shell has its background jobs ignore SIGINT, and so would every program that the tests start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -121,8 +123,8 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[]
     return {**stock, "uvloop": uvloop.new_event_loop} if item.get_closest_marker("loops") else stock
 
 
-# These show the main job with real nftables, for a router, a unit and a command.
-SMOKE_TESTS = "test_traffic.py", "test_flow.py", "test_units.py", "test_exec_guards.py"
+# These files show the main job with real nftables, for a router and a unit. Some tests of `exec` join them.
+SMOKE_TESTS = "test_traffic.py", "test_flow.py", "test_units.py"
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

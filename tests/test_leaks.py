@@ -34,6 +34,7 @@ def blocks_left_by(come_and_go):
     return min(growths)
 
 
+@pytest.mark.exhaustive
 def test_names_that_have_expired_leave_nothing_behind():
     world = World(1, DOCUMENTS.replace("{name: www.example.com,", '{pattern: "*.example.com",'))
     upstream = Sent()
@@ -64,6 +65,7 @@ def test_names_that_have_expired_leave_nothing_behind():
     assert blocks_left_by(look_up) < MEASURED / 10
 
 
+@pytest.mark.exhaustive
 def test_pods_that_are_gone_leave_nothing_behind():
     def read_pod(number):
         metadata = {"name": "job", "namespace": f"ns-{number}", "uid": "1", "creationTimestamp": ""}

@@ -29,6 +29,7 @@ jobs:
           fetch-depth: 0    # The tests compare the archives of releases with their commits.
       - run: tools/parts kernel    # Some tests of `make test` use these programs too, if they are there.
       - run: make test
+      - run: make test-exhaustive
       - run: make test-kernel
       - run: make test-user
 

@@ -84,6 +84,7 @@ CALLS = [(operation.method, operation.path, GenerationMode.POSITIVE) for operati
 ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("method", "path", "mode"), CALLS, ids=str)
 def test_the_api_is_what_it_says(described, method, path, mode):
     operation = described[path][method]

@@ -9,6 +9,7 @@ from unittest.mock import create_autospec
 import pytest
 from admin.test_policy_diff import CI, PEER, policy
 from helpers.commands.admin_world import World, plain
+from helpers.variants import exhaustive_after
 
 from dnsproxy.admin import entry_table
 from dnsproxy.admin.policy_diff import compare
@@ -116,7 +117,7 @@ def advised(advice):
     return json.loads(advice.partition("   #")[0].removeprefix("except: "))
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", exhaustive_after(3, range(40)))
 async def test_verdicts_sets_why_and_diff_agree_with_the_model(seed):
     rolls = random.Random(seed)
     old = Model(rolls)
@@ -147,7 +148,7 @@ async def test_verdicts_sets_why_and_diff_agree_with_the_model(seed):
         assert members & old.sets[name] <= world.names_in(name) <= members
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", exhaustive_after(3, range(15)))
 async def test_the_target_of_a_cname_agrees_with_the_model(seed):
     rolls = random.Random(seed)
     old = Model(rolls)

@@ -5,6 +5,7 @@ import random
 
 import pytest
 from admin.test_uses import HOUR, Router, _firewall, policy  # noqa: F401 - the fixture applies here too
+from helpers.variants import exhaustive_after
 
 from dnsproxy.admin import entry_table
 from dnsproxy.admin.uses import unused
@@ -51,7 +52,7 @@ async def restarted(router, documents, memo):
     return successor
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", exhaustive_after(2, range(8)))
 async def test_a_list_reports_what_its_entries_would_through_edits_and_restarts(lists, seed):
     rolls = random.Random(seed)
     pool = [f"{stars}n{number}.test" for number in range(12) for stars in ("", "*.", "a*.")]

@@ -380,6 +380,7 @@ def test_other_servers_make_an_answer_stale():
     assert is_stale(world.replies()[-1])
 
 
+@pytest.mark.exhaustive
 def test_all_servers_are_silent_for_a_day_and_then_return():
     """No known name fails, and the first fresh answer comes within a second."""
     world = Cached().known()

@@ -407,6 +407,7 @@ def test_aliases_count_over_all_files(site, width):
     assert done.stderr.count("250,000 list entries") == 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("rules", "code", "message"), [(100_000, 0, ": ok"), (600_000, 3, "too large")])
 def test_a_long_list(site, rules, code, message):
     site.write("app.yaml", native(*(f"name{number}.example.com" for number in range(rules))))

@@ -2,6 +2,7 @@
 
 import pytest
 from helpers.dyndns.dyndns_world import V4, World, domain, gaps, minutes
+from helpers.variants import exhaustive_after
 
 from dnsproxy.config import Config
 from dnsproxy.dyndns import strato
@@ -29,7 +30,7 @@ def serve(monkeypatch):
     return serve
 
 
-@pytest.mark.parametrize("status", [403, 404, 405, 410])
+@pytest.mark.parametrize("status", exhaustive_after(1, [403, 404, 405, 410]))
 async def test_a_page_is_tried_again_ever_more_rarely_also_after_a_restart(serve, status):
     world, asked = serve(status)
     for hours in 2, 80:

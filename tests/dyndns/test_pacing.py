@@ -86,6 +86,7 @@ async def test_a_line_that_comes_after_the_start_needs_no_event(world, line, del
     assert world.sent() == [V4]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("sources", [SOURCES, WITH_ROUTER, "{ipv4: [fritzbox]}"])
 @pytest.mark.parametrize("hang_time", [0, 9])
 async def test_a_line_behind_a_router_is_found_after_a_long_outage(world, line, sources, hang_time):

@@ -78,6 +78,7 @@ async def test_nothing_is_written_once_the_limits_have_passed():
     assert world.disk.writes.total() == writes <= 14
 
 
+@pytest.mark.exhaustive
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("addresses", "reply", "pauses"),

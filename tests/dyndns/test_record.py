@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 import structlog
 from helpers.dyndns.dyndns_world import OTHER, PASSWORD, V4, V6, Disk, World, domain, gaps, minutes, packed
+from helpers.variants import exhaustive_after
 
 from dnsproxy.dyndns.documents import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Code, Password, Reply, Why
@@ -436,7 +437,7 @@ async def test_no_password_is_shown_anywhere(password):
     assert password not in produced
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", exhaustive_after(1, range(3)))
 async def test_the_record_is_right_within_one_interval_of_every_change(seed):
     world, chance = World(), random.Random(seed)
     async with world.running(domain(), chance=chance.random):

@@ -441,6 +441,7 @@ def rewritten_by_0_7_0(row, now, folder):
     return subprocess.check_output([sys.executable, "-c", ROLLBACK, str(now)], input=row, cwd=folder)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("code", [Code.BADAUTH, Code.ABUSE])
 async def test_0_7_0_keeps_the_waits_of_a_row_or_annotation_and_passes_the_repair_on(world, code, tmp_path):
     world.provider.replies = [None, code]

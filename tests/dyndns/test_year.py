@@ -204,6 +204,7 @@ class Year:
         self.world.wall_ahead += self.chance.choice((-1, 1)) * self.chance.choice((30, 7200, 86_400 * 30))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(2))
 def test_a_week(seed):
     live(seed, 7)

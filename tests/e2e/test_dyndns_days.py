@@ -154,6 +154,7 @@ async def provider(folder, ca, answers=None):
         yield line, requests
 
 
+@pytest.mark.exhaustive
 async def test_half_a_day_with_trouble_on_three_lines(tmp_path, ca):
     busy = reply(503, "busy", Retry_After="1")
     async with provider(tmp_path, ca, {"busy": busy}) as (line, requests):
@@ -178,6 +179,7 @@ async def test_half_a_day_with_trouble_on_three_lines(tmp_path, ca):
     assert [each for _, each in requests["shared"]] == [f"{IPV4},{IPV6}", OTHER6]
 
 
+@pytest.mark.exhaustive
 async def test_ten_records_are_not_updated_at_one_moment(tmp_path, ca):
     async with provider(tmp_path, ca) as (line, requests):
         for number in range(10):

@@ -21,6 +21,7 @@ def host():
         yield Host.with_account(lab)
 
 
+@pytest.mark.smoke
 def test_one_port_of_the_host_can_be_shared(host):
     probes = dict.fromkeys(("tcp 127.0.0.1 7000", "tcp ::1 7000", "udp 127.0.0.1 7000"), "hello")
     host.probe("--host-port 7000", probes | {"connect 127.0.0.1 7003": REFUSED})
@@ -70,6 +71,7 @@ def test_the_library_of_our_own_python_can_be_hidden(host):
     assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
 
 
+@pytest.mark.smoke
 def test_the_command_cannot_change_the_sandbox(host):
     changes = ("nft add table t", "ip link del eth0", "unshare -Urm umount -l /run", "cat /proc/1/environ")
     script = "".join(f"{change} >&2 && echo {change}\n" for change in changes) + "echo $$; echo /proc/[0-9]*"
@@ -93,6 +95,7 @@ def test_neither_the_command_nor_another_user_can_allow_anything(host):
         assert host.near.run(*USER, host.python, "-c", client).stdout == "200\n"
 
 
+@pytest.mark.smoke
 def test_no_entry_from_outside_lifts_a_denial(host):
     with shell(host, "--deny=**.example.test", f"--deny={OTHER}:7000", "--name=denying") as process:
         for entry in "www.example.test:7000", "*.example.test", f"{OTHER}:7000/tcp":

@@ -26,6 +26,7 @@ from helpers.router.unit_site import (
     udp_socket,
     unit_site,
 )
+from helpers.variants import exhaustive_after
 
 from dnsproxy.linux import conntrack
 from dnsproxy.rules.units import source_prefixes
@@ -50,7 +51,7 @@ STRICT_FIREWALL = """table inet strict {
 }"""
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["alone", "beside the host"])
+@pytest.fixture(scope="module", params=exhaustive_after(1, [False, True]), ids=["alone", "beside the host"])
 def shared(request, tmp_path_factory):
     with unit_site(tmp_path_factory.mktemp("groups"), host=request.param) as made:
         made.has_host = request.param

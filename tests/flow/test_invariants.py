@@ -144,6 +144,7 @@ async def test_invariant_1_no_answer_leaves_before_its_addresses_are_in_the_kern
         assert max(held for _, held in writer.ends.values()) < 0.1001
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_invariant_1_holds_beside_neighbours_from_the_instant_they_are_heard_of(seed):
     weather = Weather(seed, failing=0.02)
@@ -305,6 +306,7 @@ def test_endpoints_come_and_go_without_a_repair_and_leave_nothing_open(seed, pau
     run_virtual(main())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_after_a_flush_under_load_everything_is_back_within_a_second(seed):
     weather = Weather(seed, failing=0)
@@ -496,6 +498,7 @@ async def test_what_another_instance_writes_while_it_winds_down_is_adopted():
         assert new.in_kernel() == new.wanted_of_ours()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_invariants_1_2_and_7_across_kills_with_zombies_passes_and_neighbours(seed):
     """One kernel, three processes: each is killed in the middle of its work and leaves nothing but claims."""

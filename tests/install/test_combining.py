@@ -7,6 +7,7 @@ from itertools import permutations
 from pathlib import Path
 
 import pytest
+from helpers.variants import exhaustive_after
 
 from dnsproxy.cli import init
 from dnsproxy.install import dnsmasq, setups
@@ -53,7 +54,7 @@ def assert_has_all_uses(root):
     assert "closed_at_boot: false" in text, "the manual changes these words with sed"
 
 
-@pytest.mark.parametrize("order", list(permutations(USES)), ids=lambda order: ",".join(order))
+@pytest.mark.parametrize("order", exhaustive_after(2, permutations(USES)), ids=lambda order: ",".join(order))
 def test_all_uses_end_in_one_service_in_any_order(run, tmp_path, order):
     run(order[0])
     for use in order[1:]:
@@ -69,6 +70,7 @@ def test_all_uses_end_in_one_service_in_any_order(run, tmp_path, order):
     assert contents(tmp_path) == before
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("first", RELEASED)
 @pytest.mark.parametrize("release", ["c437d6b", "3185caf"])
 def test_it_adds_to_the_files_of_a_release_and_keeps_their_defaults(run, tmp_path, release, first):

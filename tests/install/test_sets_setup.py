@@ -205,6 +205,7 @@ def test_a_recipe_after_each_use_restricts_nobody(run, tmp_path, recipe, use):
     assert not blocked_by_our_firewall(tmp_path)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("use", USES)
 @pytest.mark.parametrize(
     ("recipe", "guide", "stopped"),

@@ -93,6 +93,7 @@ async def test_an_address_goes_through_its_stages():
         assert host.zombies.alive == 1
 
 
+@pytest.mark.exhaustive
 async def test_sleeping_addresses_cost_one_note_an_hour_and_no_use_is_missed():
     async with Host(grace=3 * HOUR).tracked() as host:
         await host.visit(500)
@@ -127,6 +128,7 @@ async def test_a_revocation_closes_a_sleeping_address_at_once():
         assert host.opened() == set()
 
 
+@pytest.mark.exhaustive
 async def test_a_name_in_the_policy_and_a_reused_address_outlast_6000_other_names():
     async with Host().tracked() as host:
         host.ask("backend.example", BACKEND)
@@ -144,6 +146,7 @@ async def test_a_name_in_the_policy_and_a_reused_address_outlast_6000_other_name
 THREE_PORTS = ("*.test:80", "*.test:443", "*.test:8443", "backend.example:443")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("lease", "pause"), [(60, 0.002), (HOUR, 0.1)])
 async def test_a_wildcard_with_three_ports_gets_room_before_its_set_is_full(lease, pause):
     async with Host(*THREE_PORTS, minimum_ttl=lease).tracked() as host:
@@ -190,6 +193,7 @@ async def test_an_element_that_is_written_after_its_name_has_gone_leaves_with_th
         assert host.opened() == set()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "address", [BACKEND, bytes.fromhex("0064ff9b") + bytes(8) + BACKEND], ids=["4", "nat64"]
 )
@@ -217,6 +221,7 @@ async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in
         assert address not in host.opened()
 
 
+@pytest.mark.exhaustive
 async def test_a_shared_set_gets_room_at_the_cost_of_the_endpoint_that_fills_it():
     entry = {"pattern": "*.test", "set": "web"}
     host = Host(entry, zombies_per_endpoint=40_000)

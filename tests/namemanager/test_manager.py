@@ -598,11 +598,18 @@ async def test_an_address_leaves_the_set_when_its_lease_is_over():
         assert writer.manager.drift == 0
 
 
+async def first_deletion(sets):
+    """Return when a deletion has taken effect in the sets, and the NameManager still waits for the reply."""
+    while not any(deletes for deletes, _ in sets.transactions):
+        sets.transacted.clear()
+        await sets.transacted.wait()
+
+
 async def test_who_asks_during_a_deletion_waits_and_gets_the_element_back():
     sets = sets_with_hub(delay=milliseconds(5))
     async with Writer(POLICY, sets, collect_interval=10).running() as writer:
         writer.ask("a.example.com", ONE)
-        await until(lambda: any(deletes for deletes, _ in sets.transactions), 0.001)
+        await first_deletion(sets)
         number = writer.ask("a.example.com", ONE)
         assert number not in writer.answers
         await asyncio.sleep(0.05)
@@ -742,6 +749,7 @@ async def test_what_an_old_policy_wanted_is_written_no_more_after_a_swap():
 # Long things
 
 
+@pytest.mark.exhaustive
 async def test_answers_do_not_wait_for_a_long_repair():
     sets = sets_with_hub(delay=milliseconds(1))
     async with Writer(POLICY, sets, hold=1.0).running() as writer:
@@ -1050,7 +1058,7 @@ async def test_a_pause_of_deletions_also_stops_the_collection_that_is_running():
     async with Writer(POLICY, sets, collect_interval=10).running() as writer:
         for number, one in enumerate(fresh(1500)):
             writer.ask(f"n{number}.example.com", one)
-        await until(lambda: any(deletes for deletes, _ in sets.transactions), 0.001)
+        await first_deletion(sets)
         writer.manager.pause_deletions()
         await asyncio.sleep(100)
         assert len(sets.kernel[PORT4]) > 1000  # one transaction was on its way
@@ -1177,6 +1185,7 @@ async def test_an_address_that_a_limit_cuts_off_is_named_once_a_minute():
 # One endpoint and all others
 
 
+@pytest.mark.exhaustive
 async def test_an_endpoint_that_fills_its_set_gets_servfail_and_the_others_their_names():
     async with Writer(POLICY, sets_with_hub(), zombies_per_endpoint=10_000, hold=1.0).running() as writer:
         loud = []

@@ -262,6 +262,7 @@ def test_many_names_of_one_wildcard_do_not_multiply_the_addresses_of_their_targe
     assert len(list(resolver.exchange.aliases)) == OWNERS
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("has_middle_name", [False, True])
 def test_hundreds_of_checked_names_can_share_a_target(has_middle_name):
     resolver = Resolver("  allow: ['*.apps.test:443/TLS']")

@@ -14,6 +14,7 @@ import pytest
 import yaml
 from helpers.engine.exchange_world import World
 from helpers.router.home import ENDPOINTS, RED, cilium, dns_rule, document, native, outcome
+from helpers.variants import exhaustive_after
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.errors import DocumentError
@@ -373,6 +374,7 @@ def test_denied_names_are_free_and_the_keys_above_allowed_names_are_not():
     assert world.cost("exact.test", "DNSKEY") == 4 + len(wire_name("exact.test"))
 
 
+@pytest.mark.exhaustive
 def test_a_name_is_new_again_after_4096_others():
     world = Limited(budget=1_000_000)
     world.ttl = 0
@@ -462,7 +464,7 @@ def test_an_audited_deny_entry_does_not_make_its_names_free():
     assert Limited(USUAL + trial, budget=512).cost("a.tunnel.test") == 4 + len(wire_name("a.tunnel.test"))
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", exhaustive_after(2, range(12)))
 def test_the_server_never_gets_more_than_the_budget_describes(seed):
     """Whatever a client does, the queries that arrive upstream can be written down in the budget's bytes."""
     chance = random.Random(seed)

@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 from helpers.engine.moody_servers import REFUSED, SERVFAIL, TICK, Habit, Network
+from helpers.variants import exhaustive_after
 
 from dnsproxy.wire import names
 
@@ -89,7 +90,9 @@ class Story(Network):
                 self.renewals += 1
 
 
-@pytest.mark.parametrize("repeats_early", [True, False], ids=["new defaults", "old defaults"])
+@pytest.mark.parametrize(
+    "repeats_early", exhaustive_after(1, [True, False]), ids=["new defaults", "old defaults"]
+)
 @pytest.mark.parametrize("fastest_first", [False, True], ids=["written", "fastest"])
 def test_an_answer_in_time_reaches_its_client_and_the_queries_are_bounded(fastest_first, repeats_early):
     seen = Counter()

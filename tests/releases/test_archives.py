@@ -28,6 +28,7 @@ def members(archive):
     return found
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "path", sorted(HERE.glob("*/*.tar.xz")), ids=lambda path: str(path.relative_to(HERE))
 )

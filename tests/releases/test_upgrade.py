@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 from helpers.patience import PATIENCE, wait_for
+from helpers.variants import exhaustive_after
 from releases.scenario import RELEASES, Daemon, unpack
 
 from dnsproxy.state.store import FILE, SCHEMA, Store
@@ -39,7 +40,7 @@ Store(pathlib.Path(sys.argv[1])).remember("new", b"value")
 
 
 @pytest.mark.network
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", exhaustive_after(1, RELEASES))
 def test_the_daemon_knows_all_that_the_release_knew(release, tmp_path):
     recorded = unpack(release, tmp_path / "state")
     daemon = Daemon(tmp_path, provider_port=recorded["provider"])
@@ -60,7 +61,10 @@ def test_the_daemon_knows_all_that_the_release_knew(release, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "statement", ["INSERT INTO changes", "DROP TABLE aliases", "user_version =", "COMMIT", "INTO memo"]
+    "statement",
+    exhaustive_after(
+        1, ["INSERT INTO changes", "DROP TABLE aliases", "user_version =", "COMMIT", "INTO memo"]
+    ),
 )
 def test_a_kill_during_the_migration_loses_nothing(statement, tmp_path):
     unpack(VERSION_1, tmp_path)

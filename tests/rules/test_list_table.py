@@ -5,6 +5,7 @@ import random
 from types import SimpleNamespace
 
 import pytest
+from helpers.variants import exhaustive_after
 
 from dnsproxy.explain import names as name_notes
 from dnsproxy.explain.diff.edits import Edits
@@ -144,7 +145,7 @@ class Twin:
         return {(entry.rule.policy, entry.rule.text, entry.denies) for entries in edits for entry in entries}
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", exhaustive_after(10, range(60)))
 def test_a_list_equals_its_entries(seed):
     rolls = random.Random(seed)
     lists = {

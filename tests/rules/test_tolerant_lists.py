@@ -1,5 +1,6 @@
 """What `defaults: "0.8.0"` makes of the lines of a downloaded list, and what older defaults still do."""
 
+from functools import cache
 from unittest.mock import Mock
 
 import publicsuffixlist
@@ -95,6 +96,13 @@ def test_many_bad_lines_of_a_long_list_share_one_short_warning():
 
 def test_a_page_around_a_list_is_an_error():
     assert "HTML page" in errors(f"<html><pre>\n{filler(500)}</pre></html>", "deny", tolerant=True)[0]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _parse_the_public_suffixes_once():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(publicsuffixlist, "PublicSuffixList", cache(publicsuffixlist.PublicSuffixList))
+        yield
 
 
 @pytest.mark.parametrize("start", ["", "a.test\n"])

@@ -23,6 +23,7 @@ def code(tmp_path_factory):
     return {"0.4.0": release, "ours": HERE.parents[1]}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("writer", "reader", "seed"),
     [("0.4.0", "ours", 0), ("ours", "0.4.0", 1), *(("ours", "ours", seed) for seed in range(2, 6))],

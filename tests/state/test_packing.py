@@ -148,6 +148,7 @@ async def test_a_whole_batch_that_is_cancelled_loses_nothing(tmp_path, steps):
     assert on_disk(tmp_path) == memory.content()
 
 
+@pytest.mark.exhaustive
 async def test_a_whole_batch_takes_less_than_half_the_memory_if_it_is_packed_early(tmp_path, traced):
     memory, peaks = Memory().fill(), {}
     for packs_early in (False, True):
@@ -158,6 +159,7 @@ async def test_a_whole_batch_takes_less_than_half_the_memory_if_it_is_packed_ear
     assert peaks[True] < peaks[False] / 2
 
 
+@pytest.mark.exhaustive
 async def test_streamed_rows_are_the_same_and_take_less_than_half_the_memory(tmp_path, traced):
     await Memory().fill().keeper(Store(tmp_path)).close()
     peaks, checksums = {}, {}

@@ -172,6 +172,7 @@ async def expect_answers(*inboxes):
         assert reply.answer[0][0].address == ADDRESS
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 20))])
 async def test_one_fault_costs_no_lookup(home, seed):
     chance = random.Random(seed)

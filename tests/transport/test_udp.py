@@ -207,6 +207,7 @@ async def test_a_pause_stops_the_questions_and_lets_answers_leave_and_others_rea
             assert await ask(client, message(3)) == reply_to(message(3))
 
 
+@pytest.mark.exhaustive
 async def test_a_listener_keeps_4096_datagrams_for_its_successor():
     sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)  # passed in by somebody who enlarged nothing
     sock.bind(("127.0.0.1", 0))

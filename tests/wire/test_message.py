@@ -939,6 +939,7 @@ def lines_run(function, *arguments):
     return count
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("make", HOSTILE.values(), ids=HOSTILE)
 def test_work_grows_no_faster_than_the_message(make):
     small, large = make(16_000), make(64_000)

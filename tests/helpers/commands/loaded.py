@@ -5,6 +5,7 @@ The helper process of program.py imports this, so that each program of a test ha
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
 
 import uvloop
@@ -20,5 +21,6 @@ from dnsproxy.util import hook
 SAMPLE = Path(__file__).parents[3] / "config" / "dnsproxy.yaml"
 
 load_documents(config.read(SAMPLE.read_text(), str(SAMPLE)))
+gc.freeze()  # Otherwise each program's collector would touch, and so copy, all of these pages.
 
 __all__ = ["app", "connections", "detect", "firewall", "hook", "strato", "sync", "uvloop"]

@@ -39,6 +39,8 @@ class _LeapingSelector(selectors.SelectSelector):
         self.now = 1000.0
 
     def select(self, timeout: float | None = None) -> list[Any]:
+        if timeout == 0 and len(self.get_map()) == 1:
+            return []  # The loop has work, and its only socket is the one that would wake it up.
         ready = super().select(0)
         if ready:
             return ready
@@ -106,6 +108,7 @@ class FakeSets:
     counts: bool = True
     stuck: asyncio.Event | None = None  # set: calls wait for it
     transactions: list[tuple[tuple[Element, ...], tuple[Element, ...]]] = field(default_factory=list)
+    transacted: asyncio.Event = field(default_factory=asyncio.Event)  # set by each of the transactions
     reads: int = 0
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -136,6 +139,7 @@ class FakeSets:
             raise error
         self._apply(deletes, adds)
         self.transactions.append((tuple(deletes), tuple(adds)))
+        self.transacted.set()
         await self.delay()
         if (error := self.late_trouble()) is not None:
             raise error

@@ -186,6 +186,7 @@ async def test_a_name_with_a_private_address_does_not_follow_to_the_next_network
     assert (world.take_asked(), world.ports("10.0.0.7")) == (set(), {443})
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("has_asked", "queries"), [(True, 400), (False, 1_200)])
 async def test_enforcing_a_long_learned_policy_does_not_flood_the_server(has_asked, queries):
     spec = f"  allow: {[f'n{number}.example.com:443' for number in range(600)]}"

@@ -68,6 +68,7 @@ class Restarted(Idle):
         return sum(map(len, self.caches.zombies.values()))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("lookups", [1, 12])
 def test_a_restart_with_five_busy_devices_stays_below_the_limit_of_pi_hole(lookups):
     home = Restarted(5, own=300)
@@ -94,6 +95,7 @@ def test_a_server_that_ignores_queries_gets_fewer():
     assert 1 <= len(home.log) <= 4  # one question, and the retries of earlier ones
 
 
+@pytest.mark.exhaustive
 def test_three_hundred_devices_need_one_query_for_a_common_name():
     office = Restarted(300, own=1, shared=10)
     office.run(40)

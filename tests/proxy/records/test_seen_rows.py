@@ -7,6 +7,7 @@ from itertools import islice
 
 import pytest
 from helpers.commands.admin_world import CI, World
+from helpers.variants import exhaustive_after
 
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.proxy.records.senders import UNKNOWN, Sender
@@ -86,7 +87,7 @@ def test_a_visit_writes_little_however_long_the_record_is():
     assert written / 1_000 < size / 100
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", exhaustive_after(1, range(5)))
 def test_the_disk_equals_the_memory_after_failed_writes_restarts_and_removals(seed):
     seen, disk, chance = Seen(entries=60), Disk(), random.Random(seed)
     for now in range(400):
