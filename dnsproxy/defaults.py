@@ -108,6 +108,7 @@ class Behaviour(Enum):
 
     EARLY_REPEATS = "0.9.0", "a lost query is repeated early, at the same server"
     SHORT_FAILURES = "0.9.0", "a failed lookup is cached for five seconds at most"
+    NO_LOOPBACK_OFFERS = "0.9.0", "`why` offers no entry for a loopback or link-local address"
 
     def __init__(self, version: str, gain: str) -> None:
         self.version = version

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
-from dnsproxy.cli.pasting import Invocation
+from dnsproxy.cli import pasting
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 
@@ -62,15 +62,10 @@ def running_endpoints(context: Context, _: Parameter, incomplete: str) -> list[C
     ]
 
 
-def _note_invocation(context: Context, _: Parameter, value: Path) -> Path:
-    context.ensure_object(Invocation).context = context
-    return value
-
-
 config = click.option(
     "--config", "-c", metavar="FILE", envvar="DNSPROXY_CONFIG", type=click.Path(path_type=Path),
     default=DEFAULT_CONFIG, show_default=True, show_envvar=True, help="The settings file.",
-    callback=_note_invocation,
+    callback=pasting.complete_printed_commands,
 )  # fmt: skip
 socket = click.option(
     "--socket", metavar="PATH", envvar="DNSPROXY_SOCKET", type=click.Path(readable=False, path_type=Path),

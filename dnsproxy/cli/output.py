@@ -37,14 +37,15 @@ class Outlet:
     `gone`.
     """
 
-    def __init__(self, stream: IO[str], rewrite: Callable[[str], str] = lambda text: text) -> None:
-        self._stream, self._rewrite = stream, rewrite
+    def __init__(self, stream: IO[str]) -> None:
+        self._stream = stream
+        self.rewrite: Callable[[str], str] = lambda text: text  # pasting.py replaces this.
         self.gone = False
 
     def write(self, text: str) -> int:
         """Write as the stream does."""
         try:
-            self._stream.write(self._rewrite(text))
+            self._stream.write(self.rewrite(text))
         except BrokenPipeError:
             self._leave()
         return len(text)

@@ -1,7 +1,5 @@
 """Completes each printed command, so that it reaches the same files and daemon as the one that printed it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -11,8 +9,11 @@ from pathlib import Path
 
 import click
 
+from dnsproxy.cli.output import Outlet
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 
+# The standard output of other commands stays as it is, because it may be a file's content, as with `learn`.
+_ADVISING_COMMANDS = {"allow", "audit", "check", "doctor", "domains", "reload", "status", "why"}
 # A command begins a line, a column or a quotation, or follows a label or `&&`. Its options end before `--`.
 # Comments are matched only to be skipped, because they may be part of a policy file.
 _COMMENT_OR_COMMAND = re.compile(
@@ -23,19 +24,19 @@ _COMMENT_OR_COMMAND = re.compile(
 _is_json_log = re.compile(r'(<\d>)?\{"').match  # For the journal, a line begins with its level.
 
 
-class Invocation:
-    """The command that is running. Its option --config fills in `context`."""
+def complete_printed_commands(context: click.Context, _: click.Parameter, config: Path) -> Path:
+    """Make the commands in all further messages repeat --config and --socket. --config calls this."""
 
-    context: click.Context | None = None
-
-    def complete_commands(self, text: str) -> str:
-        """Return a text whose commands repeat --config and --socket. Output for programs stays as it is."""
-        context = self.context
-        if context is None or "dnsproxy " not in text:
-            return text
-        if context.params.get("output", "table") != "table" or _is_json_log(text):
+    def complete(text: str) -> str:
+        if "dnsproxy " not in text or context.params.get("output", "table") != "table" or _is_json_log(text):
             return text
         return _COMMENT_OR_COMMAND.sub(lambda found: _completed(found, context), text)
+
+    if isinstance(sys.stderr, Outlet):
+        sys.stderr.rewrite = complete
+    if isinstance(sys.stdout, Outlet) and context.find_root().invoked_subcommand in _ADVISING_COMMANDS:
+        sys.stdout.rewrite = complete
+    return config
 
 
 def _completed(found: re.Match[str], context: click.Context) -> str:
@@ -54,7 +55,7 @@ def _completed(found: re.Match[str], context: click.Context) -> str:
             options += [f"--{name}", str(path.absolute())]
         elif context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
             options += [f"--{name}", str(path)]
-    if not options and "--config" not in words:
+    if not options:
         return found[0]
     # In a clone, the user types .venv/bin/dnsproxy, and the shell does not know the bare name.
     needs_path = sys.argv[0].endswith("/dnsproxy") and not shutil.which("dnsproxy")

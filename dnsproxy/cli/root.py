@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 
 from dnsproxy import __version__
-from dnsproxy.cli import options, output, pasting
+from dnsproxy.cli import options, output
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.sources import inputs
 from dnsproxy.util import journal
@@ -138,19 +138,18 @@ def cli() -> None:
 
 def main() -> NoReturn:
     """Run the command line; an error of ours is one message on standard error, and its exit code."""
-    invocation = pasting.Invocation()
-    out, err = (output.Outlet(stream, invocation.complete_commands) for stream in (sys.stdout, sys.stderr))
+    out, err = output.Outlet(sys.stdout), output.Outlet(sys.stderr)
     with redirect_stdout(out), redirect_stderr(err):
-        code = _ended(invocation)
+        code = _ended()
         out.flush()
         err.flush()
     sys.exit(code)
 
 
-def _ended(invocation: pasting.Invocation | None = None) -> int:
+def _ended() -> int:
     """Run the command that is asked for and return its exit code."""
     try:
-        return cli(prog_name="dnsproxy", standalone_mode=False, obj=invocation) or 0
+        return cli(prog_name="dnsproxy", standalone_mode=False) or 0
     except DnsproxyError as error:
         return _failed([error])
     except ExceptionGroup as group:

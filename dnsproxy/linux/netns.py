@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import libc
-from dnsproxy.util.rights import how_to_get
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -58,7 +57,7 @@ def inside(net: Path, function: Callable[[], T]) -> T:
                 libc.call("setns", namespace.fileno(), NEWNET)
             except OSError as error:
                 raise DnsproxyError(
-                    f"cannot enter the network namespace {net}: {error.strerror}; {how_to_get('SYS_ADMIN')}"
+                    f"cannot enter the network namespace {net}: {error.strerror}; run as root"
                 ) from None
         return function()
 

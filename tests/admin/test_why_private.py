@@ -4,6 +4,7 @@ import pytest
 from helpers.commands.admin_world import CI, POLICY, World
 from structlog.testing import capture_logs
 
+from dnsproxy import config
 from dnsproxy.admin.why import why
 from dnsproxy.firewall.elements import SetSpec
 
@@ -34,6 +35,11 @@ async def test_the_log_names_each_address_once_and_only_ten(world):
             world.learn(CI, NAME, address)
     assert [line["address"] for line in lines] == private[:10]
 
+    world.now += 600
+    with capture_logs() as lines:
+        world.learn(CI, NAME, "10.9.1.1")
+    assert [line["address"] for line in lines] == ["10.9.1.1"]
+
 
 @pytest.mark.parametrize(
     ("address", "entry"),
@@ -45,8 +51,16 @@ async def test_the_log_names_each_address_once_and_only_ten(world):
     ],
 )
 async def test_the_offer_keeps_the_set_and_spares_the_clients_own_addresses(world, address, entry):
+    world.state.settings = config.read('defaults: "0.9.0"', "dnsproxy.yaml")
     world.learn(CI, NAME, address)
     async with world.writing():
         found = await why(world.state, address, CI)
     assert address in found.answer
     assert found.entry == entry
+
+
+async def test_older_defaults_keep_the_entry_for_a_loopback_address(world):
+    world.learn(CI, NAME, "127.0.0.9")
+    async with world.writing():
+        found = await why(world.state, "127.0.0.9", CI)
+    assert 'cidrs: ["127.0.0.9"]' in found.entry

@@ -38,3 +38,17 @@ def test_a_command_gets_those_options_that_it_takes(printed, expected):
 
 def test_json_stays_as_it_is(printed):
     assert json.loads(printed("see `dnsproxy status`", "-o", "json"))["advice"] == "see `dnsproxy status`"
+
+
+def test_a_printed_file_stays_as_it_is(dnsproxy, monkeypatch, tmp_path):
+    rules = 'accept comment "see `dnsproxy status`"\n'
+    monkeypatch.setattr("dnsproxy.daemon.plane.firewall.text", lambda _: rules)
+    settings = tmp_path / "dnsproxy.yaml"
+    settings.touch()
+    assert dnsproxy("firewall", "show", "-c", settings) == (0, rules, "")
+
+
+def test_an_error_repeats_the_settings_too(dnsproxy, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    _, _, error = dnsproxy("names", "-c", "my settings.yaml", "--socket", "other.sock")
+    assert f"(`dnsproxy run {CONFIG}`" in error

@@ -50,7 +50,6 @@ def test_a_closed_folder_is_a_note_for_commands_and_an_error_for_the_daemon(sett
         raise PermissionError
 
     monkeypatch.setattr(Path, "iterdir", refuse)
-    monkeypatch.setattr("os.geteuid", lambda: 1000)
     assert "run this as root" in str(folder.configured(settings.policy).notes[0])
     with pytest.raises(DocumentError, match="run this as root"):
         load_documents(settings)

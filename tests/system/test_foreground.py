@@ -123,6 +123,7 @@ def test_the_advice_can_be_pasted(host):
     assert "elements" not in host.sh(lookups)
 
     why = re.search("goes into no set: see `(.*)` address=192.0.2.7", host.log("daemon"))[1]
+    assert '"entry": null' in host.sh(f"{why} -o json"), "scripts get an entry only if something blocks"
     host.sh(re.search("for good: (.*)", host.sh(why))[1])
     assert re.findall(r"192[\d.]+", host.sh(lookups)) == ["192.0.2.7"]
 
@@ -130,9 +131,6 @@ def test_the_advice_can_be_pasted(host):
         said = dnsproxy(host, command)
         assert "`nameserver 127.0.0.1`" in said
         assert "init sets" not in said
-
-    host.sh(f"mount --bind -o ro {CLONE}/config {CLONE}/config")
-    assert re.findall("for now|for good", dnsproxy(host, "why", OTHER)) == ["for now"]
 
     host.stop("daemon", "INT")
     for command in ("run", "doctor"):

@@ -116,3 +116,5 @@ EARLY_REPEATS: >-
   ([more](dns-servers.md#several-upstream-servers)).
 SHORT_FAILURES: >-
   The pause for a name that keeps failing grows to 30 seconds ([more](operations.md#when-no-server-answers)).
+NO_LOOPBACK_OFFERS: >-
+  If such an address blocks a name, `why` offers `cidrs` for it.
