@@ -155,6 +155,19 @@ def test_ctrl_c_ends_the_start_or_a_wait_and_nothing_else(machine, terminal):
     assert terminal.run("connect runner en.wiki.test") == "198.51.100.1: connected\n"
 
 
+@pytest.mark.parametrize("file", ["/etc/resolv.conf", "/run/systemd/resolve/stub-resolv.conf"])
+def test_programs_that_read_resolv_conf_ask_the_proxy(box, file):
+    box.sh(f"mkdir -p /opt/config; cp -a '{TREE}/config/tour' /opt/config; ln -s '{sys.prefix}' /opt/.venv")
+    box.write(file, "nameserver 127.0.0.53\n")
+    if file != "/etc/resolv.conf":
+        box.run("ln", "-sf", file, "/etc/resolv.conf")
+
+    tour = box.run("setsid", "--wait", f"/opt/{START}", input="on laptop getent hosts en.wiki.test\n")
+
+    assert "198.51.100.1" in tour.stdout
+    assert box.sh("cat /etc/resolv.conf") == "nameserver 127.0.0.53\n"
+
+
 def test_a_missing_program_or_right_is_named(box):
     box.sh(f"mkdir -p /opt/config; cp -a '{TREE}/config/tour' /opt/config")
 
