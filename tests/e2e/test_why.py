@@ -204,7 +204,10 @@ def test_the_first_line_names_the_breakage(gateway, breakage):
             "10.1.0.77:80",
             "nothing here blocks 10.1.0.77, but the server accepts no connection: 10.1.0.77 port",
         ),
-        ("10.2.0.77:80", "10.2.0.77 is closed to default/client: no name that it asked for leads there"),
+        (
+            "10.2.0.77:80",
+            "10.2.0.77 is closed to default/client: no name that it asked for is known to lead there",
+        ),
     ],
 )
 def test_a_machine_on_the_link_of_the_client_needs_no_rule(gateway, target, answer):

@@ -137,7 +137,7 @@ CASES = {
     ),
     "_no_name": (
         {"address": "192.0.2.1", "by_address": True},
-        "192.0.2.1 is closed to default/ci: no name that it asked for leads there",
+        "192.0.2.1 is closed to default/ci: no name that it asked for is known to lead there",
     ),
     "_no_connection": (
         {**OPEN, "opens": frozenset()},
