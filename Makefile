@@ -38,6 +38,7 @@ test: ## lint and the main tests; as root, some of them use real nftables
 	@$(MAKE) --no-print-directory test-main
 
 test-exhaustive: $(VENV)/.dev ## further variants of the main tests, and those at full size
+	@tools/parts test
 	$(PYTEST) -m exhaustive
 
 test-kernel: parts $(VENV)/.dev ## all other tests with real nftables, as root

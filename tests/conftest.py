@@ -123,8 +123,8 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> Mapping[str, Callable[[]
     return {**stock, "uvloop": uvloop.new_event_loop} if item.get_closest_marker("loops") else stock
 
 
-# These files show the main job with real nftables, for a router and a unit. Some tests of `exec` join them.
-SMOKE_TESTS = "test_traffic.py", "test_flow.py", "test_units.py"
+# These show the main job with real nftables, for a router, a unit and a command.
+SMOKE_TESTS = "test_traffic.py", "test_flow.py", "test_units.py", "test_exec_guards.py"
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

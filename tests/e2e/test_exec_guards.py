@@ -21,12 +21,12 @@ def host():
         yield Host.with_account(lab)
 
 
-@pytest.mark.smoke
 def test_one_port_of_the_host_can_be_shared(host):
     probes = dict.fromkeys(("tcp 127.0.0.1 7000", "tcp ::1 7000", "udp 127.0.0.1 7000"), "hello")
     host.probe("--host-port 7000", probes | {"connect 127.0.0.1 7003": REFUSED})
 
 
+@pytest.mark.exhaustive
 def test_the_sockets_of_the_host_are_closed_until_they_are_shared(host):
     closed = {"/run/mock.sock": "FileNotFoundError", f"{host.home}/agent": REFUSED, "@mock": REFUSED}
     probes = {f"unix {path}": result for path, result in closed.items()}
@@ -52,6 +52,7 @@ def test_a_socket_that_only_a_relative_path_reaches_is_closed(host):
         assert host.near.run(*start, *host.dnsproxy(*probe)).stdout == f"{REFUSED}\n"
 
 
+@pytest.mark.exhaustive
 def test_strict_sockets_closes_later_ones_too(host):
     if tuple(map(int, os.uname().release.split(".")[:2])) < (7, 1):
         assert "needs Landlock" in host.exec("--strict-sockets", "true").stderr
@@ -71,7 +72,6 @@ def test_the_library_of_our_own_python_can_be_hidden(host):
     assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
 
 
-@pytest.mark.smoke
 def test_the_command_cannot_change_the_sandbox(host):
     changes = ("nft add table t", "ip link del eth0", "unshare -Urm umount -l /run", "cat /proc/1/environ")
     script = "".join(f"{change} >&2 && echo {change}\n" for change in changes) + "echo $$; echo /proc/[0-9]*"
@@ -79,6 +79,7 @@ def test_the_command_cannot_change_the_sandbox(host):
     assert set(listed.split()) == {"/proc/1", f"/proc/{own}"}
 
 
+@pytest.mark.exhaustive
 def test_neither_the_command_nor_another_user_can_allow_anything(host):
     request = "POST /v1/exec/allow?entry=other.test HTTP/1.0"
     client = (
@@ -95,7 +96,7 @@ def test_neither_the_command_nor_another_user_can_allow_anything(host):
         assert host.near.run(*USER, host.python, "-c", client).stdout == "200\n"
 
 
-@pytest.mark.smoke
+@pytest.mark.exhaustive
 def test_no_entry_from_outside_lifts_a_denial(host):
     with shell(host, "--deny=**.example.test", f"--deny={OTHER}:7000", "--name=denying") as process:
         for entry in "www.example.test:7000", "*.example.test", f"{OTHER}:7000/tcp":
@@ -106,6 +107,7 @@ def test_no_entry_from_outside_lifts_a_denial(host):
         assert probe(host, process, "udp other.test 67") == "hello"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("options", "message"),
     [

@@ -16,7 +16,7 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
-        gc.set_threshold(10_000)
+        gc.set_threshold(10_000)  # Tests build large caches, which it would otherwise walk as they grow.
         gc.enable()
 
 

@@ -1,5 +1,6 @@
 """The state that a release wrote opens whole."""
 
+import json
 import signal
 import sqlite3
 import subprocess
@@ -9,7 +10,7 @@ from contextlib import closing
 import pytest
 from helpers.patience import PATIENCE, wait_for
 from helpers.variants import exhaustive_after
-from releases.scenario import RELEASES, Daemon, unpack
+from releases.scenario import HERE, RELEASES, Daemon, unpack
 
 from dnsproxy.state.store import FILE, SCHEMA, Store
 
@@ -39,8 +40,12 @@ Store(pathlib.Path(sys.argv[1])).remember("new", b"value")
 """
 
 
+def recorded_at(release):
+    return json.loads((HERE / release / "state.json").read_text())["time"]
+
+
 @pytest.mark.network
-@pytest.mark.parametrize("release", exhaustive_after(1, RELEASES))
+@pytest.mark.parametrize("release", exhaustive_after(1, sorted(RELEASES, key=recorded_at, reverse=True)))
 def test_the_daemon_knows_all_that_the_release_knew(release, tmp_path):
     recorded = unpack(release, tmp_path / "state")
     daemon = Daemon(tmp_path, provider_port=recorded["provider"])
