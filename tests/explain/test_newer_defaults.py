@@ -16,7 +16,7 @@ ADDRESS = "93.184.216.34"
 
 LATEST_GAINS = (
     "start, DynDNS, resolv, own, list, see connections, status fails, repaired, stable, invalid, lost, "
-    "replies, repeated, five seconds"
+    "replies, repeated, five seconds, loopback"
 )
 
 
@@ -48,7 +48,7 @@ def doctor(text):
             "kubernetes: {}",
             (
                 "NetworkPolicy, backend, port 53, serverNames, CNAME, has it, use, audit, by its name, "
-                "first policy, learned, short, DNAME, Cilium, DNS pods, repeated, five seconds"
+                "first policy, learned, short, DNAME, Cilium, DNS pods, repeated, five seconds, loopback"
             ),
         ),
     ],
