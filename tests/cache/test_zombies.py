@@ -540,6 +540,7 @@ def test_zombies_may_be_twice_too_many_between_two_rounds():
     assert these.overfull
 
 
+@pytest.mark.exhaustive
 def test_steps_are_bounded():
     these = zombies(maximum=20_000)
     for number in range(40_000):

@@ -397,6 +397,7 @@ def check_in_500_mb(site):
     return subprocess.run(command, cwd=TREE, capture_output=True, text=True, timeout=100, check=False)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("width", [600, 200])  # one file of the second size is within the limit
 def test_aliases_count_over_all_files(site, width):
     text = cilium(f"&r {{toFQDNs: [&n {{matchName: a.test}}{', *n' * width}]}}", *["*r"] * width)

@@ -174,6 +174,7 @@ async def test_flapping_faster_than_the_spacing_costs_one_request_per_spacing_at
         assert world.provider.records["www.example.de"] == (world.home.ipv4,)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("families", ["[ipv4]", "[ipv4, ipv6]"])
 async def test_two_lines_in_turn_cost_one_update_an_hour_and_are_told_of(families):
     world, phases = World(), set()

@@ -64,6 +64,7 @@ async def test_a_fault_of_ours_in_one_record_ends_no_other_and_is_seen():
         assert world.status("b.example.de").last_result is True
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("disk", [Disk(), None])
 async def test_requests_of_many_records_are_spread_whatever_made_them_due(disk):
     """Also after the first five minutes without a disk, and after an address that changes for all."""
@@ -298,6 +299,7 @@ async def test_a_memory_that_breaks_in_its_own_way_ends_nothing():
     assert world.sent() == [V4, V4]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("disk", [None, Disk(broken=True)])
 async def test_where_nothing_can_be_stored_restarts_still_cannot_become_a_storm(disk):
     world = World(disk=disk)

@@ -172,6 +172,7 @@ def test_undo_leaves_no_entry_without_its_set(run, tmp_path):
     assert (tmp_path / "etc/dnsproxy/undone/names.yaml").exists()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("use", OTHER_USES)
 @pytest.mark.parametrize("is_first", [True, False])
 def test_init_sets_beside_each_use(run, tmp_path, use, is_first):

@@ -165,6 +165,7 @@ async def test_a_wildcard_with_three_ports_gets_room_before_its_set_is_full(leas
         assert host.unapplied() == []
 
 
+@pytest.mark.exhaustive
 async def test_the_timer_reads_a_large_set_rarely_but_finds_a_change_that_had_no_event():
     async with Host().tracked() as host:
         await host.visit(2500, pause=0)

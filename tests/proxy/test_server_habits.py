@@ -93,7 +93,7 @@ class Story(Network):
 @pytest.mark.parametrize(
     "repeats_early", exhaustive_after(1, [True, False]), ids=["new defaults", "old defaults"]
 )
-@pytest.mark.parametrize("fastest_first", [False, True], ids=["written", "fastest"])
+@pytest.mark.parametrize("fastest_first", exhaustive_after(1, [False, True]), ids=["written", "fastest"])
 def test_an_answer_in_time_reaches_its_client_and_the_queries_are_bounded(fastest_first, repeats_early):
     seen = Counter()
     for seed in SEEDS:

@@ -132,6 +132,7 @@ def outcome(settings, former=None):
     return loaded, (rules, loaded.notes, loaded.missing, loaded.warnings)
 
 
+@pytest.mark.exhaustive
 def test_any_series_of_edits_gives_the_result_of_a_fresh_start(settings, tmp_path):
     chance, loaded, accepted = random.Random(1), None, 0
     for _ in range(200):

@@ -133,6 +133,7 @@ async def test_a_whole_batch_that_finds_the_disk_full_loses_neither_the_old_stat
     assert on_disk(tmp_path) == memory.content()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("steps", [5, 40, 10_000], ids=["in the lookups", "in the zombies", "in the write"])
 async def test_a_whole_batch_that_is_cancelled_loses_nothing(tmp_path, steps):
     memory, store = Memory().fill(), Store(tmp_path)

@@ -387,6 +387,7 @@ for _ in sys.stdin:
 """
 
 
+@pytest.mark.exhaustive
 def test_after_kill_9_at_any_moment_the_next_open_sees_a_whole_batch_and_the_last_one(tmp_path):
     random = Random(9)
     command, pipe = [sys.executable, "-c", WRITERS, str(tmp_path)], subprocess.PIPE

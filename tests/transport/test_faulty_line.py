@@ -197,6 +197,7 @@ async def test_one_fault_costs_no_lookup(home, seed):
         await expect_answers(home.ask())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("devices", "pause", "wait"), [(1, 60, 1), (8, 60, 1), (4, 2, 1), (8, 2, 3.25)])
 async def test_connections_that_a_nat_forgot_cost_no_lookup(home, devices, pause, wait):
     await expect_answers(*home.ask_all(devices))
