@@ -14,11 +14,17 @@ from dnsproxy.sources.inputs import DEFAULT_CONFIG
 
 # The standard output of other commands stays as it is, because it may be a file's content, as with `learn`.
 _ADVISING_COMMANDS = {"allow", "audit", "check", "doctor", "domains", "reload", "status", "why"}
-# A command begins a line, a column or a quotation, or follows a label or `&&`. Its options end before `--`.
-# Comments are matched only to be skipped, because they may be part of a policy file.
 _COMMENT_OR_COMMAND = re.compile(
-    r"""(?<!\S)\#[ ].* | (?:^|(?<=`)|(?<=[ :&][ ]))(?<!Usage:[ ])
-    dnsproxy(?P<arguments>(?:[ ](?!--[ ])(?:'[^'\n]*'|[^\s'`#&|;()\x1b])+)+)""",
+    r"""
+    (?<!\S) \#[ ] .*                       # A comment is only skipped, since it may be part of a policy.
+    |
+    (?: ^ | (?<=`) | (?<=[ :&][ ]) )       # A command begins a line, quotation or column, or follows : or &&.
+    (?<!Usage:[ ]) dnsproxy
+    (?P<arguments> (?:
+        [ ] (?!--[ ])                      # Our options have to go before `--`.
+        (?: '[^'\n]*' | [^\s'`#&|;()\x1b] )+   # Outside of quotes, an operator or a colour ends the command.
+    )+ )
+    """,
     re.MULTILINE | re.VERBOSE,
 )
 _is_json_log = re.compile(r'(<\d>)?\{"').match  # For the journal, a line begins with its level.
