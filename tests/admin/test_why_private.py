@@ -34,11 +34,22 @@ async def test_the_log_names_each_address_once_and_only_ten(world):
         for address in ("0.0.0.0", "::", "93.184.216.34", private[0], *private):
             world.learn(CI, NAME, address)
     assert [line["address"] for line in lines] == private[:10]
+    assert ["further ones" in line["event"] for line in lines] == [False] * 9 + [True]
 
     world.now += 600
     with capture_logs() as lines:
-        world.learn(CI, NAME, "10.9.1.1")
-    assert [line["address"] for line in lines] == ["10.9.1.1"]
+        world.learn(CI, NAME, private[0])
+        world.learn(CI, NAME, private[10])
+    assert [line["address"] for line in lines] == [private[10]]
+
+
+async def test_one_answer_takes_one_line_of_the_log_in_any_order(world):
+    private = [f"10.9.0.{number}" for number in range(1, 13)]
+    with capture_logs() as lines:
+        world.learn(CI, NAME, *private)
+        world.learn(CI, NAME, *reversed(private))
+        world.learn(CI, NAME, "0.0.0.0", "10.9.1.1")
+    assert [line["address"] for line in lines] == ["10.9.0.1", "10.9.1.1"]
 
 
 @pytest.mark.parametrize(
