@@ -30,6 +30,18 @@ def test_other_endpoints_stay_as_they_were(run, tmp_path, use):
     assert "has not set up" in run(f"{use} --undo")
 
 
+@pytest.mark.parametrize("has_proxy", [False, True])
+def test_the_last_record_names_what_stays(run, has_proxy):
+    if has_proxy:
+        run("unit nginx")
+    run("dyndns --fqdn a.example.com")
+    run("dyndns --fqdn b.example.com")
+    assert len(run("dyndns --fqdn a.example.com --undo").splitlines()) == 1
+    said = run("dyndns --undo")
+    assert "truncate -s 0 /etc/dnsproxy/dyndns-password" in said
+    assert ("systemctl disable --now dnsproxy-dyndns" in said) == (not has_proxy)
+
+
 def test_edits_are_kept_and_a_typo_is_no_obstacle(run, tmp_path):
     run("unit php8.4-fpm")
     mine = tmp_path / UNITS / "php8.4-fpm.service.d/mine.conf"
