@@ -36,22 +36,28 @@ async def test_a_name_is_completed_only_if_a_program_has_found_it_so(tmp_path, t
     assert ("is denied" in found.answer) == (subject != "db.shop.svc.test")
 
 
+IN_FULL = "if shop is a namespace, allow its Service as web.shop.svc.cluster.local, with `cidrs`"
+
+
 @pytest.mark.parametrize(
-    ("name", "text", "may_be_service"),
+    ("name", "text", "hint"),
     [
-        ("web", "web", True),
-        ("web.shop", "web.shop:80", True),
-        ("web.shop", "", True),
-        ("web.shop.svc.cluster.local", "web.shop.svc.cluster.local", False),
-        ("www.example.org", "www.example.org", False),
+        ("web", "web", IN_FULL),
+        ("web.shop", "web.shop:80", IN_FULL),
+        ("web.shop", "", IN_FULL),
+        (
+            "web.shop.svc.cluster.local",
+            "web.shop.svc.cluster.local",
+            "a Service also needs `cidrs` with its address",
+        ),
+        ("www.example.org", "www.example.org", None),
     ],
 )
-async def test_a_denied_name_that_may_be_a_service_is_shown_in_full(name, text, may_be_service):
+async def test_a_denied_name_that_may_be_a_service_is_shown_in_full(name, text, hint):
     world = World(POLICY)
     for domain in ".shop.svc.cluster.local", ".svc.cluster.local", ".cluster.local", "":
         world.now += 0.001
         world.ask(name + domain, source="127.0.0.1")
     async with world.writing():
         evidence = (await why(world.state, text, HOST)).evidence
-    hint = "search   if you mean a Service, allow web.shop.svc.cluster.local instead"
-    assert [line for line in evidence if "Service" in line] == ([hint] if may_be_service else [])
+    assert [line for line in evidence if "Service" in line] == ([f"search   {hint}"] if hint else [])

@@ -111,3 +111,5 @@ def test_without_a_daemon_it_says_so_and_what_the_files_tell(dnsproxy, folder, m
         assert answer.startswith("dnsproxy is not running")
         assert shlex.split(advice) == ["dnsproxy", "run", "--config", str(folder / "dnsproxy.yaml")]
         assert evidence[-1].startswith(told)
+    _, out, _ = dnsproxy("why", "-c", folder / "dnsproxy.yaml", "-o", "json")
+    assert json.loads(out)["advice"] == advice

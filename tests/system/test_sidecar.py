@@ -89,6 +89,16 @@ def test_only_this_pod_is_restricted(cluster):
     assert cluster.get("crds")["items"] == []
 
 
+def test_the_advice_suits_a_service_and_a_config_map(cluster):
+    assert not connects(cluster, "web.shop", 8080)
+    assert "web.shop.svc.cluster.local, with `cidrs`" in " ".join(
+        in_sidecar(cluster, "why", "web.shop").split()
+    )
+    save = "dnsproxy allow example.net --save 2>&1"
+    said = cluster.kubectl("exec", "deploy/app", "-c", "dnsproxy", "--", "sh", "-c", save, check=False)
+    assert "ConfigMap" in said
+
+
 def test_a_killed_sidecar_loses_no_connection_or_address_and_opens_nothing(cluster):
     def sidecar():
         return the_pod(cluster)["status"]["initContainerStatuses"][1]
