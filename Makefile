@@ -41,7 +41,7 @@ test-exhaustive: $(VENV)/.dev ## further variants of the main tests, and those a
 	@tools/parts test
 	$(PYTEST) -m exhaustive
 
-test-kernel: parts $(VENV)/.dev ## the tests with real nftables that these two leave out, as root
+test-kernel: parts $(VENV)/.dev ## the tests with real nftables that test and test-exhaustive leave out, as root
 	$(PYTEST) -m "kernel and not smoke"
 
 # The code that these folders test uses no file, socket or process, so it is the same for every user.

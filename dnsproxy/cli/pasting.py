@@ -61,7 +61,7 @@ def _completed(found: re.Match[str], context: click.Context) -> str:
             options += [f"--{name}", str(path.absolute())]
         elif context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
             options += [f"--{name}", str(path)]
-    if not options and "--config" not in words:
+    if not options and "--config" not in words:  # With its own --config, it may still need the path below.
         return found[0]
     # In a clone, the user types .venv/bin/dnsproxy, and the shell does not know the bare name.
     needs_path = sys.argv[0].endswith("/dnsproxy") and not shutil.which("dnsproxy")

@@ -36,7 +36,7 @@ async def test_a_name_is_completed_only_if_a_program_has_found_it_so(tmp_path, t
     assert ("is denied" in found.answer) == (subject != "db.shop.svc.test")
 
 
-IN_FULL = "if shop is a namespace, allow its Service as web.shop.svc.cluster.local, with `cidrs`"
+IN_FULL = "if you mean a Service in the namespace shop, allow web.shop.svc.cluster.local, with `cidrs`"
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ IN_FULL = "if shop is a namespace, allow its Service as web.shop.svc.cluster.loc
         (
             "web.shop.svc.cluster.local",
             "web.shop.svc.cluster.local",
-            "a Service also needs `cidrs` with its address",
+            "if this is a Service, it also needs `cidrs` with its address",
         ),
         ("www.example.org", "www.example.org", None),
     ],

@@ -1,6 +1,7 @@
 """`init --undo` below a folder, and the steps of `init --now`."""
 
 import json
+import shlex
 from pathlib import Path
 
 import pytest
@@ -31,15 +32,23 @@ def test_other_endpoints_stay_as_they_were(run, tmp_path, use):
 
 
 @pytest.mark.parametrize("has_proxy", [False, True])
-def test_the_last_record_names_what_stays(run, has_proxy):
+def test_the_last_record_names_what_stays(run, tmp_path, has_proxy):
     if has_proxy:
         run("unit nginx")
     run("dyndns --fqdn a.example.com")
     run("dyndns --fqdn b.example.com")
     assert len(run("dyndns --fqdn a.example.com --undo").splitlines()) == 1
     said = run("dyndns --undo")
-    assert "truncate -s 0 /etc/dnsproxy/dyndns-password" in said
+    _, command = said.split("to erase the password: ")
+    assert shlex.split(command) == ["truncate", "-s", "0", f"{tmp_path}/etc/dnsproxy/dyndns-password"]
     assert ("systemctl disable --now dnsproxy-dyndns" in said) == (not has_proxy)
+
+
+def test_a_record_with_a_typo_keeps_the_service_and_the_password(run, tmp_path):
+    run("dyndns --fqdn a.example.com")
+    (tmp_path / POLICIES / "other.yaml").write_text("kind: Domain\nspec: [")
+    (line,) = run("dyndns --undo").splitlines()
+    assert line.startswith("moved")
 
 
 def test_edits_are_kept_and_a_typo_is_no_obstacle(run, tmp_path):
