@@ -91,10 +91,8 @@ def test_only_this_pod_is_restricted(cluster):
 
 def test_the_advice_suits_a_service_and_a_config_map(cluster):
     assert not connects(cluster, "web.shop", 8080)
-    assert "web.shop.svc.cluster.local, with `cidrs`" in " ".join(
-        in_sidecar(cluster, "why", "web.shop").split()
-    )
-    save = "dnsproxy allow example.net --save 2>&1"
+    assert "web.shop.svc.cluster.local, with `cidrs`" in in_sidecar(cluster, "why", "web.shop")
+    save = re.search("for good: (.*)", cluster.said)[1] + " 2>&1"
     said = cluster.kubectl("exec", "deploy/app", "-c", "dnsproxy", "--", "sh", "-c", save, check=False)
     assert "ConfigMap" in said
 
