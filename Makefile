@@ -160,7 +160,7 @@ deep: $(VENV)/.dev ## the tests with 100,000 examples for every property, and fu
 
 # It has an environment of its own. The development tools bring packages that structlog loads if it finds them,
 # so the daemon would start slower and take more memory than an installed one.
-bench: ## all figures of docs/performance.md, as root: up to an hour; BENCH=--quick has queries only
+bench: ## all figures of docs/performance.md, as root: about an hour; BENCH=--quick has queries only
 	@tools/parts system
 	@tools/parts bench
 	@$(MAKE) --silent $(VENV)/bench/.bench VENV=$(VENV)/bench

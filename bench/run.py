@@ -1,6 +1,6 @@
 """The CPU time, latency and memory of a query, ours beside other programs', in one run.
 
-    sudo make bench                          everything, in up to an hour
+    sudo make bench                          everything, in about an hour
     sudo make bench BENCH="--parts exec"     one part, see parts.py
     .venv/bin/python bench/run.py --scenario a --only dnsproxy,dnsdist
 
