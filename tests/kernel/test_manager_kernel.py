@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import resource
+import sys
 import time
 from itertools import pairwise
 
 import pytest
-from helpers.engine.fakes import Writer
+from helpers.engine.fakes import Writer, until
 from helpers.netns import network_namespace
 
 from dnsproxy.namemanager.writer import LARGEST
@@ -104,25 +106,34 @@ def test_a_client_that_learns_thousands_of_addresses_takes_no_new_name_from_othe
 @pytest.mark.deep
 @pytest.mark.timeout(3600)
 def test_memory_and_time_stay_flat_while_a_client_learns_ever_more_addresses():
-    """100,000 new addresses at 1,000 a second, more than twice as many as an endpoint may have."""
+    """100,000 new addresses, more than twice as many as an endpoint may have, at up to 1,000 a second."""
+
+    async def learn(writer, numbers):
+        """Ask for these names at once, and wait for the answers, so that a slow machine has no backlog."""
+        begun = writer.clock()
+        for number in numbers:
+            writer.ask(f"n{number}.example.com", (0x3C000000 + number).to_bytes(4))
+        await until(lambda: len(writer.answers) == len(numbers), step=0.005)
+        assert {each.wire for each in writer.answers.values()} == {b"answer"}, numbers
+        writer.answers.clear()
+        writer.ends.clear()
+        await asyncio.sleep(begun + len(numbers) / 1000 - writer.clock())
 
     async def scene(writer):
         writer.policy.memo.limit = 10_000  # so that this memory is full, too
-        begun, costs, memory, answered = writer.clock(), [], [], 0
-        for number in range(100_000):
-            if number % 10_000 == 0:
+        gc.collect()
+        costs, memory, blocks = [], [], []
+        for first in range(0, 100_000, 10):
+            if first % 10_000 == 0:
                 costs.append(time.process_time())
                 memory.append(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
-                answered += sum(each.wire == b"answer" for each in writer.answers.values())
-                writer.answers.clear()
-                writer.ends.clear()
-            writer.ask(f"n{number}.example.com", (0x3C000000 + number).to_bytes(4))
-            if number % 10 == 0:
-                await asyncio.sleep(max(0.0, begun + number / 1000 - writer.clock()))
+                blocks.append(sys.getallocatedblocks())
+            await learn(writer, range(first, first + 10))
         spent = [after - before for before, after in pairwise(costs)]
         assert max(spent[5:]) < 3 * max(spent[:4])  # since then, an address leaves for each that comes
         assert sum(spent[7:]) < 1.5 * sum(spent[5:7])
         assert memory[9] < 1.2 * memory[6]  # a name takes 1 KB: with all of them it would be 1.4
-        assert answered > 0.8 * 90_000  # on a busy machine; else nearly all
+        # An earlier test may have set the peak of this process, so the objects are counted too.
+        assert blocks[9] - blocks[6] < 0.1 * (blocks[3] - blocks[0])
 
     play(scene, zombies_per_endpoint=10_000)
