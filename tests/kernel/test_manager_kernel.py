@@ -113,7 +113,8 @@ def test_memory_and_time_stay_flat_while_a_client_learns_ever_more_addresses():
         begun = writer.clock()
         for number in numbers:
             writer.ask(f"n{number}.example.com", (0x3C000000 + number).to_bytes(4))
-        await until(lambda: len(writer.answers) == len(numbers), step=0.005)
+        async with asyncio.timeout(60):
+            await until(lambda: len(writer.answers) == len(numbers), step=0.005)
         assert {each.wire for each in writer.answers.values()} == {b"answer"}, numbers
         writer.answers.clear()
         writer.ends.clear()
@@ -121,7 +122,7 @@ def test_memory_and_time_stay_flat_while_a_client_learns_ever_more_addresses():
 
     async def scene(writer):
         writer.policy.memo.limit = 10_000  # so that this memory is full, too
-        gc.collect()
+        gc.collect()  # The garbage of earlier tests would count in the first samples.
         costs, memory, blocks = [], [], []
         for first in range(0, 100_000, 10):
             if first % 10_000 == 0:
@@ -134,6 +135,7 @@ def test_memory_and_time_stay_flat_while_a_client_learns_ever_more_addresses():
         assert sum(spent[7:]) < 1.5 * sum(spent[5:7])
         assert memory[9] < 1.2 * memory[6]  # a name takes 1 KB: with all of them it would be 1.4
         # An earlier test may have set the peak of this process, so the objects are counted too.
+        # They grow during the first 30,000 names, and must not grow after 60,000.
         assert blocks[9] - blocks[6] < 0.1 * (blocks[3] - blocks[0])
 
     play(scene, zombies_per_endpoint=10_000)
