@@ -44,11 +44,35 @@ def test_the_last_record_names_what_stays(run, tmp_path, has_proxy):
     assert ("systemctl disable --now dnsproxy-dyndns" in said) == (not has_proxy)
 
 
-def test_a_record_with_a_typo_keeps_the_service_and_the_password(run, tmp_path):
+RECORD = json.dumps(
+    {
+        "apiVersion": "dyndns.contrib.strato.com/v1alpha1",
+        "kind": "Domain",
+        "metadata": {"name": "b"},
+        "spec": {"fqdn": "b.example.com", "enabled": True, "password": {"credential": "dyndns-password"}},
+    }
+)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        pytest.param("kind: Domain\nspec: [", id="invalid YAML"),
+        pytest.param(RECORD.replace("Domain", "Domian"), id="a misspelt kind"),
+        pytest.param(f"apiVersion: v1\nkind: List\nitems: [{RECORD}]", id="in a List"),
+    ],
+)
+def test_another_record_keeps_the_service_and_the_password(run, tmp_path, text):
     run("dyndns --fqdn a.example.com")
-    (tmp_path / POLICIES / "other.yaml").write_text("kind: Domain\nspec: [")
+    (tmp_path / POLICIES / "other.yaml").write_text(text)
     (line,) = run("dyndns --undo").splitlines()
     assert line.startswith("moved")
+
+
+def test_a_record_that_is_commented_out_needs_no_password(run, tmp_path):
+    run("dyndns --fqdn a.example.com")
+    (tmp_path / POLICIES / "other.yaml").write_text(f"# {RECORD}\n")
+    assert "to erase the password" in run("dyndns --undo")
 
 
 def test_edits_are_kept_and_a_typo_is_no_obstacle(run, tmp_path):
