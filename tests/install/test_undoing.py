@@ -69,9 +69,10 @@ def test_another_record_keeps_the_service_and_the_password(run, tmp_path, text):
     assert line.startswith("moved")
 
 
-def test_a_record_that_is_commented_out_needs_no_password(run, tmp_path):
+@pytest.mark.parametrize(("file", "prefix"), [("other.yaml", "# "), (".hidden.yaml", "")])
+def test_a_record_that_the_daemon_does_not_read_needs_no_password(run, tmp_path, file, prefix):
     run("dyndns --fqdn a.example.com")
-    (tmp_path / POLICIES / "other.yaml").write_text(f"# {RECORD}\n")
+    (tmp_path / POLICIES / file).write_text(f"{prefix}{RECORD}\n")
     assert "to erase the password" in run("dyndns --undo")
 
 

@@ -135,7 +135,7 @@ def test_memory_and_time_stay_flat_while_a_client_learns_ever_more_addresses():
         assert sum(spent[7:]) < 1.5 * sum(spent[5:7])
         assert memory[9] < 1.2 * memory[6]  # a name takes 1 KB: with all of them it would be 1.4
         # An earlier test may have set the peak of this process, so the objects are counted too.
-        # They grow during the first 30,000 names, and must not grow after 60,000.
+        # They grow during the first 30,000 names, and hardly at all after 60,000.
         assert blocks[9] - blocks[6] < 0.1 * (blocks[3] - blocks[0])
 
     play(scene, zombies_per_endpoint=10_000)
