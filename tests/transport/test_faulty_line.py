@@ -406,7 +406,6 @@ async def test_a_slow_answer_within_the_timeout_arrives(home, delay):
     for later in home.front.connections[len(asked) :]:  # A repeat would take as long again.
         faults.forget(later, b"")
     home.front.is_open.set()
-    await home.skip(2, step=0.0005)
     await expect_answers(inbox)
 
 
@@ -418,6 +417,4 @@ async def test_https_works_after_its_module_could_not_be_loaded(home, monkeypatc
             home.ask()
             await home.skip(5, step=0.005)
     await home.skip(30)
-    inbox = home.ask()
-    await home.skip(5, step=0.001)
-    await expect_answers(inbox)
+    await expect_answers(home.ask())
