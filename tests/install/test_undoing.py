@@ -76,6 +76,33 @@ def test_a_record_that_the_daemon_does_not_read_needs_no_password(run, tmp_path,
     assert "to erase the password" in run("dyndns --undo")
 
 
+@pytest.mark.parametrize(
+    ("file", "text", "expected"),
+    [
+        (".hidden.yaml", RECORD, "placeholder.yaml"),
+        ("kustomization.yaml", "resources: []", "placeholder.yaml"),
+        ("package.json", "{}", "placeholder.yaml"),
+        ("other.yaml", RECORD, "other.yaml"),
+    ],
+)
+def test_the_daemon_has_a_file_to_read_after_the_last_policy_is_gone(run, tmp_path, file, text, expected):
+    run("unit php8.4-fpm")
+    (tmp_path / POLICIES / file).write_text(text)
+    run("unit php8.4-fpm --undo")
+    assert [path for path, _ in inputs.texts([tmp_path / POLICIES])] == [str(tmp_path / POLICIES / expected)]
+
+
+@pytest.mark.parametrize("has_placeholder", [False, True])
+def test_an_unreadable_file_does_not_count_as_a_policy_that_stays(run, tmp_path, has_placeholder):
+    run("unit php8.4-fpm")
+    placeholder = tmp_path / POLICIES / "placeholder.yaml"
+    if has_placeholder:
+        placeholder.write_text("# edited\n")
+    (tmp_path / POLICIES / "broken.yaml").symlink_to("missing")
+    run("unit php8.4-fpm --undo")
+    assert (placeholder.read_text() == "# edited\n") == has_placeholder
+
+
 def test_edits_are_kept_and_a_typo_is_no_obstacle(run, tmp_path):
     run("unit php8.4-fpm")
     mine = tmp_path / UNITS / "php8.4-fpm.service.d/mine.conf"
