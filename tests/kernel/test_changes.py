@@ -6,11 +6,14 @@ import random
 from contextlib import closing
 
 import pytest
+from helpers.patience import until
 from helpers.router.embedded_router import API, TENANT, WWW, allowing, endpoint, with_daemon
 
 from dnsproxy.daemon.handover import Handover
+from dnsproxy.errors import SetError
 from dnsproxy.firewall.elements import endpoint_set
 from dnsproxy.firewall.maps import is_fixed, shape
+from dnsproxy.namemanager.courier import Courier
 
 pytestmark = pytest.mark.kernel
 
@@ -101,6 +104,72 @@ async def test_a_repair_deletes_a_set_that_a_crash_has_left_behind(router):
     await router.proxy.manager.writer.sets.ensure([stray])
     await router.proxy.manager.resync()
     assert router.listed("set") == before
+
+
+@with_daemon
+async def test_rules_that_are_replaced_before_they_are_loaded_leave_no_set_behind(router, monkeypatch):
+    manager = router.proxy.manager
+    await router.publish(allowing("www.test", "api.test:443"))
+    with_port = router.proxy.rules.force
+    await router.publish(allowing("www.test"))
+    without_port = router.proxy.rules.force
+    before = await table_of(router)
+
+    def enforce_before_next_call(rules, owner, method):
+        original = getattr(owner, method)
+
+        def call(*arguments):
+            monkeypatch.setattr(owner, method, original)
+            manager.enforce(rules)
+            return original(*arguments)
+
+        monkeypatch.setattr(owner, method, call)
+
+    manager.enforce(with_port)
+    manager.enforce(without_port)
+    # The port comes back while that change is prepared, and goes again while its chains are loaded.
+    enforce_before_next_call(with_port, Courier, "judge_all")
+    enforce_before_next_call(without_port, manager.governor, "enforce")
+    await manager.in_force()
+    assert await table_of(router) == before
+
+
+@with_daemon
+async def test_a_grant_that_is_revoked_while_its_sets_are_made_leaves_no_trace(router, monkeypatch):
+    manager, grants = router.proxy.manager, router.proxy.rules.grants
+    await router.publish(allowing("www.test:80"))
+    await router.resolve("www.test")
+    before = await table_of(router)
+    ensure, reached, free = manager.writer.sets.ensure, asyncio.Event(), asyncio.Event()
+
+    async def ensure_later(specs):
+        reached.set()
+        await free.wait()
+        return await ensure(specs)
+
+    monkeypatch.setattr(manager.writer.sets, "ensure", ensure_later)
+    granting = asyncio.create_task(grants.add("default/tenant", "www.test", 443, 600, "test"))
+    await reached.wait()
+    revoking = asyncio.create_task(grants.revoke(*grants, "test"))
+    await until(lambda: not router.proxy.rules.force.policy.timed)
+    free.set()
+    await asyncio.gather(granting, revoking)
+    assert await table_of(router) == before
+
+    # The next grant has to make the sets again before it writes to them.
+    original_commit, refusals = manager.writer.sets.commit, []
+
+    async def commit(*changes):
+        try:
+            return await original_commit(*changes)
+        except SetError as error:
+            refusals.append(error)
+            raise
+
+    monkeypatch.setattr(manager.writer.sets, "commit", commit)
+    await grants.add("default/tenant", "www.test", 443, 600, "test")
+    assert router.reaches(WWW)
+    assert refusals == []
 
 
 async def table_of(router):
