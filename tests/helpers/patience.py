@@ -27,3 +27,16 @@ async def until(condition):
     async with asyncio.timeout(PATIENCE):
         while not condition():  # noqa: ASYNC110 - many conditions have no event
             await asyncio.sleep(0)
+
+
+def hold_calls(monkeypatch, owner, method):
+    """Return an event that is set when an async method is called, and one that lets its calls go on."""
+    original, reached, free = getattr(owner, method), asyncio.Event(), asyncio.Event()
+
+    async def call_later(*arguments):
+        reached.set()
+        await free.wait()
+        return await original(*arguments)
+
+    monkeypatch.setattr(owner, method, call_later)
+    return reached, free

@@ -6,7 +6,7 @@ import random
 from contextlib import closing
 
 import pytest
-from helpers.patience import until
+from helpers.patience import hold_calls, until
 from helpers.router.embedded_router import API, TENANT, WWW, allowing, endpoint, with_daemon
 
 from dnsproxy.daemon.handover import Handover
@@ -140,14 +140,7 @@ async def test_a_grant_that_is_revoked_while_its_sets_are_made_leaves_no_trace(r
     await router.publish(allowing("www.test:80"))
     await router.resolve("www.test")
     before = await table_of(router)
-    ensure, reached, free = manager.writer.sets.ensure, asyncio.Event(), asyncio.Event()
-
-    async def ensure_later(specs):
-        reached.set()
-        await free.wait()
-        return await ensure(specs)
-
-    monkeypatch.setattr(manager.writer.sets, "ensure", ensure_later)
+    reached, free = hold_calls(monkeypatch, manager.writer.sets, "ensure")
     granting = asyncio.create_task(grants.add("default/tenant", "www.test", 443, 600, "test"))
     await reached.wait()
     revoking = asyncio.create_task(grants.revoke(*grants, "test"))

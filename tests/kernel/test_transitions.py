@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from helpers.patience import until
+from helpers.patience import hold_calls, until
 from helpers.router.embedded_router import (
     API,
     WWW,
@@ -34,16 +34,7 @@ def after_each_transaction(monkeypatch, probe):
 
 def hold_chains(router, monkeypatch):
     """Return an event that is set when chains are to be written, and one that lets that go on."""
-    plane, reached, free = router.proxy.manager.governor.firewall, asyncio.Event(), asyncio.Event()
-    enforce = plane.enforce
-
-    async def enforce_later(force):
-        reached.set()
-        await free.wait()
-        await enforce(force)
-
-    monkeypatch.setattr(plane, "enforce", enforce_later)
-    return reached, free
+    return hold_calls(monkeypatch, router.proxy.manager.governor.firewall, "enforce")
 
 
 async def begin_to_publish(router, policies):
@@ -109,6 +100,66 @@ async def test_a_new_name_does_not_overtake_an_earlier_denial(router, monkeypatc
     free.set()
     await asyncio.gather(first, second, query)
     assert results == {False}
+
+
+@with_daemon
+async def test_a_set_that_is_dropped_and_needed_again_does_not_overtake_a_denial(router, monkeypatch):
+    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    await router.publish(allowing("api.test:80"))
+    await router.resolve("api.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
+    reached, free = hold_chains(router, monkeypatch)
+    first = await begin_to_publish(router, allowing("api.test:80", "www.test"))
+    await reached.wait()
+    second = await begin_to_publish(router, allowing("www.test"))
+    third = await begin_to_publish(router, allowing("api.test:443") + denial)
+    free.set()
+    await asyncio.gather(first, second, third)
+    assert results == {False}
+
+
+@with_daemon
+async def test_a_name_that_comes_while_its_set_is_made_does_not_overtake_a_denial(router, monkeypatch):
+    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    await router.publish(allowing("api.test:80"))
+    await router.resolve("api.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
+    reached, free = hold_calls(monkeypatch, router.proxy.manager.writer.sets, "ensure")
+    first = await begin_to_publish(router, allowing("api.test:80", "www.test"))
+    await reached.wait()
+    second = await begin_to_publish(router, allowing("api.test") + denial)
+    free.set()
+    await asyncio.gather(first, second)
+    assert results == {False}
+
+
+@with_daemon
+async def test_a_set_that_is_needed_again_while_it_is_deleted_refuses_nothing(router, monkeypatch):
+    await router.publish(allowing("www.test:443"))
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    reached, free = hold_chains(router, monkeypatch)
+    first = await begin_to_publish(router, allowing("www.test"))
+    await reached.wait()
+    second = await begin_to_publish(router, allowing("www.test:443"))
+    free.set()
+    await asyncio.gather(first, second)
+    assert results == {True}
+
+
+@with_daemon
+async def test_a_name_that_moves_to_a_set_that_was_dropped_meanwhile_is_never_refused(router, monkeypatch):
+    await router.publish(allowing("www.test"))
+    await router.resolve("www.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(WWW))
+    reached, free = hold_chains(router, monkeypatch)
+    first = await begin_to_publish(router, allowing("www.test", "api.test:80"))
+    await reached.wait()
+    second = await begin_to_publish(router, allowing("www.test"))
+    third = await begin_to_publish(router, allowing("www.test:443"))
+    free.set()
+    await asyncio.gather(first, second, third)
+    assert results == {True}
 
 
 @with_daemon
