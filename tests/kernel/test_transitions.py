@@ -1,6 +1,7 @@
 """Verdicts between two transactions of a change."""
 
 import asyncio
+import time
 from dataclasses import replace
 
 import pytest
@@ -15,6 +16,8 @@ from helpers.router.embedded_router import (
     with_daemon,
 )
 
+from dnsproxy.daemon.moves import keeping_addresses
+from dnsproxy.namemanager.plan import Plan
 from dnsproxy.nftables.connection import Connection
 
 pytestmark = pytest.mark.kernel
@@ -120,6 +123,22 @@ async def test_a_set_that_is_dropped_and_needed_again_does_not_overtake_a_denial
 
 @with_daemon
 async def test_a_name_that_comes_while_its_set_is_made_does_not_overtake_a_denial(router, monkeypatch):
+    await assert_denial_holds_while_set_is_made(router, monkeypatch)
+
+
+@with_daemon
+async def test_an_address_that_a_reload_keeps_does_not_overtake_a_later_denial(router, monkeypatch):
+    enforce = Plan.enforce
+
+    def enforce_as_a_reload_does(plan, force):
+        with keeping_addresses(router.proxy.exchange, plan, time.monotonic()):
+            return enforce(plan, force)
+
+    monkeypatch.setattr(Plan, "enforce", enforce_as_a_reload_does)
+    await assert_denial_holds_while_set_is_made(router, monkeypatch)
+
+
+async def assert_denial_holds_while_set_is_made(router, monkeypatch):
     denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
     await router.publish(allowing("api.test:80"))
     await router.resolve("api.test")
