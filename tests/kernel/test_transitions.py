@@ -8,6 +8,7 @@ import pytest
 from helpers.patience import hold_calls, until
 from helpers.router.embedded_router import (
     API,
+    TENANT,
     WWW,
     allowing,
     endpoint,
@@ -21,6 +22,14 @@ from dnsproxy.namemanager.plan import Plan
 from dnsproxy.nftables.connection import Connection
 
 pytestmark = pytest.mark.kernel
+
+with_any_senders = pytest.mark.parametrize(
+    "endpoints", [None, [endpoint("tenant", TENANT, "10.0.0.99")]], ids=["same senders", "other senders"]
+)
+
+
+def denying(address):
+    return statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{address}/32"]}]))
 
 
 def after_each_transaction(monkeypatch, probe):
@@ -40,8 +49,20 @@ def hold_chains(router, monkeypatch):
     return hold_calls(monkeypatch, router.proxy.manager.governor.firewall, "enforce")
 
 
-async def begin_to_publish(router, policies):
-    former, task = router.proxy.rules.force, asyncio.create_task(router.publish(policies))
+def publish_as_reloads(router, monkeypatch):
+    """Let clients keep their addresses through each change, as they do if it comes from the files."""
+    enforce = Plan.enforce
+
+    def enforce_as_a_reload_does(plan, force):
+        with keeping_addresses(router.proxy.exchange, plan, time.monotonic()):
+            return enforce(plan, force)
+
+    monkeypatch.setattr(Plan, "enforce", enforce_as_a_reload_does)
+
+
+async def begin_to_publish(router, policies, endpoints=None):
+    former = router.proxy.rules.force
+    task = asyncio.create_task(router.publish(policies, endpoints=endpoints))
     await until(lambda: router.proxy.rules.force is not former)
     return task
 
@@ -91,7 +112,7 @@ async def test_a_change_that_comes_during_another_one_refuses_nothing(router, mo
 @with_daemon
 async def test_a_new_name_does_not_overtake_an_earlier_denial(router, monkeypatch):
     names = allowing("www.test:443")
-    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    denial = denying(API)
     await router.publish(names)
     results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
     _, free = hold_chains(router, monkeypatch)
@@ -107,7 +128,7 @@ async def test_a_new_name_does_not_overtake_an_earlier_denial(router, monkeypatc
 
 @with_daemon
 async def test_a_set_that_is_dropped_and_needed_again_does_not_overtake_a_denial(router, monkeypatch):
-    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    denial = denying(API)
     await router.publish(allowing("api.test:80"))
     await router.resolve("api.test")
     results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
@@ -121,35 +142,58 @@ async def test_a_set_that_is_dropped_and_needed_again_does_not_overtake_a_denial
     assert results == {False}
 
 
+@pytest.mark.parametrize("is_reload", [False, True], ids=["source", "reload"])
+@with_any_senders
 @with_daemon
-async def test_a_name_that_comes_while_its_set_is_made_does_not_overtake_a_denial(router, monkeypatch):
-    await assert_denial_holds_while_set_is_made(router, monkeypatch)
-
-
-@with_daemon
-async def test_an_address_that_a_reload_keeps_does_not_overtake_a_later_denial(router, monkeypatch):
-    enforce = Plan.enforce
-
-    def enforce_as_a_reload_does(plan, force):
-        with keeping_addresses(router.proxy.exchange, plan, time.monotonic()):
-            return enforce(plan, force)
-
-    monkeypatch.setattr(Plan, "enforce", enforce_as_a_reload_does)
-    await assert_denial_holds_while_set_is_made(router, monkeypatch)
-
-
-async def assert_denial_holds_while_set_is_made(router, monkeypatch):
-    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+async def test_a_name_that_comes_while_its_set_is_made_does_not_overtake_a_denial(
+    router, monkeypatch, is_reload, endpoints
+):
+    if is_reload:
+        publish_as_reloads(router, monkeypatch)
     await router.publish(allowing("api.test:80"))
     await router.resolve("api.test")
     results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
     reached, free = hold_calls(monkeypatch, router.proxy.manager.writer.sets, "ensure")
     first = await begin_to_publish(router, allowing("api.test:80", "www.test"))
     await reached.wait()
-    second = await begin_to_publish(router, allowing("api.test") + denial)
+    second = await begin_to_publish(router, allowing("api.test") + denying(API), endpoints)
     free.set()
     await asyncio.gather(first, second)
     assert results == {False}
+
+
+@with_any_senders
+@with_daemon
+async def test_a_reload_keeps_an_address_while_another_one_is_denied(router, monkeypatch, endpoints):
+    publish_as_reloads(router, monkeypatch)
+    await router.publish(allowing("api.test:443"))
+    await router.resolve("api.test")
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
+    reached, free = hold_calls(monkeypatch, router.proxy.manager.writer.sets, "ensure")
+    first = await begin_to_publish(router, allowing("api.test"))
+    await reached.wait()
+    second = await begin_to_publish(router, allowing("api.test") + denying(WWW), endpoints)
+    free.set()
+    await asyncio.gather(first, second)
+    assert results == {True}
+
+
+@pytest.mark.parametrize("is_added", [True, False], ids=["added", "removed"])
+@with_any_senders
+@with_daemon
+async def test_a_reload_of_a_port_together_with_its_denial_changes_no_verdict(
+    router, monkeypatch, is_added, endpoints
+):
+    publish_as_reloads(router, monkeypatch)
+    narrow = allowing("www.test:443", "api.test:80")
+    wide = allowing("www.test:443", "api.test:80", "api.test:443") + denying(API)
+    before, after = (narrow, wide) if is_added else (wide, narrow)
+    await router.publish(before)
+    await router.resolve("www.test")
+    await router.resolve("api.test")
+    results = after_each_transaction(monkeypatch, lambda: (router.reaches(WWW), router.reaches(API)))
+    await router.publish(after, endpoints=endpoints)
+    assert results == {(True, False)}
 
 
 @with_daemon
@@ -215,7 +259,7 @@ def test_a_start_on_an_empty_ruleset_never_refuses_a_learned_address(router, mon
 
 @with_daemon
 async def test_a_name_and_its_denial_that_come_and_go_together_open_nothing(router, monkeypatch):
-    denial = statements(policy_text("tenant", "denial", egressDeny=[{"toCIDR": [f"{API}/32"]}]))
+    denial = denying(API)
     await router.publish(allowing("*.test:443") + denial)
     await router.resolve("api.test")
     results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
