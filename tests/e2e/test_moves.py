@@ -351,6 +351,38 @@ def test_a_unit_and_a_user_that_trade_endpoints_keep_their_addresses(tmp_path):
         assert (connects(place.job, of_user), connects(place.job, of_unit)) == (False, True)
 
 
+# While the file `hold` exists, the chains do not switch.
+HELD_SWITCH = """
+import asyncio, os, structlog
+from dnsproxy.namemanager.governor import Governor
+
+async def enforce(self, force, real=Governor.enforce):
+    while os.path.exists("{hold}"):
+        structlog.get_logger().warning("the switch is held")
+        await asyncio.sleep(0.05)
+    await real(self, force)
+
+Governor.enforce = enforce
+"""
+
+
+def test_a_user_who_leaves_an_endpoint_does_not_get_its_new_ports(tmp_path):
+    with unit_site.unit_site(tmp_path, started=False) as place, ThreadPoolExecutor() as pool:
+        hold = place.directory / "hold"
+        place.start(patch=HELD_SWITCH.format(hold=hold))
+        unit_site.change(place, alice={"allow": ["alice.test:80"]})
+        address = unit_site.look_up(place.alice, "alice.test")
+        hold.touch()
+        alice = {"users": [unit_site.ALICE_ID + 1], "allow": ["alice.test:443"]}
+        reload = pool.submit(unit_site.change, place, alice=alice, web={"users": [unit_site.ALICE_ID]})
+        place.await_log("the switch is held")
+        connected_before_switch = connects(place.alice, address)
+        hold.unlink()
+        reload.result()
+        assert not connected_before_switch
+        assert not connects(place.alice, address)
+
+
 # This copy lasts until an answer has waited for twice `sets.hold`, or has failed.
 SLOW_COPY = """
 import time

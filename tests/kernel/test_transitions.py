@@ -49,11 +49,13 @@ def hold_chains(router, monkeypatch):
     return hold_calls(monkeypatch, router.proxy.manager.governor.firewall, "enforce")
 
 
-def publish_as_reloads(router, monkeypatch):
+def publish_as_reloads(router, monkeypatch, *, once=False):
     """Let clients keep their addresses through each change, as they do if it comes from the files."""
     enforce = Plan.enforce
 
     def enforce_as_a_reload_does(plan, force):
+        if once:
+            monkeypatch.setattr(Plan, "enforce", enforce)
         with keeping_addresses(router.proxy.exchange, plan, time.monotonic()):
             return enforce(plan, force)
 
@@ -65,6 +67,16 @@ async def begin_to_publish(router, policies, endpoints=None):
     task = asyncio.create_task(router.publish(policies, endpoints=endpoints))
     await until(lambda: router.proxy.rules.force is not former)
     return task
+
+
+async def publish_overlapping(router, monkeypatch, first, second, endpoints=None):
+    """Publish the second policies, with the endpoints, while the new sets of the first ones are made."""
+    reached, free = hold_calls(monkeypatch, router.proxy.manager.writer.sets, "ensure")
+    first_change = await begin_to_publish(router, first)
+    await reached.wait()
+    second_change = await begin_to_publish(router, second, endpoints)
+    free.set()
+    await asyncio.gather(first_change, second_change)
 
 
 @with_daemon
@@ -153,29 +165,35 @@ async def test_a_name_that_comes_while_its_set_is_made_does_not_overtake_a_denia
     await router.publish(allowing("api.test:80"))
     await router.resolve("api.test")
     results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
-    reached, free = hold_calls(monkeypatch, router.proxy.manager.writer.sets, "ensure")
-    first = await begin_to_publish(router, allowing("api.test:80", "www.test"))
-    await reached.wait()
-    second = await begin_to_publish(router, allowing("api.test") + denying(API), endpoints)
-    free.set()
-    await asyncio.gather(first, second)
+    first, second = allowing("api.test:80", "www.test"), allowing("api.test") + denying(API)
+    await publish_overlapping(router, monkeypatch, first, second, endpoints)
     assert results == {False}
 
 
-@with_any_senders
 @with_daemon
-async def test_a_reload_keeps_an_address_while_another_one_is_denied(router, monkeypatch, endpoints):
+async def test_a_reload_does_not_overtake_a_later_denial_of_a_translated_address(router, monkeypatch):
+    backend = "20.200.0.9"
+    chain = f"type nat hook prerouting priority dstnat; ip daddr {API} dnat to {backend};"
+    router.namespace.run("nft", f"table ip service {{ chain prerouting {{ {chain} }}; }}")
+    await router.publish(allowing("api.test:80"))
+    await router.resolve("api.test")
+    # A reload that brings such a denial itself can open the port (docs/design/moves.md).
+    publish_as_reloads(router, monkeypatch, once=True)
+    results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
+    first, second = allowing("api.test:80", "www.test"), allowing("api.test") + denying(backend)
+    await publish_overlapping(router, monkeypatch, first, second)
+    assert results == {False}
+
+
+@with_daemon
+async def test_a_reload_spares_no_revoked_element_for_a_denial_that_returns_later(router, monkeypatch):
     publish_as_reloads(router, monkeypatch)
-    await router.publish(allowing("api.test:443"))
+    await router.publish(allowing("api.test:80", "api.test:443") + denying(API))
     await router.resolve("api.test")
     results = after_each_transaction(monkeypatch, lambda: router.reaches(API))
-    reached, free = hold_calls(monkeypatch, router.proxy.manager.writer.sets, "ensure")
-    first = await begin_to_publish(router, allowing("api.test"))
-    await reached.wait()
-    second = await begin_to_publish(router, allowing("api.test") + denying(WWW), endpoints)
-    free.set()
-    await asyncio.gather(first, second)
-    assert results == {True}
+    names = allowing("api.test:80", "www.test")
+    await publish_overlapping(router, monkeypatch, names, names + denying(API))
+    assert results == {False}
 
 
 @pytest.mark.parametrize("is_added", [True, False], ids=["added", "removed"])
