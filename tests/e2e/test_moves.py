@@ -375,11 +375,12 @@ def test_a_user_who_leaves_an_endpoint_does_not_get_its_new_ports(tmp_path):
         hold.touch()
         alice = {"users": [unit_site.ALICE_ID + 1], "allow": ["alice.test:443"]}
         reload = pool.submit(unit_site.change, place, alice=alice, web={"users": [unit_site.ALICE_ID]})
-        place.await_log("the switch is held")
-        connected_before_switch = connects(place.alice, address)
-        hold.unlink()
+        try:
+            place.await_log("the switch is held")
+            assert not connects(place.alice, address)
+        finally:
+            hold.unlink()
         reload.result()
-        assert not connected_before_switch
         assert not connects(place.alice, address)
 
 

@@ -23,7 +23,7 @@ from dnsproxy.nftables.connection import Connection
 
 pytestmark = pytest.mark.kernel
 
-with_any_senders = pytest.mark.parametrize(
+with_same_and_other_senders = pytest.mark.parametrize(
     "endpoints", [None, [endpoint("tenant", TENANT, "10.0.0.99")]], ids=["same senders", "other senders"]
 )
 
@@ -50,7 +50,7 @@ def hold_chains(router, monkeypatch):
 
 
 def publish_as_reloads(router, monkeypatch, *, once=False):
-    """Let clients keep their addresses through each change, as they do if it comes from the files."""
+    """Let clients keep their addresses as in a reload: through each change, or with `once` the next one."""
     enforce = Plan.enforce
 
     def enforce_as_a_reload_does(plan, force):
@@ -155,7 +155,7 @@ async def test_a_set_that_is_dropped_and_needed_again_does_not_overtake_a_denial
 
 
 @pytest.mark.parametrize("is_reload", [False, True], ids=["source", "reload"])
-@with_any_senders
+@with_same_and_other_senders
 @with_daemon
 async def test_a_name_that_comes_while_its_set_is_made_does_not_overtake_a_denial(
     router, monkeypatch, is_reload, endpoints
@@ -183,6 +183,8 @@ async def test_a_reload_does_not_overtake_a_later_denial_of_a_translated_address
     first, second = allowing("api.test:80", "www.test"), allowing("api.test") + denying(backend)
     await publish_overlapping(router, monkeypatch, first, second)
     assert results == {False}
+    await router.publish(allowing("api.test"))
+    assert router.reaches(API)
 
 
 @with_daemon
@@ -197,7 +199,7 @@ async def test_a_reload_spares_no_revoked_element_for_a_denial_that_returns_late
 
 
 @pytest.mark.parametrize("is_added", [True, False], ids=["added", "removed"])
-@with_any_senders
+@with_same_and_other_senders
 @with_daemon
 async def test_a_reload_of_a_port_together_with_its_denial_changes_no_verdict(
     router, monkeypatch, is_added, endpoints
