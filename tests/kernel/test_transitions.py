@@ -198,21 +198,39 @@ async def test_a_reload_spares_no_revoked_element_for_a_denial_that_returns_late
     assert results == {False}
 
 
+@pytest.mark.parametrize("ports", [":443", ""], ids=["one port", "all ports"])
 @pytest.mark.parametrize("is_added", [True, False], ids=["added", "removed"])
 @with_same_and_other_senders
 @with_daemon
 async def test_a_reload_of_a_port_together_with_its_denial_changes_no_verdict(
-    router, monkeypatch, is_added, endpoints
+    router, monkeypatch, ports, is_added, endpoints
 ):
     publish_as_reloads(router, monkeypatch)
-    narrow = allowing("www.test:443", "api.test:80")
-    wide = allowing("www.test:443", "api.test:80", "api.test:443") + denying(API)
+    narrow = allowing(f"www.test{ports}", "api.test:80")
+    wide = allowing(f"www.test{ports}", "api.test:80", f"api.test{ports}") + denying(API)
     before, after = (narrow, wide) if is_added else (wide, narrow)
     await router.publish(before)
     await router.resolve("www.test")
     await router.resolve("api.test")
     results = after_each_transaction(monkeypatch, lambda: (router.reaches(WWW), router.reaches(API)))
     await router.publish(after, endpoints=endpoints)
+    assert results == {(True, False)}
+
+
+@with_daemon
+async def test_endpoints_that_trade_names_keep_the_other_ports_of_a_denied_address(router, monkeypatch):
+    async def publish(own, other):
+        policies = statements(
+            policy_text(own, "own", allow=["api.test"], deny=[f"{API}:25"]),
+            policy_text(other, "other", allow=["www.test"]),
+        )
+        await router.publish(policies, endpoints=[endpoint(own, TENANT), endpoint(other, "10.0.0.99")])
+
+    publish_as_reloads(router, monkeypatch)
+    await publish("red", "green")
+    await router.resolve("api.test")
+    results = after_each_transaction(monkeypatch, lambda: (router.reaches(API), router.reaches(API, 25)))
+    await publish("green", "red")
     assert results == {(True, False)}
 
 
