@@ -388,6 +388,8 @@ def test_a_client_is_found_by_name_and_by_address():
         ({"port": (1, 8), "opens": None}, "ping -c 1 -- -x.test"),
         ({"reply": Reply()}, "dig -q -x.test ANY"),
         ({"reply": Reply("SERVFAIL"), "servers": ("192.0.2.53:53",)}, "dig @192.0.2.53 -q -x.test"),
+        ({"reply": Reply("SERVFAIL"), "servers": ("127.0.0.1:5335",)}, "dig @127.0.0.1 -p 5335 -q -x.test"),
+        ({"reply": Reply("SERVFAIL"), "servers": ("[::1]:5335",)}, "dig @::1 -p 5335 -q -x.test"),
         ({"reply": Reply("SERVFAIL", bogus=True)}, "delv -q -x.test"),
         ({"reply": Reply(), "name": "a`id`.test"}, "dig 'a`id`.test' ANY"),
     ],
