@@ -173,11 +173,18 @@ def test_tailscale_without_systemd_resolved(site):
     site.assert_host_keeps(PUBLIC, "nas")
 
 
-def test_a_bridge_that_docker_shares_with_other_machines(site):
+def test_only_init_docker_wakes_the_engine_and_finds_a_bridge_that_it_shares(site):
     site.sh("""
         ip link add shared up type bridge; ip tuntap add guest mode tap; ip link set guest master shared
         docker network create --opt com.docker.network.bridge.name=shared shared
     """)
+    # docker.socket still listens, so any request to the engine would start it.
+    site.sh("systemctl stop docker.service; systemctl is-active docker.socket")
+    site.sh(
+        "dnsproxy init dyndns --fqdn home.example.de --root /root/preview; dnsproxy init host --root /root/preview"
+    )
+    assert not site.succeeds("systemctl", "is-active", "docker.service")
+
     line = site.sh("dnsproxy init docker", code=2).splitlines()[-1]
     assert not site.succeeds("test", "-e", "/etc/dnsproxy")
     site.write("/etc/dnsproxy/policies.d/others.yaml", line.replace("NETWORK", "192.168.5.0/24"))
