@@ -1,4 +1,4 @@
-# The prompt of the tour's shell, and its four commands.
+# The prompt of the tour's shell, and its commands.
 PS1='tour$ '
 
 # on MACHINE COMMAND...: runs a command on laptop, runner or internet.
@@ -31,11 +31,19 @@ disconnect() {
     rm ~/connections
 }
 
+# waiting_for WHAT: says what the tour waits for, and pauses. The line goes with the end of the pause.
+waiting_for() {
+    local line="$(date +%T) waiting for $1"
+    printf '%s' "$line" >&2
+    sleep 2
+    printf '\r%*s\r' "${#line}" '' >&2
+}
+
 # await TEXT COMMAND...: repeats a command until its output has the text, and prints that output.
 await() {
     local output
     until output=$("${@:2}" 2>&1); [[ $output = *"$1"* ]]; do
-        sleep 2
+        waiting_for "\"$1\" from $2, which can take a few minutes"
     done
     echo "$output"
 }

@@ -77,7 +77,8 @@ class Terminal:
 
 
 def comparable(output):
-    """Leave out the time until an expiry, and the spacing, which differs between versions of nft."""
+    """Leave out times, erased lines, and the spacing, which differs between versions of nft."""
+    output = re.sub(r"[\d:]{8} waiting for .*? {20,}", "", output)
     return re.sub(r"\bin \d+ (s|h)\b|\b\d+ s ago\b|just now", "TIME", output).split()
 
 
@@ -148,6 +149,7 @@ def test_ctrl_c_ends_the_start_or_a_wait_and_nothing_else(machine, terminal):
     terminal.run("connect laptop video.test")
     terminal.type("await never true\n")
     wait_for(lambda: machine.succeeds("pgrep", "-fx", "sleep 2"), "the wait")
+    terminal.read_until('waiting for "never" from true')
     terminal.type("\x03")
     terminal.read_until(INSIDE)
 
