@@ -197,6 +197,14 @@ def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
     assert "NXDOMAIN" in host.sh(f"dig @127.0.0.1 {OTHER}")
     assert reaches(host, OTHER) == [True]
 
+    def paste(command, **options):
+        return follow(host, f"{{ {second_terminal} }} >/dev/null; cd /; {command}", **options)
+
+    assert paste("dnsproxy check").rstrip().endswith(": ok")
+    assert "/etc/dnsproxy/dnsproxy.yaml" not in paste("dnsproxy doctor 2>&1", check=False)
+    paste(re.search("for good: (.*)", paste(f"dnsproxy why {OTHER}", check=False))[1])
+    assert SITES[OTHER] in host.sh(f"dig @127.0.0.1 {OTHER} >/dev/null; nft list set inet allowlist allowed4")
+
 
 def test_the_image_can_take_the_place_of_the_daemon(host):
     Docker(host).load(project_image())

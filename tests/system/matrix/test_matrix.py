@@ -72,7 +72,7 @@ def test_the_first_screen_of_the_readme_with_coredns_and_glibc(network):
     """)
     commands = re.search(r"(?s)```sh\n(.*?)```", (TREE / "README.md").read_text())[1]
     first_terminal, second_terminal = re.split(r"(?m)^#.*\n", commands)
-    dig, list_set = second_terminal.splitlines()
+    _, dig, list_set = second_terminal.splitlines()
     start_daemon(box, first_terminal)
 
     look_up = CLIENTS["glibc"].start(network, PROXY)
