@@ -20,6 +20,7 @@ from dnsproxy.config import (
     TableName,
     check_loops,
     is_listener,
+    port_clashes,
     read,
     resolv_conf,
     socket_address,
@@ -555,3 +556,62 @@ def test_a_list_without_items_counts_as_absent_unless_that_would_open_something(
     for text in "listen:", "firewall:\n  inside:", "upstream:\n  servers:":
         with pytest.raises(DocumentError, match="expected a list"):
             read(text, "settings")
+
+
+@pytest.mark.parametrize(
+    ("text", "right"),
+    [("127.0.0.1#5335", "127.0.0.1:5335"), ("::1#5335", "[::1]:5335"), ("[::1]#53", "[::1]:53")],
+)
+def test_a_port_as_dnsmasq_writes_it_is_refused_with_the_right_form(text, right):
+    (complaint,) = complaints(f'upstream: {{servers: ["{text}"]}}')
+    assert complaint.endswith(f"write '{right}'")
+
+
+@pytest.mark.parametrize(
+    ("domain", "example"),
+    [
+        ("~corp.example", "corp.example"),
+        ("/corp.example/", "corp.example"),
+        ("a.example,b.example", "corp.example"),
+        ("/10.in-addr.arpa/", "corp.example"),
+        ("10.1.0.0/16", "1.10.in-addr.arpa"),
+        ("fd00::/8", "1.10.in-addr.arpa"),
+    ],
+)
+def test_a_route_that_matches_no_name_gets_a_note(domain, example):
+    (note,) = settings(f'upstream:\n  routes:\n    "{domain}": [10.0.0.1]').notes
+    assert note.line == 3
+    assert f"such as {example}" in note.message
+
+
+@pytest.mark.parametrize("domain", [".", "cafe", "_msdcs.Corp.example.", "0/25.2.0.192.in-addr.arpa"])
+def test_a_route_for_a_real_zone_gets_no_note(domain):
+    assert settings(f'upstream: {{routes: {{"{domain}": [10.0.0.1]}}}}').notes == []
+
+
+@pytest.mark.parametrize("start", ["~", "~me", "$HOME", "${HOME}"])
+@pytest.mark.parametrize(("section", "key"), [("state", "directory"), ("events", "file")])
+def test_a_path_that_only_a_shell_would_expand_gets_a_note(section, key, start):
+    config = read(f'{section}: {{{key}: "{start}/state"}}', "/etc/dnsproxy.yaml")
+    (note,) = config.notes
+    assert (note.path, note.message.startswith(f"'{start}' is not expanded")) == (f"{section}.{key}", True)
+    assert getattr(getattr(config, section), key) == Path(f"/etc/{start}/state")
+
+
+@pytest.mark.parametrize(
+    ("listener", "text", "paths"),
+    [
+        ("127.0.0.1", "metrics: {listen: 127.0.0.1}", ["metrics.listen"]),
+        ("0.0.0.0", "metrics: {listen: 127.0.0.1}", ["metrics.listen"]),
+        ("127.0.0.1", "metrics: {listen: 0.0.0.0, public: true}", ["metrics.listen"]),
+        ("127.0.0.1", "metrics: {listen: '::', public: true}", ["metrics.listen"]),
+        ("127.0.0.1", "admin: {listen: '127.0.0.1:53', token_file: token}", ["admin.listen"]),
+        ("127.0.0.1", "admin: {listen: '127.0.0.1:53'}", []),
+        ("127.0.0.1", "metrics: {listen: 127.0.0.2}", []),
+        ("127.0.0.1:5300", "metrics: {listen: 127.0.0.1}", []),
+        ("::", "metrics: {listen: 127.0.0.1}", []),
+    ],
+)
+def test_an_http_port_clashes_only_where_the_start_would_fail(listener, text, paths):
+    config = settings(f'listen: ["{listener}"]\n{text}')
+    assert [problem.path for problem in port_clashes(config, config.listen)] == paths

@@ -200,7 +200,31 @@ def _failed(errors: Sequence[DnsproxyError]) -> int:
     return errors[0].exit_code
 
 
-@cli.command()
+_FIRST_FILES = f"""
+\b
+The smallest settings, such as dnsproxy.yaml:
+  defaults: "{__version__}"
+  listen: ["127.0.0.1:5300"]            # for resolv.conf, port 53
+  upstream: {{servers: [192.168.1.1]}}    # your DNS server
+
+\b
+Without root, add these lines. Sets are then only printed:
+  sets: {{backend: show}}
+  state: {{directory: state}}
+  admin: {{socket: admin.sock}}
+
+\b
+Beside the settings, put a policy, such as policies.d/host.yaml:
+  apiVersion: dnsproxy/v1
+  kind: EgressPolicy
+  metadata: {{name: host}}
+  spec:
+    endpointSelector: {{matchLabels: {{"reserved:host": ""}}}}
+    allow: [example.com]
+"""
+
+
+@cli.command(epilog=_FIRST_FILES)
 @click.option(
     "--take-over", is_flag=True, help="Take over the sockets of the running instance, which then exits."
 )

@@ -20,6 +20,7 @@ from dnsproxy.daemon import eventloop, logs
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DocumentError
+from dnsproxy.explain.newer_defaults import notes_on_missing_line
 from dnsproxy.linux import host
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify, reassure_watchdog
@@ -40,7 +41,7 @@ def run(config: Config) -> int:
     """Run DynDNS alone until a signal stops it; return the exit code."""
     logs.configure(config.log.level, config.log.format)
     for note in config.notes:
-        log.warning("a setting has no effect", note=str(note))
+        log.warning("check this setting", note=str(note))
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)  # the default is to die
     return eventloop.run(_run(config))
@@ -67,6 +68,8 @@ async def _run(config: Config) -> None:
         # The first turn of the companions opens the admin socket, which `systemctl reload` needs at once.
         await asyncio.sleep(0)
         log.info("ready", domains=len(found.domains))
+        for note in notes_on_missing_line(config):
+            log.info("the defaults are old", note=str(note))
         notify("READY=1")
         await stop.wait()
         notify("STOPPING=1")

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 from enum import Enum, auto
+from socket import SOCK_STREAM
 from typing import TYPE_CHECKING, NamedTuple
 
+from dnsproxy.config import port_clashes
 from dnsproxy.daemon import build, last_rules, restart
 from dnsproxy.daemon.listening import awaited_addresses
 from dnsproxy.errors import DocumentError
@@ -94,6 +96,9 @@ def bind_listeners(
     has_socket_unit = has_passed_sockets()
     awaited = awaited_addresses(config, from_systemd=from_systemd)
     sockets = build.open_listeners(config, inherited, stack, awaited, from_systemd=from_systemd)
+    over_tcp = build.addresses_of(sock for sock in sockets if sock.type == SOCK_STREAM)
+    if clashes := port_clashes(config, over_tcp):
+        raise DocumentError(clashes)
     return BoundListeners(sockets, awaited, has_socket_unit)
 
 

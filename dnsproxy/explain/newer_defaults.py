@@ -1,4 +1,4 @@
-"""What an installation would gain from the latest `defaults`, in words for `doctor` and `why`."""
+"""What an installation would gain from the latest `defaults`, in words for the commands and the log."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from dnsproxy.defaults import GAINS, Behaviour
 if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.defaults import Recommendation
+    from dnsproxy.errors import Problem
 
 LINE: Final = f'defaults: "{defaults.LATEST}"'
 
@@ -67,6 +68,17 @@ def place_of_line(settings: Config) -> str:
     if settings.kubernetes is not None:
         return "under `agent` in the chart's values"
     return "in the settings"
+
+
+def notes_on_missing_line(settings: Config) -> list[Problem]:
+    """Return a note if the settings have no `defaults`. The chart reports that for a node agent."""
+    if settings.defaults is not None or settings.kubernetes is not None:
+        return []
+    message = (
+        f"without `defaults`, dnsproxy behaves like version 0.2.0. In a new file, add the line `{LINE}`. "
+        'For an existing installation, first read "Older defaults" in docs/compatibility.md'
+    )
+    return [settings.problem((), message)]
 
 
 def advice(settings: Config, setting: str) -> str:

@@ -162,12 +162,12 @@ def test_a_firewall_that_forgets_machines_gets_a_note(dnsproxy, folder, write):
         assert (code, err) == (0, "")
         return [line.removeprefix(f"{folder}/") for line in out.splitlines()[:-1]]
 
-    settings = "listen: ['0.0.0.0:53']\nupstream: {servers: [192.0.2.53]}\n"
+    settings = "defaults: '0.2.0'\nupstream: {servers: [192.0.2.53]}\nlisten: ['0.0.0.0:53']\n"
     write(folder, "dnsproxy.yaml", settings)
     assert notes() == []
     write(folder, "dnsproxy.yaml", settings + "firewall: {inside: [br0]}\n")
     (found,) = notes()
-    assert found.startswith("dnsproxy.yaml:3:20: note: firewall.inside: clients without an Endpoint")
+    assert found.startswith("dnsproxy.yaml:4:20: note: firewall.inside: clients without an Endpoint")
     write(folder, "policies.d/everybody.yaml", EVERYBODY)
     (found,) = notes()
     assert found.startswith("policies.d/ci.yaml:4:19: note: spec.addresses: with another address")
@@ -216,9 +216,7 @@ def test_what_is_left_out_of_a_resolv_conf_is_a_note(dnsproxy, folder, write):
     write(folder, "resolv.conf", "nameserver 127.0.0.1\nnameserver 192.0.2.53\n")
     code, out, _ = dnsproxy("check", "--config", folder / "dnsproxy.yaml")
     assert code == 0
-    assert (
-        out.splitlines()[0] == f"{folder}/resolv.conf:1:1: note: ignored: 127.0.0.1:53 is this proxy itself"
-    )
+    assert f"{folder}/resolv.conf:1:1: note: ignored: 127.0.0.1:53 is this proxy itself" in out.splitlines()
 
 
 def test_a_resolv_conf_that_names_only_ourselves_is_a_fault(dnsproxy, folder, write):
