@@ -1281,7 +1281,7 @@ def test_what_cannot_be_read_is_answered_with_a_header():
 def test_a_denial_can_be_cached_for_the_time_given():
     _, parsed = replied(query(), message.NXDOMAIN, soa_ttl=5)
     (rrset,) = parsed.authority
-    assert (rrset.name, rrset.ttl, rrset.rdtype) == (name("com."), 5, dns.rdatatype.SOA)
+    assert (rrset.name, rrset.ttl, rrset.rdtype) == (dns.name.root, 5, dns.rdatatype.SOA)
     assert rrset[0].to_text() == "www.example.com. nobody.invalid. 1 3600 1200 604800 5"
     assert parsed.rcode() == dns.rcode.NXDOMAIN
     negative = dns.message.QueryMessage.resolve_chaining(parsed)
