@@ -61,10 +61,11 @@ class EventGroup:
         self._poller: threading.Thread | None = None
         self._closed = threading.Event()
 
-    def start(self, on_loss: Callable[[], object]) -> None:
+    def start(self, on_loss: Callable[[Connection], object]) -> None:
         """Begin to listen. This waits for a running transaction, so do not call it on the event loop.
 
         Another thread calls `on_loss` when we listen again after we have missed a commit of another program.
+        It lends its connection to that call.
         """
         if self._poller is not None:
             return
@@ -120,7 +121,9 @@ class EventGroup:
                 member.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, _NFNLGRP_NFTABLES)
             self._is_away = False
 
-    def _poll(self, probe: Connection, announcements: socket.socket, on_loss: Callable[[], object]) -> None:
+    def _poll(
+        self, probe: Connection, announcements: socket.socket, on_loss: Callable[[Connection], object]
+    ) -> None:
         first_missed = b""
         with closing(probe), announcements:
             while not self._closed.wait(PERIOD):
@@ -151,11 +154,13 @@ class EventGroup:
             self._announced = attributes(announcement.body)[1]
         return True
 
-    def _stay_away(self, probe: Connection, first_missed: bytes, on_loss: Callable[[], object]) -> None:
+    def _stay_away(
+        self, probe: Connection, first_missed: bytes, on_loss: Callable[[Connection], object]
+    ) -> None:
         """Leave the group until the commit has ended. Report that, unless we have missed only our own."""
         self._leave()
         with self._writer.committing:  # Our own generation is known only when its transaction has returned.
             self._join_after_commit(probe)
             are_all_ours = self._writer.has_committed_all(first_missed, probe.generation())
         if not are_all_ours:
-            on_loss()
+            on_loss(probe)

@@ -6,6 +6,7 @@ import socket
 import subprocess
 import threading
 from contextlib import closing
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.linux import conntrack, nfqueue
 from dnsproxy.nftables import events, nflog, packing
 from dnsproxy.nftables.connection import Connection, current_generation
+from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 
 pytestmark = pytest.mark.kernel
@@ -123,6 +125,16 @@ async def test_only_the_first_of_several_absences_is_repaired_without_a_rest(set
         long_commits.end()
         urgent.append(await soon(sets.foreign_change()))
     assert urgent == [True, False, False]
+
+
+async def test_an_absence_in_which_the_firewall_went_is_always_repaired_at_once(sets, long_commits):
+    await NftFirewall(sets, ("inet", "dnsproxy"), owned=False).claim()
+    urgent = []
+    for command in "add table inet first", "add table inet second", "flush ruleset":
+        long_commits.begin(partial(nft, command))
+        long_commits.end()
+        urgent.append(await soon(sets.foreign_change()))
+    assert urgent == [True, False, True]
 
 
 @pytest.mark.parametrize("has_neighbour", [False, True])
