@@ -180,9 +180,8 @@ def test_only_init_docker_wakes_the_engine_and_finds_a_bridge_that_it_shares(sit
     """)
     # docker.socket still listens, so any request to the engine would start it.
     site.sh("systemctl stop docker.service; systemctl is-active docker.socket")
-    site.sh(
-        "dnsproxy init dyndns --fqdn home.example.de --root /root/preview; dnsproxy init host --root /root/preview"
-    )
+    for use in "dyndns --fqdn home.example.de", "host":
+        site.sh(f"dnsproxy init {use} --root /root/preview")
     assert not site.succeeds("systemctl", "is-active", "docker.service")
 
     line = site.sh("dnsproxy init docker", code=2).splitlines()[-1]
