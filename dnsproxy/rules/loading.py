@@ -23,7 +23,7 @@ from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
-from dnsproxy.rules.statements import Statement, statements
+from dnsproxy.rules.readers import statements
 from dnsproxy.util.yamldoc import parse
 from dnsproxy.util.yamlparse import Budget
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from dnsproxy.rules.lists import ListReader
+    from dnsproxy.rules.statements import Statement
 
 
 def build(

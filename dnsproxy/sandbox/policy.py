@@ -16,7 +16,8 @@ from dnsproxy.rules.fields import PING
 from dnsproxy.rules.list_reader import read_table
 from dnsproxy.rules.listed import Listed
 from dnsproxy.rules.lists import MAX_SIZE, ListFiles, Lists
-from dnsproxy.rules.statements import labels_of, statements
+from dnsproxy.rules.readers import statements
+from dnsproxy.rules.statements import labels_of
 from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sources import folder, list_files
 from dnsproxy.sources.source import Contribution

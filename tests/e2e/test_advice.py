@@ -27,7 +27,7 @@ from helpers.router.sites import ask_admin, open_connection, site
 from dnsproxy.daemon import app
 from dnsproxy.rules import containers, documents
 from dnsproxy.rules.endpoints import Endpoint
-from dnsproxy.rules.statements import statements
+from dnsproxy.rules.readers import statements
 from dnsproxy.sources import inputs
 from dnsproxy.sources.docker.labels import PolicyLabels, policy_of
 from dnsproxy.sources.kubernetes import reader

@@ -22,8 +22,8 @@ from dnsproxy.proxy.events import RequestEvent, ResponseEvent
 from dnsproxy.rules import documents
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.query_limits import QueryLimits
+from dnsproxy.rules.readers import statements
 from dnsproxy.rules.snapshot import DnsSettings
-from dnsproxy.rules.statements import statements
 from dnsproxy.wire.addresses import from_text as packed
 from dnsproxy.wire.names import from_text as wire_name
 

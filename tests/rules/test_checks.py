@@ -12,8 +12,8 @@ from dnsproxy.rules.checks import Check, Outcome
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
+from dnsproxy.rules.readers import statements
 from dnsproxy.rules.snapshot import InForce
-from dnsproxy.rules.statements import statements
 from dnsproxy.util.yamldoc import Document
 from dnsproxy.wire import addresses, names
 

@@ -9,7 +9,8 @@ from dnsproxy.rules.documents import read
 from dnsproxy.rules.endpoints import HOST_LABEL, Endpoint, built_in_host
 from dnsproxy.rules.fields import EVERY_PORT, PortRange, Requirement
 from dnsproxy.rules.peers import ANYONE, NOBODY, UNKNOWN, Peers
-from dnsproxy.rules.statements import Reach, holds, labels_of, statements
+from dnsproxy.rules.readers import statements
+from dnsproxy.rules.statements import Reach, holds, labels_of
 from dnsproxy.util.yamldoc import parse
 
 TCP, UDP, SCTP = 6, 17, 132

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules import containers, documents, spelling
 from dnsproxy.rules.containers import ALLOW, CHECK_NAMES, DENY, DENY_PLACE, MODE, PLACE, SOURCE, split
-from dnsproxy.rules.statements import statements
+from dnsproxy.rules.readers import statements
 from dnsproxy.sources.docker.hosts import with_fixed_names
 from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.util.yamldoc import Document, check, parse
