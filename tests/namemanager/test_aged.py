@@ -14,6 +14,7 @@ from dnsproxy.cache.stages import stay_of
 from dnsproxy.firewall.elements import address_of
 from dnsproxy.firewall.maps import USED_SECONDS
 from dnsproxy.linux.conntrack import Reading
+from dnsproxy.namemanager import sweep
 from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.rules.groups import Group
 from dnsproxy.wire.names import from_text
@@ -220,6 +221,20 @@ async def test_an_address_that_joins_an_excluded_group_closes_before_its_turn_in
         nodes.members = frozenset({BACKEND})
         await asyncio.sleep(60)
         assert address not in host.opened()
+
+
+async def test_an_address_that_joins_an_excluded_group_leaves_a_shared_set_before_its_turn(monkeypatch):
+    monkeypatch.setattr(sweep, "BUDGET", 0)  # No set gets its turn, as if they were all very large.
+    nodes = Group("nodes", "the nodes")
+    async with Host({"name": "backend.example", "set": "web"}).running() as host:
+        grants = host.view().grants(from_text("backend.example"))
+        grants.grants, grants.guarded = tuple(replace(each, never=(nodes,)) for each in grants.grants), True
+        host.ask("backend.example", BACKEND, SIBLING)
+        await asyncio.sleep(70)
+        assert host.opened() == {BACKEND, SIBLING}
+        nodes.members = frozenset({BACKEND})
+        await asyncio.sleep(60)
+        assert host.opened() == {SIBLING}
 
 
 @pytest.mark.exhaustive

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import trustme
 from helpers import needs
+from helpers.engine.exchange_world import World
 from helpers.engine.transport_fakes import (
     Echo,
     Forwarder,
@@ -426,6 +427,25 @@ async def test_sockets_are_replaced_only_when_their_source_address_is_gone():
         assert set(far.server.udp) == before
         upstreams.follow_addresses(set())
         assert (len(far.server.udp), before.isdisjoint(far.server.udp)) == (2, True)
+
+
+async def test_a_new_address_of_this_host_brings_a_probe_for_a_server_that_is_down():
+    world, now = World(servers=1), asyncio.get_running_loop().time()
+    (server,) = world.servers
+    async with answering() as far:
+        # The server gets real sockets in place of those that the world has made up.
+        server.address, server.port = far.sock.getsockname()
+        server.udp, server.tcp = [], []
+        async with asking(server) as (_, upstreams):
+            for _ in range(10):  # Unanswered probes lead to the longest pause.
+                server.asked(now)
+            world.tick(now + 1)
+            assert server.probed_at == now
+
+            upstreams.follow_addresses({bytes([127, 0, 0, 1]), bytes([127, 0, 0, 2])})
+            world.tick(now + 2)
+            assert server.probed_at == now + 2
+            await until(lambda: far.asked)
 
 
 async def test_a_stream_to_a_server_that_cannot_be_reached_is_lost():
