@@ -25,6 +25,7 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router.browser import chromium, firefox, log_in
 from helpers.router.sites import POLICY, open_connection, site
 
+from dnsproxy.defaults import LATEST
 from dnsproxy.wire import names
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
@@ -100,6 +101,43 @@ def test_the_sample_host_has_whole_names_and_a_way_to_audit_mode_that_works():
         page.get_by_text("every enforced policy in the table").wait_for()
         assert page.get_by_role("button", name="Audit 30 min").count() == 0
         assert page.context.faults == []
+
+
+def test_an_address_under_the_users_rules_gets_an_nftables_rule_to_copy():
+    sample = Path(__file__).parents[2] / "config/host"
+    with site() as made, made.serve(), chromium(made) as browser:
+        made.write((sample / "policies.d/names.yaml").read_text(), defaults=LATEST)
+        made.router.run("nft", "-f", str(sample / "rules.nft"))
+        made.start()
+        page = log_in(made, browser)
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        with pytest.raises(OSError):
+            open_connection(made.router, OTHER)
+
+        refusal(page, f"{OTHER}:443").get_by_role("button", name="Make a rule").click()
+        rule = f"ip daddr {OTHER} tcp dport 443 accept"
+        page.locator("#dialog").get_by_text(rule, exact=True).wait_for()
+        page.get_by_role("button", name="Copy").click()
+        page.get_by_role("status").filter(has_text="Copied").wait_for()
+        assert page.evaluate("navigator.clipboard.readText()") == rule
+        made.router.run("nft", f"insert rule inet allowlist output {rule}")
+        open_connection(made.router, OTHER).close()
+
+        # Other advice comes in the dialog too, but has nothing to copy or save.
+        page.mouse.move(0, 0)
+        assert ask(made.router, "*.shut.test") == []
+        refusal(page, "*.shut.test").get_by_role("button", name="Make a rule").click()
+        page.locator("#dialog").get_by_text("it is not a valid name for a policy").wait_for()
+        assert not page.locator("#act").is_visible()
+        page.keyboard.press("Escape")
+
+        # If an entry would help, the explanation must not hide why its draft has failed.
+        error = {"error": "cannot read the file"}
+        page.route(re.compile("/v1/policy/draft"), lambda route: route.fulfill(status=409, json=error))
+        page.mouse.move(0, 0)
+        assert ask(made.router, "www.shut.test") == []
+        refusal(page, "www.shut.test").get_by_role("button", name="Make a rule").click()
+        page.get_by_role("status").filter(has_text=error["error"]).wait_for()
 
 
 def test_firefox_shows_a_daemon_without_any_traffic(gateway):
@@ -567,9 +605,10 @@ def test_a_client_gets_no_pattern_and_no_address_allowed_by_asking_for_it(gatewa
         assert not refusal(page, "*.shut.test").get_by_role("button", name="Allow").is_visible()
         for name in ("*.shut.test", "198.51.100.2"):
             refusal(page, name).get_by_role("button", name="Make a rule").click()
-            page.get_by_role("status").filter(has_text=name).filter(
-                has_text="it is not a valid name for a policy"
-            ).wait_for()
+            dialog = page.locator("#dialog").filter(has_text=name)
+            dialog.get_by_text("it is not a valid name for a policy").wait_for()
+            assert not page.locator("#act").is_visible()
+            page.keyboard.press("Escape")
 
 
 ATTACK = """async ([base, key]) => {

@@ -126,8 +126,17 @@ async function explain(key) {
 }
 
 function showWhy(asked, found) {
-  const next = found.entry ? {act: "Make a rule", done: isWanted => draftFor(asked, isWanted)} : {};
-  openDialog({about: `${short(asked.endpoint)} → ${plain(asked.target)}`, ...found, ...next});
+  return openDialog({about: `${short(asked.endpoint)} → ${plain(asked.target)}`, ...found, ...nextStep(asked, found)});
+}
+
+// The parts of the dialog that let the user follow the advice of `why`.
+function nextStep(asked, {entry, advice}) {
+  if (entry) return {act: "Make a rule", done: isWanted => draftFor(asked, isWanted)};
+  // No entry opens an address under the user's own rules, so the advice ends with a rule for nftables.
+  const rule = advice.match(/, with `(ip6? daddr [^`]+ accept)`$/)?.[1];
+  if (!rule) return {};
+  const instruction = "Add this rule to your nftables rules, before those that refuse, and load them.";
+  return {lead: `Only names fill your sets. ${instruction}`, advice: "", text: rule, act: "Copy", done: () => copy(rule, instruction)};
 }
 
 // A file is shown first, and written only after a click.
@@ -149,7 +158,13 @@ function offer(path, asked, {file, text, writable, instruction}, dialog) {
 const draft = async key => draftFor(question(shownRefusals.get(key)), newTurn());
 
 async function draftFor(asked, isWanted) {
-  const made = await get("/v1/policy/draft", {...asked, advised: true});
+  const made = await get("/v1/policy/draft", {...asked, advised: true}).catch(error => error);
+  if (made instanceof Error) {
+    const found = await get("/v1/why", asked);
+    if (found.entry) throw made;  // An entry would help, so the draft has failed for another reason.
+    // The advice belongs in the dialog, because a notice would go before the user has followed it.
+    return isWanted() && showWhy(asked, found);
+  }
   if (!isWanted()) return false;
   $("port").value = "443";
   $("port").oninput = () => correctPort(asked);
