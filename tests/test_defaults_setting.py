@@ -103,10 +103,7 @@ def test_has_defaults_compares_versions_by_their_numbers(text, expected):
         ),
         (
             '"0.3.1"',
-            (
-                "unknown version 0.3.1: expected one of "
-                '"0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"'
-            ),
+            "unknown version 0.3.1: expected one of " + ", ".join(f'"{version}"' for version in BY_VERSION),
         ),
     ],
 )
