@@ -196,7 +196,8 @@ def test_an_empty_policy_folder_is_a_fault_as_for_run(dnsproxy, folder):
     for command in (["check"], ["why", "www.example.com", "--files"]):
         code, out, err = dnsproxy(*command, "--config", folder / "dnsproxy.yaml")
         assert (code, out) == (3, "")
-        assert err.startswith(f"{folder}/policies.d: contains no *.yaml file: add an Endpoint")
+        assert err.startswith(f"{folder}/policies.d: contains no *.yaml file: ")
+        assert "a policy with `allow: []`" in err
 
 
 def test_an_unusable_zone_and_a_missing_resolv_conf_are_faults(dnsproxy, folder, write):
