@@ -52,6 +52,7 @@ class Problem:
     path: str
     message: str
     code: str = field(default="", repr=False, compare=False)  # for code that acts on this kind of problem
+    is_transient: bool = field(default=False, repr=False, compare=False)  # It may end by itself, as EIO does.
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}:{self.column}" if self.line else self.file

@@ -99,6 +99,7 @@ async def _read(config: Config, domains: Domains, watcher: FileWatcher, reading:
             found = await asyncio.to_thread(load_domains, config)
         except DocumentError as error:
             log.error("reload failed; keeping the previous configuration", error=str(error))  # noqa: TRY400
+            watcher.retry_if_transient(error.problems)
             return [str(error)]
         domains.update(found)
     log.info("documents loaded", domains=len(found.domains))

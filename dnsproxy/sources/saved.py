@@ -34,7 +34,7 @@ def read(folder: Path, texts: files.TextReader, known: Container[str]) -> list[t
     except PermissionError:
         raise
     except OSError as error:
-        raise DocumentError.of(folder, f"cannot be read: {error.strerror}; check policy.saved") from None
+        raise files.read_error(folder, error, "check policy.saved") from None
     paths = [
         path
         for path in paths
