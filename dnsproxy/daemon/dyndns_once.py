@@ -61,7 +61,7 @@ def run(
     dry_run: bool,
     username: str | None = None,
 ) -> int:
-    """Update one host, or all documents without `fqdn`. Return 0 only if every record is right."""
+    """Update one host, or all documents without `fqdn`. Return 0 only if all enabled records are right."""
     logs.configure("error", config.log.format)
     found = load_domains(config) if fqdn is None else described(fqdn, password_file, username)
     for fault in found.faults:
@@ -97,8 +97,11 @@ async def _run(config: Config, found: Documents, *, dry_run: bool) -> int:
         await sync.once()
     finally:
         await storage.close()
-    right = not found.faults
+    right = not found.faults and any(domain.enabled for domain in found.domains)
     for view, shown in sync.views():
+        if not shown.enabled:
+            print(f"skipped: {view.domain.fqdn} has `enabled: false`")
+            continue
         unsent = dry.requests.get(view.domain.hostname) if dry else None
         print(*_lines(view, shown, unsent), sep="\n")
         right &= shown.last_result is True and unsent is None
@@ -131,7 +134,7 @@ def _lines(view: RecordView, shown: DomainStatus, unsent: str | None) -> Iterato
     if unsent is not None:
         yield f"  would be sent: {unsent}"
         return
-    if shown.last_code is not None:
+    if view.state.code not in (None, Code.TIMEOUT, Code.NETWORK, Code.TLS):  # These stand for no reply.
         yield f"  last reply from the provider: {view.state.text or shown.last_code} ({shown.last_attempt})"
     if shown.last_result:
         yield "  the record is up to date"

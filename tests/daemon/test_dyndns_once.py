@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import pytest
+from helpers.commands.program import free_port
 from helpers.dyndns.web_server import authority, reply, serving
 
 from dnsproxy import config
@@ -57,6 +58,35 @@ async def test_a_refusal_is_explained_and_no_success(settings, tmp_path, capsys)
         write(tmp_path, web.port)
         assert await dyndns_once._run(given, dyndns_once.load_domains(given), dry_run=False) == 1
     assert "DynDNS is not enabled" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("has_enabled", "code"), [(True, 0), (False, 1)])
+async def test_a_disabled_record_is_skipped(settings, tmp_path, capsys, has_enabled, code):
+    given, context = settings
+    async with serving(reply(200, "good 93.184.216.34"), context) as web:
+        disabled = DOMAIN.replace("www", "old").format(port=web.port, folder=tmp_path) + "  enabled: false\n"
+        (tmp_path / "policies" / "old.yaml").write_text(disabled)
+        if has_enabled:
+            write(tmp_path, web.port)
+        assert await dyndns_once._run(given, dyndns_once.load_domains(given), dry_run=False) == code
+    out = capsys.readouterr().out
+    assert "skipped: old.example.de has `enabled: false`" in out
+    assert "NOT UP TO DATE" not in out
+
+
+@pytest.mark.parametrize("obstacle", ["closed port", "unknown certificate"])
+async def test_a_provider_that_was_not_reached_is_not_quoted(
+    settings, tmp_path, capsys, monkeypatch, obstacle
+):
+    given, context = settings
+    monkeypatch.delenv("SSL_CERT_FILE")
+    async with serving(reply(200, "good 93.184.216.34"), context) as web:
+        write(tmp_path, free_port() if obstacle == "closed port" else web.port)
+        assert await dyndns_once._run(given, dyndns_once.load_domains(given), dry_run=False) == 1
+    out = capsys.readouterr().out
+    assert "NOT UP TO DATE" in out
+    assert "last reply" not in out
+    assert "None" not in out
 
 
 def test_a_host_needs_no_document(tmp_path):
