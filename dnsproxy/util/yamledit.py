@@ -7,6 +7,7 @@ and change only the characters there. Anchors can defeat that, so each result is
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 from copy import deepcopy
 from itertools import takewhile
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 KeyPath: TypeAlias = tuple[str, ...]
 
 _COMMENT_COLUMN = 60  # Longer items do not move the comments of the others.
+_NEXT_COMMA = re.compile(r"(?:\s|#.*\n)*,")  # A comma in a comment does not count.
 
 
 class EditError(DnsproxyError):
@@ -103,8 +105,8 @@ def remove_item(text: str, document: int, path: KeyPath, index: int) -> str:
         key, node = _entries(mapping, path[-1:])[0]
         item = node.value.pop(index)
         if isinstance(node, yaml.SequenceNode) and node.flow_style:
-            rest = ", ".join(text[other.start_mark.index : _end(other)] for other in node.value)
-            edited = f"{text[: node.start_mark.index]}[{rest}]{text[node.end_mark.index :]}"
+            start, end = node.start_mark.index, node.end_mark.index
+            edited = text[:start] + _without_flow_item(text[start:end], index) + text[end:]
         else:
             start = text.rfind("\n", 0, item.start_mark.index) + 1
             edited = text[:start] + text[_end_of_line(text, _end(item)) :]
@@ -113,6 +115,24 @@ def remove_item(text: str, document: int, path: KeyPath, index: int) -> str:
         if [each.value for each in yamldoc.parse(edited, "")] == expected:
             return edited
     raise EditError(f"cannot remove from `{path[-1]}` without changing something else: edit the file")
+
+
+def _without_flow_item(text: str, index: int) -> str:
+    """Return a list in brackets without one item and one comma."""
+    # An alias would have the position of its anchor, so it is read as a word of the same length.
+    (sequence,) = yaml.compose_all(text.replace("*", "x"), yaml.SafeLoader)
+    items = sequence.value
+    before, after = text[: items[index].start_mark.index], text[_end(items[index]) :]
+    if comma := _NEXT_COMMA.match(after):
+        after = after[: comma.end() - 1] + after[comma.end() :]
+    elif index and (comma := _NEXT_COMMA.match(before, _end(items[index - 1]))):
+        before = before[: comma.end() - 1] + before[comma.end() :]  # JSON allows no comma at the end.
+    unindented, rest_of_line = before.rstrip(" "), re.match(r" *(?:#.*)?\r?\n", after)
+    if rest_of_line and unindented.endswith("\n"):  # The line has no other item, so its comment goes too.
+        return unindented + after[rest_of_line.end() :]
+    if not rest_of_line and unindented.endswith(("\n", "[")):  # What follows moves up to its place.
+        return before + after.lstrip(" ")
+    return unindented + after
 
 
 def set_word(text: str, document: int, path: KeyPath, word: str) -> str:

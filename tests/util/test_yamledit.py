@@ -96,6 +96,28 @@ def test_an_item_is_removed(before, after):
     assert yamledit.remove_item(before, 0, ("allow",), 0) == after
 
 
+@pytest.mark.parametrize(
+    ("before", "index", "after"),
+    [
+        ("[  # all\n  a,  # one\n  # stays\n  b,  # two\n]", 0, "[  # all\n  # stays\n  b,  # two\n]"),
+        ("[\n  a,  # one, first\n  b  # two, last\n]", 1, "[\n  a  # one, first\n]"),
+        ("[\n  a,  # one\n  {name: b,\n   ports: [1]},  # two\n]", 1, "[\n  a,  # one\n]"),
+        ("[\n  a, b,  # both\n  c]", 0, "[\n  b,  # both\n  c]"),
+        ("[\n  a, b,  # both\n  c]", 1, "[\n  a,  # both\n  c]"),
+        ("[a,  # one\n  b]", 1, "[a  # one\n  ]"),
+        ("[\n  a  # one, first\n  , b  # two\n]", 0, "[\n   b  # two\n]"),
+        ("[\r\n  a,  # one\r\n  b  # two\r\n]", 0, "[\r\n  b  # two\r\n]"),
+        ('["*.a", "b, #c"]', 1, '["*.a"]'),
+        ("[a, b, c]", 1, "[a, c]"),
+        ("[a, *shared]", 1, "[a]"),
+        ("[a, *shared]", 0, "[*shared]"),
+    ],
+)
+def test_the_other_items_in_brackets_keep_their_lines_and_comments(before, index, after):
+    head = "other: &shared name\nallow: "
+    assert yamledit.remove_item(head + before, 0, ("allow",), index) == head + after
+
+
 def test_an_item_of_a_shared_list_is_not_removed():
     with pytest.raises(yamledit.EditError):
         yamledit.remove_item("allow: &both\n- a\n- b\nresolve: *both\n", 0, ("allow",), 0)
