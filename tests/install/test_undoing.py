@@ -1,13 +1,16 @@
 """`init --undo` below a folder, and the steps of `init --now`."""
 
+import errno
 import json
+import os
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.install import drop_ins, installed, steps, switching
+from dnsproxy.install import drop_ins, installed, steps, switching, undoing
 from dnsproxy.install.setups import POLICIES, SETTINGS, UNITS, Setup
 from dnsproxy.sources import inputs
 
@@ -42,6 +45,51 @@ def test_the_last_record_names_what_stays(run, tmp_path, has_proxy):
     _, command = said.split("to erase the password: ")
     assert shlex.split(command) == ["truncate", "-s", "0", f"{tmp_path}/etc/dnsproxy/dyndns-password"]
     assert ("systemctl disable --now dnsproxy-dyndns" in said) == (not has_proxy)
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize(
+    ("written", "asked"),
+    [
+        ("www.müller.example", "www.müller.example"),
+        ("www.müller.example", "www.xn--mller-kva.example"),
+        ("www.xn--mller-kva.example", "www.Müller.example"),
+        ("WWW.example.com", "www.example.com."),
+    ],
+)
+def test_a_record_is_found_by_any_spelling_of_its_name(run, tmp_path, written, asked, is_first):
+    for name in (written, "other.example.com") if is_first else ("other.example.com", written):
+        run(f"dyndns --fqdn {name}")
+    assert "has not set up" in run("dyndns --fqdn ü..example --undo")
+    assert "moved" in run(f"dyndns --fqdn {asked} --undo")
+    (staying,) = files(tmp_path / POLICIES).values()
+    assert "other.example.com" in staying
+
+
+@pytest.mark.parametrize(
+    ("use", "owner", "step"),
+    [
+        ("host", shutil, "copystat"),
+        ("host", Path, "mkdir"),
+        ("host", Path, "write_text"),
+        ("unit nginx", Path, "mkdir"),
+        ("unit nginx", Path, "write_text"),
+    ],
+)
+def test_a_full_disk_is_an_error_after_which_the_command_can_be_repeated(run, tmp_path, use, owner, step):
+    def fail(*_, **__):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    run(use)
+    before = files(tmp_path)
+    kind, *names = use.split()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, step, fail)
+        with pytest.raises(DnsproxyError, match="No space left on device"):
+            list(undoing.undo(tmp_path, kind, names))
+    assert before.items() <= files(tmp_path).items()
+    assert not files(tmp_path / undoing.ASIDE)
+    assert "moved" in run(f"{use} --undo")
 
 
 RECORD = json.dumps(
