@@ -4,6 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from helpers import needs
 
 from dnsproxy.install import packaged, setups, switching, takeover
 from dnsproxy.install.setups import PROXY_UNIT, SETTINGS
@@ -20,6 +21,15 @@ def write(root, files):
         (root / path).write_text(text)
 
 
+def purge(root, wrapper=()):
+    script = POSTRM.read_text().replace("@@name", "dnsproxy-egress")
+    environment = {"DPKG_ROOT": str(root), "PATH": "/usr/bin:/bin"}
+    # The script works below DPKG_ROOT. If it ever stops doing so, it must not run on this machine.
+    assert 'cd "${DPKG_ROOT:-/}"' in script
+    assert not any(f"{before}/{top}/" in script for before in ' ="' for top in ("etc", "var"))
+    subprocess.run([*wrapper, "sh", "-c", script, "postrm", "purge"], env=environment, check=True)
+
+
 @pytest.mark.parametrize(
     ("changes", "is_deleted"),
     [
@@ -33,13 +43,16 @@ def write(root, files):
 )
 def test_a_purge_spares_the_settings_that_another_installation_uses(tmp_path, changes, is_deleted):
     write(tmp_path, {SETTINGS: "", **setups.proxy_units([OF_PACKAGE]), **changes})
-    script = POSTRM.read_text().replace("@@name", "dnsproxy-egress")
-    environment = {"DPKG_ROOT": str(tmp_path), "PATH": "/usr/bin:/bin"}
-    # The script works below DPKG_ROOT. If it ever stops doing so, it must not run on this machine.
-    assert 'cd "${DPKG_ROOT:-/}"' in script
-    assert not any(f"{before}/{top}/" in script for before in ' ="' for top in ("etc", "var"))
-    subprocess.run(["sh", "-c", script, "postrm", "purge"], env=environment, check=True)
+    purge(tmp_path)
     assert (tmp_path / SETTINGS).exists() == (tmp_path / PROXY_UNIT).exists() == (not is_deleted)
+
+
+def test_a_purge_empties_a_mount_point(tmp_path):
+    needs.command("make a mount namespace", "unshare", "--mount", "true")
+    write(tmp_path, {"var/lib/dnsproxy/state.db": "", **setups.proxy_units([OF_PACKAGE])})
+    state = tmp_path / "var/lib/dnsproxy"
+    purge(tmp_path, ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$0" && exec "$@"', state])
+    assert list(state.iterdir()) == []
 
 
 def test_a_takeover_changes_only_the_program(tmp_path, monkeypatch):
