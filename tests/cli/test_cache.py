@@ -132,3 +132,14 @@ def test_addresses_of_several_names_are_marked(dnsproxy, daemon):
 def test_names_are_the_selectors_with_their_numbers(dnsproxy, daemon):
     daemon.says("GET /v1/selectors", [{"selector": "*.test.", "names": 1, "ips": 2, "endpoints": 3}])
     assert dnsproxy("names")[1].splitlines()[1].split() == ["*.test.", "1", "2", "3"]
+
+
+@pytest.mark.parametrize(("seconds_left", "shown"), [(-29, "collection due"), (3600, "leased")])
+def test_only_the_table_says_that_an_ended_lease_awaits_its_collection(dnsproxy, daemon, seconds_left, shown):
+    end = times.to_text(time.time() + seconds_left)
+    row = LOOKUP | {"stage": "leased", "stage-ends-at": end, "expiration-time": end}
+    daemon.says("GET /v1/lookups", [row])
+    _, table, _ = dnsproxy("cache", "list")
+    assert table.endswith(f"  {shown}\n")
+    _, as_json, _ = dnsproxy("cache", "list", "-o", "json")
+    assert json.loads(as_json) == [row]
