@@ -304,6 +304,30 @@ def test_a_failed_reopen_keeps_the_old_file_and_says_so_once(tmp_path):
     assert (tmp_path / "moved" / "events.jsonl").exists()
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_failed_reopen_is_tried_again_and_loses_no_event(tmp_path, monkeypatch, is_deleted):
+    ring, said = Ring(), []
+    path, rotated = tmp_path / "events", tmp_path / "events.1"
+    run = EventWriter._run
+    monkeypatch.setattr(EventWriter, "_run", lambda _: None)  # The test makes the visits itself.
+    writer = EventWriter(ring, path, rate=100, say=said.append)
+    path.rename(rotated)
+    if is_deleted:
+        rotated.unlink()
+    path.mkdir()
+    writer.reopen()
+    for _ in range(2):
+        ring.append(response())
+        writer._visit()
+    path.rmdir()
+    ring.append(response())
+    writer.stop()
+    run(writer)
+    counts = {file: len(lines_of(file)) for file in tmp_path.glob("events*")}
+    assert counts == ({path: 3} if is_deleted else {rotated: 2, path: 1})
+    assert (len(said), writer.problem) == (1, None)
+
+
 def test_a_file_that_cannot_be_opened_is_a_fault_of_the_settings(tmp_path):
     with pytest.raises(DocumentError, match=r"nowhere/events: cannot be written: No such file"):
         EventWriter(Ring(), tmp_path / "nowhere" / "events", rate=1, say=pytest.fail)
