@@ -151,3 +151,22 @@ def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):
 def test_a_save_confirms_its_own_edit(home):
     status, body = home.post(f"/v1/clients/draft?address={GUEST}")
     assert (status, home.resolves(GUEST)) == (200, True), body
+
+
+@pytest.mark.parametrize("shared_names", [["www.test:443"], []])
+def test_a_reload_names_the_saved_entries_that_keep_a_device_out_of_an_audit(home, shared_names):
+    shared = document("EgressPolicy", "shared", endpointSelector={}, allow=shared_names)
+    (home.policies / "shared.yaml").write_text(shared)
+    (home.policies / "tv.yaml").write_text(document("Endpoint", "tv", addresses=[TV]))
+    assert home.run("allow", "other.test:443", "--save", "-e", "tv").returncode == 0
+    assert home.post("/v1/reload")[1]["notes"] == []
+
+    (home.policies / "shared.yaml").write_text(shared + "  mode: audit\n")
+    saved = home.policies / "allowed_default_tv.yaml"
+    _, note = home.run("reload").stdout.splitlines()  # The camera's own policy is enforced on purpose.
+    assert note.startswith(f"note: {saved} still restricts default/tv")
+    assert not home.resolves(TV)
+
+    saved.write_text(saved.read_text() + "  mode: audit\n")
+    assert home.post("/v1/reload")[1]["notes"] == []
+    assert home.resolves(TV)
