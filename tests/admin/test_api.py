@@ -11,11 +11,11 @@ import aiohttp
 import pytest
 from helpers.commands.admin_world import CI, WEB, World
 from helpers.commands.program import free_port
-from helpers.patience import soon
+from helpers.patience import hold_calls, soon, until
 from pydantic import TypeAdapter
 from structlog.testing import capture_logs
 
-from dnsproxy.admin import api, server
+from dnsproxy.admin import api, drafts, server
 from dnsproxy.admin.drafts import SavedRow
 from dnsproxy.admin.history import SampleRow
 from dnsproxy.admin.parameters import OfAdded, OfAudit, OfClean, OfClient, OfDraft, OfGrant
@@ -309,6 +309,26 @@ async def test_rules_that_are_made_at_the_same_time_all_stay(tmp_path):
     assert {status for status, _ in made} == {200}
     (file,) = tmp_path.glob("*.yaml")
     assert all(each["target"] in file.read_text() for each in asked)
+
+
+async def test_the_author_of_a_rule_is_logged_although_the_browser_has_left(tmp_path, monkeypatch):
+    world = busy()
+    world.folder = tmp_path
+    async with asking(world, tmp_path) as call:
+        with capture_logs() as logs:
+            await call("POST", "/v1/policy/draft", **DRAFT)
+            (of_one_who_stayed,) = logs
+            logs.clear()
+            is_saving, may_save = hold_calls(monkeypatch, drafts, "write")
+            reader, browser = await asyncio.open_unix_connection(tmp_path / "admin.sock")
+            browser.write(b"POST /v1/policy/draft?endpoint=ci&target=b.example.net HTTP/1.0\r\n\r\n")
+            await soon(is_saving.wait())
+            browser.write_eof()
+            await soon(reader.read())  # It returns when the daemon has closed its end too.
+            browser.close()
+            may_save.set()
+            await until(lambda: logs)
+    assert [(log["event"], log.get("by")) for log in logs] == [("rule written", of_one_who_stayed["by"])]
 
 
 async def test_the_status_is_shown_also_while_the_kernel_does_not_answer(tmp_path):
