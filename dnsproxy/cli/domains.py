@@ -210,7 +210,7 @@ def dyndns(
       dnsproxy dyndns --once --dry-run
 
     It updates the records of all Domain documents. `dnsproxy run` does that too, so you need only one of the
-    two. With --once, it exits with 0 if every record is up to date.
+    two. With --once, it exits with 0 if every enabled record is up to date.
     """
     if not once and (fqdn or password_file or dry_run):
         raise click.UsageError("--fqdn, --password-file and --dry-run require --once")
