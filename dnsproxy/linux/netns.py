@@ -65,7 +65,7 @@ def inside(net: Path, function: Callable[[], T]) -> T:
         return thread.submit(entered).result()
 
 
-def sysctl(name: str, value: int) -> None:
+def sysctl(name: str, value: int | str) -> None:
     """Change a setting such as `ipv4/ip_forward` in the calling thread's network namespace."""
     Path("/proc/sys/net", name).write_text(str(value))
 

@@ -13,6 +13,7 @@ from socket import AF_INET, AF_INET6
 
 from dnsproxy.linux import libc, links, netns
 from dnsproxy.sandbox.addresses import COMMAND, GATEWAY, GATEWAY_OUTSIDE, PREFIX_LENGTHS, UPLINK
+from dnsproxy.sandbox.sockets import UPLOAD_BUFFER
 
 INSIDE, FROM_GATEWAY = "inside", "gateway"  # links
 _MTU = 65520
@@ -49,6 +50,7 @@ class Network:
             self.uplink.call(links.add_route, GATEWAY_OUTSIDE[index], COMMAND[index])
             self.uplink.call(links.add_local_default, family)
         self.command.call(netns.sysctl, "ipv4/ip_unprivileged_port_start", 0)
+        self.command.call(_pace_uploads)
 
     def set_forwarding(self, *, enabled: bool) -> None:
         """Open or close the gateway."""
@@ -62,3 +64,13 @@ class Network:
             netns.sysctl(f"ipv6/conf/{link}/accept_dad", 0)
         for name in "lo", link:
             links.set_up(name, _MTU)
+
+
+def _pace_uploads() -> None:
+    """Make the senders in this namespace wait for a slow server, although their link to the relay is fast."""
+    netns.sysctl("ipv4/tcp_notsent_lowat", UPLOAD_BUFFER)
+    # That limit also holds on the loopback, where a program may write megabytes before it reads them.
+    # So receivers get the room that senders have lost. The values are the least and the initial size.
+    netns.sysctl("ipv4/tcp_rmem", "4096 4194304")
+    # The kernel would drop the data of a closed socket after waiting some minutes for room in the relay.
+    netns.sysctl("ipv4/tcp_orphan_retries", 255)

@@ -14,6 +14,7 @@ from dnsproxy.nftables import nflog, packing
 from dnsproxy.nftables.connection import Connection, Refusal
 from dnsproxy.sandbox.network import FROM_GATEWAY
 from dnsproxy.sandbox.sockets import REFUSE, Poller, bound
+from dnsproxy.sandbox.stream import reset_on_close
 from dnsproxy.sandbox.tcp import TcpRelay, read_syn
 from dnsproxy.sandbox.udp import UdpRelay
 
@@ -91,12 +92,17 @@ class Relay:
         while clock() < deadline:
             busy = self._poller.dispatch()
             unfinished = (stream.up for stream in self.tcp.streams if not stream.up.finished)
-            sending = [up.octets for up in unfinished if up.source.getsockname()[0] not in own]
+            sending = [up for up in unfinished if up.source.getsockname()[0] not in own]
             if not (busy or sending):
                 return True
-            if sum(sending) != before:
-                before, deadline = sum(sending), clock() + STALLED
+            # Our own writes do not show progress: a slow server may take a minute to make room for the next.
+            acknowledged = sum(up.acknowledged for up in sending)
+            if acknowledged != before:
+                before, deadline = acknowledged, clock() + STALLED
             await asyncio.sleep(0.002)
+        for stream in self.tcp.streams:
+            if not stream.up.finished:  # Its server must not take a part of the upload for the whole.
+                reset_on_close(stream.up.sink)
         return False
 
     def _load_rules(self) -> None:

@@ -19,6 +19,9 @@ Address: TypeAlias = tuple[Any, ...]  # as the socket module has it: text, port,
 
 REFUSE = 1  # the mark of a packet that the uplink answers as a closed port does
 BATCH = 16  # reads of one socket before others have their turn
+# The size of each buffer between the command and the relay, in octets. What waits there looks sent to the
+# command, so on a slow line large buffers would use up its timeout for the reply.
+UPLOAD_BUFFER = 192 * 1024
 LOOPBACK = {AF_INET: "127.0.0.1", AF_INET6: "::1"}
 _TRANSPARENT = {AF_INET: (IPPROTO_IP, 19), AF_INET6: (IPPROTO_IPV6, 75)}
 
@@ -31,6 +34,8 @@ def bound(namespace: Namespace, kind: int, address: Address) -> socket.socket:
         sock.setsockopt(*_TRANSPARENT[family], 1)
         if family == AF_INET6:
             sock.setsockopt(IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        if kind == socket.SOCK_STREAM:
+            sock.setsockopt(SOL_SOCKET, socket.SO_RCVBUF, UPLOAD_BUFFER)
         sock.bind(address)
     except OSError:
         sock.close()

@@ -56,6 +56,11 @@ class Direction:
         """Whether there may be something to move."""
         return self.readable and self.writable and not self.finished
 
+    @property
+    def acknowledged(self) -> int:
+        """The octets that the receiver has taken. `octets` also counts those that wait in the sink."""
+        return self.octets - _queued(self.sink, TIOCOUTQ)
+
     def move(self) -> None:
         """Move one piece of data, or the end of it. OSError if the connection is broken or refused."""
         if self.reading is not None and self.reading.is_over:
