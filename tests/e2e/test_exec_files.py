@@ -2,8 +2,10 @@
 
 import json
 import os
+import shlex
 
 import pytest
+from helpers import needs
 from helpers.sandbox.exec_host import COMMIT, Host, Project, ask
 
 from dnsproxy.demo.lab import Lab, wait_for
@@ -148,6 +150,63 @@ def test_a_pipe_that_an_earlier_command_left_at_an_output_does_not_lead_outside(
         done = project.inside("--write . --report report", "ln -sf ~/beyond report")
         assert (host.home / "beyond").read_text() == "precious\n"
         assert json.loads(pipe.read())["exit-code"] == done.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("option", "descriptor", "redirection"),
+    [
+        ("--report /dev/stdout", 1, ">>"),
+        ("--report /dev/stdout", 1, ">"),
+        ("--report /dev/fd/3", 3, ">>"),
+        ("--summary /dev/stdout", 1, ">"),
+        ("--log /dev/stderr", 2, ">"),
+    ],
+)
+def test_an_output_into_a_redirected_stream_overwrites_nothing(host, option, descriptor, redirection):
+    run = shlex.join(host.dnsproxy(*option.split(), "getent", "hosts", "other.test"))
+    job = f"echo before >&{descriptor}; {run}; echo after >&{descriptor}"
+    log = host.must("sh", "-c", f"rm -f log; ({job}) {descriptor}{redirection}log; cat log")
+    first, start_of_output, *_, last = log.splitlines()
+    assert (first, last) == ("before", "after")
+    assert start_of_output.startswith("#" if "--summary" in option else "{")
+    assert "other.test" in log
+
+
+@pytest.mark.parametrize("path", ["/dev/stdout", "fifo"])
+def test_a_policy_is_not_learned_into_a_pipe(host, project, path):
+    run = shlex.join(host.dnsproxy("--learn", path, "echo", "started"))
+    said = project.outside(f"mkfifo fifo; (timeout -s KILL 20 {run} || echo $?) 2>&1 | cat")
+    assert said == f"dnsproxy: {path}: is not a regular file: specify a file, not a pipe or device\n125\n"
+
+
+def test_a_policy_is_learned_into_standard_output_if_that_is_a_file(host, project):
+    run = shlex.join(host.dnsproxy("--learn", "/dev/stdout", "bash", "-c", ": </dev/tcp/other.test/7000"))
+    assert "other.test" in project.outside(f"{run} >learned; cat learned")
+
+
+@pytest.fixture
+def dotfiles(project):
+    """A repository with the user's configuration of ssh, which is not linked to yet."""
+    needs.programs("ssh")
+    project.outside(f"mkdir ssh; echo 'ControlPath ~/master' >ssh/config; git add .; {COMMIT} -m first")
+    project.outside("mv ~/.ssh ~/.ssh.saved")
+    yield project
+    project.outside("rm -r ~/.ssh; mv ~/.ssh.saved ~/.ssh")
+
+
+@pytest.mark.parametrize("options", ["", "--write .", "--write . --strict-write"])
+def test_the_copy_of_a_linked_ssh_configuration_stays_out_of_its_repository(dotfiles, options):
+    dotfiles.outside("mkdir ~/.ssh; ln -sr ssh/config ~/.ssh")
+    done = dotfiles.inside(options, f"ssh -TG other.test; echo '# mine' >>ssh/config; {COMMIT} -am second")
+    assert "controlpath /run/user/" in done.stdout
+    assert not done.stderr
+    assert dotfiles.outside("git show HEAD:ssh/config; git status -s") == "ControlPath ~/master\n# mine\n"
+
+
+def test_a_copy_that_has_to_lie_in_the_working_repository_gets_a_note(host, dotfiles):
+    dotfiles.outside("ln -sr ssh ~/.ssh")
+    assert f"changed copy of {dotfiles.path}/ssh/config" in dotfiles.inside("", "true").stderr
+    assert not host.exec("true").stderr
 
 
 @pytest.mark.parametrize("writing", ["", "--write ."])
