@@ -72,5 +72,3 @@ def _pace_uploads() -> None:
     # That limit also holds on the loopback, where a program may write megabytes before it reads them.
     # So receivers get the room that senders have lost. The values are the least and the initial size.
     netns.sysctl("ipv4/tcp_rmem", "4096 4194304")
-    # The kernel would drop the data of a closed socket after waiting some minutes for room in the relay.
-    netns.sysctl("ipv4/tcp_orphan_retries", 255)

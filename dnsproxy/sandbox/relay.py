@@ -27,7 +27,9 @@ if TYPE_CHECKING:
     from dnsproxy.sandbox.sockets import Address
 
 FLOWS = 2048  # TCP connections, and as many UDP flows
-STALLED = 10.0  # seconds without progress after which the last data of the command is given up
+# Seconds without progress after which the last data of the command is given up. A server's kernel takes data
+# in large steps: with a buffer of 6 MB and a reader of 30 kB a second, they are up to 20 seconds apart.
+STALLED = 60.0
 
 _PORT, _GROUP, _SYN_OCTETS = 1, 1, 4096
 _TABLE = ("inet", "relay")
