@@ -313,6 +313,8 @@ REFUSED = [
         "log: {level: info}\n---\nlog: {level: info}",
         "3:1: the settings file must contain only one YAML document: remove the `---` and merge them",
     ),
+    ("server=10.0.0.1", "1:1: expected a mapping, found text: write YAML"),
+    ("upstream: {servers: [/lan/10.0.0.1]}", "1:22: upstream.servers[0]: the servers of a domain belong in"),
     ("[]", "1:1: expected a mapping, found a list"),
 ]
 

@@ -17,6 +17,7 @@ from dnsproxy.daemon import eventloop, logs
 from dnsproxy.dyndns.documents import load
 from dnsproxy.dyndns.models import GROUP, VERSION
 from dnsproxy.dyndns.outcomes import Code, Known, Reply, Unavailable
+from dnsproxy.dyndns.plan import Phase
 from dnsproxy.dyndns.service import make_sync
 from dnsproxy.errors import DocumentError, RightsError
 from dnsproxy.sources.files import load_domains
@@ -138,5 +139,7 @@ def _lines(view: RecordView, shown: DomainStatus, unsent: str | None) -> Iterato
         yield f"  last reply from the provider: {view.state.text or shown.last_code} ({shown.last_attempt})"
     if shown.last_result:
         yield "  the record is up to date"
+    elif view.phase is Phase.SPACED:
+        yield f"  NOT UP TO DATE: it is too early for another update; try again after {shown.next_run}"
     else:
         yield f"  NOT UP TO DATE: {shown.phase}: {shown.message or f'retrying at {shown.next_run}'}"

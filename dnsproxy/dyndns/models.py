@@ -23,7 +23,7 @@ from dnsproxy.dyndns.api_group import GROUP as GROUP  # noqa: PLC0414 - a releas
 from dnsproxy.dyndns.api_group import VERSION as VERSION  # noqa: PLC0414 - a released name
 from dnsproxy.dyndns.outcomes import SOURCE, Password
 from dnsproxy.util.text import decode
-from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName
+from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName, Unit
 from dnsproxy.wire.addresses import Network, from_text
 
 ENDPOINT: Final = "https://dyndns.strato.com/nic/update"
@@ -224,7 +224,7 @@ class DomainSpec(CamelModel):
     fqdn: Fqdn = Field(description="The host name whose DNS records are updated.")
     ip_address: Ipv4 | None = Field(None, description="A fixed IPv4 address, which selects Manual mode.")
     enabled: bool = Field(True, description="Whether the records are updated.")
-    interval: int = Field(
+    interval: Annotated[int, Unit("minutes")] = Field(
         LEAST_INTERVAL, ge=LEAST_INTERVAL, le=MAX_INTERVAL, description="Minutes between checks."
     )
     password: PasswordReference = Field(description="The DynDNS password.")

@@ -49,6 +49,8 @@ def split_entry(text: str) -> Entry:
         name, _, check = subject.partition("/")
         if check in ("TLS", "HTTP") and not colon:
             raise ValueError(f"{text!r} needs a port: write {name}:{443 if check == 'TLS' else 80}/{check}")
+        if subject.startswith("/"):  # dnsmasq writes a domain like this.
+            raise ValueError("an entry cannot begin with a slash: write only the name, such as example.com")
         if "/" in subject:
             raise ValueError(f"{subject.partition('/')[0] + '/...'!r} {_PATH}")
         if ":" in ports:

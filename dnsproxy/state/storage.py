@@ -42,7 +42,7 @@ def open_storage(folder: Path) -> OwnStorage:
     store = Store(folder)
     if not store.acquire():
         raise DnsproxyError(
-            f"another instance is running with the state in {folder} and updates the records. Query it with "
+            f"another instance is running with the state in {folder}. Ask it for its records with "
             "`dnsproxy domains list`, stop it, or choose a different state.directory"
         )
     return OwnStorage(store)

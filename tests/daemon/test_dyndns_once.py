@@ -60,6 +60,16 @@ async def test_a_refusal_is_explained_and_no_success(settings, tmp_path, capsys)
     assert "DynDNS is not enabled" in capsys.readouterr().out
 
 
+async def test_after_a_corrected_password_it_says_when_to_try_again(settings, tmp_path, capsys):
+    given, context = settings
+    async with serving(reply(200, "badauth"), context) as web:
+        write(tmp_path, web.port)
+        for password in "wrong", "right":
+            (tmp_path / "password").write_text(password)
+            assert await dyndns_once._run(given, dyndns_once.load_domains(given), dry_run=False) == 1
+    assert "too early for another update; try again after 20" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize(("has_enabled", "code"), [(True, 0), (False, 1)])
 async def test_a_disabled_record_is_skipped(settings, tmp_path, capsys, has_enabled, code):
     given, context = settings

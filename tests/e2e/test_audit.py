@@ -125,7 +125,9 @@ def test_public_names_with_the_routers_own_address(home):
         assert job() == (OWN_LAN, OWN_LAN, True)
         assert dig(home.app, PROXY, "photos.home.example") == OWN_LAN
         await_connections(home, 1)
-        assert ALL_ALLOWED in learn(home, "--apply")
+        said = learn(home, "--apply")
+        assert ALL_ALLOWED in said
+        assert "is over, even if another of its policies has `mode: audit`" in said
         assert job() == (OWN_LAN, OWN_LAN, True)
         assert not connects(home.app, BY_UPSTREAM)
         assert dig(home.guest, PROXY, "photos.home.example") == ""
