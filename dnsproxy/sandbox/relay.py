@@ -84,13 +84,13 @@ class Relay:
         self.tcp.serve(for_tcp, targets)
         self._udp.serve(namespace, for_udp, targets[0] if targets else None)
 
-    async def drain(self, own: Sequence[str] = ()) -> bool:
-        """Pass on what the command has sent before its end; False if a server does not take it.
+    async def drain(self, own: Sequence[str] = (), patience: float = STALLED) -> bool:
+        """Pass on what the command has sent before its end; False if none is taken for `patience` seconds.
 
         Connections to the addresses `own` are those of the daemon, which keeps them open.
         """
         clock = asyncio.get_running_loop().time
-        before, deadline = 0, clock() + STALLED
+        before, deadline = 0, clock() + patience
         while clock() < deadline:
             busy = self._poller.dispatch()
             unfinished = (stream.up for stream in self.tcp.streams if not stream.up.finished)
@@ -100,7 +100,7 @@ class Relay:
             # Our own writes do not show progress: a slow server may take a minute to make room for the next.
             acknowledged = sum(up.acknowledged for up in sending)
             if acknowledged != before:
-                before, deadline = acknowledged, clock() + STALLED
+                before, deadline = acknowledged, clock() + patience
             await asyncio.sleep(0.002)
         for stream in self.tcp.streams:
             if not stream.up.finished:  # Its server must not take a part of the upload for the whole.

@@ -112,6 +112,13 @@ def test_a_long_wait_for_a_server_is_explained_and_ctrl_c_ends_it(host, listener
         assert process.wait(PATIENCE) == -signal.SIGINT
 
 
+def test_a_run_that_is_stopped_does_not_wait_a_minute_for_a_stalled_server(host, listener):
+    script = f"{host.python} -Sc '{FILL}' {WWW} {listener.getsockname()[1]}; read"
+    with host.started(script, "--allow", WWW) as process:
+        process.terminate()
+        assert "a server accepted no data for 10 s" in process.stderr.read()
+
+
 def test_a_command_can_still_write_much_to_its_own_loopback_before_it_reads(host):
     script = """
 import socket
