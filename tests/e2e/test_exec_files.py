@@ -186,27 +186,20 @@ def test_a_policy_is_learned_into_standard_output_if_that_is_a_file(host, projec
 
 @pytest.fixture
 def dotfiles(project):
-    """A repository with the user's configuration of ssh, which is not linked to yet."""
+    """A repository with the user's configuration of ssh, to which ~/.ssh/config is a link."""
     needs.programs("ssh")
     project.outside(f"mkdir ssh; echo 'ControlPath ~/master' >ssh/config; git add .; {COMMIT} -m first")
-    project.outside("mv ~/.ssh ~/.ssh.saved")
+    project.outside("mv ~/.ssh ~/.ssh.saved; mkdir ~/.ssh; ln -sr ssh/config ~/.ssh")
     yield project
     project.outside("rm -r ~/.ssh; mv ~/.ssh.saved ~/.ssh")
 
 
 @pytest.mark.parametrize("options", ["", "--write .", "--write . --strict-write"])
 def test_the_copy_of_a_linked_ssh_configuration_stays_out_of_its_repository(dotfiles, options):
-    dotfiles.outside("mkdir ~/.ssh; ln -sr ssh/config ~/.ssh")
     done = dotfiles.inside(options, f"ssh -TG other.test; echo '# mine' >>ssh/config; {COMMIT} -am second")
     assert "controlpath /run/user/" in done.stdout
     assert not done.stderr
     assert dotfiles.outside("git show HEAD:ssh/config; git status -s") == "ControlPath ~/master\n# mine\n"
-
-
-def test_a_copy_that_has_to_lie_in_the_working_repository_gets_a_note(host, dotfiles):
-    dotfiles.outside("ln -sr ssh ~/.ssh")
-    assert f"changed copy of {dotfiles.path}/ssh/config" in dotfiles.inside("", "true").stderr
-    assert not host.exec("true").stderr
 
 
 @pytest.mark.parametrize("writing", ["", "--write ."])

@@ -14,7 +14,6 @@ from dnsproxy.sandbox.files import copies, filemounts
 from dnsproxy.sandbox.files.discarded import Discarded
 from dnsproxy.sandbox.files.fileplan import Access, FilePlan
 from dnsproxy.sandbox.files.layers import Layers
-from dnsproxy.sandbox.git import repositories
 
 if TYPE_CHECKING:
     from dnsproxy.sandbox.options import Options
@@ -38,14 +37,6 @@ class View:
         self._sockets = listed | masters
         shares_master = any(path.resolve() in masters for path in options.sockets)
         self._copies = copies.accounts() | copies.ssh_configuration(shares_master=shares_master)
-        self._note_copies_in_repository()
-
-    def _note_copies_in_repository(self) -> None:
-        """Warn if git would take a copy for the user's edit, as when all of ~/.ssh is in the repository."""
-        repository = repositories.around(Path.cwd()) if self._copies else None
-        for place in map(_place_of_copy, self._copies):
-            if repository and place.is_relative_to(repository.top):
-                self.files.notes.append(f"the command sees a changed copy of {place}; do not commit that")
 
     def mount(self, resolv_conf: str) -> None:
         """Make the mounts, in the command's mount namespace."""
@@ -74,7 +65,8 @@ class View:
     def replace(self, path: Path, content: bytes) -> None:
         """Show the command another content of a file, unless that is missing or hidden."""
         if os.access(path, os.F_OK) and self.files.access.get(path.resolve()) is not Access.HIDDEN:
-            mounts.replace(_place_of_copy(path), content)
+            # The copy covers a link itself, since its target may be in a repository of dotfiles.
+            mounts.replace(path.parent.resolve() / path.name, content)
 
     def open_for_supervisor(self) -> list[int]:
         """Return the descriptors for `GitGuard.start`. Call it in process 1, after `mount`."""
@@ -89,8 +81,3 @@ class View:
     def discarded(self) -> list[str]:
         """Return lines on the changes that end with the command. Call it in process 1."""
         return self._discarded.lines() if self._discarded else []
-
-
-def _place_of_copy(path: Path) -> Path:
-    """Return what a copy covers: a link itself, since its target may be in a repository of dotfiles."""
-    return path.parent.resolve() / path.name
