@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 import yaml
 from helpers.patience import soon, until
-from helpers.router.home import native
+from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.daemon import dyndns, reload
@@ -73,6 +73,25 @@ async def test_an_edit_comes_into_force_when_its_file_can_be_read(settings, tmp_
     assert (reloader.faults, reloader.loaded.missing) == ({}, ())
 
 
+async def test_a_retry_does_not_confirm_an_edit_that_frees_an_endpoint(settings, tmp_path, monkeypatch):
+    endpoint = document("Endpoint", "tv", addresses=["10.0.0.5"])
+    policy = document("EgressPolicy", "all", endpointSelector={}, allow=["old.test"])
+    file = tmp_path / "policy.yaml"
+    file.write_text(f"{endpoint}\n---\n{policy}")
+    reloader = reload.Reloader(settings, None, load_documents(settings), Mock(), Mock(), Mock())
+    former = reloader.loaded
+    file.write_text(endpoint)
+    is_mended = break_file(monkeypatch, file)
+    async with following(reloader):
+        reloader.tell("settings")
+        await until(lambda: reloader.faults)
+        is_mended.set()
+        await until(lambda: "cannot be read" not in str(reloader.faults))
+        assert reloader.loaded is former
+        assert await reloader.now() == []
+        assert reloader.loaded is not former
+
+
 async def test_a_start_with_the_stored_rules_goes_on_to_the_files(settings, tmp_path, monkeypatch):
     reloader = reload.Reloader(settings, None, load_documents(settings), Mock(), Mock(), Mock())
     is_mended = break_file(monkeypatch, tmp_path / "policy.yaml")
@@ -96,7 +115,13 @@ async def test_dyndns_alone_reads_again_too(settings, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     ("code", "is_transient"),
-    [(errno.ESTALE, True), (errno.EMFILE, True), (errno.ENOENT, False), (errno.EACCES, False)],
+    [
+        (errno.ESTALE, True),
+        (errno.EMFILE, True),
+        (errno.ENOENT, False),
+        (errno.EACCES, False),
+        (errno.ENAMETOOLONG, False),
+    ],
 )
 def test_an_error_that_only_an_edit_can_end_needs_no_retry(tmp_path, monkeypatch, code, is_transient):
     (tmp_path / "file").touch()
