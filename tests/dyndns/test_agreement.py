@@ -180,7 +180,7 @@ def test_a_quorum_of_one_asks_one():
 def test_without_any_answer_it_failed_and_every_source_is_named():
     asked, _ = poll({"a": Fault("HTTP 503"), "b": SIX}, known=A)
     assert asked.outcome.why is Why.FAILED
-    assert all(word in asked.outcome.reason for word in ("a: HTTP 503", "b: returned 2a01:238:", "network"))
+    assert all(word in asked.outcome.reason for word in ("a: HTTP 503", "b: returned 2a01:238:", "sources"))
 
 
 def test_no_sources_at_all():
