@@ -1,5 +1,6 @@
 """`firewall.host` beside systemd-resolved and another local forwarder, under a real systemd."""
 
+import json
 import sys
 from contextlib import contextmanager
 
@@ -149,7 +150,7 @@ def assert_enforced(machine, label, answer, services=("resolve", "dns")):
 def test_it_works_as_it_is_also_for_names_that_resolved_has_cached(machine):
     for name in ("early.good.example", "early.example"):
         wait_for(lambda name=name: resolve(machine, name), "the network")
-    assert "note" not in machine.run(DNSPROXY, "check").stdout
+    assert json.loads(machine.run(DNSPROXY, "check", "-o", "json").stdout)["notes"] == []
     machine.run("systemctl", "enable", "--now", "dnsproxy")
     assert connects(machine, "early.good.example")
     assert not resolve(machine, "early.example")
@@ -289,6 +290,6 @@ def test_another_local_forwarder_needs_the_setting_that_check_names(machine):
     machine.write(
         "/etc/dnsproxy/dnsproxy.yaml", SETTINGS + "firewall: {host: true, resolver_users: [nobody]}"
     )
-    assert "note" not in machine.run(DNSPROXY, "check").stdout
+    assert json.loads(machine.run(DNSPROXY, "check", "-o", "json").stdout)["notes"] == []
     machine.run("systemctl", "restart", "dnsproxy")
     assert_enforced(machine, "forwarder", ANSWERS[SECOND], ["dns"])
