@@ -1281,7 +1281,7 @@ def test_what_cannot_be_read_is_answered_with_a_header():
 def test_a_denial_can_be_cached_for_the_time_given():
     _, parsed = replied(query(), message.NXDOMAIN, soa_ttl=5)
     (rrset,) = parsed.authority
-    assert (rrset.name, rrset.ttl, rrset.rdtype) == (dns.name.root, 5, dns.rdatatype.SOA)
+    assert (rrset.name, rrset.ttl, rrset.rdtype) == (name("com."), 5, dns.rdatatype.SOA)
     assert rrset[0].to_text() == "www.example.com. nobody.invalid. 1 3600 1200 604800 5"
     assert parsed.rcode() == dns.rcode.NXDOMAIN
     negative = dns.message.QueryMessage.resolve_chaining(parsed)
@@ -1296,6 +1296,12 @@ def test_only_nxdomain_for_a_stub_has_the_soa_record_of_another_name():
     ):
         _, parsed = replied(asked, rcode, soa_ttl=5)
         assert parsed.authority[0].name == name(ASKED)
+
+
+@pytest.mark.parametrize("denied", ["nas.lan", "Printer.LOCAL", "local", "nas.home.arpa"])
+def test_a_denial_has_no_soa_record_that_could_pass_for_that_of_a_local_zone(denied):
+    _, parsed = replied(query(denied), message.NXDOMAIN, soa_ttl=5)
+    assert parsed.authority[0].name == dns.name.root
 
 
 def test_the_root_can_be_denied():
