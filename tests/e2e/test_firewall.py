@@ -160,10 +160,8 @@ def test_a_download_that_the_server_drives_ends_by_revocation(gateway, revoke):
     for client, server in downloads:
         assert flows(client, server, 1000)
     revoke(gateway)
-    # The established packets of an unknown client are dropped silently, so its download stands still.
-    end = TimeoutError if revoke is remove_the_endpoint else ConnectionResetError
     for client, server in downloads:
-        with client, server, pytest.raises(end):
+        with client, server, pytest.raises(ConnectionResetError):
             flows(client, server, 100_000)
     assert not reaches(gateway.client, WWW)
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import Hook, Lookup, Verdict
 from dnsproxy.firewall.maps import DNS_MAPS
-from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, detour, differences, wanted
+from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, differences, stages, wanted
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.loading import load
@@ -264,7 +264,7 @@ def test_changes_lead_from_any_firewall_to_any_other(there, goal, size):
 @given(walls, walls, st.integers(1, 3))
 @example(wanted(force(endpoint("ci", "10.9.0.1")), INSIDE), wanted(force(CI, restricted=["ci"]), INSIDE), 3)
 def test_with_the_detour_no_chain_changes_while_it_has_a_client_that_comes_or_goes(there, goal, size):
-    for step in filter(None, (detour(there, goal), goal)):
+    for step in stages(there, goal):
         for change in changes(there, step, size):
             before, there = there, applied(there, step, change)
             for chain, name in product(change.filled, CLIENTS.values()):

@@ -1,12 +1,15 @@
 """Open connections while the map of clients changes. `make test-two-cores` runs this on an old kernel."""
 
 import asyncio
+from select import select
 from threading import Event
 
 import pytest
-from helpers.patience import until
+from helpers.patience import PATIENCE, until
 from helpers.router.embedded_router import TENANT, WWW, endpoint, with_daemon
 from helpers.router.firewall_world import again, connected
+
+from dnsproxy.nftables.connection import Connection
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(900)]
 
@@ -33,14 +36,35 @@ async def test_a_busy_connection_survives_when_its_neighbours_get_endpoints(rout
 
 
 @with_daemon
-async def test_the_open_connection_of_a_stranger_is_counted_and_not_reset(router):
+async def test_the_open_connection_of_a_stranger_is_counted_and_reset(router):
     await router.publish(())
     with connected(router.client, WWW, source=TENANT) as connection:
         assert again(connection) == "web"
         await router.publish((), endpoints=[])
-        connection.setblocking(False)
         connection.send(b"hello")
-        await until(lambda: router.proxy.refused.packets.get("refused"))
-        with pytest.raises(BlockingIOError):  # Neither an answer nor a reset has come.
+        with pytest.raises(ConnectionResetError):
             connection.recv(100)
-        assert not router.reaches(WWW)  # A new connection is refused at once.
+        await until(lambda: router.proxy.refused.packets.get("refused"))
+
+
+@with_daemon
+async def test_a_stranger_that_sends_during_an_edit_is_reset_only_afterwards(router, monkeypatch):
+    transact, is_reset_at_once = Connection.transact, []
+
+    def send_as_soon_as_unknown(*arguments):
+        transact(*arguments)
+        if not is_reset_at_once and not router.reaches(WWW):
+            connection.send(b"hello")
+            assert not router.reaches(WWW)  # A reset of the earlier packet would arrive before this one.
+            readable, _, _ = select([connection], [], [], 0)
+            is_reset_at_once.append(bool(readable))
+
+    await router.publish(())
+    with connected(router.client, WWW, source=TENANT) as connection:
+        assert again(connection) == "web"
+        monkeypatch.setattr(Connection, "transact", send_as_soon_as_unknown)
+        await router.publish((), endpoints=[])
+        assert is_reset_at_once == [False]
+        connection.settimeout(PATIENCE)
+        with pytest.raises(ConnectionResetError):
+            connection.recv(100)
