@@ -256,6 +256,23 @@ async def test_a_slow_handshake_and_a_slow_answer_after_a_pause_get_their_time(h
     await expect_answers(inbox)
 
 
+@pytest.mark.parametrize("home", ["tls", "https"], indirect=True)
+async def test_a_connection_that_is_closed_during_its_handshake_does_not_spoil_the_next(home):
+    loop = asyncio.get_running_loop()
+    for turns in range(25):
+        home.ask()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await home.upstreams.close()
+        # These sockets get the free file descriptors. The loop refuses one that a transport still holds.
+        with ExitStack() as stack:
+            for _ in range(10):
+                sock = stack.enter_context(socket.socket())
+                assert not loop.remove_reader(sock)
+        home.upstreams = Upstreams([home.server], home.exchange, loop, mark=0)
+    await expect_answers(home.ask())
+
+
 async def test_a_lasting_fault_gets_two_tries_and_no_plain_query(home):
     hit = []
 

@@ -20,6 +20,7 @@ class FaultyLine:
         self.is_open.set()
         self.held = 0
         self._tasks = []
+        self._handshakes = []
 
     async def start(self, target, as_server=None, as_client=None):
         self._target, self._as_client = target, as_client
@@ -28,6 +29,8 @@ class FaultyLine:
 
     async def close(self):
         self._listener.close()
+        # A TLS connection that is cancelled just as its handshake ends would outlive the test.
+        await asyncio.gather(*self._handshakes, return_exceptions=True)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks)
@@ -43,7 +46,9 @@ class FaultyLine:
         client.is_forgotten = False
         writers = [client]
         with suppress(OSError, asyncio.CancelledError):
-            answers, server = await asyncio.open_connection("127.0.0.1", self._target, ssl=self._as_client)
+            connecting = asyncio.open_connection("127.0.0.1", self._target, ssl=self._as_client)
+            self._handshakes.append(asyncio.create_task(connecting))
+            answers, server = await self._handshakes[-1]
             writers.append(server)
             await asyncio.gather(self._to_server(reader, client, server), self._to_client(answers, client))
         for writer in writers:
