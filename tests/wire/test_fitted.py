@@ -41,6 +41,18 @@ def test_an_answer_that_fits_when_it_is_compressed_stays_whole():
     assert (lines_of(reply.answer), lines_of(reply.additional), is_cut(reply)) == (targets, additional, False)
 
 
+def test_an_answer_is_rewritten_only_if_it_exceeds_the_size_of_its_client():
+    server = OddServer(addresses(NAME, 20), compresses="never")
+    answer = server.reply(dns.message.make_query(NAME, "A", payload=1232, id=1), stream=True)
+
+    def fitted(size):
+        asked = dns.message.make_query(NAME, "A", payload=size, id=1).to_wire()
+        return message.fitted(answer, message.read_query(asked)[1], asked)
+
+    assert fitted(len(answer)) == answer
+    assert len(fitted(len(answer) - 1)) < len(answer)
+
+
 def test_names_keep_their_capitals():
     printers = [f"{NAME} PTR Printer{number}.{NAME}" for number in range(15)]
     assert lines_of(fit(printers, kind="PTR").answer) == printers
