@@ -10,7 +10,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dnsproxy.firewall import ruleset
-from dnsproxy.firewall.chains import Hook, Lookup, Verdict
+from dnsproxy.firewall.chains import DROP, Chain, Hook, Lookup, Verdict
+from dnsproxy.firewall.common import STRANGER
 from dnsproxy.firewall.maps import DNS_MAPS
 from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, differences, stages, wanted
 from dnsproxy.rules.endpoints import Endpoint
@@ -274,6 +275,28 @@ def test_with_the_detour_no_chain_changes_while_it_has_a_client_that_comes_or_go
                 ]
                 assert not (clients[0] or clients[1]) or clients[0] == clients[1] == clients[2]
     assert there == goal
+
+
+@pytest.mark.parametrize("is_retry", [False, True])
+@pytest.mark.parametrize(
+    ("address", "mac"), [("10.0.0.11", "02:00:00:00:00:10"), ("10.0.0.10", "02:00:00:00:00:11")]
+)
+def test_strangers_get_no_reset_while_a_map_of_ranges_changes(address, mac, is_retry):
+    def drops_silently(wall):
+        return any(DROP in rule for rule in wall.chains[STRANGER].rules)
+
+    there = wanted(force(TV), INSIDE)
+    goal = wanted(force(endpoint("tv", address, macs=[mac]), restricted=["tv"]), INSIDE)
+    if is_retry:  # What an interrupted edit has left is read back as a chain without rules.
+        there = replace(there, chains={**there.chains, STRANGER: Chain(())})
+    around_changes = set()
+    for stage in stages(there, goal):
+        for change in changes(there, stage):
+            before, there = there, applied(there, stage, change)
+            if before.maps[CLIENTS[4]] != there.maps[CLIENTS[4]]:
+                around_changes.add((drops_silently(before), drops_silently(there)))
+    assert around_changes == {(True, True)}
+    assert not drops_silently(there)
 
 
 def test_no_change_is_no_transaction():
