@@ -20,7 +20,7 @@ class FaultyLine:
         self.is_open.set()
         self.held = 0
         self._tasks = []
-        self._handshakes = []
+        self._handshakes = 0  # with the server, and not finished
 
     async def start(self, target, as_server=None, as_client=None):
         self._target, self._as_client = target, as_client
@@ -30,7 +30,8 @@ class FaultyLine:
     async def close(self):
         self._listener.close()
         # A TLS connection that is cancelled just as its handshake ends would outlive the test.
-        await asyncio.gather(*self._handshakes, return_exceptions=True)
+        while self._handshakes:
+            await asyncio.sleep(0)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks)
@@ -46,14 +47,21 @@ class FaultyLine:
         client.is_forgotten = False
         writers = [client]
         with suppress(OSError, asyncio.CancelledError):
-            connecting = asyncio.open_connection("127.0.0.1", self._target, ssl=self._as_client)
-            self._handshakes.append(asyncio.create_task(connecting))
-            answers, server = await self._handshakes[-1]
+            answers, server = await self._connect()
             writers.append(server)
             await asyncio.gather(self._to_server(reader, client, server), self._to_client(answers, client))
         for writer in writers:
             with suppress(AttributeError):  # Python 3.11.2 raises it for a closed TLS connection.
                 writer.transport.abort()
+
+    async def _connect(self):
+        if not self._listener.is_serving():  # The client was accepted just before `close`.
+            raise ConnectionAbortedError
+        self._handshakes += 1
+        try:
+            return await asyncio.open_connection("127.0.0.1", self._target, ssl=self._as_client)
+        finally:
+            self._handshakes -= 1
 
     async def _to_server(self, reader, client, server):
         while data := await reader.read(65_536):
