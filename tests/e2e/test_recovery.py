@@ -2,13 +2,13 @@
 
 import os
 import re
-import resource
 import shutil
 import signal
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from helpers.commands.file_limit import file_limit
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.home import ask, connects, document
@@ -112,15 +112,12 @@ def server_is_down(site):
 
 
 def descriptors_run_out(site):
-    limits = resource.prlimit(site.proxy.pid, resource.RLIMIT_NOFILE)
-    resource.prlimit(site.proxy.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
-    with sites.open_connection(site.client, PROXY, 53):
+    with file_limit(site.proxy.pid, 3), sites.open_connection(site.client, PROXY, 53):
         load(site, RULES)
         site.router.run("ip", "address", "add", "10.1.0.2/24", "dev", "client")
         os.utime(site.policies / "policy.yaml")
         site.await_log("cannot use inotify")
         wait_for(lambda: "cannot accept connections" in site.log.read_text())
-    resource.prlimit(site.proxy.pid, resource.RLIMIT_NOFILE, limits)
 
 
 def disk_is_full(site):
