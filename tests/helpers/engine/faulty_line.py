@@ -20,7 +20,7 @@ class FaultyLine:
         self.is_open.set()
         self.held = 0
         self._tasks = []
-        self._handshakes = 0  # with the server, and not finished
+        self._handshakes = []  # For each one with the server, an event says that it is over.
 
     async def start(self, target, as_server=None, as_client=None):
         self._target, self._as_client = target, as_client
@@ -30,8 +30,8 @@ class FaultyLine:
     async def close(self):
         self._listener.close()
         # A TLS connection that is cancelled just as its handshake ends would outlive the test.
-        while self._handshakes:
-            await asyncio.sleep(0)
+        for is_over in self._handshakes:
+            await is_over.wait()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks)
@@ -57,11 +57,12 @@ class FaultyLine:
     async def _connect(self):
         if not self._listener.is_serving():  # The client was accepted just before `close`.
             raise ConnectionAbortedError
-        self._handshakes += 1
+        is_over = asyncio.Event()
+        self._handshakes.append(is_over)
         try:
             return await asyncio.open_connection("127.0.0.1", self._target, ssl=self._as_client)
         finally:
-            self._handshakes -= 1
+            is_over.set()
 
     async def _to_server(self, reader, client, server):
         while data := await reader.read(65_536):
