@@ -59,6 +59,7 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
         # Stub resolvers wait five seconds. With `release`, the user has chosen an early answer instead.
         Recommendation("sets", "hold", 4.0, unless=("on_timeout", "release")),
     ),
+    "0.11.0": (),
 }
 LATEST: Final = list(BY_VERSION)[-1]
 # What the latest recommended value of each setting brings.

@@ -24,6 +24,8 @@
 0.8.0
 {{- else if regexMatch "^v?0\\.9\\." (toString .Values.image.tag) -}}
 0.9.0
+{{- else if regexMatch "^v?0\\.10\\." (toString .Values.image.tag) -}}
+0.10.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
