@@ -35,6 +35,7 @@ NEW_FIELDS = [
 
 @pytest.mark.parametrize(("kind", "fields"), RELEASED, ids=RELEASED.values())
 def test_a_released_named_tuple_has_the_released_positions(kind, fields):
+    assert len(kind._fields) == len(fields), "a new field needs `new_fields_from` of dnsproxy/util/tuples.py"
     released = tuple(range(len(fields)))
     with_new_fields = kind(*range(len(inspect.signature(kind).parameters)))
     for value in kind(*released), kind._make(released), with_new_fields:
