@@ -259,6 +259,34 @@ def test_a_refusal_is_not_reported_while_a_slower_server_answers():
     assert not network.servers[1].fails_names(network.now)
 
 
+@any_order
+@pytest.mark.parametrize("fault", [{"rcode": SERVFAIL}, {"loss": 1}], ids=["error", "silence"])
+@pytest.mark.parametrize("servers", [2, 3])
+def test_domains_that_fail_at_all_healthy_servers_blame_none(servers, fault, fastest_first):
+    healthy = [Habit(has_cached_probe=True)] * servers
+    network = in_use(*healthy, fastest_first=fastest_first)
+    for domain in ("example.com", "example.net", "example.org"):
+        network.habits = [Habit(has_cached_probe=True, **fault)] * servers
+        assert network.look_up(domain=domain).outcome == "error"
+        network.habits = healthy
+        network.traffic(1)
+        assert not any(server.fails_names(network.now) for server in network.servers)
+
+
+@pytest.mark.parametrize(
+    "first",
+    [Habit(rcode=REFUSED), Habit(loss=1), Habit(rcode=SERVFAIL, has_cached_probe=True)],
+    ids=["has only inner names", "is down", "has the same outage"],
+)
+def test_the_outage_of_a_second_server_is_reported_if_the_first_one_cannot_help(first):
+    network = in_use(first, Habit(has_cached_probe=True))
+    network.habits[1].rcode = SERVFAIL
+    for domain in ("example.com", "example.net", "example.org"):
+        assert not network.servers[1].fails_names(network.now)
+        network.look_up(domain=domain)
+    assert network.servers[1].fails_names(network.now)
+
+
 def test_failed_domains_are_forgotten_after_five_minutes():
     network = Network(Habit(rcode=SERVFAIL))
     network.traffic(0.3, "www", domain="d{}.example")
