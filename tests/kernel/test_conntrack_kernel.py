@@ -130,11 +130,23 @@ def _accepted(listener):
 RESET_AT_CLOSE = (socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
 
 
-def test_a_connection_that_was_reset_is_not_live(net):
+def finished(place):
+    return place.router.call(read_here).finished.get("default/client", set())
+
+
+def test_a_connection_that_was_reset_is_not_live_but_finished(net):
     connection = connect(net, net.client, "198.51.100.1")
     connection.setsockopt(*RESET_AT_CLOSE)
     connection.close()
     wait_for(lambda: live(net) == set(), "a reset connection to count no more")
+    assert finished(net) == addresses("198.51.100.1")
+
+
+@pytest.mark.parametrize("text", ["198.51.100.1", "2001:db8:1::1"])
+def test_an_attempt_that_the_server_has_refused_leaves_no_trace(net, text):
+    with pytest.raises(ConnectionRefusedError):
+        net.client.call(lambda: socket.create_connection((text, 444), PATIENCE))
+    assert live(net) == finished(net) == set()
 
 
 def test_a_flow_of_datagrams_is_live(net):

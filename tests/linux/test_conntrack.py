@@ -96,9 +96,9 @@ def test_a_connection_that_tcp_has_closed_is_not_live(state, live):
 
 
 @pytest.mark.parametrize("state", [SYN_SENT, ESTABLISHED, FIN_WAIT, TIME_WAIT, CLOSE])
-def test_only_time_wait_shows_a_finished_connection(state):
+def test_time_wait_and_close_show_a_finished_connection(state):
     finished = read([entry(CLIENT, SERVER, state=state), DONE]).finished
-    assert finished == ({"default/ci": {SERVER}} if state == TIME_WAIT else {})
+    assert finished == ({"default/ci": {SERVER}} if state in (TIME_WAIT, CLOSE) else {})
 
 
 @pytest.mark.parametrize("protocol", [1, 17, 132])
