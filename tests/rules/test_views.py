@@ -12,9 +12,10 @@ from helpers.router.home import document
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule
-from dnsproxy.rules.policy import BoundedMemo, Grant, Grants, Policy
+from dnsproxy.rules.policy import Grant, Grants, Policy
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.resolvers import Via
+from dnsproxy.util.memo import BoundedMemo
 from dnsproxy.wire import addresses
 from dnsproxy.wire.names import from_text
 
