@@ -2,6 +2,7 @@
 
 import json
 import signal
+from unittest.mock import Mock
 
 import dns.message
 import dns.query
@@ -12,6 +13,7 @@ from helpers.router.home import document, native
 from helpers.router.sites import ask_admin
 
 from dnsproxy import config
+from dnsproxy.daemon.reload import Reloader
 from dnsproxy.sources.files import load_documents
 
 pytestmark = pytest.mark.network
@@ -137,15 +139,15 @@ def test_a_reload_confirms_what_a_save_has_not(home, way):
     wait_for(lambda: home.resolves(CAMERA), "the confirmed edit")
 
 
-def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):
+async def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):
     tv, camera = tmp_path / "tv.yaml", tmp_path / "camera.yaml"
     settings = config.read("policy: {directory: .}", str(tmp_path / "settings"))
     camera.write_text(device("camera", CAMERA))
-    before = load_documents(settings)
+    reloader = Reloader(settings, None, load_documents(settings), Mock(), Mock(), Mock())
     tv.write_text(device("tv", TV))
-    assert load_documents(settings, before).texts_except([tv]) == before.texts_except([tv])
     camera.write_text(device("camera", CAMERA, label="camrea"))
-    assert load_documents(settings, before).texts_except([tv]) != before.texts_except([tv])
+    assert "no longer restricts default/camera" in str(await reloader.now(confirms=False, written=[tv]))
+    assert await reloader.now(confirms=False, written=[tv, camera]) == []
 
 
 def test_a_save_confirms_its_own_edit(home):

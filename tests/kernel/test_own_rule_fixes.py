@@ -419,12 +419,13 @@ def test_other_forms_of_a_kill_switch_are_not_opened(rules):
     assert listing() == before
 
 
-def test_a_kill_switch_is_not_opened_while_its_tunnel_only_lacks_a_route(monkeypatch):
-    # Not every kernel has WireGuard.
-    links = [*rtnetlink.links(), rtnetlink.Link("wg0", 99, kind="wireguard")]
-    run("ip link add wg0 type veth peer name far")
+@pytest.mark.parametrize("kind", ["wireguard", "tun"], ids=["WireGuard", "OpenVPN"])
+def test_a_kill_switch_is_not_opened_while_its_tunnel_only_lacks_a_route(monkeypatch, kind):
+    # Not every kernel has these kinds of interface.
+    links = [*rtnetlink.links(), rtnetlink.Link("vpn0", 99, kind=kind)]
+    run("ip link add vpn0 type veth peer name far")
     monkeypatch.setattr(rtnetlink, "links", lambda: links)
-    switch = second_table("oif wg0 accept", "forward")
+    switch = second_table("oif vpn0 accept", "forward")
     assert "is a tunnel down?" in Router(by_hand(SETS, hook="forward") + switch, "device").fault().fix
 
 

@@ -119,6 +119,13 @@ def test_a_name_that_keeps_failing_is_asked_again_after_five_seconds():
     assert asked == [0, 1, 3, 7, 12, 17]
 
 
+def test_a_name_that_fails_once_a_day_is_asked_again_after_a_second():
+    failures = Failures()
+    for now in range(0, 7 * 86_400, 86_400):
+        failures.add(b"key", "timeout", now)
+        assert (failures.reason(b"key", now + 0.9), failures.reason(b"key", now + 1)) == ("timeout", None)
+
+
 # -- repeats ----------------------------------------------------------------------------------------------
 
 

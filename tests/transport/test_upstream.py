@@ -410,6 +410,25 @@ async def test_a_server_that_cannot_be_reached_yet_is_tried_again_less_and_less(
     assert "cannot be reached yet" in caplog.text
 
 
+async def test_a_later_time_without_a_route_is_logged_too_and_begins_with_a_short_pause(caplog):
+    server = Server("255.255.255.255", 53)
+    async with answering() as far, asking(server) as (_, upstreams):
+        now = asyncio.get_running_loop().time()
+        for minute in range(1, 10):
+            upstreams.maintain(now + 60 * minute)
+        server.address, server.port = far.sock.getsockname()
+        upstreams.maintain(now + 600)
+        assert server.udp
+
+        server.address = "255.255.255.255"
+        upstreams.follow_addresses([])
+        assert server.udp == []
+        server.address = far.sock.getsockname()[0]
+        upstreams.maintain(asyncio.get_running_loop().time() + 1.1)
+        assert server.udp
+    assert caplog.text.count("cannot be reached yet") == 2
+
+
 async def test_a_query_ends_the_pause_between_two_tries():
     server = Server("255.255.255.255", 53)
     async with answering() as far, asking(server) as (exchange, upstreams):
