@@ -8,7 +8,7 @@ from enum import Enum, auto
 from socket import SOCK_STREAM
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.config import port_clashes
+from dnsproxy.config import STDOUT, port_clashes
 from dnsproxy.daemon import build, last_rules, restart
 from dnsproxy.daemon.listening import awaited_addresses
 from dnsproxy.errors import DocumentError
@@ -66,6 +66,13 @@ async def read_documents(
     if problems := units.unusable(config, loaded.endpoints, os.geteuid()):
         raise DocumentError(problems)
     return loaded, error_in_files
+
+
+def check_query_log(config: Config, way: WayToRun, *, take_over: bool) -> None:
+    """Raise DocumentError for a query log that cannot be written, unless that would leave us without DNS."""
+    may_fail = take_over or way is not WayToRun.STANDALONE
+    if may_fail and config.events.file not in (None, STDOUT):
+        files.check_writable(config.events.file)
 
 
 async def open_state(

@@ -248,3 +248,9 @@ async def test_settings_in_a_mapping_may_have_defaults(settings):
     with pytest.raises(DocumentError, match=r"defaults: invalid version 0\.4"):
         async with serve(settings | {"defaults": 0.4}):
             pass
+
+
+async def test_a_query_log_that_cannot_be_opened_is_an_error(settings):
+    unwritable = "/proc/sys/kernel/ostype"  # even for root
+    with pytest.raises(DocumentError, match="ostype: cannot be written"):
+        await serve(settings | {"events": {"file": unwritable}}).__aenter__()
