@@ -257,3 +257,19 @@ def test_the_set_of_a_single_entry_is_not_taken(site):
 def test_a_grant_advises_no_name_check_since_own_rules_cannot_make_one(site):
     start(site, f'{HEAD}  set: "{SET}"\n  allow: [old.example.com:443/TLS]\n')
     assert "/TLS" not in run(site, "dnsproxy allow new.example.com:443 -e host --for 1m")
+
+
+@pytest.mark.parametrize("typo", ["4#inet#mine#alowed4", "4#inet#mien#allowed4", "4#ip#mine#allowed4"])
+def test_a_reload_names_each_set_that_fails(site, typo):
+    policy = NATIVE.replace("MODE", "enforce").replace("[]", "[old.example.com]")
+    start(site, policy)
+    assert "note" not in run(site, "dnsproxy reload")
+    (site.policies / "policy.yaml").write_text(policy.replace(f'"{SET}"', f'["{typo}", "6#inet#mine#six"]'))
+    notes = [line for line in run(site, "dnsproxy reload").splitlines() if line.startswith("note: ")]
+    assert len(notes) == 2
+    for name in typo[2:].replace("#", " "), "inet mine six":
+        assert any(f"set {name}" in note for note in notes)
+    assert resolve(site, "old") == []
+    (site.policies / "policy.yaml").write_text(policy)
+    assert "note" not in run(site, "dnsproxy reload")
+    assert works(site, "old")
