@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.linux.netlink import Request, attribute, attributes, nested, text_of
-from dnsproxy.nftables import packing
+from dnsproxy.nftables import nfta, packing
 from dnsproxy.nftables.connection import Refusal
 from dnsproxy.nftables.messages import (
     ELEMENT_LIST,
@@ -158,11 +158,26 @@ class Table:
         """The names of the sets that some rule looks into."""
         return {text_of(lookup.data[1]) for lookup in self.steps_named("lookup")}
 
+    @property
+    def uses_named_sets(self) -> bool:
+        """Whether a rule looks into a named set. The kernel calls a list in braces `__set0`."""
+        return any(not name.startswith(("__set", "__map")) for name in self.used_sets)
+
+    @cached_property
+    def declared_sets(self) -> dict[str, bytes]:
+        """The declaration of each set, by its name. A missing table has none."""
+        try:
+            declarations = list(self._connection.dump(packing.listing(GET_SETS, self.id)))
+        except Refusal as refusal:
+            if refusal.number != errno.ENOENT:
+                raise
+            return {}
+        return {text_of(attributes(body)[nfta.SET_NAME]): body for body in declarations}
+
     @cached_property
     def has_sets_with_limits(self) -> bool:
         """Whether the declaration of some set may give each element a limit or a quota."""
-        declarations = list(self._connection.dump(packing.listing(GET_SETS, self.id)))
-        return any(map(has_limit, declarations))
+        return any(map(has_limit, self.declared_sets.values()))
 
     @cached_property
     def is_written_by_iptables(self) -> bool:

@@ -82,7 +82,7 @@ async def test_certain_obstacles_to_forwarding_count_behind_our_firewall(
     monkeypatch, settings, has_firewall, problems
 ):
     obstacles = [Obstacle("certain", ""), Obstacle("possible", "", certain=False)]
-    monkeypatch.setattr(surroundings, "of_forwarding", lambda *_: obstacles)
+    monkeypatch.setattr(surroundings, "of_forwarding", lambda *_, **__: obstacles)
     monkeypatch.setattr(surroundings, "forwarding_off", lambda _version, bridge: [Obstacle(bridge, "")])
     world = World()
     world.state.settings = config.read(settings, "dnsproxy.yaml")

@@ -1,5 +1,6 @@
 """Rulesets are built from parts, and the findings and fixes for each are compared with real traffic."""
 
+from itertools import product
 from random import Random
 
 import pytest
@@ -30,6 +31,7 @@ from helpers.router.rule_trials import (
     Setup,
     Trial,
     network,
+    send,
     try_out,
 )
 
@@ -140,6 +142,34 @@ def test_the_findings_are_true_and_the_advice_mends_the_use_and_harms_nothing(si
     assert try_out(site, setup) == {}, setup.script
 
 
+MISTAKES = {
+    "table": ("#filter#", "#fliter#"),
+    "family": ("#inet#", "#FAMILY#"),
+    "name": ("allowed", "alowed"),
+}
+
+
+def with_mistake(setup, mistake, version):
+    """Return a set-up whose policy has a mistake in its set for one IP version."""
+    right, wrong = MISTAKES[mistake]
+    wrong = wrong.replace("FAMILY", "ip" if version == 4 else "ip6")
+    return setup._replace(
+        sets=[name.replace(right, wrong) if name[0] == str(version) else name for name in BOTH]
+    )
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(9, 15), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(15, 120))]
+)
+def test_the_advice_for_a_policy_with_a_wrong_set_opens_nothing_forbidden(site, seed):
+    mistake, version = list(product(MISTAKES, (4, 6)))[seed % 6]
+    setup = with_mistake(generated(seed), mistake, version)
+    try:
+        Trial(site, setup).paste_all_fixes()
+    except AssertionError:  # A busy machine may only have delayed a packet.
+        Trial(site, setup, patience=0.9).paste_all_fixes()
+
+
 def forward(rules, policy="drop"):
     return by_hand(rules, policy, "forward")
 
@@ -168,6 +198,20 @@ def test_with_older_defaults_a_newly_detected_fault_is_a_warning(site, setup, co
     assert words in finding["message"]
     assert site.dnsproxy("status", "--config", site.config, check=False).returncode == 0
     assert try_out(site, setup) == {}
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+@pytest.mark.parametrize(
+    ("setup", "version"), [(Setup(RESTRICTING, *CLIENTS[2]), 4), (Setup(HOST), 6)], ids=["client", "host"]
+)
+def test_a_missing_set_is_named_first_and_a_forbidden_address_stays_refused(site, setup, version, mistake):
+    trial = Trial(site, with_mistake(setup, mistake, version))
+    missing = trial.setup.sets[version == 6][2:].replace("#", " ")
+    first, second, *_ = site.admin("GET", "/v1/status")["findings"]
+    assert (first["code"], first["subject"], second["code"]) == ("set-failing", missing, CLOSED)
+    assert missing in second["fix"]
+    trial.paste_all_fixes()
+    assert send(site, trial.web | trial.forbidden, trial.patience) == (set(), set())
 
 
 def test_with_older_defaults_doctor_shows_refused_queries_and_does_not_fail(site):

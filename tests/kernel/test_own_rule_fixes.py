@@ -308,6 +308,43 @@ def test_an_ip_version_without_a_set_stays_closed_when_a_second_firewall_is_open
     assert router.reached() == [ALLOWED]
 
 
+def table_of_version(version, name, hook):
+    ip = "ip" if version == 4 else "ip6"
+    return nft(f"""table {ip} {name} {{
+        set allowed {{ type ipv{version}_addr; elements = {{ {ALLOWED if version == 4 else ALLOWED6} }}; }}
+        chain base {{
+            type filter hook {hook} priority 0; policy drop
+            ct state established accept; oif lo accept; {QUERIES}; {ip} daddr @allowed accept
+        }}
+    }}""")
+
+
+@pytest.mark.parametrize(("who", "hook"), [("host", "output"), ("network", "forward")])
+@pytest.mark.parametrize("table", ["filter", "four"], ids=["twins", "separate"])
+def test_a_table_for_one_ip_version_is_not_opened_for_a_policy_that_misspells_it(who, hook, table):
+    script = table_of_version(4, table, hook) + table_of_version(6, "filter", hook)
+    router = Router(script, who, set=["ip#fliter#allowed", "ip6#filter#allowed"])
+    assert "ip fliter allowed" in router.fault().fix
+    run(router.fault().fix)
+    assert router.reached() == [ALLOWED, ALLOWED6]
+
+
+@pytest.mark.parametrize(("who", "hook"), [("host", "output"), ("network", "forward")])
+@pytest.mark.parametrize("end", ["accept", "drop"], ids=["only marks", "refuses others"])
+def test_the_table_with_the_set_of_one_ip_version_is_not_opened_for_the_other(who, hook, end):
+    other = nft(f"""table ip other {{
+        set four {{ type ipv4_addr; elements = {{ {ALLOWED} }}; }}
+        chain base {{
+            type filter hook {hook} priority 5; policy {end}
+            ct state established accept; oif lo accept; {QUERIES}; ip daddr @four accept
+        }}
+    }}""")
+    script = by_hand(f"{QUERIES}; ip6 daddr @allowed6 accept", hook=hook) + FILL + other
+    router = Router(script, who, set=["ip#other#four", BOTH[1]])
+    run(f"{router.fault().fix}\n{router.answer(ALLOWED).fix}")
+    assert not {STRANGER, STRANGER6} & set(router.reached())
+
+
 def test_the_sets_of_the_other_ip_version_stay_open_if_no_rule_accepts_them():
     router = Router(by_hand(SETS.replace("accept", "counter"), "accept") + FILL + second_table())
     follow(lambda: router.answer(ALLOWED).fix)

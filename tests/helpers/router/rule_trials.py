@@ -270,6 +270,18 @@ class Trial:
             before = after
         return found
 
+    def paste_all_fixes(self):
+        """Run each command in the fixes of `status`, in rounds, and assert that nothing forbidden opens."""
+        probes = {*self.forbidden, *self.web, *OF_OTHERS}
+        before = send(self.site, probes, self.patience)
+        for _ in range(3):
+            for finding in self.site.admin("GET", "/v1/status")["findings"]:
+                commands = re.findall("`(nft [^`]*)`", f"{finding['message']} {finding['fix']}")
+                if finding["fix"].startswith(("nft ", "iptables ", "ip6tables ")):
+                    commands = [finding["fix"]]
+                self.site.router.run("sh", "-ec", "\n".join(commands))
+            self._assert_harmless(before, send(self.site, probes, self.patience))
+
     def _assert_harmless(self, before, after):
         for old, new in zip(before, after, strict=True):
             assert not (new - old) & {*self.forbidden, *self.web, *OF_OTHERS}, "something has opened"
