@@ -1,8 +1,10 @@
 """Which responses say something about a record."""
 
-import dns.edns
+import asyncio
+
 import dns.message
 import pytest
+from dns.edns import EDECode, EDEOption
 from helpers.dyndns.dyndns_world import V4
 
 from dnsproxy.dyndns.lookup import look_up
@@ -24,9 +26,9 @@ def denial(**edns):
     return message.reply(query, end, message.NXDOMAIN, soa_ttl=5, ede=(message.BLOCKED, "not allowed"))
 
 
-def forged():
-    answer = dns.message.from_wire(response(f"{HOST}. 60 IN A {V4}"))
-    answer.use_edns(options=[dns.edns.EDEOption(dns.edns.EDECode.FORGED_ANSWER)])
+def marked(code, records=f"{HOST}. 60 IN A {V4}", rcode="NOERROR"):
+    answer = dns.message.from_wire(response(records, rcode))
+    answer.use_edns(options=[EDEOption(code)])
     return answer.to_wire()
 
 
@@ -53,7 +55,7 @@ UNUSABLE = {
     "error": response(SOA, "SERVFAIL"),
     "filter": response(rcode="NXDOMAIN"),
     "hosts file": response(f"{HOST}. 0 IN A {V4}", flags="AA RA"),
-    "block page": forged(),
+    "block page": marked(EDECode.FORGED_ANSWER),
     "our denial": denial(use_edns=0),
     "our denial through a forwarder": denial(),
 }
@@ -62,6 +64,51 @@ UNUSABLE = {
 @pytest.mark.parametrize("kind", UNUSABLE)
 async def test_other_responses_say_nothing(kind):
     assert (await read(UNUSABLE[kind])).problem
+
+
+class Cache:
+    """Gives its first response until it has had a second to renew it. `delay` is the time of each reply."""
+
+    def __init__(self, first, renewed, delay=0.0):
+        self._first, self._renewed, self._delay = first, renewed, delay
+        self.asked_at = []
+
+    async def ask(self, _host, _qtype):
+        await asyncio.sleep(self._delay)
+        self.asked_at.append(asyncio.get_running_loop().time())
+        return self._first if self.asked_at[-1] < self.asked_at[0] + 1 else self._renewed
+
+
+EXPIRED = {
+    "address": marked(EDECode.STALE_ANSWER),
+    "no address": marked(EDECode.STALE_ANSWER, SOA),
+    "no name": marked(EDECode.STALE_NXDOMAIN_ANSWER, SOA, "NXDOMAIN"),
+}
+RENEWED = response(f"{HOST}. 60 IN A 93.184.216.99")
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("delay", [0, 6], ids=["at once", "after two dead servers"])
+@pytest.mark.parametrize("kind", EXPIRED)
+async def test_after_an_expired_answer_the_renewed_one_counts(kind, delay):
+    cache = Cache(EXPIRED[kind], RENEWED, delay)
+    assert await look_up(cache.ask, HOST, V4) == DnsAnswer(("93.184.216.99",), 60)
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("second", [*EXPIRED.values(), b""], ids=[*EXPIRED, "silence"])
+async def test_an_answer_that_is_not_renewed_says_nothing(second):
+    cache = Cache(EXPIRED["address"], second)
+    answer = await look_up(cache.ask, HOST, V4)
+    assert (answer.addresses, bool(answer.problem), len(cache.asked_at)) == ((), True, 2)
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("first", [RENEWED, marked(EDECode.BLOCKED)], ids=["fresh", "blocked"])
+async def test_other_answers_are_not_asked_for_again(first):
+    cache = Cache(first, RENEWED)
+    await look_up(cache.ask, HOST, V4)
+    assert len(cache.asked_at) == 1
 
 
 @pytest.mark.parametrize(

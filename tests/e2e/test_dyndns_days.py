@@ -23,6 +23,7 @@ from helpers import needs
 from helpers.dyndns.web_server import authority, reply, serving
 from helpers.netns import network_namespace
 from helpers.patience import PATIENCE, wait_for
+from helpers.router import pihole
 from helpers.router.sites import NSD, ask_admin
 
 LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
@@ -347,10 +348,10 @@ def use_resolver(line, address):
     (line.folder / "resolv.conf").write_text(f"nameserver {address}\n")
 
 
-def checked_zone(line, stack, *command):
+def checked_zone(line, stack, *command, env=None):
     """Start the zone, and a filtering resolver in front of it, which the line asks."""
     zone = Zone(line, stack)
-    stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)
+    stack.callback(stack.enter_context(subprocess.Popen(command, env=env)).terminate)
     wait_for(lambda: zone.address_at(FILTER) == OTHER, command[0])
     line.amend(defaults="0.8.0", upstream={"resolv_conf": "resolv.conf"})
     use_resolver(line, FILTER)
@@ -363,9 +364,25 @@ async def after_hours(line, hours):
     return line.records()
 
 
-def dnsmasq(*options):
+def dnsmasq(*options, cache_size=0):
     needs.programs("dnsmasq")
-    return "dnsmasq", "-kRhz", "-c0", "--pid-file", "-C/dev/null", f"-a{FILTER}", f"-S{Zone.SERVER}", *options
+    basics = "-kRhz", f"-c{cache_size}", "--pid-file", "-C/dev/null", f"-a{FILTER}", f"-S{Zone.SERVER}"
+    return "dnsmasq", *basics, *options
+
+
+@pytest.mark.kernel
+async def test_a_changed_record_is_noticed_behind_a_pihole(tmp_path, ca, own_network):
+    async with provider(tmp_path, ca) as (line, requests):
+        command = dnsmasq(*pihole.HABITS, "--user=root", cache_size=100)
+        zone = checked_zone(line, own_network, *command, env=line.environment)
+        zone.set(IPV4)
+        line.add("www")
+        async with line.running():
+            assert (await after_hours(line, 1))["www"]["dnsAddresses"] == [IPV4]
+            zone.set(OTHER)
+            shown = (await after_hours(line, 3))["www"]
+    assert shown["phase"] == "dns-mismatch"
+    assert [address for _, address in requests["www"]] == [IPV4, IPV4]
 
 
 @pytest.mark.kernel
