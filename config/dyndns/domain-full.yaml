@@ -21,7 +21,7 @@ spec:
     ipv4: [fritzbox, dns:opendns, "https://api4.ipify.org"]
     ipv6: ["interface:eth0"]
   quorum: 1                       # sources that must agree on a change; default 2, or 1 with a single source
-  suffix: "::1:2:3:4/64"          # host bits to append to the detected prefix
+  suffix: "::1:2:3:4/64"          # host bits to append to the detected prefix; on a router, detect it inside
   allowRanges: []                 # non-public ranges that may be published
   endpoint: https://dyndns.strato.com/nic/update
   refreshDays: 30                 # resend an unchanged record after this many days; off by default

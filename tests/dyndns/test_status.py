@@ -81,6 +81,11 @@ def test_a_wrong_password_gets_all_steps_for_its_source(source, steps):
         assert "geheim" not in message
 
 
+def test_a_refused_login_says_which_user_name_strato_wants():
+    message = shown(settled(Code.BADAUTH, "badauth"), Phase.HALTED).message
+    assert "check username, where STRATO wants a domain of your package; to change the password" in message
+
+
 def test_a_new_password_is_not_called_wrong_before_it_was_sent():
     resumed = replace(settled(Code.BADAUTH, "badauth"), hold=None)
     message = shown(resumed, Phase.SPACED).message
