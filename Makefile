@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
 .PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults
-.PHONY: test-newest test-pythons test-main test-exhaustive test-matrix test-small-machine test-two-cores
+.PHONY: test-newest test-pythons test-main test-exhaustive test-matrix test-provider test-small-machine test-two-cores
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
 
@@ -56,7 +56,7 @@ test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as D
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m "not (packaging or long or release)"
 
-RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-matrix test-newest test-deep test-old-defaults test-pythons test-ipvs test-small-machine test-two-cores test-old-kernel soak
+RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-matrix test-provider test-newest test-deep test-old-defaults test-pythons test-ipvs test-small-machine test-two-cores test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -85,6 +85,10 @@ test-matrix: $(VENV)/.dev ## real DNS servers with real clients, directly and th
 	@tools/parts system
 	@tools/parts matrix
 	$(BIN)/python -m pytest -q tests/system/matrix -m release
+
+test-provider: $(VENV)/.dev ## DynDNS against a real provider, nsupdate.info with BIND, as root
+	@tools/parts provider
+	$(BIN)/python -m pytest -q tests/system/dyndns
 
 test-newest: $(VENV)/.dev $(BIN)/uv ## the guides for sets and containers on this week's Debian unstable, as root
 	@tools/parts system

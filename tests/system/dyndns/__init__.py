@@ -1,0 +1,1 @@
+"""DynDNS against a real provider. Read `provider.py` first."""
