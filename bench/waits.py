@@ -57,12 +57,14 @@ class Situation:
     rate: float = 20  # lookups a second
     popular: int = 0  # so many names, chosen by Zipf's law; with 0, each name is new
     ttl: int = 300
+    network: str = "198.51.100"  # of the servers. A private one makes them look like near forwarders.
 
 
 GOOD, LOSSY, DYING = Habit(), Habit(loss=0.03), Habit(silent_between=(0.2, inf))
 SITUATIONS = (
     Situation("both are well", (GOOD, GOOD), ORDERS),
     Situation("both lose 3 %", (LOSSY, LOSSY), ORDERS),
+    Situation("both are private, and lose 3 %", (LOSSY, LOSSY), aims=(), network="192.168.178"),
     Situation("a single one loses 3 %", (LOSSY,), ORDERS),
     Situation("both take 600 ms", (Habit(0.6), Habit(0.6)), ORDERS),
     Situation("the first loses 30 %", (Habit(loss=0.3), GOOD)),
@@ -182,7 +184,7 @@ async def start(
     """Start a program with its servers, and wait until it answers."""
     contestant, addresses = Contestant(f"127.0.{number}.1"), []
     for place, habit in enumerate(situation.habits):
-        address = f"198.51.100.{10 * number + place}"  # It must not look like a forwarder in the own network.
+        address = f"{situation.network}.{10 * number + place}"
         host.address("lo", f"{address}/32")
         make_server = partial(FarServer, habit, situation.ttl, progress, seed=place)
         _, server = await asyncio.get_running_loop().create_datagram_endpoint(make_server, (address, 53))

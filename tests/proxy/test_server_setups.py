@@ -165,11 +165,15 @@ def with_substitute(first, prefix=(PRIVATE, PUBLIC), **settings):
         (Habit(is_closed=True), {}, 0),
         (Habit(rcode=REFUSED), {}, 1),
         (Habit(loss=1), {"fastest_first": True}, 1),
-        (Habit(loss=1), {"prefix": PRIVATE}, 1),
+        (Habit(loss=1), {"prefix": PRIVATE}, 0),
+        (Habit(loses_next=2), {"prefix": PRIVATE}, 0),
+        (Habit(rcode=REFUSED), {"prefix": PRIVATE}, 1),
+        (Habit(loss=1), {"prefix": PRIVATE, "fastest_first": True}, 1),
         (Habit(loss=1), {"prefix": PUBLIC}, 1),
+        (Habit(loss=1), {"prefix": (PUBLIC, PRIVATE)}, 1),
     ],
 )
-def test_only_a_public_answer_for_an_absent_private_server_is_kept_briefly(habit, settings, later_server):
+def test_only_an_answer_for_an_absent_private_server_is_kept_briefly(habit, settings, later_server):
     network = with_substitute(habit, **settings)
     assert network.look_up("inner").outcome == 1
     network.habits[0] = Habit()
@@ -190,8 +194,16 @@ def test_a_lease_covers_the_ttl_that_the_substitute_gave():
     assert [address[-1] for _, address in leases(network.caches.endpoints[network.endpoint().key])] == [1]
 
 
-def test_the_cache_works_while_the_first_server_is_down_and_is_stale_when_it_returns():
-    network = with_substitute(Habit(loss=1))
+def test_only_the_servers_before_the_one_that_answers_count_as_absent():
+    network = Network(Habit(rcode=REFUSED), Habit(ttl=DAY), Habit(loss=1), prefix=PRIVATE)
+    assert network.look_up("www").outcome == 1
+    network.run(100)
+    assert network.look_up("www").wait == 0
+
+
+@any_address
+def test_the_cache_works_while_the_first_server_is_down_and_is_stale_when_it_returns(prefix):
+    network = with_substitute(Habit(loss=1), prefix=(PRIVATE, prefix))
     network.traffic(3)
     network.look_up("inner")
     network.run(100)
@@ -206,8 +218,9 @@ def test_the_cache_works_while_the_first_server_is_down_and_is_stale_when_it_ret
     assert network.ask("inner").outcome == 0
 
 
-def test_a_server_that_comes_and_goes_leaves_us_a_cache():
-    network, misses = with_substitute(Habit(1.5)), 0
+@any_address
+def test_a_server_that_comes_and_goes_leaves_us_a_cache(prefix):
+    network, misses = with_substitute(Habit(1.5), prefix=(PRIVATE, prefix)), 0
     for _ in range(60):
         network.traffic(1)
         misses += network.look_up("popular").wait > 0
