@@ -95,6 +95,46 @@ def test_the_dns_server_of_guests_is_named_but_not_exempted(run, tmp_path, owner
     assert inputs.settings(tmp_path / SETTINGS).firewall.resolver_users == []
 
 
+ALONE = {"wan": ["192.168.178.2"], "docker0": ["172.17.0.1"]}
+
+
+@pytest.mark.parametrize(
+    ("addresses", "listener", "served"),
+    [
+        (ALONE, "0.0.0.0", "wan"),
+        (ALONE, "192.168.178.2", "wan"),
+        (ALONE | {"wg0": ["10.8.0.1"]}, "10.8.0.1", "wg0"),
+        (ALONE | {"br0": ["10.1.0.1"]}, "::", "br0"),
+    ],
+)
+def test_a_server_for_other_machines_is_named(run, tmp_path, owners, addresses, listener, served):
+    said = " ".join(run("host", addresses=addresses, dns_listeners=frozenset([listener])).split())
+    assert f"answers on {served}, so" in said
+    assert "set firewall.resolver_users to [4711]" in said
+    assert inputs.settings(tmp_path / SETTINGS).firewall.resolver_users == []
+
+
+@pytest.mark.parametrize(
+    ("listener", "programs", "is_named"),
+    [
+        ("127.0.0.1", ["dnsmasq"], False),
+        ("172.17.0.1", ["aardvark-dns"], False),
+        ("0.0.0.0", ["docker-proxy"], False),
+        ("192.168.178.2", ["conmon", "systemd-resolved"], False),
+        ("0.0.0.0", ["docker-proxy", "unbound"], True),
+        ("0.0.0.0", ["AdGuardHome"], True),
+    ],
+)
+def test_a_server_in_a_container_or_for_the_host_alone_is_not_named(
+    run, owners, listener, programs, is_named
+):
+    owners[:] = [0]
+    facts = {"dns_listeners": frozenset([listener]), "resolver_programs": dict(enumerate(programs))}
+    said = run("host", addresses=ALONE, **facts)
+    assert "Next" in said
+    assert ("resolver_users" in said) == is_named
+
+
 def test_a_dnsmasq_for_guests_is_told_not_to_ask_resolved(run, owners, monkeypatch):
     monkeypatch.setattr(init, "_other_dns_servers", lambda: {4711: "dnsmasq"})
     monkeypatch.setattr("dnsproxy.install.dnsmasq.asks_resolved", lambda _pid: True)
