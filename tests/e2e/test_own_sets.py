@@ -13,6 +13,7 @@ from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRIC
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
+from helpers.router.home import document
 
 from dnsproxy.defaults import LATEST
 
@@ -122,6 +123,26 @@ def test_doctor_does_not_advise_our_firewall_for_a_recipe(site, recipe, guide):
     assert "load your own rules" in advice
     assert "this host itself is not restricted" in advice
     assert not re.search(r"firewall\.(host|inside)", advice)
+
+
+@pytest.mark.parametrize("resolve_line", ["", '  resolve: ["*"]\n'], ids=["without resolve", "with resolve"])
+def test_doctor_warns_if_a_host_that_its_sets_restrict_asks_another_server(site, resolve_line):
+    site.nsd({"example.com": ZONE})
+    set_up(site, RESTRICT, guide=RELEASED)
+    site.amend(defaults=LATEST)
+    policy = document(
+        "EgressPolicy",
+        "updates",
+        endpointSelector={"matchLabels": {"reserved:host": ""}},
+        set=re.findall(r"[46]#inet#\w+#\w+", block(RESTRICT, "yaml", RELEASED))[:2],
+        allow=["updates.example.com"],
+    )
+    (site.policies / "policy.yaml").write_text(policy + resolve_line)
+    site.start()
+    advice = said(site, "doctor")
+    assert "names 192.0.2.53, which is not this proxy" in advice
+    assert "no policy restricts this host" not in advice
+    assert "this host itself is not restricted" not in advice
 
 
 def test_no_command_advises_our_firewall_beside_the_users_rules(site):
