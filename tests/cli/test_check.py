@@ -42,6 +42,24 @@ def test_documents_alone_check_without_settings(dnsproxy):
     assert (code, out) == (0, "5 documents, 3 endpoints, 3 policies: ok\n")
 
 
+@pytest.mark.parametrize(
+    "allow",
+    [
+        '[{matchName: updates.example.com}, {matchPattern: "*.mirror.example.com"}]',
+        '[{name: video.example.com, set: "ip#mangle#routed"}]',
+    ],
+    ids=["the keys of Cilium", "a set whose table has one family"],
+)
+def test_other_spellings_of_an_entry_are_accepted(dnsproxy, tmp_path, allow):
+    spec = f'{{endpointSelector: {{matchLabels: {{"reserved:host": ""}}}}, allow: {allow}}}'
+    file = tmp_path / "policy.yaml"
+    file.write_text(
+        f"{{apiVersion: dnsproxy/v1, kind: EgressPolicy, metadata: {{name: host}}, spec: {spec}}}"
+    )
+    code, out, err = dnsproxy("check", file)
+    assert (code, out.splitlines()[-1], err) == (0, "1 document, 1 endpoint, 1 policy: ok", "")
+
+
 def test_the_settings_come_from_the_environment_too(dnsproxy, folder, monkeypatch):
     monkeypatch.setenv("DNSPROXY_CONFIG", str(folder / "dnsproxy.yaml"))
     assert dnsproxy("check") == (0, "2 documents, 2 endpoints, 1 policy: ok\n", "")
