@@ -98,6 +98,16 @@ CASES = {
         {**OPEN, "private": "10.1.2.3"},
         "api.example.com leads to the private address 10.1.2.3, which no rule permits",
     ),
+    "_on_blocklist": (
+        {
+            **OPEN,
+            "private": "0.0.0.0",
+            "more_private": ("::",),
+            "reply": Reply(),
+            "servers": ("10.0.0.53:53",),
+        },
+        "the upstream server blocks api.example.com: it returns 0.0.0.0",
+    ),
     "_no_address": ({**OPEN, "reply": Reply()}, "api.example.com exists, but has no address"),
     "_cannot_check": (
         {**OPEN, "needs_name": True, "cannot_check": "this kernel has no netfilter queue"},

@@ -139,19 +139,20 @@ class Home(Site):
             self.admin("POST", "/v1/reload")
             self.admin("POST", "/v1/sets/resync")
 
-    def dnsmasq(self, machine, *addresses, answer=None, forward=None):
-        """Start a server that gives one answer for all names, or forwards."""
+    def dnsmasq(self, machine, *addresses, answer=None, forward=None, user="root", more=()):
+        """Start a server that gives one answer for all names, or forwards. `more` has further options."""
         source = (f"--server={forward}",) if forward else (f"--address=/#/{answer}", "--local=/#/")
         listen = (f"--listen-address={address}" for address in addresses)
         options = (
             "-kqRhz",
             "--log-facility=-",
             "--pid-file",
-            "--user=root",
+            f"--user={user}",
             "--conf-file=/dev/null",
             "--local-ttl=300",
             *listen,
             *source,
+            *more,
         )
         return self._serve(machine, addresses[0], "dnsmasq", *options)
 
