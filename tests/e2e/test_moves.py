@@ -4,6 +4,7 @@ import random
 import re
 import select
 import socket
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from fnmatch import fnmatch
@@ -17,6 +18,7 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import unit_site
 from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import mac_of, site
+from releases.scenario import HERE as RELEASES
 
 from dnsproxy.defaults import LATEST
 
@@ -403,10 +405,21 @@ Reloader.now, Reloader.tell = now, lambda *_: None
 """
 
 
-def test_a_crash_at_any_step_of_a_switch_leaves_one_policy_and_the_next_start_no_copy(place):
-    def text(port):
+def code_of_0_10_0(place):
+    """Return a patch with which `place.start` runs that release."""
+    subprocess.run(["tar", "-xf", RELEASES / "f2771973/source.tar.xz", "-C", place.directory], check=True)
+    place.amend(defaults="0.10.0")
+    first_in_path = f"import sys; sys.path.insert(0, {str(place.directory)!r})"
+    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == '0.10.0'"
+
+
+@pytest.mark.parametrize(
+    "is_upgrade", [False, pytest.param(True, marks=pytest.mark.deep)], ids=["same version", "from 0.10.0"]
+)
+def test_a_crash_at_any_step_of_a_switch_leaves_one_policy_and_the_next_start_no_copy(place, is_upgrade):
+    def text(port, lan=LAN):
         spec = {"allow": [f"*.one.test:{port}"], "deny": [f"{ADDRESSES[API]}:{port}"]}
-        return LAN + document("EgressPolicy", "lan", endpointSelector={}, **spec)
+        return lan + document("EgressPolicy", "lan", endpointSelector={}, **spec)
 
     def reached():
         return [use for use in product(NAMES[:2], PORTS) if connects(place.client, ADDRESSES[use[0]], use[1])]
@@ -414,26 +427,35 @@ def test_a_crash_at_any_step_of_a_switch_leaves_one_policy_and_the_next_start_no
     def sets():
         return set(re.findall(r"set (ep\.\S+)", place.router.run("nft", "list table inet dnsproxy").stdout))
 
+    def drops_strangers_silently():
+        chain = place.router.run("nft", "list chain inet dnsproxy dnsproxy/stranger").stdout
+        return "tcp drop" in chain
+
     old, new = [("b.one.test", 80)], [("b.one.test", 443)]
-    crashes_with_a_copy = 0
+    code = code_of_0_10_0(place) if is_upgrade else ""
+    # Strangers get no reset while a network changes, and a crash can leave that rule behind too.
+    new_lan = LAN.replace("/8", "/9") if is_upgrade else LAN
+    crashes_with_a_copy = crashes_with_a_drop = 0
     for step in count(1):
         save(place, text(80))
-        place.start(patch=KILLED_IN_A_RELOAD.format(step=step))
+        place.start(patch=code + KILLED_IN_A_RELOAD.format(step=step))
         for name in NAMES[:2]:
             look_up(place, TV, name)
         usual_sets = sets()
-        save(place, text(443))
+        save(place, text(443, new_lan))
         if place.dnsproxy("reload", "--config", place.config, check=False).returncode == 0:
             break
         place.proxy.wait(PATIENCE)
         assert reached() in (old, new), step
         crashes_with_a_copy += sets() > usual_sets
+        crashes_with_a_drop += drops_strangers_silently()
 
         place.start()
         look_up(place, TV, "b.one.test")
-        assert (reached(), sets()) == (new, usual_sets), step
+        assert (reached(), sets(), drops_strangers_silently()) == (new, usual_sets, False), step
         place.stop()
     assert crashes_with_a_copy
+    assert bool(crashes_with_a_drop) == is_upgrade
     assert (reached(), sets()) == (new, usual_sets)
     assert "ep.default.lan.port4" in usual_sets
 
