@@ -3,6 +3,11 @@
 import re
 import shutil
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from ipaddress import ip_address
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -16,11 +21,18 @@ from system.sets_host import DYNDNS, GATEWAY, LATER, USUAL, VIDEO, WAN, Host, co
 from system.systemd import ROOT
 from system.test_image import RUN
 
+from dnsproxy.state.journal import Batch
+from dnsproxy.state.store import Store
+from dnsproxy.wire.names import from_text
+
 SECTION = "Run it in the foreground"
 START, POINT, REFUSE, GO_BACK = blocks(SECTION, "sh")
 LISTED, MATCHED, OTHER = "example.com", "en.wikipedia.org", "example.org"
 SITES = {LISTED: "93.184.216.1", MATCHED: "93.184.216.2", OTHER: "93.184.216.3"}
 PRIVATE = {"mock.wikipedia.org": "192.0.2.7", "other.wikipedia.org": "192.0.2.8"}
+# The sites that a busy host has visited in a week, and those that it has yet to visit.
+VISITED = {f"old{number}.wikipedia.org": str(ip_address("20.0.0.1") + number) for number in range(8000)}
+UNVISITED = {f"new{number}.wikipedia.org": str(ip_address("21.0.0.1") + number) for number in range(200)}
 CLONE = "/opt/clone"
 STATE = f"nft list ruleset; cat /etc/resolv.conf; find /etc /run /var {CLONE} ! -name 'box-*' | sort"
 LOSS = """
@@ -51,9 +63,9 @@ def host(box):
 
     there, authority = ("ip", "netns", "exec", "internet"), trustme.CA()
     records = (f"--host-record={name},{address},300" for name, address in (SITES | DYNDNS | PRIVATE).items())
-    box.start(
-        "dns", *there, "dnsmasq", "-kRh", "--pid-file", "--conf-file=/dev/null", "--local=/#/", *records
-    )
+    box.write("/run/sites", "".join(f"{address} {name}\n" for name, address in (VISITED | UNVISITED).items()))
+    options = "-kRh", "--pid-file", "--conf-file=/dev/null", "--local=/#/", "--addn-hosts=/run/sites"
+    box.start("dns", *there, "dnsmasq", *options, *records)
     box.start("echo", *there, "busybox", "nc", "-ll", "-p", "7", "-e", "cat")
     box.write("/run/ca.pem", authority.cert_pem.bytes().decode())
     box.write(
@@ -185,9 +197,13 @@ def test_the_section_beside_systemd_resolved(box):
     assert host.reaches(VIDEO) == [True]
 
 
-def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
+def terminals_of_the_readme():
     example = (TREE / "README.md").read_text().partition("```sh\n")[2].partition("```")[0]
-    first_terminal, second_terminal = re.split("(?m)^#.*", example)
+    return re.split("(?m)^#.*", example)
+
+
+def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
+    first_terminal, second_terminal = terminals_of_the_readme()
     start_daemon(host, first_terminal)
 
     answer, _, listing = follow(host, second_terminal).partition("\n")
@@ -204,6 +220,54 @@ def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
     assert "/etc/dnsproxy/dnsproxy.yaml" not in paste("dnsproxy doctor 2>&1", check=False)
     paste(re.search("for good: (.*)", paste(f"dnsproxy why {OTHER}", check=False))[1])
     assert SITES[OTHER] in host.sh(f"dig @127.0.0.1 {OTHER} >/dev/null; nft list set inet allowlist allowed4")
+
+
+def store_a_week(host, folder):
+    """Give the daemon the state of a week, in which the visits were spread evenly."""
+    batch, key, now, hour = Batch(whole=True), "default/host", time.time(), 3600
+    for number, (text, address) in enumerate(VISITED.items()):
+        name, packed = from_text(text), ip_address(address).packed
+        visited_at = now - 7 * 24 * hour * number / len(VISITED)
+        expiry = visited_at + hour
+        if expiry > now:
+            batch.tables["lookups"].rows[key, name] = [(key, name, expiry, visited_at, hour, (packed,))]
+        else:
+            batch.tables["zombies"].rows[key, packed] = [(key, packed, expiry, expiry, (name,))]
+    with closing(Store(folder)) as store:
+        store.write(batch)
+    host.sh(f"mkdir -p /var/lib/dnsproxy; cp -r {folder} /var/lib/dnsproxy/foreground")
+
+
+def test_the_readmes_first_example_denies_a_name_after_a_week_and_fails_no_lookup(host, tmp_path):
+    def addresses_in_the_set():
+        return set(re.findall(r"\d+(?:\.\d+){3}", host.sh("nft list set inet allowlist allowed4")))
+
+    def deny_and_reload():
+        follow(host, f"echo '  deny: [{', '.join(denied)}]' >>config/host/policies.d/names.yaml")
+        follow(host, ".venv/bin/dnsproxy reload --config config/host/dnsproxy.yaml")
+        return addresses_in_the_set()
+
+    first_terminal, second_terminal = terminals_of_the_readme()
+    store_a_week(host, tmp_path / "state")
+    start_daemon(host, first_terminal)
+    assert follow(host, second_terminal).startswith(SITES[LISTED])
+    assert addresses_in_the_set() == {SITES[LISTED], *VISITED.values()}
+
+    leased, *kept, idle = VISITED
+    denied = leased, idle
+    expected = {SITES[LISTED], *(VISITED[name] for name in kept)}
+    with ThreadPoolExecutor() as pool:
+        reloading = pool.submit(deny_and_reload)
+        for known, new in zip(cycle(kept), cycle(UNVISITED)):
+            answers = host.sh(f"dig +short +tries=1 @127.0.0.1 {known} {new}").split()
+            assert answers == [VISITED[known], UNVISITED[new]]
+            expected.add(UNVISITED[new])
+            if reloading.done():
+                break
+
+    assert reloading.result().isdisjoint(VISITED[name] for name in denied)
+    assert addresses_in_the_set() == expected
+    assert host.sh(f"dig @127.0.0.1 {' '.join(denied)}").count("status: NXDOMAIN") == 2
 
 
 def test_the_image_can_take_the_place_of_the_daemon(host):
