@@ -29,7 +29,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.wire.message import SERVFAIL
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
 HERE = Path(__file__).resolve().parent
 SITES = {
@@ -50,7 +50,7 @@ COLUMNS = CORE, WRITTEN, ASKED, MEMORY, AFTER_STATUS, RESTART, SCRAPE, WAIT = (
     "upstream queries a second",
     "MB of memory",
     "MB after `status`",
-    "restart, CPU s",
+    "restart to first answer, CPU s",
     "scrape, CPU s",
     "longest wait, s",
 )
@@ -67,10 +67,10 @@ class Site:
         self.forwarded = self.answered = 0
         lab = stack.enter_context(Lab())
         self.directory = lab.directory
-        self.lan, self.router, wan = map(lab.namespace, ("lan", "router", "wan"))
+        self.lan, self.router, self.wan = map(lab.namespace, ("lan", "router", "wan"))
         addresses = [model.address(number) for number in range(model.endpoints)]
         lab.link(self.lan, self.router, [f"{address}/16" for address in addresses], [f"{ROUTER[0]}/16"])
-        lab.link(wan, self.router, ["192.0.2.2/24"], ["192.0.2.1/24"])
+        lab.link(self.wan, self.router, ["192.0.2.2/24"], ["192.0.2.1/24"])
         self.lan.route("default", ROUTER[0])
         self.router.route("default", "192.0.2.2")
         self.router.forward()
@@ -129,6 +129,11 @@ class Site:
             self._serve_until(running.done)
         running.result()
         self.skip(0)
+
+    def serve_for(self, seconds: float) -> None:
+        """Play the upstream server for some real seconds."""
+        end = time.monotonic() + seconds
+        self._serve_until(lambda: time.monotonic() >= end)
 
     def _is_idle(self) -> bool:
         before = self.cpu()
@@ -233,11 +238,16 @@ def everyday(site: Site) -> dict[str, float]:
     }
 
 
+def request(site: Site, path: str, method: str = "GET") -> str:
+    """Return the admin API's reply to a request."""
+    curl = ["curl", "-fsS", "-X", method, "--unix-socket", str(site.directory / "admin.sock")]
+    return site.router.run(*curl, f"http://localhost{path}", timeout=PATIENCE).stdout
+
+
 def request_cost(site: Site, path: str) -> float:
     """Return the CPU seconds for one request to the admin API."""
     before = site.cpu()
-    admin = str(site.directory / "admin.sock")
-    site.router.run("curl", "-fsS", "--unix-socket", admin, f"http://localhost{path}", timeout=PATIENCE)
+    request(site, path)
     return site.cpu() - before
 
 
@@ -322,25 +332,31 @@ def _cell(figure: float | None) -> str:
     return f"{figure:,.0f}" if figure >= 10 else f"{figure:.2f}"
 
 
-def main() -> None:
-    """Print the table."""
-    parser = argparse.ArgumentParser(description="Measure what the daemon costs after a week.")
-    parser.add_argument("sites", nargs="*", metavar="SITE", help=f"of {', '.join(SITES)} (all)")
+def chosen_sites(description: str, sites: Collection[str]) -> tuple[list[str], str | None]:
+    """Return the sites and the release that the command line chooses."""
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("sites", nargs="*", metavar="SITE", help=f"of {', '.join(sites)} (all)")
     parser.add_argument(
         "--release", help="measure the code in this folder of tests/releases (0.4.0 or later)"
     )
     options = parser.parse_args()
-    if unknown := set(options.sites) - SITES.keys():
-        parser.error(f"no site {', '.join(sorted(unknown))}; choose from {', '.join(SITES)}")
+    if unknown := set(options.sites).difference(sites):
+        parser.error(f"no site {', '.join(sorted(unknown))}; choose from {', '.join(sites)}")
+    return options.sites or list(sites), options.release
+
+
+def main() -> None:
+    """Print the table."""
+    names, release = chosen_sites("Measure what the daemon costs after a week.", SITES)
     rows = []
-    for name in options.sites or SITES:
+    for name in names:
         if name == "smartdns" and not shutil.which("smartdns"):
             print("smartdns is not installed, so it is left out", file=sys.stderr)
             continue
         with ExitStack() as stack:
             site = Site(stack, SITES[name])
             is_ours = name != "smartdns"
-            measured = measure_daemon(name, site, options.release) if is_ours else measure_smartdns(site)
+            measured = measure_daemon(name, site, release) if is_ours else measure_smartdns(site)
             for label, figures in measured:
                 rows.append([label, *(_cell(figures.get(column)) for column in COLUMNS)])
                 print("measured:", " | ".join(rows[-1]), file=sys.stderr, flush=True)

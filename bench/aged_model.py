@@ -4,6 +4,9 @@ A device of a home asks for 200 names all the time, and has visited 1,800 once; 
 half of those too. It makes one lookup a minute, for A and AAAA. Of the names, 30 % rotate, 50 % are aliases
 and 40 % have IPv6, and two names share two addresses. A pod asks every 10 seconds for a name that answers
 with 8 of 3,000 addresses.
+
+Under the user's own rules, all devices share one pair of sets. The addresses of such a week would overfill
+it, so there, other devices have visited two thirds of a device's sites.
 """
 
 from __future__ import annotations
@@ -29,6 +32,18 @@ REGULAR, VISITED = 200, 1800
 STORAGE, STREAMS = from_text("storage.aged.test"), from_text("streams.aged.test")
 POOL = [bytes((23, 0, *number.to_bytes(2))) for number in range(3000)]
 STREAM_SERVERS = [bytes((24, 0, 0, last)) for last in range(1, 26)]
+OWN_RULES = """table inet own {
+    set v4 { type ipv4_addr; }
+    set v6 { type ipv6_addr; }
+    chain forward {
+        type filter hook forward priority 0; policy drop
+        ct state established accept
+        ip daddr @v4 accept
+        ip6 daddr @v6 accept
+        reject with tcp reset
+    }
+}
+"""
 
 _random = random.Random(1)
 
@@ -92,6 +107,7 @@ class Model:
     endpoints: int
     is_node: bool = False
     is_audited: bool = False
+    has_own_sets: bool = False  # The policy fills the sets of OWN_RULES.
 
     def address(self, endpoint: int) -> str:
         """Return the address of an endpoint."""
@@ -103,15 +119,19 @@ class Model:
             yield _document("Endpoint", f"e{number}", addresses=[self.address(number)])
         if self.is_audited:
             yield _document("EgressPolicy", "all", endpointSelector={}, mode="audit", allow=[])
+        elif self.has_own_sets:
+            sets = ["4#inet#own#v4", "6#inet#own#v6"]
+            yield _document("EgressPolicy", "all", endpointSelector={}, set=sets, allow=["*.sites.aged.test"])
         else:
             allowed = ["*.sites.aged.test:443/TCP", "storage.aged.test:443/TCP", "streams.aged.test:443/UDP"]
             yield _document("EgressPolicy", "all", endpointSelector={}, allow=allowed)
 
     def sites(self, endpoint: int) -> list[int]:
         """Return the numbers of the sites that a device asks for in a week."""
-        common = random.Random(endpoint).sample(range(REGULAR, 5000), VISITED // 2)
+        alone = VISITED // 3 if self.has_own_sets else VISITED // 2  # sites that no other device visits
+        common = random.Random(endpoint).sample(range(REGULAR, 5000), VISITED - alone)
         own = 5000 + endpoint * VISITED
-        return [*range(REGULAR), *common, *range(own, own + VISITED, 2)]
+        return [*range(REGULAR), *common, *range(own, own + 2 * alone, 2)]
 
     def lookups(self, second: int) -> Iterator[tuple[int, bytes]]:
         """Yield the queries of one second, each with its endpoint."""

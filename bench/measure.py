@@ -37,6 +37,10 @@ class Tree:
             return _field(Path(f"/proc/{pids[0]}/status"), "VmRSS:")
         return sum(map(_proportional_share, pids))
 
+    def peak(self) -> float:
+        """Return the most megabytes that the first process has ever had resident."""
+        return _field(Path(f"/proc/{self.root}/status"), "VmHWM:")
+
 
 def _children(pid: int) -> list[int]:
     try:

@@ -30,6 +30,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "notes": (),
     "renewal": (),
     "aged": (),
+    "aged_changes": (),
     "policy_diff": (),
     "dashboard": (),
     "flood": (),
