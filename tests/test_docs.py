@@ -101,7 +101,7 @@ def check(block: Block, file: str) -> None:
     if "\nkind:" in block.text:
         load([(file, block.text)])
         assert errors_in(block.text, "documents.json") == []
-    elif block.text.startswith(("services:", "- hosts:")) or "\njobs:" in block.text:  # for other programs
+    elif block.text.startswith(("services:", "- hosts:", "groups:")) or "\njobs:" in block.text:  # not ours
         yaml.safe_load(block.text)
     else:
         config.read(block.text, file)
