@@ -134,6 +134,8 @@ class World(Router):
             }
             changed = self.random.sample(list(choices), self.random.randint(1, 3))
             rules[who] = rules[who]._replace(**{field: choices[field] for field in changed})
+            if self.random.random() < 0.3:  # Wide rules leave much for the next edit to revoke.
+                rules[who] = rules[who]._replace(allowed=Rules().allowed, denied=())
         return rules
 
     async def turns(self, count, rate):
@@ -182,11 +184,11 @@ class World(Router):
 
     def tamper(self):
         """Another program deletes elements and adds one, so that a repair has both kinds of work."""
-        for spec, content in list(self.sets.kernel.items()):
+        for spec, content in self.sets.kernel.items():
             for key in self.random.sample(sorted(content), len(content) // 2):
-                self.sets.remove(spec, key)
+                del content[key]
             if spec.name.endswith("port4"):
-                self.sets.add(spec, key_of(ADDRESSES[-1], 6, 22), "n0.a.test.")
+                content[key_of(ADDRESSES[-1], 6, 22)] = "n0.a.test."
         self.manager.foreign_change(firewall=True)
         self.due_repairs = self.manager.repairs + 1
 
@@ -195,9 +197,12 @@ class World(Router):
         events = [self.edit, self.age, self.tamper, self.take_over]
         events += [self.delay_loads, self.fail_loads, self.close_an_endpoint]
         rate = self.random.choice([0, 0.2, 1])
-        for event in self.random.choices(events, [12, 4, 3, 1, 2, 1, 1], k=self.random.randint(1, 4)):
+        chosen = self.random.choices(events, [12, 4, 3, 1, 2, 1, 1], k=self.random.randint(1, 4))
+        if self.random.random() < 0.25:  # An edit in the middle of a repair is too rare by chance alone.
+            chosen = [self.tamper, self.edit]
+        for event in chosen:
             event()
-            await self.turns(self.random.choice([0, 3, 10, 30, 100]) + self.random.randrange(10), rate)
+            await self.turns(self.random.randrange(self.random.choice([10, 60, 150])), rate)
         await self.turns(100, rate)
         await asyncio.sleep(1)
         await self.turns(20, rate=1)  # By now, an edit is done or waits for its load.
