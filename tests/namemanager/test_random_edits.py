@@ -233,7 +233,7 @@ class World(Router):
 
     async def edit_during_take_over(self):
         """Return the revoked elements that stay, apart from the shared set, which loses nothing meanwhile."""
-        pairs_of_other = {self.take_over() for _ in range(5)}
+        pairs_of_other = {self.take_over() for _ in range(30)}
         self.edit()
         await self.manager.in_force()
         revoked = self.present() - opened(self.current, self.pairs() | pairs_of_other)
