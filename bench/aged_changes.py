@@ -68,7 +68,8 @@ class Changes:
 
         seconds = self._seconds_until(is_ready, has_dns=takes_over)
         cpu = site.cpu()
-        self._admin("GET", "/v1/status")  # This loads the HTTP server, which is no part of the next change.
+        # This request also loads the HTTP server, which is no part of the next change.
+        site.serve_during(self.check_that_the_state_fits)
         return seconds, cpu
 
     def allow(self) -> tuple[float, float]:
@@ -104,7 +105,7 @@ class Changes:
 
     def check_that_the_state_fits(self) -> None:
         """Raise an error if addresses were evicted, since that work would count as the changes' own."""
-        if self._admin("GET", "/v1/status")["evictions"]:
+        if json.loads(aged.request(self.site, "/v1/status"))["evictions"]:
             raise DnsproxyError("the generated state does not fit into the sets")
 
     def _seconds_until(self, is_done: Callable[[], bool], *, has_dns: bool = True) -> float:
@@ -144,19 +145,14 @@ class Changes:
     def _reload(self) -> None:
         policy = self.site.directory / "policy/all.yaml"
         policy.write_text("\n---\n".join(map(json.dumps, self._documents)))
-        self._admin("POST", "/v1/reload")
-
-    def _admin(self, method: str, path: str) -> Any:  # noqa: ANN401 - JSON
-        return json.loads(aged.request(self.site, path, method))
+        aged.request(self.site, "/v1/reload", "POST")
 
 
 def measure(changes: Changes) -> list[str]:
     """Return the cells of one site."""
     figures = [changes.start(), changes.allow(), changes.deny()]
-    changes.check_that_the_state_fits()
-    figures.append(changes.start(takes_over=True))
-    changes.check_that_the_state_fits()  # Each daemon counts its own evictions.
-    figures.append(changes.restart())
+    changes.site.serve_during(changes.check_that_the_state_fits)
+    figures += [changes.start(takes_over=True), changes.restart()]
     cells = [f"{seconds:.1f} / {cpu:.1f}" for seconds, cpu in figures]
     return [*cells, f"{changes.longest_wait:.2f}", f"{changes.peak_memory:.0f}"]
 
