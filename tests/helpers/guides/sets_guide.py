@@ -18,4 +18,5 @@ def blocks(heading, language, guide=GUIDE):
 
 
 def block(heading, language, guide=GUIDE):
-    return blocks(heading, language, guide)[0]
+    """Return the first block that every reader of a section needs."""
+    return next(each for each in blocks(heading, language, guide) if not each.startswith("# Only if"))
