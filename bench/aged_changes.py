@@ -33,7 +33,16 @@ SITES = {
     "node": aged.SITES["node"],
     "office": aged.SITES["office"],
 }
-CHANGES = "start with an empty kernel", "one more name", "a denial", "take-over", "restart"
+COLUMNS = START, EDIT, DENIAL, EDIT_WAIT, TAKE_OVER, TAKE_OVER_WAIT, RESTART, PEAK = (
+    "start with an empty kernel",
+    "one more name",
+    "a denial",
+    "longest wait in both edits, s",
+    "take-over",
+    "longest wait in it, s",
+    "restart until ready",
+    "peak memory, MB",
+)
 DENIED, DENIED_SERVER = (76, 77), ("20.0.0.76", 443)  # The sites with these numbers share their addresses.
 LOOKUP_PAUSE = 0.2  # seconds
 
@@ -150,11 +159,19 @@ class Changes:
 
 def measure(changes: Changes) -> list[str]:
     """Return the cells of one site."""
-    figures = [changes.start(), changes.allow(), changes.deny()]
+    cells = {START: _cell(*changes.start()), EDIT: _cell(*changes.allow()), DENIAL: _cell(*changes.deny())}
+    cells[EDIT_WAIT], changes.longest_wait = f"{changes.longest_wait:.2f}", 0.0
     changes.site.serve_during(changes.check_that_the_state_fits)
-    figures += [changes.start(takes_over=True), changes.restart()]
-    cells = [f"{seconds:.1f} / {cpu:.1f}" for seconds, cpu in figures]
-    return [*cells, f"{changes.longest_wait:.2f}", f"{changes.peak_memory:.0f}"]
+    if changes.site.model.endpoints <= SITES["home"].endpoints:  # At the larger sites, it takes minutes.
+        cells[TAKE_OVER] = _cell(*changes.start(takes_over=True))
+        cells[TAKE_OVER_WAIT] = f"{changes.longest_wait:.2f}"
+    cells[RESTART] = _cell(*changes.restart())
+    cells[PEAK] = f"{changes.peak_memory:.0f}"
+    return [cells.get(column, "") for column in COLUMNS]
+
+
+def _cell(seconds: float, cpu: float) -> str:
+    return f"{seconds:.1f} / {cpu:.1f}"
 
 
 def main() -> None:
@@ -167,7 +184,7 @@ def main() -> None:
             rows.append(["home, your own sets" if name == "own-sets" else name, *measure(changes)])
             print("measured:", " | ".join(rows[-1]), file=sys.stderr, flush=True)
             changes.site.process.kill()
-    print_table(["done after, s / CPU, s", *CHANGES, "longest wait, s", "peak memory, MB"], rows)
+    print_table(["done after, s / CPU, s", *COLUMNS], rows)
 
 
 if __name__ == "__main__":
