@@ -44,7 +44,7 @@ COLUMNS = START, EDIT, DENIAL, EDIT_WAIT, TAKE_OVER, TAKE_OVER_WAIT, RESTART, PE
     "peak memory, MB",
 )
 DENIED, DENIED_SERVER = (76, 77), ("20.0.0.76", 443)  # The sites with these numbers share their addresses.
-LOOKUP_PAUSE = 0.2  # seconds
+LOOKUP_PAUSE, STATUS_PAUSE = 0.2, 1.0  # seconds
 
 
 class Changes:
@@ -64,15 +64,18 @@ class Changes:
         self._server.settimeout(0)
 
     def start(self, *, takes_over: bool = False) -> tuple[float, float]:
-        """Start a daemon, which is done when it says that it is ready."""
+        """Start a daemon, which is done when it is ready and enforcing."""
         site, log = self.site, self.site.directory / "log"
         log.unlink(missing_ok=True)  # A former daemon may still write to that file.
         site.process = site.router.popen(*self._command, *["--take-over"] * takes_over, log=log)
 
         def is_ready() -> bool:
             said = log.read_text()
-            if site.process.poll() is not None or "but not enforcing" in said:
-                raise DnsproxyError(f"the daemon has not become ready: {said}")
+            if site.process.poll() is not None:
+                raise DnsproxyError(f"the daemon has ended: {said}")
+            if "but not enforcing" in said:  # A long start goes on before the sets are filled.
+                time.sleep(STATUS_PAUSE)
+                return json.loads(aged.request(site, "/v1/status"))["state"] in ("enforcing", "sets only")
             return '"event": "ready"' in said
 
         seconds = self._seconds_until(is_ready, has_dns=takes_over)
