@@ -272,15 +272,20 @@ class Trial:
 
     def paste_all_fixes(self):
         """Run each command in the fixes of `status`, in rounds, and assert that nothing forbidden opens."""
-        probes = {*self.forbidden, *self.web, *OF_OTHERS}
-        before = send(self.site, probes, self.patience)
+
+        def traffic():
+            arrived, working = send(self.site, {*self.forbidden, *self.web, *OF_OTHERS}, self.patience)
+            # If the rules let an allowed address in, only the wrong set may have stopped the replies to it.
+            return arrived, {probe for probe in working if probe.source != ALLOWED[4]}
+
+        before = traffic()
         for _ in range(3):
             for finding in self.site.admin("GET", "/v1/status")["findings"]:
                 commands = re.findall("`(nft [^`]*)`", f"{finding['message']} {finding['fix']}")
                 if finding["fix"].startswith(("nft ", "iptables ", "ip6tables ")):
                     commands = [finding["fix"]]
                 self.site.router.run("sh", "-ec", "\n".join(commands))
-            self._assert_harmless(before, send(self.site, probes, self.patience))
+            self._assert_harmless(before, traffic())
 
     def _assert_harmless(self, before, after):
         for old, new in zip(before, after, strict=True):
