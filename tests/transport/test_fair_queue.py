@@ -1,3 +1,5 @@
+import pytest
+
 from dnsproxy.transport.fair_queue import OVERHEAD, FairQueue
 
 SIZE = 40 + OVERHEAD
@@ -44,3 +46,29 @@ def test_room_comes_back():
     for _ in range(3):
         assert queue.add("one", b"a", sent) == []
         assert queue.take(100) == sent
+
+
+def overload(seconds, *, rate, capacity=100):
+    """Let one sender ask at a rate for some seconds, and then once a second. Return (sent, wait) of each."""
+    queue, waits = FairQueue(), []
+    for tick in range(10 * (seconds + 300)):
+        now = tick / 10
+        count = rate // 10 if now < seconds else int(tick % 10 == 0)
+        queue.add("one", b"a", [(b"query", b"a", now)] * count, now)
+        waits += [(sent, now - sent) for _, _, sent in queue.take(capacity // 10, now)]
+    return waits
+
+
+@pytest.mark.parametrize("seconds", [10, 60])
+def test_in_an_overload_the_work_goes_to_queries_whose_clients_still_wait(seconds):
+    waits = overload(seconds, rate=300)
+    assert sum(sent < seconds and wait < 5 for sent, wait in waits) >= 100 * seconds
+    assert max(wait for sent, wait in waits if sent >= seconds) < 1
+    assert sum(sent < seconds for sent, _ in waits) == 300 * seconds
+
+
+@pytest.mark.parametrize(("seconds", "rate"), [(1, 500), (4, 200), (20, 120)])
+def test_a_burst_that_can_be_answered_in_time_keeps_its_order(seconds, rate):
+    waits = overload(seconds, rate=rate)
+    assert 3 < max(wait for _, wait in waits) < 5
+    assert waits == sorted(waits, key=lambda each: each[0])
