@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import threading
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from helpers.commands.fake_daemon import FakeDaemon, deaf
@@ -176,3 +178,60 @@ def test_init_is_advised_until_there_are_settings(tmp_path, monkeypatch):
     client.DEFAULT_CONFIG.touch()
     with pytest.raises(NetworkError, match="`systemctl start dnsproxy`"):
         Admin(client.DEFAULT_SOCKET).get("/v1/status")
+
+
+@pytest.fixture
+def slow_reload(daemon, monkeypatch):
+    """Let the response to a reload wait until the returned event is set."""
+    monkeypatch.setattr(client, "_PROBE", 0.01)
+    is_done, find = threading.Event(), daemon.find
+    daemon.says("POST /v1/reload", {})
+
+    def find_late(method, path):
+        if method == "POST":
+            is_done.wait(PATIENCE)
+        return find(method, path)
+
+    monkeypatch.setattr(daemon, "find", find_late)
+    yield is_done
+    is_done.set()
+
+
+def let_each_probe_take(monkeypatch, seconds, on_time=lambda now: None):
+    clock = count(0, seconds / 2)  # The client looks at the clock twice for each probe that is answered.
+
+    def monotonic():
+        on_time(now := next(clock))
+        return now
+
+    monkeypatch.setattr(client, "time", SimpleNamespace(monotonic=monotonic))
+
+
+def test_reload_waits_for_minutes_while_the_daemon_answers_other_requests(dnsproxy, slow_reload, monkeypatch):
+    def finish_after_five_minutes(now):
+        if now >= 300:
+            monkeypatch.setattr(client, "_PROBE", PATIENCE)
+            slow_reload.set()
+
+    let_each_probe_take(monkeypatch, 10, finish_after_five_minutes)
+    code, out, err = dnsproxy("reload")
+    assert (code, out) == (0, "reloaded: the settings and policies are in effect\n")
+    assert err == "dnsproxy: waiting for the daemon to apply the change\n"
+
+
+@pytest.mark.usefixtures("slow_reload")
+def test_reload_gives_up_after_ten_minutes_and_says_that_the_edit_may_apply(dnsproxy, daemon, monkeypatch):
+    let_each_probe_take(monkeypatch, 10)
+    code, _, err = dnsproxy("reload")
+    assert (code, daemon.asked.count("GET /livez")) == (4, 60)
+    assert "has not finished after 10 minutes, but the change may still apply" in err
+
+
+def test_reload_gives_up_after_a_minute_if_the_daemon_answers_nothing(dnsproxy, tmp_path, monkeypatch):
+    monkeypatch.setattr(client, "_PROBE", 0.01)
+    monkeypatch.setattr(client, "ANSWER", 0.05)
+    with deaf(tmp_path / "x"):
+        code, _, err = dnsproxy("reload", "--socket", tmp_path / "x")
+    assert code == 4
+    assert "is it stopped or overloaded? The change may still apply" in err
+    assert "waiting" not in err

@@ -18,7 +18,7 @@ from dnsproxy.cli.client import Admin
 from dnsproxy.cli.learn import ALL_ALLOWED
 from dnsproxy.doctor import checks
 from dnsproxy.doctor.settings import checked_files
-from dnsproxy.errors import DnsproxyError, DocumentError
+from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.explain.diagnosis.causes import read_target
 from dnsproxy.explain.entries import saving
 from dnsproxy.rules import containers, documents
@@ -140,6 +140,17 @@ def test_an_error_in_another_file_says_that_nothing_was_saved(run, daemon, polic
     assert (code, policy.read_text()) == (3, LEARNED)
     assert broken in err
     assert "nothing was saved" in err
+
+
+@pytest.mark.parametrize("slow_reload", [1, 2], ids=["before the write", "after it"])
+def test_a_reload_that_takes_too_long_tells_whether_the_entry_was_saved(
+    run, policy, monkeypatch, slow_reload
+):
+    effects = [None] * (slow_reload - 1) + [NetworkError("the change may still apply")]
+    monkeypatch.setattr(Admin, "_await_change", Mock(side_effect=effects))
+    code, _, err = run(*next(iter(WRITERS.values())))
+    is_saved = slow_reload == 2
+    assert (code, policy.read_text() != LEARNED, "nothing was saved" not in err) == (4, is_saved, is_saved)
 
 
 def test_a_link_stays_a_link(add_entry, policy, tmp_path):
