@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from typing import TYPE_CHECKING
 
 from dnsproxy.firewall.elements import Element, split_end
 from dnsproxy.namemanager.courier import pieces
-from dnsproxy.namemanager.writer import CALL_TIMEOUT
+from dnsproxy.namemanager.patience import unless_stuck
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -33,8 +32,8 @@ class FrozenCopies:
         # form of an endpoint's set, so a repair deletes such a copy once no chain names it.
         prefix = f"ep.frozen-{os.urandom(4).hex()}/"
         self._copies = {spec: spec._replace(name=prefix + spec.name.removeprefix("ep.")) for spec in specs}
-        async with asyncio.timeout(CALL_TIMEOUT):
-            await self._courier.writer.sets.ensure(list(self._copies.values()))
+        sets = self._courier.writer.sets
+        await unless_stuck(sets, sets.ensure(list(self._copies.values())))
         for spec in specs:
             keys = [key for _, key in self._kernel.elements([spec])]
             if spec.until:  # Of several grants for one address, the one that ends last gives the timeout.
@@ -59,6 +58,5 @@ class FrozenCopies:
     async def _write(self, original: SetSpec, keys: Collection[bytes], *, deleting: bool) -> None:
         copy, sets = self._copies[original], self._courier.writer.sets
         for piece in pieces([Element(copy, key, "frozen") for key in keys]):
-            async with asyncio.timeout(CALL_TIMEOUT):
-                await (sets.commit(piece, ()) if deleting else sets.commit((), piece))
+            await unless_stuck(sets, sets.commit(piece, ()) if deleting else sets.commit((), piece))
             await self._courier.breathe()
