@@ -23,6 +23,7 @@ async def unless_stuck(sets: object, call: Awaitable[T]) -> T:
     """Wait for a call to `sets`. Raise TimeoutError if it stops making progress."""
     loop = asyncio.get_running_loop()
     cpu_seconds = getattr(sets, "cpu_seconds", lambda: 0.0)  # Only the real sets have a thread.
+    timer: asyncio.TimerHandle
 
     # The looks are counted, and not the time. So a late event loop does not blame the kernel either.
     def look(cpu_before: float, silence: float) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import socket
 import threading
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingUnixStreamServer
 from typing import TYPE_CHECKING
@@ -21,6 +22,10 @@ class _Handler(BaseHTTPRequestHandler):
 
     def log_message(self, *arguments):
         """Say nothing."""
+
+    def handle(self):
+        with suppress(ConnectionError):  # A command may give up before its answer.
+            super().handle()
 
     def answer(self):
         self.server.owner.last_body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
