@@ -140,8 +140,8 @@ def test_everything_that_needs_attention_is_a_sentence(world):
     spec = endpoint_set(("inet", "dnsproxy"), CI, 4, ports=True)
     world.manager.writer.failing[spec] = "set full"
     assert status(world.state).problems == [
+        f"set {spec}: set full",
         "keeping the previous configuration because of an error: a.yaml:1: x",
         "warm-up failed; retrying: KeyError: 'x'",
-        f"set {spec}: set full",
         "DynDNS: Domain default/www: halted",
     ]
