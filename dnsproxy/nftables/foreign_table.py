@@ -158,11 +158,6 @@ class Table:
         """The names of the sets that some rule looks into."""
         return {text_of(lookup.data[1]) for lookup in self.steps_named("lookup")}
 
-    @property
-    def uses_named_sets(self) -> bool:
-        """Whether a rule looks into a named set. The kernel calls a list in braces `__set0`."""
-        return any(not name.startswith(("__set", "__map")) for name in self.used_sets)
-
     @cached_property
     def declared_sets(self) -> dict[str, bytes]:
         """The declaration of each set, by its name. A missing table has none."""
