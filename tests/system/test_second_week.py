@@ -277,7 +277,7 @@ def test_the_playbook_restarts_if_it_must_and_a_failed_start_ends_it(box):
     working = host.sh(f"cat {SETTINGS}")
     taken = "systemd-run --service-type=forking dnsmasq -Rz -u nobody -a 127.0.0.1 -p 9355"
     said = play(f"{taken}; sed -i s/9354/9355/ dnsproxy.yaml", code=2)
-    assert "the former settings are back" in said
+    assert "the former settings are in place" in said
     assert "[second]" not in said
     assert (host.sh(f"cat {SETTINGS}"), has_metrics()) == (working, True)
     assert host.reaches(OTHER) == [True]
