@@ -1003,8 +1003,8 @@ async def test_a_collection_asks_only_for_what_left_not_for_everything():
         for number, one in enumerate(fresh(300)):
             writer.ask(f"n{number}.example.com", one, ttl=70 if number else 0)
         walked = []
-        wanted = writer.plan._walk_wanted
-        writer.plan._walk_wanted = lambda: walked.append(1) or wanted()
+        compare = writer.plan._compare
+        writer.plan._compare = lambda *given, **named: walked.append(1) or compare(*given, **named)
         await asyncio.sleep(75)
         assert len(sets.kernel[PORT4]) == 299
         assert walked == []

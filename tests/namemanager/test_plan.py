@@ -650,18 +650,18 @@ def test_asking_for_a_name_does_not_spare_what_the_policy_took_from_it():
 
 def test_a_walk_is_cut_into_steps_and_survives_what_happens_between_them():
     world = World(names_per_endpoint=10_000)
+    wanted = set()
     for number in range(3 * plan_module.STEP):
-        world.observe(f"n{number}.example.com", ONE)
+        elements = world.observe(f"n{number}.example.com", bytes([20, 1, *number.to_bytes(2)]))
+        wanted.update(element.key for element in elements)
     found, steps = set(), 0
-    for element in world.plan._walk_wanted():
-        if element is None:
-            steps += 1
-            world.observe(f"m{steps}.example.com", TWO)
-            world.collect(1000.0)
-        else:
-            found.add(element.name)
+    for _, adds in world.plan.additions(world.plan.places, 1000):
+        steps += 1
+        found.update(element.key for element in adds)
+        world.observe(f"m{steps}.example.com", TWO)
+        world.collect(1000.0)
     assert steps >= 6  # each name counts, and what it opens
-    assert found >= {f"n{number}.example.com." for number in range(3 * plan_module.STEP)}
+    assert found >= wanted
 
 
 # Doubt
