@@ -73,7 +73,7 @@ class Changes:
             said = log.read_text()
             if site.process.poll() is not None:
                 raise DnsproxyError(f"the daemon has ended: {said}")
-            if "but not enforcing" in said:  # A long start goes on before the sets are filled.
+            if "ready for DNS" in said:  # A long start goes on before the sets are filled.
                 time.sleep(STATUS_PAUSE)
                 return json.loads(aged.request(site, "/v1/status"))["state"] in ("enforcing", "sets only")
             return '"event": "ready"' in said

@@ -88,6 +88,7 @@ async def test_before_the_chains_the_clock_shortens_no_wait_and_conntrack_is_not
         async with daemon as proxy:
             assert time.monotonic() - began > 0.9  # once before the first answer, and once before readiness
             assert complaints(logs) == [UNDER_WAY]
+            assert "answering queries; the start is still under way" in [line["event"] for line in logs]
             assert proxy.plan.caches.passes.begun == 0
             chains_may_load.set()
             await until(lambda: proxy.plan.caches.passes.begun)
