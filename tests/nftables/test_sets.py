@@ -23,7 +23,7 @@ def test_a_missing_table_is_named_with_the_commands_that_make_it():
     assert problem is not None
     assert problem.cause is Cause.TABLE_MISSING
     assert str(problem) == (
-        "there is no table inet fw4: load your firewall rules again, "
+        "there is no table inet fw4: load your firewall rules again, correct its name in the policy, "
         "or create it without any rules with `nft add table inet fw4` "
         "and `nft add set inet fw4 github '{ type ipv4_addr; }'`"
     )
