@@ -72,12 +72,15 @@ def conversation(gateway, address, port):
         server, _ = listener.accept()
 
         def arrives(data=b"more"):
-            client.sendall(data)
-            if client in select.select([client, server], [], [], PATIENCE)[0]:
-                return False  # It was reset.
-            server.recv(65_536)
-            server.sendall(b"ok")
-            return client.recv(2) == b"ok"
+            try:
+                client.sendall(data)
+                if client in select.select([client, server], [], [], PATIENCE)[0]:
+                    return False  # It was reset.
+                server.recv(65_536)
+                server.sendall(b"ok")
+                return client.recv(2) == b"ok"
+            except ConnectionResetError:  # The daemon can also reset it between two calls.
+                return False
 
         with server:
             yield arrives
