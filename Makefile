@@ -118,7 +118,7 @@ test-main: $(VENV)/.dev
 HOSTED := alerts boot_lookups box chart_objects chart_releases controller firewalld generated guides install isolation kube_watch \
 	package package_files python_examples tunnel
 test-hosted: ## those system tests that a hosted runner can run, as root
-	$(MAKE) test-system test-packaging SYSTEM_TESTS="$(HOSTED:%=tests/system/test_%.py) tests/system/sandbox -k 'not publishing'"
+	$(MAKE) test-system test-long test-packaging SYSTEM_TESTS="$(HOSTED:%=tests/system/test_%.py) tests/system/sandbox -k 'not publishing'"
 
 SOAK_SECONDS ?= 1200
 SOAK_SEED ?= 1

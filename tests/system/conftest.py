@@ -27,7 +27,17 @@ LONGEST_GROUPS = (
     "test_soak.py",
 )
 # `make test-long` runs these. With them, the gate would not end in time on two slow cores.
-OUTSIDE_THE_GATE = "test_chart.py", "programs", "test_server.py", "test_power_cut.py", "test_sidecar.py"
+OUTSIDE_THE_GATE = (
+    "programs",
+    "test_chart.py",
+    "test_chart_objects.py",
+    "test_containers_beside.py",
+    "test_controller_pod.py",
+    "test_layouts.py",
+    "test_power_cut.py",
+    "test_server.py",
+    "test_sidecar.py",
+)
 
 
 def group_of(item):

@@ -233,6 +233,7 @@ def test_the_network_does_not_wait_for_a_daemon_that_has_failed(router):
     assert router.show("ExecMainStatus", "dnsproxy-wait") == "0", "124 would be its timeout"
 
 
+@pytest.mark.long
 def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
     late = "/etc/systemd/system/systemd-networkd.service.d/late.conf"
     router.write(late, "[Service]\nExecStartPre=sleep 4\n")  # The daemon would win this race.
@@ -245,6 +246,7 @@ def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
     assert router.reach_the_address()[0]
 
 
+@pytest.mark.long
 def test_with_older_defaults_the_programs_that_bring_up_the_network_are_not_restricted(router):
     fetch = "/etc/systemd/system/cloud.service.d/fetch.conf"
     router.write(fetch, FETCH_METADATA)
@@ -256,6 +258,7 @@ def test_with_older_defaults_the_programs_that_bring_up_the_network_are_not_rest
     assert router.program("timeout", "20", "bash", "-c", f": </dev/tcp/{DNS}/80").returncode != 0
 
 
+@pytest.mark.long
 def test_with_older_defaults_a_restart_does_not_wait_for_the_network_again(router):
     unplugged = "/etc/systemd/system/systemd-networkd-wait-online.service.d/unplugged.conf"
     router.write(unplugged, "[Service]\nExecStartPost=sh -c 'echo waited >>/run/waits; false'\n")
@@ -267,6 +270,7 @@ def test_with_older_defaults_a_restart_does_not_wait_for_the_network_again(route
     assert router.run("cat", "/run/waits").stdout == waits_of_the_boot
 
 
+@pytest.mark.long
 def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
     written = json.loads((TREE / "tests/releases/59c5214/init.json").read_text())
     router.offline("rm", "/etc/systemd/system/dnsproxy-wait.service")
@@ -284,6 +288,7 @@ def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
     assert "network-online.target" not in router.show("After")
 
 
+@pytest.mark.long
 def test_the_units_of_0_3_0_still_boot(router):
     written = json.loads((TREE / "tests/releases/3185caf/init.json").read_text())
     router.offline("rm", "/etc/systemd/system/dnsproxy-hold.service")

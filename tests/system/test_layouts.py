@@ -125,7 +125,7 @@ class NtsHost(Host):
         wait_for(has_time, "a reply for chrony", 60)
 
 
-@pytest.mark.parametrize("use", ["host", pytest.param("unit chrony", marks=pytest.mark.long)])
+@pytest.mark.parametrize("use", ["host", "unit chrony"])
 def test_chrony_can_renew_its_keys_under_the_learned_policy(box, use):
     host, endpoint = NtsHost(box), use.split()[-1]
     host.restart_and_get_time()
