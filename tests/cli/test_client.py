@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import resource
 import threading
+from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -235,3 +238,14 @@ def test_reload_gives_up_after_a_minute_if_the_daemon_answers_nothing(dnsproxy, 
     assert code == 4
     assert "is it stopped or overloaded? The change may still apply" in err
     assert "waiting" not in err
+
+
+def test_reload_works_in_a_program_with_over_a_thousand_open_files(dnsproxy, daemon):
+    daemon.says("POST /v1/reload", {})
+    limits = _, highest = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with ExitStack() as stack:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (highest, highest))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        for _ in range(1024):
+            stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        assert dnsproxy("reload") == (0, "reloaded: the settings and policies are in effect\n", "")
