@@ -143,7 +143,7 @@ def test_doctor_warns_if_a_host_that_its_sets_restrict_asks_another_server(site,
     assert "names 192.0.2.53, which is not this proxy" in advice
     assert "no policy restricts this host" not in advice
     assert "this host itself is not restricted" not in advice
-    assert ("gains nothing by asking another server" in advice) == bool(resolve_line)
+    assert ("its ways to other servers are not tested" in advice) == bool(resolve_line)
 
 
 def test_no_command_advises_our_firewall_beside_the_users_rules(site):

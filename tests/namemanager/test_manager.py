@@ -1003,8 +1003,8 @@ async def test_a_collection_asks_only_for_what_left_not_for_everything():
         for number, one in enumerate(fresh(300)):
             writer.ask(f"n{number}.example.com", one, ttl=70 if number else 0)
         walked = []
-        compare = writer.plan._compare
-        writer.plan._compare = lambda *given, **named: walked.append(1) or compare(*given, **named)
+        walk = writer.plan._walk_names
+        writer.plan._walk_names = lambda *given, **named: walked.append(1) or walk(*given, **named)
         await asyncio.sleep(75)
         assert len(sets.kernel[PORT4]) == 299
         assert walked == []
