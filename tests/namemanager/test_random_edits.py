@@ -200,6 +200,7 @@ class World(Router):
         chosen = self.random.choices(events, [12, 4, 3, 1, 2, 1, 1], k=self.random.randint(1, 4))
         if self.random.random() < 0.25:  # An edit in the middle of a repair is too rare by chance alone.
             chosen = [self.tamper, self.edit]
+        earlier_answers = set(self.answers)
         for event in chosen:
             event()
             await self.turns(self.random.randrange(self.random.choice([10, 60, 150])), rate)
@@ -220,6 +221,8 @@ class World(Router):
         await until(lambda: self.manager.problem is None and self.manager.repairs >= self.due_repairs, 1)
         for collection in self.collecting:
             collection.cancel()
+        if self.tamper not in chosen:  # No answer may leave before its elements are in the kernel.
+            assert earlier_answers.issuperset(self.unapplied())
 
     async def edit_full_sets(self):
         """Edit while each set has room for its old elements or for its new ones, but not for both."""

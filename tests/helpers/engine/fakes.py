@@ -277,11 +277,18 @@ class Writer(Core):
         def done(wire: bytes, cause: str, held: float) -> None:
             self.ends[number] = (cause, held)
 
+        def judge() -> Any:
+            nonlocal opens
+            outcome = self.judge(text, *addresses, who=who, ttl=ttl)
+            if outcome != b"denial":  # After a reload, the new rules say what the answer opens.
+                opens = self.opens(text, *addresses, who=who)
+            return outcome
+
         if lacking:
             sink = CallSink(lambda wire, peer: leave(wire, True))
             hold = FakeHold(lacking, sink, "peer", now, now + self.hold, self.endpoint(who).key)
             hold.done = done
-            hold.judge = lambda: self.judge(text, *addresses, who=who, ttl=ttl)
+            hold.judge = judge
             self.manager.keep(b"answer", hold)
         else:
             leave(b"answer", False)
