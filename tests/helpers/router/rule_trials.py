@@ -278,9 +278,13 @@ class Trial:
             # If the rules let an allowed address in, only the wrong set may have stopped the replies to it.
             return arrived, {probe for probe in working if probe.source != ALLOWED[4]}
 
-        before = traffic()
+        before, former_findings = traffic(), None
         for _ in range(3):
-            for finding in self.site.admin("GET", "/v1/status")["findings"]:
+            findings = self.site.admin("GET", "/v1/status")["findings"]
+            if findings == former_findings:
+                break
+            former_findings = findings
+            for finding in findings:
                 commands = re.findall("`(nft [^`]*)`", f"{finding['message']} {finding['fix']}")
                 if finding["fix"].startswith(("nft ", "iptables ", "ip6tables ")):
                     commands = [finding["fix"]]
