@@ -371,7 +371,6 @@ def dnsmasq(*options, cache_size=0):
 
 
 @pytest.mark.kernel
-@pytest.mark.deep  # Each expired answer takes two real seconds.
 async def test_a_changed_record_is_noticed_behind_a_pihole(tmp_path, ca, own_network):
     async with provider(tmp_path, ca) as (line, requests):
         command = dnsmasq(*pihole.HABITS, "--user=root", cache_size=100)

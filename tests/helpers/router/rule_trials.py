@@ -278,13 +278,9 @@ class Trial:
             # If the rules let an allowed address in, only the wrong set may have stopped the replies to it.
             return arrived, {probe for probe in working if probe.source != ALLOWED[4]}
 
-        before, former_findings = traffic(), None
+        before = traffic()
         for _ in range(3):
-            findings = self.site.admin("GET", "/v1/status")["findings"]
-            if findings == former_findings:
-                break
-            former_findings = findings
-            for finding in findings:
+            for finding in self.site.admin("GET", "/v1/status")["findings"]:
                 commands = re.findall("`(nft [^`]*)`", f"{finding['message']} {finding['fix']}")
                 if finding["fix"].startswith(("nft ", "iptables ", "ip6tables ")):
                     commands = [finding["fix"]]
