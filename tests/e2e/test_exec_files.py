@@ -238,7 +238,7 @@ def test_the_end_lists_what_was_thrown_away_and_its_advice_keeps_it(host, projec
     script = f"""set -e
         git worktree add -q --detach {new}; echo token >~/.config/tool/login; echo new >>~/.profile
         mkdir -p ~/.cache/pip ~/.cargo/registry ~/go/pkg/mod; : >>~/ca.pem
-        touch ~/.cache/pip/file ~/.cargo/registry/file ~/go/pkg/mod/file /tmp/leftover
+        touch ~/.cache/pip/file ~/.cargo/registry/file ~/go/pkg/mod/file {project.in_tmp("leftover")}
     """
     if has_mount:
         host.near.run("mount", "-n", "-t", "tmpfs", "disk", f"{home}/disk")
@@ -266,9 +266,10 @@ def test_the_end_lists_what_was_thrown_away_and_its_advice_keeps_it(host, projec
 
 
 def test_a_repository_in_tmp_and_a_file_in_a_hidden_folder_are_listed_too(host, project):
-    done = project.inside(f"--write . --hide {host.home}/.ssh", "git init -q /tmp/clone; touch ~/.ssh/key")
+    clone = project.in_tmp("clone")
+    done = project.inside(f"--write . --hide {host.home}/.ssh", f"git init -q {clone}; touch ~/.ssh/key")
     assert set(discarded(done)) == {
-        "new directory /tmp/clone create it first, and add --write /tmp/clone",
+        f"new directory {clone} create it first, and add --write {clone}",
         f"new file {host.home}/.ssh/key (in --hide {host.home}/.ssh)",
     }
 
@@ -277,7 +278,7 @@ def test_a_repository_in_tmp_and_a_file_in_a_hidden_folder_are_listed_too(host, 
 def test_with_strict_write_only_caches_and_temporary_files_can_be_written(host, project, hidden):
     project.outside("mkdir -p ~/.npm")
     failing = ["mkdir ../feature", "echo >>~/.profile", "mkdir -p ~/.ssh && touch ~/.ssh/key"]
-    working = ["touch kept", "mkdir ~/.cache/pip", "touch ~/.npm/file", "touch /tmp/file"]
+    working = ["touch kept", "mkdir ~/.cache/pip", "touch ~/.npm/file", "mktemp -p /tmp"]
     options = f"--write . --strict-write --hide {host.home}{hidden}"
     assert project.succeeded(options, failing + working) == working
     assert project.outside("find ~/.cache ~/.npm -mindepth 1") == ""

@@ -49,7 +49,7 @@ def test_new_repositories_of_every_layout_are_checked_and_older_ones_are_left_al
     project.outside("""mkdir -p a/b/c/used; touch a/b/c/used/notes; cd a/b/c
         git clone -q --bare ~/repo old.git; git clone -q --separate-git-dir old-data ~/repo old
         for each in old.git old; do git -C $each config core.pager mine; done""")
-    inside(project, """cp -r . /tmp/copy; cd a/b/c; mv /tmp/copy .; rm -r copy/a
+    inside(project, """copy=$(mktemp -dp /tmp)/copy; cp -r . $copy; cd a/b/c; mv $copy .; rm -r copy/a
         git init -q --bare new.git; git init -q --bare used
         git init -q --separate-git-dir ../../../.git/x new
         for each in copy new.git used new; do git -C $each config core.pager planted; done

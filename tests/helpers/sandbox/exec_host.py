@@ -166,6 +166,10 @@ class Project:
         host.must("git", "init", "-qb", "main", self.path)
         self.outside("mkdir ci; echo www.example.test >ci/allow; echo 'exit 0' >.git/hooks/pre-push")
 
+    def in_tmp(self, name):
+        """Return a path in /tmp that does not exist. A sandbox sees what other programs have left there."""
+        return f"/tmp/{self.host.home.parent.name}-{name}"
+
     def outside(self, script):
         return self.host.must("sh", "-ec", f"cd {self.path}; {script}")
 

@@ -55,7 +55,7 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
         cargo run -q --config 'registries.crates-io.protocol="git"'
         git add src; {COMMIT} -m sandboxed
         test -d ~/.npm -a -d ~/.cargo/git -a -d ~/.cache/uv
-        touch /tmp/{project.path.name} /dev/shm/new
+        touch {project.in_tmp("new")} /dev/shm/new
     """
     # The first run creates the empty caches.
     assert project.inside("--write . --strict-write", "true").returncode == 0
@@ -67,7 +67,7 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
     assert {"npm", "cargo"} <= set(done.stdout.splitlines()), done.stderr
     assert done.returncode == 0, done.stderr
     assert snapshot([host.home, venv.parent], project.path) == before
-    assert not Path("/tmp", project.path.name).exists()
+    assert not Path(project.in_tmp("new")).exists()
     assert "sandboxed" in project.outside("git log --oneline")
 
 

@@ -168,7 +168,7 @@ def test_uvx_and_npx_work_and_an_installed_tool_is_not_lost_silently(developer, 
     developer.variables += "UV_OFFLINE=1", "npm_config_offline=true", "npm_config_update_notifier=false"
     done = developer.inside("uvx -q --no-index -f . hi; npx --yes --package ./hi.tgz hi")
     assert (done.stdout, done.stderr) == ("uvx\nnpx\n", "")
-    done = developer.inside("UV_TOOL_BIN_DIR=/tmp/bin uv tool install -q --no-index -f . hi")
+    done = developer.inside("UV_TOOL_BIN_DIR=$(mktemp -dp /tmp) uv tool install -q --no-index -f . hi")
     assert re.findall(r"new directory +\S+/(uv/\S+)", done.stderr) == ["uv/tools/hi"]
 
 
