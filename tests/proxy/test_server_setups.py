@@ -300,6 +300,16 @@ def test_the_outage_of_a_second_server_is_reported_if_the_first_one_cannot_help(
     assert network.servers[1].fails_names(network.now)
 
 
+def test_a_second_server_that_fails_its_routes_is_reported():
+    domains = "example.com", "example.net", "example.org"
+    network = Network(Habit(), Habit(rcode=SERVFAIL, has_cached_probe=True))
+    network.reload(0, 1, routes={domain: [1] for domain in domains})
+    for domain in domains:
+        assert network.look_up(domain=domain).outcome == "error"
+        assert network.look_up(domain="other.example").outcome == 0
+    assert network.servers[1].fails_names(network.now)
+
+
 def test_failed_domains_are_forgotten_after_five_minutes():
     network = Network(Habit(rcode=SERVFAIL))
     network.traffic(0.3, "www", domain="d{}.example")
