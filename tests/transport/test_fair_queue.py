@@ -72,3 +72,11 @@ def test_a_burst_that_can_be_answered_in_time_keeps_its_order(seconds, rate):
     waits = overload(seconds, rate=rate)
     assert 3 < max(wait for _, wait in waits) < 5
     assert waits == sorted(waits, key=lambda each: each[0])
+
+
+def test_a_paused_address_loses_its_turns_but_no_query():
+    queue, sent = FairQueue(), datagrams(b"a", 3)
+    queue.add("wide", b"a", sent)
+    queue.add("wide", b"b", datagrams(b"b", 3))
+    assert senders(queue.take(100, paused={b"a"})) == b"bbb"
+    assert queue.take(100) == sent
