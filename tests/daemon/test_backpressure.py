@@ -74,7 +74,7 @@ class Site:
         """Ask for new names at once, and wait until their answers are held."""
         waiting = self.proxy.manager.waiting
         expected = waiting.kept + answers
-        for _ in range(answers):
+        for _ in range(answers):  # Nothing is awaited here, so all are forwarded before a pause can begin.
             send(query(f"n{next(self._numbers)}.good.test"))
         await until(lambda: waiting.kept == expected)
 
@@ -136,6 +136,15 @@ async def test_only_the_sender_with_many_held_answers_waits_and_it_loses_nothing
         assert await rcodes(site.flooder, PILE + 1) == PILE * ["NOERROR"] + ["NXDOMAIN"]
 
 
+async def test_a_stop_answers_the_queries_of_a_paused_sender(busy_site):
+    async with busy_site() as site:
+        await site.pile_up(site.flooder.send)
+        assert await site.is_paused(site.flooder)
+        flooder = site.flooder.dup()
+    with flooder:
+        assert await rcodes(flooder, PILE + 1) == PILE * ["NOERROR"] + ["NXDOMAIN"]
+
+
 async def test_a_small_backlog_pauses_nobody(busy_site):
     async with busy_site() as site:
         await site.pile_up(site.flooder.send, PILE // 2)
@@ -180,7 +189,6 @@ async def test_a_kernel_that_refuses_pauses_nobody(busy_site):
         site.sets.stuck.set()
         await until(lambda: site.proxy.manager.problem)
         assert not await site.is_paused(site.flooder)
-        site.sets.rights = True
 
 
 async def test_with_release_nobody_is_paused(busy_site):
