@@ -19,20 +19,16 @@ _LONGEST_CALL: Final = 120.0  # seconds after which even a busy call is given up
 _LOOK: Final = 1.0  # seconds between two looks at the progress
 
 
-def cpu_seconds(sets: object) -> float:
-    """Return the CPU time of the thread that makes the calls. Only the real sets have one."""
-    return getattr(sets, "cpu_seconds", lambda: 0.0)()
-
-
 async def unless_stuck(sets: object, call: Awaitable[T]) -> T:
     """Wait for a call to `sets`. Raise TimeoutError if it stops making progress."""
     loop = asyncio.get_running_loop()
+    cpu_seconds = getattr(sets, "cpu_seconds", lambda: 0.0)  # Only the real sets have a thread.
     timer: asyncio.TimerHandle
 
     # The looks are counted, and not the time. So a late event loop does not blame the kernel either.
     def look(cpu_before: float, silence: float) -> None:
         nonlocal timer
-        cpu_now = cpu_seconds(sets)
+        cpu_now = cpu_seconds()
         silence = silence + _LOOK if cpu_now == cpu_before else 0.0
         if silence < CALL_TIMEOUT:
             timer = loop.call_later(_LOOK, look, cpu_now, silence)
@@ -40,7 +36,7 @@ async def unless_stuck(sets: object, call: Awaitable[T]) -> T:
             limit.reschedule(loop.time())
 
     async with asyncio.timeout(_LONGEST_CALL) as limit:
-        timer = loop.call_later(_LOOK, look, cpu_seconds(sets), 0.0)
+        timer = loop.call_later(_LOOK, look, cpu_seconds(), 0.0)
         try:
             return await call
         finally:

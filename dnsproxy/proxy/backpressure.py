@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 # Elements that may wait for a transaction. Fewer would make the transactions small, and so cost more CPU.
 TOLERATED_BACKLOG: Final = 250
-SMALLEST_SHARE: Final = 16  # elements, so that a single lookup does not pause its sender in a crowd
-STALL_TIME: Final = 1.0  # seconds without progress of the writes after which the senders go on
+SMALLEST_SHARE: Final = 16  # elements, so that a small answer does not pause its sender in a crowd
+STALL_TIME: Final = 1.0  # seconds without a finished transaction after which the senders go on
 
 
 class Backpressure:
@@ -27,8 +27,8 @@ class Backpressure:
     def __init__(self, manager: NameManager | None = None) -> None:
         self._manager = manager
         self._held_elements: dict[bytes, int] = {}  # only of the senders that have some
-        self._last_progress: object = None
-        self._progressed_at = 0.0  # when we first saw that value
+        self._last_batches = -1  # the writer's count of finished transactions
+        self._progressed_at = 0.0  # when we first saw that count
 
     def note_held(self, sender: bytes, elements: int) -> None:
         """Count the elements of a reply that begins to wait."""
@@ -47,10 +47,10 @@ class Backpressure:
         if manager is None or not self._held_elements or manager.waiting.queued <= TOLERATED_BACKLOG:
             return set()
 
-        progress = manager.writer.progress()
-        if progress != self._last_progress:
-            self._last_progress, self._progressed_at = progress, now
-        # If the kernel refuses or hangs, a pause would only delay the queries that need no write.
+        if manager.writer.batches != self._last_batches:
+            self._last_batches, self._progressed_at = manager.writer.batches, now
+        # If the kernel refuses or hangs, or the writes wait behind a long change of the firewall, a pause
+        # would only delay the queries that need no write.
         if manager.problem or now - self._progressed_at >= STALL_TIME:
             return set()
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from itertools import count
 
@@ -100,6 +101,7 @@ def busy_site(tmp_path, monkeypatch):
     """Return a context with a site in which a transaction for the neighbour is under way."""
     sets = FakeSets(enforces=False)
     monkeypatch.setattr(build, "ShowSets", lambda _: sets)
+    monkeypatch.setattr(backpressure, "STALL_TIME", 600)
     (tmp_path / "policies.d").mkdir()
     policy = document("Endpoint", "lan", addresses=["127.0.0.8/29"]) + native("lan", "*.good.test:443/TCP")
     (tmp_path / "policies.d" / "lan.yaml").write_text(policy)
@@ -172,14 +174,26 @@ async def test_a_single_lookup_pauses_nobody_in_a_crowd(busy_site):
         assert not await site.is_paused(site.neighbour)
 
 
-async def test_the_pause_lasts_while_a_slow_write_works_and_ends_if_the_kernel_hangs(busy_site, monkeypatch):
-    monkeypatch.setattr(backpressure, "STALL_TIME", 1e-6)
+async def test_the_pause_ends_if_the_writes_wait_behind_a_long_job(busy_site, monkeypatch):
     async with busy_site() as site:
         await site.pile_up(site.flooder.send)
         assert await site.is_paused(site.flooder)
-        site.sets.cpu_seconds = lambda: 0.0
+        monkeypatch.setattr(backpressure, "STALL_TIME", 1e-6)
         assert await rcodes(site.flooder, 1) == ["NXDOMAIN"]
+        assert site.proxy.manager.waiting.kept == PILE + 1
         assert site.proxy.manager.problem is None
+
+
+async def test_the_pause_outlasts_the_stall_time_while_transactions_end(busy_site):
+    async with busy_site() as site:
+        await site.pile_up(site.flooder.send)
+        paused_senders = site.proxy.exchange.backpressure.paused_senders
+        now = asyncio.get_running_loop().time()
+        for _ in range(3):
+            site.proxy.manager.writer.batches += 1
+            now += backpressure.STALL_TIME
+            assert paused_senders(now) == {socket.inet_aton(FLOODER)}
+        assert not paused_senders(now + 2 * backpressure.STALL_TIME)
 
 
 async def test_a_kernel_that_refuses_pauses_nobody(busy_site):
