@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 # Elements that may wait for a transaction. Fewer would make the transactions small, and so cost more CPU.
 TOLERATED_BACKLOG: Final = 250
 SMALLEST_SHARE: Final = 16  # elements, so that a small answer does not pause its sender in a crowd
-STALL_TIME: Final = 1.0  # seconds without a finished transaction after which the senders go on
+STALL_TIME: Final = 1.0  # seconds without a successful transaction after which the senders go on
 
 
 class Backpressure:
@@ -27,7 +27,7 @@ class Backpressure:
     def __init__(self, manager: NameManager | None = None) -> None:
         self._manager = manager
         self._held_elements: dict[bytes, int] = {}  # only of the senders that have some
-        self._last_batches = -1  # the writer's count of finished transactions
+        self._seen_transactions = -1  # the writer's count of successful transactions
         self._progressed_at = 0.0  # when we first saw that count
 
     def note_held(self, sender: bytes, elements: int) -> None:
@@ -47,10 +47,10 @@ class Backpressure:
         if manager is None or not self._held_elements or manager.waiting.queued <= TOLERATED_BACKLOG:
             return set()
 
-        if manager.writer.batches != self._last_batches:
-            self._last_batches, self._progressed_at = manager.writer.batches, now
+        if manager.writer.batches != self._seen_transactions:
+            self._seen_transactions, self._progressed_at = manager.writer.batches, now
         # If the kernel refuses or hangs, or the writes wait behind a long change of the firewall, a pause
-        # would only delay the queries that need no write.
+        # would only delay the queries that need no write. After a merely slow write, the pause resumes.
         if manager.problem or now - self._progressed_at >= STALL_TIME:
             return set()
 

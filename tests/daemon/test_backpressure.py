@@ -69,7 +69,7 @@ class Site:
         self.proxy, self.sets, self.flooder, self.neighbour = proxy, sets, flooder, neighbour
         self._numbers = count()
         sets.stuck = asyncio.Event()
-        sets.cpu_seconds = count().__next__
+        sets.cpu_seconds = count().__next__  # The thread is busy, as in a long job.
 
     async def pile_up(self, send, answers=PILE):
         """Ask for new names at once, and wait until their answers are held."""
