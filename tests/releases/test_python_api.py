@@ -13,7 +13,9 @@ def test_released_names_take_the_released_arguments(recording):
     assert list(breaks(recording.read_text())) == []
 
 
-@pytest.mark.parametrize("release", ["6fbe045a", "8ebb1947", "01cc0189", "22cf6722", "611ef9ce", "f2771973"])
+@pytest.mark.parametrize(
+    "release", ["6fbe045a", "8ebb1947", "01cc0189", "22cf6722", "611ef9ce", "f2771973", "256e1380"]
+)
 def test_every_module_path_of_a_release_imports(release):
     with tarfile.open(HERE / release / "source.tar.xz") as archive:
         files = [name for name in archive.getnames() if name.endswith(".py") and "/__" not in name]
