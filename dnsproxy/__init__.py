@@ -8,7 +8,7 @@ import sys
 
 from dnsproxy._moved import MovedModules, moved_names
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 __all__ = ["DnsproxyError", "DocumentError", "Endpoint", "Event", "Policies", "Proxy", "Verdict", "serve"]
 
 TYPE_CHECKING = False  # Type checkers know this name, and importing `typing` for it would take time.

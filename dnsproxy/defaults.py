@@ -60,6 +60,7 @@ BY_VERSION: Final[dict[str, tuple[Recommendation, ...]]] = {
         Recommendation("sets", "hold", 4.0, unless=("on_timeout", "release")),
     ),
     "0.11.0": (),
+    "0.12.0": (),
 }
 LATEST: Final = list(BY_VERSION)[-1]
 # What the latest recommended value of each setting brings.

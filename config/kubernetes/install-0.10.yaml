@@ -165,7 +165,7 @@ spec:
               public: true
             policy:
               directory: /etc/dnsproxy/policies.d
-        image: "localhost/dnsproxy:0.11.0"
+        image: "localhost/dnsproxy:0.12.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:

@@ -173,7 +173,7 @@ spec:
             policy:
               directory: /etc/dnsproxy/policies.d
               server_names: check
-        image: "localhost/dnsproxy:0.11.0"
+        image: "localhost/dnsproxy:0.12.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:

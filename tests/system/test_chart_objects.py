@@ -77,6 +77,7 @@ def test_only_a_new_installation_has_the_new_defaults_and_it_keeps_them(cluster,
         ("0.8.0", "22cf6722"),
         ("0.9.0", "611ef9ce"),
         ("0.10.0", "f2771973"),
+        ("0.11.0", "256e1380"),
     ],
 )
 def test_an_older_installation_or_image_gets_the_settings_of_its_chart(cluster, tmp_path, version, commit):

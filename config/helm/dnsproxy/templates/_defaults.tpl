@@ -26,6 +26,8 @@
 0.9.0
 {{- else if regexMatch "^v?0\\.10\\." (toString .Values.image.tag) -}}
 0.10.0
+{{- else if regexMatch "^v?0\\.11\\." (toString .Values.image.tag) -}}
+0.11.0
 {{- else }}
 {{- .Chart.AppVersion }}
 {{- end }}
