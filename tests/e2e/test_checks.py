@@ -36,6 +36,7 @@ from helpers.router.checked_site import (
 from helpers.router.checked_site import changing as changing  # noqa: PLC0414 - a fixture
 from helpers.router.checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
 from helpers.router.checked_site import place as place  # noqa: PLC0414 - a fixture
+from helpers.router.firewall_world import without_owner
 from helpers.router.sites import ENDPOINTS
 from helpers.router.two_sites import (
     BAD,
@@ -554,7 +555,7 @@ def test_a_saved_ruleset_loads_where_nft_can_write_the_queue(place):
         text = re.sub(r"queue num \d+( bypass)?|xt target \S+", "accept", saved.stdout)
     else:
         text = saved.stdout
-    text = re.sub(r".*(flags owner|cgroupv2).*", "", text)  # these belong to the running daemon
+    text = re.sub(r".*cgroupv2.*", "", without_owner(text))  # these belong to the running daemon
     assert "dnsproxy/check-queue" in text
     place.other.run("nft", "--check", "-f", "-", stdin=text)
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 from helpers.netns import network_namespace
-from helpers.router.firewall_world import world
+from helpers.router.firewall_world import without_owner, world
 
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.ruleset import Settings, wanted
@@ -69,7 +69,7 @@ async def test_a_saved_ruleset_loads_and_nothing_stays_behind(net, notes_use):
             assert f"set ep.default.ci.{kind} " in listed
         with network_namespace():
             for text in listed, ruleset.text(checked):
-                nft("-f", "-", text=text.replace("flags owner", ""))
+                nft("-f", "-", text=without_owner(text))
                 assert endpoint_chain(nft("list", "ruleset")) == endpoint_chain(listed)
                 nft("flush", "ruleset")
 

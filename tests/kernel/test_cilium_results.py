@@ -1,7 +1,6 @@
 """A pod under Cilium's policies gets Cilium's result, or an Event that says what to add."""
 
 import asyncio
-import re
 
 import dns.message
 import dns.query
@@ -11,7 +10,7 @@ from helpers import needs
 from helpers.patience import PATIENCE
 from helpers.pods.embedded_cluster import Cluster
 from helpers.router.embedded_router import API, TENANT, WWW
-from helpers.router.firewall_world import Server
+from helpers.router.firewall_world import Server, without_owner
 from helpers.router.home import outcome
 
 from dnsproxy.admin.why import why
@@ -195,7 +194,7 @@ def test_a_single_address_is_open_where_the_node_translates_it_to_itself(cluster
             assert not router.reaches(address, port), address
         await cluster.event("AddressBlocked", f'toCIDR: ["{NEIGHBOUR}/32"]')
         saved = router.namespace.run("nft", "list table inet dnsproxy").stdout
-        copy = re.sub("flags owner.*", "", saved).replace("inet dnsproxy", "inet copy")
+        copy = without_owner(saved).replace("inet dnsproxy", "inet copy")
         router.namespace.run("nft", "--check", "-f", "-", stdin=copy)
 
     cluster.cilium_policy(

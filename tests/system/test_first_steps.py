@@ -1,6 +1,7 @@
-"""The README's commands on a new Debian 13 that has only git, make and Python: `make test-first-steps`.
+"""The README's commands and the kernel tests on a new Debian 13: `make test-first-steps`.
 
-They install packages, so they share this machine's network and trust its certificate authorities.
+It has only git, make and Python. The commands install packages, so they share this machine's network and
+trust its certificate authorities.
 """
 
 import shutil
@@ -40,10 +41,10 @@ def shell(tmp_path_factory):
     copy = 'git ls-files -z --cached --others --exclude-standard | xargs -0 cp -a --parents -t "$0"'
     run("sh", "-c", copy, clone, cwd=TREE)
 
-    def run_script(script):
+    def run_script(script, timeout=1500):
         # With `exit`, the shell stays process 1 and reaps orphans.
         command = "bash", "-ec", f"exec 2>&1\n{script}\nexit"
-        output = run(*WITH_MIRROR, "sh", "-ec", ENTER, root, *command, timeout=1500).stdout
+        output = run(*WITH_MIRROR, "sh", "-ec", ENTER, root, *command, timeout=timeout).stdout
         print(output)
         return output
 
@@ -81,6 +82,13 @@ def test_make_test_passes_as_root_of_a_container(shell):
     output = shell(f"tools/parts test; make lint; tools/beside-resolver sh -ec '{script}'")
     assert "cannot create namespaces" in output
     assert "cannot use the address ::1" in output
+
+
+@pytest.mark.timeout(3700)
+def test_make_test_kernel_passes(shell):
+    """This Debian has a newer nft, and newer programs around us, than the one of the gate."""
+    output = shell("DNSPROXY_KERNEL_TESTS=required make test-kernel", timeout=3600)
+    assert " passed" in output.splitlines()[-1]
 
 
 def test_make_deb_gives_a_package_that_installs(shell):

@@ -17,7 +17,7 @@ from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.source import Contribution, FixedSource
 from helpers.patience import PATIENCE
-from helpers.router.firewall_world import Server, ask
+from helpers.router.firewall_world import Server, ask, without_owner
 from helpers.router.home import outcome
 
 TENANT, BYSTANDER = "10.0.0.5", "10.0.0.6"
@@ -123,7 +123,7 @@ class Router:
 
     def assert_saved_ruleset_loads(self):
         saved = self.namespace.run("nft", "list table inet dnsproxy").stdout
-        text = "\n".join(line for line in saved.splitlines() if "flags owner" not in line)
+        text = without_owner(saved)
         subprocess.run(["unshare", "--net", "nft", "-f", "-"], input=text, text=True, check=True)
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import errno
 import queue
+import re
 import selectors
 import socket
 import subprocess
@@ -41,6 +42,11 @@ REFUSED = {
     errno.EPERM: "refused",  # a program of the router itself
 }
 _PKTINFO = {4: (socket.IPPROTO_IP, 8), 6: (socket.IPPROTO_IPV6, 49)}
+
+
+def without_owner(ruleset):
+    """Return a listing that `nft` can load. Its tables are `owner`, or with a newer nft `owner,persist`."""
+    return re.sub(r"flags owner\S*", "", ruleset)
 
 
 class Server(threading.Thread):
