@@ -69,7 +69,7 @@ test-long: $(VENV)/.dev $(BIN)/uv ## the system tests that take too long for the
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m long
 
-test-first-steps: $(VENV)/.dev ## make run, make test and make deb on a new Debian 13, as root
+test-first-steps: $(VENV)/.dev ## make run, test, test-kernel and deb on a new Debian 13, as root
 	@tools/parts system
 	$(BIN)/python -m pytest -q tests/system/test_first_steps.py
 
@@ -104,12 +104,11 @@ test-old-defaults: parts $(VENV)/.dev ## the end-to-end tests without the settin
 	DNSPROXY_OLD_DEFAULTS=1 $(PYTEST) tests/e2e --ignore-glob='*/test_exec*'
 
 # Ubuntu 24.04 has 3.12.3, which never frees an interned string. Later releases of 3.12 would hide that.
-PYTHONS := 3.12.3 3.13 3.14
-test-pythons: $(PYTHONS:%=test-python-%) ## the main and the exhaustive tests on other Pythons, from conda-forge (PYTHONS="3.12.3 3.13 3.14")
+PYTHONS := 3.12.3 3.13 3.14 3.15
+test-pythons: $(PYTHONS:%=test-python-%) ## make test and the exhaustive tests on other Pythons, from conda-forge (PYTHONS="3.12.3 3.13 3.14 3.15")
 
 test-python-%:
-	@tools/parts test
-	python=$$(tools/conda-python $*) && $(MAKE) test-main test-exhaustive VENV=$(VENV)/python-$* PYTHON="$$python"
+	python=$$(tools/conda-python $*) && $(MAKE) test test-exhaustive VENV=$(VENV)/python-$* PYTHON="$$python"
 
 test-main: $(VENV)/.dev
 	$(PYTEST) $(MAIN_TESTS)

@@ -19,7 +19,7 @@ jobs:
       options: --privileged --init
     strategy:
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     env:
       # The image's own Python. Without this, make would take Debian's, which is the same in all images.
       PYTHON: /usr/local/bin/python${{ matrix.python }}
