@@ -73,6 +73,8 @@ class Command:
             self._channel.send(b"start")
             _, _, (self._pidfd,) = self._receive()
         discarded: list[str] = []
+        further_words = select.poll()
+        further_words.register(self._channel, select.POLLIN)
         while True:
             word, value, _ = self._receive()
             if word == "exited":
@@ -86,7 +88,7 @@ class Command:
                 return int(value)
             if word == "discarded":
                 discarded.append(value)
-            if word == "stopped" and not select.select([self._channel], [], [], 0)[0]:
+            if word == "stopped" and not further_words.poll(0):
                 with suppress(BlockingIOError):
                     os.read(self._alarm, 4096)
                 _raise(int(value))

@@ -70,6 +70,8 @@ class LogQueue(io.FileIO):
             try:
                 lines = lines[os.write(self.fileno(), lines) :]
             except BlockingIOError:  # Another program has made the descriptor non-blocking.
-                select.select([], [self], [])
+                writable = select.poll()
+                writable.register(self, select.POLLOUT)
+                writable.poll()
             except OSError:  # The reader has gone or the disk is full, and there is nowhere to say so.
                 return

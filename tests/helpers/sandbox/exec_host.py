@@ -136,10 +136,10 @@ class Host:
         return self.run(*self.dnsproxy(*arguments), **options)
 
     @contextmanager
-    def started(self, script, *options):
+    def started(self, script, *options, before=()):
         """Run a script up to its first line of output."""
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        command = self.enter(*self.dnsproxy(*options, "bash", "-c", script))
+        command = self.enter(*before, *self.dnsproxy(*options, "bash", "-c", script))
         with subprocess.Popen(command, text=True, process_group=0, **pipes) as process:
             try:
                 assert process.stdout.readline(), process.stderr.read()

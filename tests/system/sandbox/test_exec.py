@@ -194,6 +194,14 @@ def test_we_stop_and_go_on_with_the_command(host, woken):
         assert process.wait(60) == 4
 
 
+def test_a_stop_works_with_over_a_thousand_inherited_descriptors(host):
+    opening = 'ulimit -n 2048; for fd in {3..1030}; do eval "exec $fd</dev/null"; done; exec "$@"'
+    with host.started("echo; kill -STOP $$; exit 4", before=("bash", "-c", opening, "bash")) as process:
+        wait_for(lambda: state(process.pid) in "TZ", "the stop", 30)
+        process.send_signal(signal.SIGCONT)
+        assert process.wait(60) == 4, process.stderr.read()
+
+
 def test_a_signal_to_the_whole_group_leaves_the_report(host):
     with host.started("getent hosts other.test; echo; read") as process:
         os.killpg(process.pid, signal.SIGTERM)
