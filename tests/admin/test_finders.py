@@ -88,6 +88,13 @@ def test_what_the_survey_has_found(evidence, expected):
     assert found(world) == expected
 
 
+def test_the_fix_for_a_failed_task_leaves_a_restart_to_its_message():
+    world = healthy(broken=lambda: {"listen": "if it is mistyped, correct `listen` and restart"})
+    (finding,) = findings(world.state)
+    assert "restart" in finding.message
+    assert "restart" not in finding.fix
+
+
 def test_the_default_policy_folder_may_be_missing(tmp_path):
     world = healthy()
     world.state.survey.lacks_folder, world.folder = True, tmp_path / "policies.d"
