@@ -214,6 +214,12 @@ def test_server_lines_point_to_the_setting_for_them():
     assert "upstream.routes" in warning
 
 
+def test_the_advice_for_an_allowlist_of_dnsmasq_allows_its_names():
+    (error,) = errors("server=/example.com/192.0.2.53\naddress=/#/", "allow")
+    assert "`.example.com`" in error
+    assert matched(".a.test", "allow") == DOMAIN
+
+
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
