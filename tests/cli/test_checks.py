@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import errno
 import os
+import subprocess
 from functools import partial
 
 import pytest
+from helpers.netns import network_namespace
 
 from dnsproxy.cli import client
 from dnsproxy.config import DockerSection, KubernetesSection
@@ -191,6 +193,31 @@ def test_an_answer_in_place_of_any_server_is_ours_only_if_the_daemon_has_counted
 def test_upstreams(case, monkeypatch, reply, expected):
     monkeypatch.setattr(probes, "ask", lambda *_, **__: reply)
     assert results(checks.upstream(case)) == [expected, expected]
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("is_policy_broken", [False, True])
+def test_no_fix_opens_a_table_that_checks_a_set_of_the_policies(folder, is_policy_broken):
+    if is_policy_broken:
+        (folder / "policies.d/broken.yaml").write_text("{")
+    case = Case(folder / "dnsproxy.yaml", lambda: None)
+    assert (FAIL in results(checks.settings(case))) == is_policy_broken
+    with_firewall(case, inside=["lan"])
+    router = """
+        ip link add lan type veth peer name wan; ip link set lan up; ip link set wan up
+        ip route add default dev wan; sysctl -q net.ipv4.ip_forward=1
+        nft 'table inet fw4 {
+            set py { type ipv4_addr; }
+            chain forward {
+                type filter hook forward priority 0; policy drop
+                ip daddr @py tcp dport 80-82 accept
+            }
+        }'
+    """
+    with network_namespace():
+        subprocess.run(["sh", "-ec", router], check=True)
+        (fix,) = [found.hint for found in checks.routing(case) if "inet fw4 forward" in found.message]
+    assert fix.startswith("nft list table inet fw4 ")
 
 
 def with_firewall(case, **settings):

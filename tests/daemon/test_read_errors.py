@@ -33,12 +33,14 @@ def settings(tmp_path, monkeypatch):
     return config.read("policy: {directory: .}", str(tmp_path / "settings"))
 
 
-def break_file(monkeypatch, broken, code=errno.EIO):
-    """Let a file fail until the returned event is set."""
+def break_file(monkeypatch, broken, code=errno.EIO, failures=None):
+    """Let a file fail until the returned event is set. The list `failures` gets an item each time."""
     is_mended, original = asyncio.Event(), Path.open
 
     def open_unless_broken(path, *arguments, **options):
         if path == broken and not is_mended.is_set():
+            if failures is not None:
+                failures.append(code)
             raise OSError(code, os.strerror(code))
         return original(path, *arguments, **options)
 
@@ -71,6 +73,20 @@ async def test_an_edit_comes_into_force_when_its_file_can_be_read(settings, tmp_
         is_mended.set()
         await until(lambda: reloader.loaded.policy is not former)
     assert (reloader.faults, reloader.loaded.missing) == ({}, ())
+
+
+async def test_a_file_is_read_again_for_as_long_as_its_error_lasts(settings, tmp_path, monkeypatch):
+    reloader = reload.Reloader(settings, None, load_documents(settings), Mock(), Mock(), Mock())
+    former = reloader.loaded.policy
+    (tmp_path / "new.yaml").write_text(NEW_POLICY)
+    failures = []
+    is_mended = break_file(monkeypatch, tmp_path / "new.yaml", failures=failures)
+    async with following(reloader):
+        reloader.tell("policies")
+        await until(lambda: len(failures) >= 10)
+        is_mended.set()
+        await until(lambda: reloader.loaded.policy is not former)
+    assert not reloader.faults
 
 
 async def test_a_retry_does_not_confirm_an_edit_that_frees_an_endpoint(settings, tmp_path, monkeypatch):
