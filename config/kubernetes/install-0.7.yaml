@@ -1,3 +1,4 @@
+# For upgrades of an installation from 0.7.0. A new installation takes install-0.12.yaml.
 # Made by `make manifests` from the chart. Do not edit.
 ---
 # Source: dnsproxy/templates/agent.yaml
