@@ -26,6 +26,7 @@ def main() -> None:
         "docs/options.md": options.page(cli),
         **host_rules.files(),
         "config/sidecar.yaml": host_rules.sidecar(_read("config/sidecar.yaml")),
+        "config/devcontainer/dnsproxy/rules.nft": host_rules.devcontainer(),
     }
     stale = [name for name, text in files.items() if _read(name) != text]
     if arguments.check and stale:
