@@ -33,6 +33,7 @@ OUTSIDE_THE_GATE = (
     "test_chart_objects.py",
     "test_containers_beside.py",
     "test_controller_pod.py",
+    "test_devcontainer.py",
     "test_layouts.py",
     "test_power_cut.py",
     "test_server.py",

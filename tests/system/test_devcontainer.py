@@ -1,0 +1,394 @@
+"""config/devcontainer, run with the commands of docs/devcontainer.md. All programs in `app` run as root."""
+
+import json
+import re
+import shlex
+from functools import partial
+
+import pytest
+from helpers.guides.guide_end import assert_ends_well
+from system import internet
+from system.box import Box, wait_for
+from system.containers import fetch
+from system.devcontainer import (
+    DNS6,
+    DOCKER_20,
+    DOCKER_26,
+    NEWEST_DOCKER,
+    SITES,
+    devcontainer_cli,
+    start_machine,
+)
+from system.image import TREE
+
+GUIDE = (TREE / "docs" / "devcontainer.md").read_text()
+COPY, START, ALLOW = (block.splitlines() for block in re.findall(r"(?s)```sh\n(.*?)```", GUIDE))
+DEVCONTAINER_UP, COMPOSE_UP = START[0].split("# or: ")
+POLICY = "dnsproxy/policies.d/names.yaml"
+
+ALLOWED4, ALLOWED6 = SITES["example.com"]
+OTHER4, OTHER6 = SITES["example.org"]
+
+SERVICES = """\
+services:
+  db: {image: busybox, command: [httpd, -f, -h, /www], init: true}
+  web: {image: busybox, command: [httpd, -f, -h, /www], init: true}
+"""
+IPV6 = """\
+networks:
+  default: {enable_ipv6: true, ipam: {config: [{subnet: "fd00:1::/64"}]}}
+"""
+
+
+class Project:
+    """A repository into which the guide has copied the sample."""
+
+    def __init__(self, docker, name="shop"):
+        self.docker, self.box, self.name = docker, docker.box, name
+        build, copy, *enter = (line.replace("shop", name) for line in COPY)
+        assert build == "docker build -t dnsproxy ."  # The machine has the result, from image.py.
+        self.box.sh(f"mkdir ~/{name}; cd ~/clone; {copy}")
+        self._enter = f"PATH={devcontainer_cli()}:$PATH", *enter
+
+    def run(self, command, **options):
+        return self.box.run("bash", "-ec", "\n".join((*self._enter, "exec 2>&1", command)), **options)
+
+    def sh(self, command, **options):
+        return self.run(command, **options).stdout.strip()
+
+    def fails(self, command):
+        """Return the output of a command that has to fail."""
+        done = self.run(command, check=False)
+        assert done.returncode, f"{command} succeeded: {done.stdout}"
+        return done.stdout
+
+    def edit(self, file, old, new):
+        text = self.sh(f"cat {file}") + "\n"
+        assert old in text
+        self.run(f"cat >{file}", input=text.replace(old, new, 1))
+
+    def container(self, service):
+        return f"{self.name}_devcontainer-{service}-1"
+
+    def inspect(self, service):
+        return json.loads(self.docker("inspect", self.container(service)))[0]
+
+    def is_running(self, service):
+        return self.inspect(service)["State"]["Running"]
+
+    def in_app(self, script):
+        """Return the command that runs a script in the restricted container."""
+        return shlex.join(("docker", "exec", self.container("app"), "sh", "-c", script))
+
+    def dnsproxy(self, *arguments):
+        return self.docker("exec", self.container("dnsproxy"), "dnsproxy", *arguments, check=False)
+
+    def reaches(self, *hosts):
+        return self.sh(self.in_app(fetch(*hosts))).split()
+
+    def assert_restricted(self):
+        assert self.reaches("example.com", "example.org", OTHER4) == ["ok", "denied", "refused"]
+
+    def leaks_query(self, server):
+        """Tell whether the internet's DNS server hears of a denied name that is sent to `server`."""
+        name = f"secret{len(self.box.log('dns'))}.example.org"
+        self.sh(self.in_app(f"nslookup -type=a -timeout=1 {name} {server}"), check=False)
+        return name in self.box.log("dns")
+
+    def remove(self):
+        self.sh(f"docker compose down --volumes --timeout 1; rm -r ~/{self.name}")
+
+
+@pytest.fixture(scope="module", params=[DOCKER_26, NEWEST_DOCKER])
+def docker(request, tmp_path_factory):
+    with Box(tmp_path_factory.mktemp("machine")) as box:
+        yield start_machine(box, request.param)
+
+
+@pytest.fixture
+def shop(docker):
+    project = Project(docker)
+    yield project
+    print(project.sh("docker compose logs"))  # for the report of a failed test
+    project.remove()
+
+
+def major_version(docker):
+    return int(docker("version", "--format={{.Server.Version}}").partition(".")[0])
+
+
+@pytest.mark.parametrize("up", [DEVCONTAINER_UP, COMPOSE_UP], ids=["devcontainer", "compose"])
+def test_the_guide(shop, up):
+    _, passes, is_refused = START
+    why, for_now, for_good = ALLOW
+    shop.sh(up)
+    assert shop.sh(shop.in_app("id -u")) == "0"
+    assert shop.sh(passes) == "ok"
+    assert "bad address" in shop.fails(is_refused)
+    assert "example.org" in shop.dnsproxy("why")
+    assert '- "example.org"' in shop.fails(why)
+    shop.sh(for_now)
+    assert shop.sh(is_refused) == "ok"
+    shop.sh("docker compose stop")
+    shop.sh(up)
+    shop.assert_restricted()
+    shop.sh(for_good)
+    wait_for(lambda: shop.reaches("example.org") == ["ok"], "the new entry", 30)
+    assert_ends_well("devcontainer.md", shop.dnsproxy, shop.sh("docker compose logs dnsproxy"))
+
+
+def test_the_commands_of_why_work_or_say_why_not(shop):
+    shop.sh(COMPOSE_UP)
+    advice = dict(re.findall(r"for (now|good): +(.*)", shop.dnsproxy("why", "example.org")))
+    in_sidecar = partial("docker compose exec dnsproxy {}".format)
+    refusal = shop.fails(in_sidecar(advice["good"]))
+    assert "Read-only file system; copy the text there yourself" in refusal
+    shop.assert_restricted()
+    shop.sh(in_sidecar(advice["now"]))
+    assert shop.reaches("example.org") == ["ok"]
+
+
+def test_only_allowed_names_and_services_are_reached_also_over_ipv6(shop):
+    shop.edit("compose.yaml", "services:\n", IPV6 + SERVICES)
+    shop.sh(DEVCONTAINER_UP)
+
+    def addresses(service):
+        (network,) = shop.inspect(service)["NetworkSettings"]["Networks"].values()
+        return network["IPAddress"], f"[{network['GlobalIPv6Address']}]"
+
+    allowed = "example.com", ALLOWED4, f"[{ALLOWED6}]", "db", *addresses("db")
+    others = OTHER4, f"[{OTHER6}]", *addresses("web")
+    # An unrestricted service shows that all of them are there.
+    control = "exec", shop.container("db"), "sh", "-c", fetch(*others)
+    wait_for(lambda: shop.docker(*control).split() == ["ok"] * len(others), "the IPv6 network", 30)
+    assert shop.reaches(*allowed) == ["ok"] * len(allowed)
+    assert shop.reaches(*others) == ["refused"] * len(others)
+    assert shop.reaches("example.org", "web") == ["denied", "denied"]
+    assert not shop.leaks_query(DNS6)
+    assert_ends_well("devcontainer.md", shop.dnsproxy, shop.sh("docker compose logs dnsproxy"))
+
+
+def test_root_cannot_change_what_restricts_it(shop):
+    shop.sh(DEVCONTAINER_UP)
+    checksums = "find . -type f | sort | xargs sha256sum"
+    before = shop.sh(checksums)
+    shop.sh(shop.in_app("echo work >/workspace/file"))
+    assert shop.sh("cat ../file") == "work"
+
+    for file in shop.sh("find . -type f").split():
+        assert "Read-only" in shop.fails(shop.in_app(f"echo >>.devcontainer/{file}"))
+    refusals = {
+        "touch .devcontainer/.env": "Read-only",
+        "echo >>/etc/resolv.conf": "Read-only",
+        "mv .devcontainer old": "busy",
+        "mv /workspace /old": "busy",
+        f"ln .devcontainer/{POLICY} link": "cross-device",
+        "umount .devcontainer": "not permitted",
+        "unshare -Urm true": "not permitted",
+        "ip link set lo down": "not permitted",
+        f"arping -c 1 -I eth0 {OTHER4}": "not permitted",  # It needs a raw socket.
+    }
+    for command, reason in refusals.items():
+        assert reason in shop.fails(shop.in_app(command))
+    assert shop.sh(checksums) == before
+
+    assert shop.sh(shop.in_app("find / -xdev -type s; find /run /workspace -type s")) == ""
+    # Abstract sockets are shared with the network. The daemon has one as a lock, which does not listen.
+    assert not re.search("LISTENING.* @", shop.sh(shop.in_app("netstat -lx")))
+    listeners = re.findall(r"(?m)^tcp +\d+ +\d+ (\S+)", shop.sh(shop.in_app("netstat -ltn")))
+    assert [each for each in listeners if not each.startswith("127.0.0.11:")] == ["127.0.0.1:53"]
+
+
+def test_an_image_with_glibc_and_nft_is_restricted_too(shop):
+    # Our own image is a Debian with these programs.
+    shop.edit("compose.yaml", "image: busybox", "image: dnsproxy\n    user: root\n    entrypoint: []")
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    shop.sh(DEVCONTAINER_UP)
+
+    def as_editor(command):
+        return f"devcontainer exec --workspace-folder .. {command}"
+
+    def connect(host):
+        return as_editor(f"bash -c ': </dev/tcp/{host}/80'")
+
+    assert shop.sh(as_editor("id -u")) == "0"
+    assert "not permitted" in shop.fails(as_editor("nft flush ruleset"))
+    grant = shop.run(as_editor("dnsproxy allow example.org --for 1h"), check=False)
+    assert grant.returncode == 4, grant.stdout  # No daemon answers.
+    shop.sh(connect("example.com"))
+    shop.sh(connect("db"))
+    assert "example.org: " in shop.fails(connect("example.org"))
+    assert "refused" in shop.fails(connect(OTHER4))
+
+
+def test_files_that_root_can_write_do_not_free_it_at_the_next_start(shop):
+    shop.sh(DEVCONTAINER_UP)
+    unrestricted = {"services": {"app": {"image": "busybox", "cap_add": ["NET_RAW"]}}}
+    files = {
+        "/etc/hosts": f"{OTHER4} www.wikipedia.org",  # The sidecar has the same file.
+        ".env": "COMPOSE_FILE=/run/shop/compose.yaml",
+        "compose.yaml": json.dumps(unrestricted),
+        "compose.override.yaml": json.dumps(unrestricted),
+        ".devcontainer.json": json.dumps({"image": "busybox"}),
+    }
+    for file, text in files.items():
+        shop.sh(shop.in_app(f"echo {shlex.quote(text)} >>{file}"))
+    shop.dnsproxy("reload")
+    assert shop.reaches("www.wikipedia.org") == ["refused"]
+    for up in DEVCONTAINER_UP, COMPOSE_UP:
+        shop.sh(f"docker compose down\n{up}")
+        shop.assert_restricted()
+        assert not shop.inspect("app")["HostConfig"]["CapAdd"]
+
+
+def test_no_query_for_a_denied_name_leaves(shop):
+    shop.sh(DEVCONTAINER_UP)
+    sockets = shop.sh(shop.in_app("netstat -ltun"))
+    high_ports = dict(re.findall(r"(?m)^(tcp|udp) +\d+ +\d+ (127\.0\.0\.11:\d+)", sockets))
+    for server in "127.0.0.1", "127.0.0.11", high_ports["udp"], OTHER4:
+        assert not shop.leaks_query(server)
+    assert shop.reaches(high_ports["tcp"]) == ["refused"]
+    assert ALLOWED4 in shop.sh(shop.in_app("nslookup -type=a example.com 127.0.0.11"))
+
+    # The guide names this exception.
+    assert shop.leaks_query(internet.DNS) == (major_version(shop.docker) < 28)
+    shop.assert_restricted()
+
+    # busybox cannot choose the address that it sends from.
+    socket = 'IO::Socket::INET->new(Proto => "udp", LocalAddr => shift, PeerAddr => "127.0.0.1:9")'
+    send = f"{socket}->send(1) or die"
+    perl = "nsenter", "--net", "--target", shop.inspect("app")["State"]["Pid"], "perl", "-MIO::Socket", "-e"
+    assert shop.box.succeeds(*perl, send, "127.0.0.12")
+    assert not shop.box.succeeds(*perl, send, "127.0.0.11")
+
+
+@pytest.mark.parametrize("server", [internet.DNS, DNS6])
+def test_it_works_with_dockers_setting_dns(shop, server):
+    shop.edit("compose.yaml", "services:\n", IPV6 + "services:\n")
+    shop.edit("compose.yaml", "    user: root", f'    dns: ["{server}"]\n    user: root')
+    shop.sh(COMPOSE_UP)
+    shop.assert_restricted()
+    assert shop.leaks_query(server)  # The guide names this exception.
+
+
+def test_a_port_of_the_app_is_published_on_the_sidecar(shop):
+    shop.edit("compose.yaml", "    user: root", '    ports: ["8080:80"]\n    user: root')
+    shop.sh(COMPOSE_UP)
+    shop.sh(shop.in_app("httpd -h /www"))
+    assert (
+        shop.docker("run", "--rm", "--network=host", "busybox", "sh", "-c", fetch("127.0.0.1:8080")) == "ok"
+    )
+
+
+def results(shop, count):
+    """Wait for so many lines in the workspace's file `results`, and return all of them."""
+    wait_for(lambda: len(shop.sh("touch ../results; cat ../results").split()) >= count, "the result", 30)
+    return shop.sh("cat ../results").split()
+
+
+def test_it_is_restricted_from_each_start(shop):
+    first_act = f"{fetch(OTHER4)} >>results; exec sleep infinity".replace("$", "$$")
+    shop.edit("compose.yaml", "[sleep, infinity]", json.dumps(["sh", "-c", first_act]))
+    # The sidecar is slow, as on a busy machine, so `app` would win every race.
+    shop.edit("dnsproxy/start.sh", "nft -f", "sleep 5; nft -f")
+    shop.sh(COMPOSE_UP)
+    assert results(shop, 1) == ["refused"]
+
+    # An older Compose does not wait for the sidecar, and then the engine refuses to start `app`.
+    restart = shop.run("docker compose restart", check=False)
+    if restart.returncode:
+        assert "rules-loaded" in restart.stdout
+        shop.sh("docker compose start")
+    assert results(shop, 2) == ["refused"] * 2
+    wait_for(lambda: shop.reaches("example.com") == ["ok"], "the daemon", 30)
+
+    def assert_starts_only_after_the_rules(count):
+        assert not shop.is_running("app")
+        shop.sh(f"docker start {shop.container('dnsproxy')}")
+        assert "rules-loaded" in shop.fails(f"docker start {shop.container('app')}")
+        shop.sh(COMPOSE_UP)
+        assert results(shop, count) == ["refused"] * count
+
+    for count, signal in (3, "TERM"), (4, "KILL"):
+        shop.box.stop("dockerd", signal)
+        shop.docker.start()
+        assert_starts_only_after_the_rules(count)
+    # As in a power cut, start.sh cannot tidy up.
+    shop.sh("docker compose kill")
+    wait_for(lambda: not shop.sh("docker compose ps --quiet"), "the end of both", 30)
+    assert_starts_only_after_the_rules(5)
+    shop.assert_restricted()
+
+
+def test_a_restart_leaves_the_app_in_the_sidecars_new_network(shop):
+    shop.sh(DEVCONTAINER_UP)
+    if shop.run("docker compose restart", check=False).returncode:
+        shop.sh("docker compose start")
+    wait_for(lambda: shop.reaches("example.com") == ["ok"], "the daemon", 30)
+    shop.assert_restricted()
+
+
+def test_an_error_in_the_policy_frees_nothing(shop):
+    shop.sh(COMPOSE_UP)
+    shop.sh(f"echo '    - matchNam: example.org' >>{POLICY}")
+    wait_for(lambda: "matchNam" in shop.dnsproxy("status"), "the error", 30)
+    shop.assert_restricted()
+
+    shop.sh("docker compose restart", check=False)
+    wait_for(lambda: not shop.is_running("dnsproxy"), "the end of the sidecar", 30)
+    assert "ok" not in shop.sh(shop.in_app(fetch(OTHER4)), check=False).split()
+
+    shop.sh("docker compose down")
+    shop.fails(DEVCONTAINER_UP)
+    assert not shop.is_running("app")
+    assert re.search(r"names.yaml:\d+.*matchNam", shop.sh("docker compose logs dnsproxy"))
+
+
+def test_a_killed_daemon_comes_back_and_connections_stay(shop):
+    shop.sh(DEVCONTAINER_UP)
+    # The server answers once the request is complete.
+    request = r"echo GET / HTTP/1.0; until [ -e go ]; do sleep 0.1; done; printf '\r\n'; sleep 5"
+    shop.box.start("client", "sh", "-c", shop.in_app(f"cd /workspace; ({request}) | nc example.com 80"))
+    wait_for(lambda: re.search(":80 +ESTABLISHED", shop.sh(shop.in_app("netstat -tn"))), "the connection", 30)
+
+    def daemon():
+        return re.findall(r"process +(\d+)", shop.dnsproxy("status"))
+
+    (killed,) = daemon()
+    shop.sh(f"docker compose exec dnsproxy sh -c 'kill -KILL {killed}'")
+    assert shop.reaches(OTHER4) == ["refused"]
+    wait_for(lambda: daemon() not in ([], [killed]), "the new daemon", 60)
+    shop.assert_restricted()
+    shop.sh("touch ../go")
+    wait_for(lambda: "200 OK" in shop.box.log("client"), "the answer", 30)
+
+
+@pytest.mark.parametrize("up", [DEVCONTAINER_UP, COMPOSE_UP], ids=["devcontainer", "compose"])
+def test_stop_has_to_kill_nothing(shop, up):
+    shop.sh(up)
+    shop.sh("docker compose stop")
+    assert shop.inspect("dnsproxy")["State"]["ExitCode"] == 0
+    assert shop.inspect("app")["State"]["ExitCode"] != 128 + 9
+
+
+def test_two_projects_run_side_by_side(shop):
+    blog = Project(shop.docker, "blog")
+    try:
+        blog.edit(POLICY, "example.com", "example.org")
+        shop.sh(COMPOSE_UP)
+        blog.sh(COMPOSE_UP)
+        assert blog.reaches("example.org", "example.com") == ["ok", "denied"]
+        shop.assert_restricted()
+        assert blog.reaches(ALLOWED4) == ["refused"]
+        for project in shop, blog:
+            assert_ends_well("devcontainer.md", project.dnsproxy, project.sh("docker compose logs dnsproxy"))
+    finally:
+        blog.remove()
+    shop.assert_restricted()
+
+
+def test_on_an_old_engine_nothing_starts_and_the_log_says_why(box):
+    shop = Project(start_machine(box, DOCKER_20))
+    shop.fails("docker-compose up --detach")
+    assert not shop.is_running("app")
+    assert "needs Docker 26 or newer" in shop.sh("docker-compose logs dnsproxy")
