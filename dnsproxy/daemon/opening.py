@@ -79,7 +79,9 @@ async def open_state(
     config: Config, way: WayToRun, stack: AsyncExitStack, *, take_over: bool
 ) -> tuple[Store | None, Handover | None]:
     """Return the state on disk, and the connection to the former daemon if that still has the state."""
-    store, former = await build.open_store(config, stack, take_over=take_over)
+    # A worn disk must not leave the machine without DNS. After a failed take-over, the former daemon goes on.
+    must_start = way is WayToRun.STANDALONE and not take_over
+    store, former = await build.open_store(config, stack, take_over=take_over, accepts_read_only=must_start)
     if store is not None and way is not WayToRun.STANDALONE:
         stack.callback(store.close)  # The process outlives a failed start, and its program may try again.
     return store, former

@@ -1,4 +1,4 @@
-"""The state on a file system that is really full: a small tmpfs."""
+"""The state on a file system that is really full or read-only: a small tmpfs."""
 
 import os
 import subprocess
@@ -12,6 +12,16 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.state.store import FILE, Store
 
 pytestmark = [pytest.mark.kernel, pytest.mark.network]
+
+EMBEDDED = """
+import asyncio, sys, dnsproxy
+
+async def main():
+    async with dnsproxy.serve(sys.argv[1]):
+        pass
+
+asyncio.run(main())
+"""
 
 
 @pytest.fixture
@@ -32,6 +42,13 @@ def full(disk):
     (disk / "filler").unlink()
 
 
+@contextmanager
+def read_only(disk):
+    subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+    yield
+    subprocess.run(["mount", "-o", "remount,rw", disk], check=True)
+
+
 def test_what_is_revoked_on_a_full_disk_is_stored_when_there_is_room(disk, tmp_path):
     daemon = Daemon(tmp_path)
     with daemon.running() as process:
@@ -50,8 +67,9 @@ def test_what_is_revoked_on_a_full_disk_is_stored_when_there_is_room(disk, tmp_p
         assert daemon.knowledge()["/v1/endpoints"] == ["default/host", "default/tv"]
 
 
-@pytest.mark.parametrize("crash", [False, True], ids=["stopped", "crashed"])
-def test_a_start_on_a_full_disk_has_the_state_and_keeps_it(disk, tmp_path, crash):
+@pytest.mark.parametrize("end", ["stopped", "crashed", "crashed, and lost the index of the WAL"])
+@pytest.mark.parametrize("fault", [full, read_only])
+def test_a_start_on_a_bad_disk_has_the_state_and_keeps_it(disk, tmp_path, fault, end):
     daemon = Daemon(tmp_path)
     with daemon.running():
         daemon.live()
@@ -59,14 +77,57 @@ def test_a_start_on_a_full_disk_has_the_state_and_keeps_it(disk, tmp_path, crash
         daemon.command("allow late.demo.test --for 1h")  # after a crash, this is in the WAL only
         known = daemon.knowledge()
         assert len(known["/v1/grants"]) == 2
-        if crash:
+        if end != "stopped":
             process.kill()
             process.wait(PATIENCE)
+        if "index" in end:
             (disk / f"{FILE}-shm").unlink()
-    with full(disk), daemon.running():
+    with fault(disk), daemon.running():
         assert daemon.knowledge() == known
     with daemon.running():
         assert daemon.knowledge() == known
+    assert not list(disk.glob(f"{FILE}.*")), "nothing is set aside"
+
+
+def test_a_read_only_disk_is_a_warning_with_its_cause(disk, tmp_path):
+    daemon = Daemon(tmp_path)
+    unpack("6870a67", disk)
+
+    def findings():
+        return [row for row in daemon.get("/v1/status")["findings"] if row["code"] == "state-not-saved"]
+
+    with daemon.running():
+        assert not findings()
+    with read_only(disk), daemon.running():
+        wait_for(findings, "the first write")
+        (finding,) = findings()
+        assert finding["severity"] == "warning"
+        for words in "Read-only file system", "DynDNS sends nothing", "restart the daemon":
+            assert words in finding["message"]
+        assert "in force, not stored" in daemon.command("allow late.demo.test").stderr
+
+
+def test_a_damaged_file_on_a_read_only_disk_does_not_stop_the_start(disk, tmp_path):
+    daemon = Daemon(tmp_path)
+    (disk / FILE).write_bytes(b"worn" * 2000)
+    with read_only(disk), daemon.running():
+        assert daemon.ask("www").answer
+        wait_for(lambda: "DynDNS" in daemon.command("status").stdout, "the finding")
+    assert daemon.updates == []
+    assert (disk / FILE).read_bytes() == b"worn" * 2000
+
+
+def test_only_a_plain_start_with_a_state_accepts_a_read_only_disk(disk, tmp_path):
+    daemon = Daemon(tmp_path)
+    with read_only(disk):
+        refused = [daemon.command("run")]
+    unpack("6870a67", disk)
+    with read_only(disk):
+        refused += [daemon.command(line) for line in ("run --take-over", "dyndns")]
+        embedded = daemon.python("-c", EMBEDDED, daemon.config)
+    assert [done.returncode for done in refused] == [5, 5, 5]
+    for done in (*refused, embedded):
+        assert "cannot be used as the state directory" in done.stderr
 
 
 @pytest.mark.parametrize("room", [0, 36_000], ids=["full", "room for the index of the WAL"])
