@@ -283,6 +283,22 @@ def test_reopen_follows_the_name_after_a_rotation(tmp_path):
     assert [entry["type"] for entry in lines_of(path)] == ["response"]
 
 
+def test_a_rotation_needs_no_signal(tmp_path, monkeypatch):
+    ring = Ring()
+    path, old = tmp_path / "events.jsonl", tmp_path / "events.jsonl.1"
+    run = EventWriter._run
+    monkeypatch.setattr(EventWriter, "_run", lambda _: None)  # The test makes the visits itself.
+    writer = EventWriter(ring, path, rate=100, say=pytest.fail)
+    path.rename(old)
+    ring.append(response())
+    writer._visit()
+    assert not path.exists(), "logrotate may be about to make the file"
+    ring.append(response())
+    writer.stop()
+    run(writer)
+    assert (len(lines_of(old)), len(lines_of(path))) == (1, 1)
+
+
 def test_a_stopped_writer_has_closed_its_file(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with os.fdopen(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:

@@ -131,6 +131,9 @@ def rotate_the_log(host):
         host.assert_logs(f"{day}.example.com")
     assert "monday" in host.sh(f"cat {LOG}.1")
     assert LISTED in host.sh(f"zcat {LOG}.2.gz")
+    host.sh(f"mv {LOG} {LOG}.by-hand")  # During a start, the manual's file sends no signal either.
+    wait_for(lambda: host.succeeds("test", "-e", LOG), "the new file", 30)
+    host.assert_logs("tuesday-night.example.com")
     assert host.findings() == set()
 
     host.sh(f"sed -i 's/nocreate/create 0640 root adm/' /etc/logrotate.d/dnsproxy; {ROTATE}")
