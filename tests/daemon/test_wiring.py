@@ -12,8 +12,9 @@ import dns.message
 import pytest
 from helpers.commands.program import free_port
 from helpers.engine.fakes import FakeSets
-from helpers.patience import PATIENCE, until
+from helpers.patience import PATIENCE, hold_calls, soon, until
 from helpers.router.home import document, native
+from helpers.router.sites import ask_admin
 
 from dnsproxy import config
 from dnsproxy.cache.aliases import Alias
@@ -22,6 +23,7 @@ from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.service_status import service_status
+from dnsproxy.dyndns import service
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import host, uplinks
 from dnsproxy.state.store import Store
@@ -32,6 +34,12 @@ pytestmark = pytest.mark.network
 ZONE = "$ORIGIN test.\n$TTL 600\n@ SOA ns hostmaster 1 60 60 60 60\nwww A 93.184.216.34\n"
 CLIENT, KEY = "127.0.0.9", "default/ci"
 QUERY = dns.message.make_query("www.test", "A")
+DOMAIN = """
+apiVersion: dyndns.contrib.strato.com/v1alpha1
+kind: Domain
+metadata: {name: www}
+spec: {fqdn: www.example.de, ipAddress: 93.184.216.34, enabled: false, password: {env: NO_SUCH_SECRET}}
+"""
 
 
 @pytest.fixture
@@ -110,6 +118,31 @@ async def test_a_successor_deletes_no_element_while_its_predecessor_still_answer
             await until(lambda: successor.manager.status()["collecting"])
             await forget_all_names(successor)
             assert not any(sets.kernel.values())
+
+
+async def test_while_dyndns_is_loaded_queries_go_on_and_the_admin_api_waits(settings, tmp_path, monkeypatch):
+    has_begun, may_end, make_sync = threading.Event(), threading.Event(), app.make_sync
+
+    def make_slowly(*arguments, **options):
+        has_begun.set()
+        assert may_end.wait(PATIENCE)
+        return make_sync(*arguments, **options)
+
+    monkeypatch.setattr(app, "make_sync", make_slowly)
+    monkeypatch.setattr(service, "DISK_WAIT", PATIENCE)
+    (tmp_path / "policies/domain.yaml").write_text(DOMAIN)
+    socket = tmp_path / "admin.sock"
+    settings = settings.model_copy(update={"admin": settings.admin.model_copy(update={"socket": socket})})
+    async with running(settings) as proxy:
+        has_arrived, may_go_on = hold_calls(monkeypatch, type(proxy.shown), "wait_for_domains")
+        may_go_on.set()
+        await until(has_begun.is_set)
+        request = asyncio.create_task(asyncio.to_thread(ask_admin, socket, "GET", "/v1/domains"))
+        await soon(has_arrived.wait())
+        assert (await ask(proxy)).answer
+        may_end.set()
+        status, records = await request
+    assert (status, len(records)) == (200, 1)
 
 
 async def test_another_network_ends_the_ready_replies(settings, monkeypatch):
