@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from contextlib import AsyncExitStack
 from itertools import count
 from types import SimpleNamespace
 
@@ -14,9 +15,12 @@ from helpers.router.home import document, native
 from structlog.testing import capture_logs
 
 from dnsproxy import config
+from dnsproxy.admin.status import ready
 from dnsproxy.daemon import app, build
+from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.namemanager.governor import Governor
 from dnsproxy.namemanager.reconciler import Reconciler
+from dnsproxy.sources.source import Contribution
 
 pytestmark = pytest.mark.network
 
@@ -31,7 +35,7 @@ def sets(monkeypatch):
 
 
 @pytest.fixture
-def daemon(tmp_path, sets):
+def settings(tmp_path, sets):
     (tmp_path / "policies.d").mkdir()
     policy = document("Endpoint", "ci", addresses=["127.0.0.9"]) + native("ci", "www.test:443/TCP")
     (tmp_path / "policies.d" / "ci.yaml").write_text(policy)
@@ -42,7 +46,11 @@ def daemon(tmp_path, sets):
         "state": {"directory": "state"},
         "admin": {"socket": None, "listen": None},
     }
-    settings = config.read(json.dumps(chosen), str(tmp_path / "dnsproxy.yaml"))
+    return config.read(json.dumps(chosen), str(tmp_path / "dnsproxy.yaml"))
+
+
+@pytest.fixture
+def daemon(settings):
     return app.embedded(settings, None, None, app.configured(settings))
 
 
@@ -92,6 +100,23 @@ async def test_before_the_chains_the_clock_shortens_no_wait_and_conntrack_is_not
             assert proxy.plan.caches.passes.begun == 0
             chains_may_load.set()
             await until(lambda: proxy.plan.caches.passes.begun)
+
+
+async def test_a_source_runs_before_the_first_repair_and_readiness_waits_for_that(settings, monkeypatch):
+    monkeypatch.setattr(app, "FIRST_REPAIR", 3600.0)
+    repair_may_end = delay(monkeypatch, Reconciler, "_compare")
+    found = []
+
+    async def run(_publish):
+        state = proxy.manager.status()["state"]
+        found.append((bool(proxy.served), proxy.ready.is_set(), bool(ready(proxy.shown).failing), state))
+        repair_may_end.set()
+
+    source = SimpleNamespace(name="engine", restore=lambda _: Contribution(), run=run)
+    async with asyncio.timeout(PATIENCE), AsyncExitStack() as stack:
+        proxy, serving = await app._open(settings, None, [source], stack, embedded=True)
+        async with beside_block(proxy, serving):
+            assert found == [(True, False, True, "starting")]
 
 
 async def test_a_kernel_that_refuses_is_reported_at_the_start(daemon, sets):
