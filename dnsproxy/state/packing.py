@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dnsproxy.state.journal import KEY_COLUMNS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
-    from dnsproxy.state.journal import Batch, Row
+    from dnsproxy.state.journal import Batch, Row, Stored
 
 PIECE: Final = 1_000  # changed names or addresses in one row, packed in a quarter of a millisecond
 FORMAT: Final = 4  # of `marshal`; every Python from 3.4 on reads it
@@ -53,26 +53,37 @@ def pack_early(batch: Batch) -> None:
             changes.rows = {}
 
 
-def replay(pieces: Iterable[bytes]) -> dict[str, PackedTable]:
-    """Return the tables that result from pieces, of which the oldest comes first."""
-    tables = {table: PackedTable(table) for table in KEY_COLUMNS}
+def replay(pieces: Iterable[bytes], earlier: Stored | None = None) -> dict[str, PackedTable]:
+    """Return the tables that result from pieces, the oldest first. They follow those of an `earlier` load."""
+    earlier_tables = earlier.tables if earlier else {}
+    tables = {table: PackedTable(table, earlier_tables.get(table, ())) for table in KEY_COLUMNS}
     for piece in pieces:
         table, cleared, rows = marshal.loads(piece)
         tables[table].apply(piece, cleared, rows)
     return tables
 
 
+def omit_earlier_rows(stored: Stored, has_them: Callable[[str], bool]) -> None:
+    """Leave only the rows that are new since the earlier load, for each endpoint that has the others."""
+    for table in stored.tables.values():
+        if isinstance(table, PackedTable):
+            table.earlier = {key: pieces for key, pieces in table.earlier.items() if not has_them(key)}
+
+
 class PackedTable:
     """The rows of one table, sorted by endpoint. An iteration unpacks those of one endpoint at a time."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, earlier: Iterable[Row] = ()) -> None:
         self._name = name
         self._pieces: dict[str, list[bytes]] = {}  # by endpoint, the oldest first
+        # These pieces come before them. They are from the table of an earlier load, which stays as it is.
+        self.earlier = dict(earlier._pieces) if isinstance(earlier, PackedTable) else {}  # noqa: SLF001
 
     def apply(self, piece: bytes, cleared: Iterable[str], rows: RowsByKey) -> None:
         """Add a piece. `cleared` and `rows` are its content, which is not kept."""
         for endpoint in cleared:
             self._pieces.pop(endpoint, None)
+            self.earlier.pop(endpoint, None)
         by_endpoint: dict[str, RowsByKey] = {key[0]: {} for key in rows}
         if len(by_endpoint) == 1:
             # This is most of a large state, and packing it again would delay the start.
@@ -85,9 +96,9 @@ class PackedTable:
             self._pieces.setdefault(endpoint, []).append(_piece(self._name, [], own_rows))
 
     def __iter__(self) -> Iterator[Row]:
-        for endpoint in sorted(self._pieces):
+        for endpoint in sorted({*self.earlier, *self._pieces}):
             latest: RowsByKey = {}
-            for piece in self._pieces[endpoint]:
+            for piece in chain(self.earlier.get(endpoint, ()), self._pieces.get(endpoint, ())):
                 _table, _cleared, rows = marshal.loads(piece)
                 latest.update(rows)
             yield from chain.from_iterable(latest.values())
