@@ -301,7 +301,8 @@ def _ours(results: Results) -> list[str]:
         gap = median(each.gap for each in results.restarts)
         cpu = median(each.cpu for each in results.restarts)
         lines.append(
-            f"- A restart leaves {gap:.2f} s without answers, and takes {cpu:.2f} s of CPU until then."
+            f"- With 1,000 learned names, a restart leaves {gap:.2f} s without answers, "
+            f"and takes {cpu:.2f} s of CPU until then."
         )
     return [*lines, ""] if lines else []
 
