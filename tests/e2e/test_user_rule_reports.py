@@ -10,8 +10,9 @@ from helpers.router import sites
 
 from dnsproxy.defaults import LATEST
 from dnsproxy.firewall import rule_lines
-from dnsproxy.install import setups
+from dnsproxy.install import setups, switching
 from dnsproxy.nftables import nflog
+from dnsproxy.nftables.ruleset import NftFirewall
 
 pytestmark = pytest.mark.kernel
 
@@ -265,3 +266,16 @@ def test_an_audit_with_a_set_in_our_table_records_connections_too(host):
     assert reaches(host.router, BARE)
     await_record(host, BARE)
     assert f"ip daddr {BARE} tcp dport 443 accept" in run(host, "learn", "host")
+
+
+def test_the_switch_works_although_the_table_of_the_audit_goes_meanwhile(host, monkeypatch):
+    list_tables = NftFirewall.tables
+
+    async def list_and_lose_one(firewall):
+        names = await list_tables(firewall)
+        host.router.run("nft", f"add table inet {WATCH}; delete table inet {WATCH}")
+        return names
+
+    load(host, f"table inet {WATCH} {{}}")
+    monkeypatch.setattr(NftFirewall, "tables", list_and_lose_one)
+    assert host.router.call(switching._tables_in_kernel) == {}
