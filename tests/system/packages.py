@@ -17,7 +17,7 @@ REGISTRY_ADDRESS = "192.0.2.1"
 REGISTRY = f"{REGISTRY_ADDRESS}:5000"
 RELEASE_SETTINGS = f"REGISTRY={REGISTRY}", "REPOSITORY=Owner/DNSProxy"
 IMAGE = f"{REGISTRY}/owner/dnsproxy"
-INPUTS = "dnsproxy", "tools/release", "config/helm", "requirements", "pyproject.toml", "Makefile"
+INPUTS = "dnsproxy", "tools/release", "config", "docs", "requirements", "pyproject.toml", "Makefile"
 
 
 def release():

@@ -1,5 +1,6 @@
 """The files of `make dist` as their tools read them, and the steps that publish them."""
 
+import gzip
 import json
 import re
 import shutil
@@ -68,6 +69,15 @@ def test_the_manual_page_has_the_commands_and_their_options(unpacked):
     assert "init router" in headings
     assert "--inside INTERFACE" in shown.stdout
     assert "dnsproxy allow '**.example.com'" in shown.stdout, "an example can be pasted"
+
+
+def test_the_manual_is_where_its_page_says_and_has_no_dead_link(unpacked):
+    page = gzip.decompress((unpacked / "usr/share/man/man1/dnsproxy.1.gz").read_bytes()).decode()
+    manual = unpacked / re.search(r"/(usr/share/doc/\S+/docs)", page.replace("\\-", "-"))[1]
+    assert (manual / "sets.md").read_text() == (TREE / "docs/sets.md").read_text()
+    for file in manual.rglob("*.md"):
+        for target in re.findall(r"\]\(([^)#:]+)[)#]", file.read_text()):
+            assert (file.parent / target).exists(), f"{file.name} links to {target}"
 
 
 def test_the_schemas_are_where_the_manual_says(unpacked):

@@ -130,10 +130,20 @@ def _write_documentation(root: Path, source: Path, values: dict[str, str], secon
     _write(documents / "copyright", _fill("copyright", values) + _take_licences(root / HOME / "site"))
     _write(documents / "changelog.gz", _fill("changelog", values))
     _write(documents / "NEWS.gz", (source / "CHANGELOG.md").read_text(encoding="utf-8"))
+    _copy_manual(source, documents)
     _write(root / "usr/share/man/man1/dnsproxy.1.gz", manual_page.render(cli, __version__, seconds))
     for shell, path in COMPLETIONS.items():
         _write(root / path, shell(cli, {}, "dnsproxy", "_DNSPROXY_COMPLETE").source() + "\n")
     _write(root / "usr/share/lintian/overrides" / NAME, _fill("lintian-overrides", values))
+
+
+def _copy_manual(source: Path, documents: Path) -> None:
+    """Copy the manual with the files that it links to, each under the path that it has in a clone."""
+    for name in "docs", "config":
+        shutil.copytree(source / name, documents / name, ignore=shutil.ignore_patterns(".git*"))
+    for page in source.glob("*.md"):
+        shutil.copy(page, documents)
+    _link(documents / "dnsproxy", f"../../../lib/{NAME}/site/dnsproxy")
 
 
 def _take_licences(site: Path) -> str:

@@ -17,7 +17,7 @@ import deb
 TREE = Path(__file__).resolve().parents[2]
 SOURCES = (
     "dnsproxy", "config", "docs", "requirements", "pyproject.toml", "README.md", "CHANGELOG.md",
-    "SECURITY.md", "LICENSE",
+    "CONTRIBUTING.md", "SECURITY.md", "LICENSE",
 )  # fmt: skip
 CHECKSUMS = "SHA256SUMS"
 RESULTS = f"{deb.NAME}_*.deb", "dnsproxy_egress-*", "dnsproxy-*.tgz", CHECKSUMS

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     import click
 
 SUMMARY = "egress firewall that works with names"
+MANUAL = "The manual is in /usr/share/doc/dnsproxy-egress/docs. Begin with README.md there."
 _ESCAPES = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha", '"': r"\(dq"}
 
 
@@ -39,6 +40,8 @@ def render(root: click.Group, version: str, seconds: int) -> str:
         '.SH "SEE ALSO"',
         ".BR nft (8),",
         ".BR systemctl (1)",
+        ".PP",
+        _escape(MANUAL),
     ]
     return "\n".join(lines) + "\n"
 
