@@ -81,11 +81,17 @@ class Newer(Operated):
 
 
 @contextmanager
-def replacement(old, directory, kind):
-    """Take the steps of a move, and yield a fresh machine that has the archive."""
+def replacement(old, directory, kind, release=None):
+    """Take the steps of a move, and yield a fresh machine that has the archive.
+
+    With a `release`, the archive is made by the script of that release's manual.
+    """
     old.follow("install.md", "Move to another machine")
     assert (old.show("ActiveState"), old.show("UnitFileState")) == ("inactive", "disabled")
-    old.follow("install.md", "Back up")
+    if release is None:
+        old.follow("install.md", "Back up")
+    else:
+        old.sh((TREE / "tests/releases" / release / "backup.sh").read_text())
     old.copy(ROOT + ARCHIVE, directory)
     old.halt()
     with Box(directory / "new") as box:
@@ -100,7 +106,7 @@ def test_the_week_from_the_audit_to_another_machine(box, tmp_path):
     rotate_the_log(old)
     suffer_outages(old)
     back_up_and_go_back(old)
-    with replacement(old, tmp_path, Newer) as new:
+    with replacement(old, tmp_path, Newer, release="256e1380") as new:
         move_in(new)
     assert old.updates() == [("secret", WAN)]
 
