@@ -63,12 +63,20 @@ class UnusedRow(Row):
     """The entries that were idle for the given time: all `unused` ones can be deleted, the `kept` ones not.
 
     The `too-new` ones have not been watched for that long, and the use of the `unknown` ones cannot be seen.
+    `under-own-rules` says that the user's rules restrict the endpoint, so short connections can be missed.
     """
 
     unused: list[UseRow] = field(default_factory=list)
     kept: list[UseRow] = field(default_factory=list)
     too_new: list[UseRow] = field(default_factory=list)
     unknown: list[UseRow] = field(default_factory=list)
+    under_own_rules: bool = field(default=False, kw_only=True)
+
+
+def unobserved_entries(state: State, endpoint: Endpoint, statement: Statement) -> UnobservedEntries:
+    """Return the entries of a statement whose use cannot be seen. `endpoint` tells whose labels are meant."""
+    keys = (user.key for user in _users(state, endpoint, statement))
+    return UnobservedEntries(statement, under_own_rules=any(key in state.uses.own_rules for key in keys))
 
 
 def uses(
@@ -78,7 +86,7 @@ def uses(
 
     `endpoint` tells whose labels are meant.
     """
-    unobserved = UnobservedEntries(statement)
+    unobserved = unobserved_entries(state, endpoint, statement)
     seen: set[Rule] = set()
     for rule in chain(name_entries(statement, rows), other_entries(statement)):
         if rule not in seen:
@@ -92,7 +100,7 @@ def use_of(state: State, endpoint: Endpoint, statement: Statement, rule: Rule, u
     key = policy_key(rule, endpoint, state.exchange.seen.key_of)
     policy, record = state.uses.policies.get(key), state.uses.record.policies.get(key)
     if policy and record and statement in policy.statements:
-        row.unknown = row.unknown or policy.unobserved
+        row.unknown = row.unknown or state.uses.why_unknown(policy)
         if use := state.uses.use_of(key, entry_key(rule)):
             _fill_in(row, record, use)
     return row
@@ -109,14 +117,14 @@ def _fill_in(row: UseRow, record: PolicyRecord, use: Use) -> None:
 
 def use_of_list(state: State, endpoint: Endpoint, statement: Statement, rule: Rule) -> UseRow:
     """Return one row for an entry that names a list. It reads all records of the policy, so use a thread."""
-    listed, unknown = statement.named_lists[rule], UnobservedEntries(statement).reason(rule)
+    listed, unknown = statement.named_lists[rule], unobserved_entries(state, endpoint, statement).reason(rule)
     row = UseRow(rule.policy, rule.path, rule.text, rule.place, unknown, lines=listed.table.line_count)
     row.exceptions = _exceptions_text(listed)
     key = policy_key(rule, endpoint, state.exchange.seen.key_of)
     policy, record = state.uses.policies.get(key), state.uses.record.policies.get(key)
     if not (policy and record and listed in policy.lists):  # The use of `deny` is not recorded.
         return row
-    row.unknown = row.unknown or policy.unobserved
+    row.unknown = row.unknown or state.uses.why_unknown(policy)
     own = list(own_records(record, listed))
     row.used_lines = len({listed.table.lines[number // 2] for number, use in own if use.used is not None})
     records = [use for _, use in own]
@@ -243,9 +251,12 @@ def _summarised(group: _Group, of_lists: Mapping[tuple[str, str], UseRow], sampl
 async def _catch_up(state: State, endpoint: Endpoint, statements: list[Statement]) -> None:
     """Look for the connections of the last hour, which the timers may not have reported yet."""
     await state.uses.update()
-    if not state.plan.caches.passes.reads_notes:
+    await state.uses.follow_own_rules()
+    reads_notes = state.plan.caches.passes.reads_notes
+    if not (reads_notes or state.uses.own_rules):
         return
-    if not await state.tracker.pass_now():
+    # Under the user's rules, a failed pass makes the use unknown instead.
+    if not await state.tracker.pass_now() and reads_notes:
         raise KernelError(str(state.tracker.problem))
     keys = {user.key for statement in statements for user in _users(state, endpoint, statement)}
     for key in keys:

@@ -61,6 +61,8 @@ def print_unused(found: Row) -> None:
     sys.stdout.flush()
     if any(row.get("lines") for row in found["unused"]):
         _note("`-o json` names each unused line of a list")
+    if found.get("under-own-rules"):
+        _note("under your own rules, short connections can be missed, so choose a time of more than a week")
     for row in found["kept"]:
         _note(f"{row['at']}: {entry_text(row)} is unused, but {row['advice']}")
     if rows := found["too-new"]:

@@ -192,7 +192,7 @@ async def test_tables_have_one_row_for_a_list(lists, capsys):
     ]
 
     summary = await unused(router.state, router.endpoint(), 2 * HOUR, summary=True)
-    print_unused({key: [row.as_json() for row in rows] for key, rows in summary.as_json().items()})
+    print_unused(json.loads(json.dumps(summary, default=lambda row: row.as_json())))
     _, line = capsys.readouterr().out.splitlines()
     assert "299 of 300 lines in names.txt (1 used)" in line
 

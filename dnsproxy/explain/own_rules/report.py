@@ -52,6 +52,11 @@ class Judgement(NamedTuple):
     lacks_listener: bool = False  # It is another machine, and the proxy listens only on loopback.
     lacks_rules: bool = False  # It depends on named sets that no rule uses. Older defaults never say so.
 
+    @property
+    def restricts(self) -> bool:
+        """Whether the rules certainly limit the endpoint to its sets, and let it use them."""
+        return bool(self.used_sets) and not self.doubt and all(fault.is_avoidable for fault in self.faults)
+
 
 @dataclass(frozen=True)
 class Report:
