@@ -1,11 +1,16 @@
 """What commands say about the rules of `init sets`."""
 
 import subprocess
+from types import SimpleNamespace
 
+import pytest
+
+from dnsproxy.cli import client
 from dnsproxy.daemon.closing.boot import SETS_DROP_IN
 from dnsproxy.daemon.plane import firewall
 from dnsproxy.doctor import checks
-from dnsproxy.install import service, sets_setup
+from dnsproxy.errors import NetworkError
+from dnsproxy.install import service, sets_setup, switching
 
 
 def test_doctor_warns_of_a_flush_that_would_delete_them(tmp_path, monkeypatch):
@@ -29,7 +34,34 @@ def test_firewall_off_says_that_they_stay(dnsproxy, tmp_path, monkeypatch):
     (tmp_path / "settings.yaml").write_text("upstream: {servers: [192.0.2.53]}")
     monkeypatch.setattr(firewall, "remove", lambda settings: True)
     monkeypatch.setattr(service, "show", lambda unit: {})
-    monkeypatch.setattr(sets_setup, "way_out", lambda root: ["nft delete table inet allowlist"])
+    monkeypatch.setattr(sets_setup, "is_set_up", lambda root: True)
+    monkeypatch.setattr(sets_setup, "_own_tables", lambda root: {"inet filter": []})
     _, out, _ = dnsproxy("firewall", "off", "--config", tmp_path / "settings.yaml")
     assert "nothing is restricted" not in out
-    assert "nft delete table inet allowlist" in out
+    assert "the table inet filter" in out
+    assert "dnsproxy init sets --undo" in out
+
+
+@pytest.mark.parametrize(
+    ("finding", "says_on", "says_load"),
+    [
+        (("flood", "warning"), True, False),
+        (("sets-unused", "critical"), False, True),
+        (("sets-unused", "warning"), False, False),  # in an audit
+        (("rules-open", "warning"), False, True),  # with older defaults
+        (("rules-unknown", "note"), False, False),
+        (None, False, False),
+    ],
+)
+def test_firewall_on_claims_only_what_the_daemon_finds(dnsproxy, monkeypatch, finding, says_on, says_load):
+    def get(_path):
+        if finding is None:
+            raise NetworkError("no answer")
+        return {"findings": [{"code": finding[0], "severity": finding[1], "message": "it is so"}]}
+
+    monkeypatch.setattr(client, "connect", lambda *_: SimpleNamespace(get=get))
+    monkeypatch.setattr(switching, "switch_on", lambda file: switching.SWITCHED_ON)
+    monkeypatch.setattr(sets_setup, "is_set_up", lambda root: True)
+    monkeypatch.setattr(sets_setup, "_own_tables", lambda root: {"inet filter": []})
+    code, out, _ = dnsproxy("firewall", "on")
+    assert (code, "switched on again" in out, "Load your rules" in out) == (0, says_on, says_load)

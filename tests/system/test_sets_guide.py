@@ -71,9 +71,13 @@ def test_the_guide_from_the_package_to_its_removal(box):
     assert host.reaches(SITES[OTHER], OTHER, LISTED) == [True, False, True]
     host.sh("systemctl start dnsproxy-rules")
     host.sh(f"resolvectl query {LISTED}")  # Now systemd-resolved has read the plain resolv.conf.
-    way_out = commands_after("try again", host.sh("dnsproxy uninstall --yes", code=2))
+    assert "try again" in host.sh("dnsproxy uninstall --yes", code=2)
     host.assert_restricted(LISTED)
-    assert way_out in host.sh("dnsproxy firewall off --all; dnsproxy firewall on")
+    said = host.sh("dnsproxy firewall off --all")
+    host.sh(commands_after("To lift them", said))
+    assert host.reaches(OTHER, SITES[OTHER]) == [True, True]
+    host.sh(commands_after("To load your rules", host.sh("dnsproxy firewall on")))
+    host.assert_restricted(LISTED)
     host.undo()
     assert "127.0.0.1" not in host.sh("resolvectl dns")
     assert "home.example.de" in host.sh("dnsproxy domains list")
