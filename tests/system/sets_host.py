@@ -39,14 +39,17 @@ class Host(Machine):
         self.network("lan", f"Address={ROUTER}/24", "IPForward=ipv4", "LLMNR=no")
         if dhcp_client:
             self._replace_networkd(dhcp_client)
-        box.sh(f"cp {packages.deb()} {ROOT}/root/dnsproxy.deb")
         self.prepare()
         self.boot()
-        self.sh("dpkg --force-unsafe-io --install /root/dnsproxy.deb")
+        self.install()
         wait_for(lambda: self.reaches(OTHER) == [True], "the network")
 
     def prepare(self):
         """Change the machine before its first boot."""
+
+    def install(self):
+        self._box.sh(f"cp {packages.deb()} {ROOT}/root/dnsproxy.deb")
+        self.sh("dpkg --force-unsafe-io --install /root/dnsproxy.deb")
 
     def _start_internet(self):
         box, authority = self._box, trustme.CA()

@@ -6,7 +6,7 @@ import pytest
 from helpers.guides.sets_guide import OWN_TABLE, RESTRICT, block
 from system.box import wait_for
 from system.sets_host import GATEWAY, HOME, LATER, OTHER, SITES, USUAL, Host, commands_after
-from system.systemd import ROOT
+from system.systemd import ROOT, TREE
 
 TIME_SERVER, JOB_SERVER = HOME, SITES[LATER]
 TABLE = "table inet filter {\n"
@@ -84,6 +84,20 @@ def start_with_own_table(server):
     return said
 
 
+def get_through_a_bad_day(server):
+    def assert_only_names_the_table(said):
+        assert "the table inet filter" in said
+        assert not re.search("(?m)^ |systemctl|nft |switched on again", said)
+
+    assert_only_names_the_table(server.sh("dnsproxy firewall off --all"))
+    server.follow("install.md", "Switch off without Python")
+    server.sh(re.search("`(nft 'insert rule.*)`", (TREE / "docs/install.md").read_text())[1])
+    assert server.reaches(OTHER, SITES[OTHER]) == [True, True]
+    assert_only_names_the_table(server.follow("install.md", "Switch on again after init sets"))
+    server.sh("systemctl reload nftables")
+    server.assert_restricted(USUAL)
+
+
 @pytest.mark.parametrize("table", ["own", pytest.param("ours", marks=pytest.mark.release)])
 def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     server = Server(box)
@@ -114,6 +128,9 @@ def test_the_machine_keeps_its_time_its_job_and_its_dns(box, table):
     wait_for(lambda: advice in server.run("dnsproxy", "why", "host", check=False).stdout, "the refusal", 20)
     server.sh("systemctl restart dnsproxy")  # At a boot, it logs that the network is not there yet.
     server.assert_ends_well("sets.md")
+
+    if table == "own":
+        get_through_a_bad_day(server)
 
     way_out = commands_after("try again", server.sh("dnsproxy init sets --undo", code=2))
     server.assert_restricted(USUAL)
