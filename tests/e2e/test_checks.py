@@ -8,6 +8,7 @@ import socket
 import ssl
 from contextlib import closing, suppress
 from copy import copy
+from pathlib import Path
 
 import pytest
 from helpers import needs
@@ -336,11 +337,11 @@ def test_multipath_tcp_falls_back_to_one_stream(place):
     def multipath():
         return socket.socket(proto=socket.IPPROTO_MPTCP)
 
-    try:
-        listener = place.world.call(multipath)
-    except OSError:
-        pytest.skip("this kernel has no Multipath TCP")
-    with listener, place.client.call(multipath) as sock:
+    if not Path("/proc/sys/net/mptcp").exists():
+        pytest.skip("needs Linux with CONFIG_MPTCP")
+    for namespace in place.world, place.client:
+        namespace.sysctl("net.mptcp.enabled", 1)  # Some kernels have it off in a new namespace.
+    with place.world.call(multipath) as listener, place.client.call(multipath) as sock:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("0.0.0.0", 8080))
         listener.listen()
