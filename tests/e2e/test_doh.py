@@ -50,12 +50,13 @@ addAction("dropped.dnsdist.test", DropAction())
 addDOHLocal("{SERVER}:4431", "DIRECTORY/dns.pem", "DIRECTORY/dns.pem", "/{TOKEN}")
 addDOHLocal("127.0.0.1:8053", nil, nil, "/{TOKEN}")
 """
+# From version 1.9 on, dnsdist speaks only HTTP/2, for which nginx has `grpc_pass`.
 NGINX = f"""
 daemon off; master_process off; user root; pid nginx.pid; events {{ }}
 http {{
   access_log off; ssl_certificate dns.pem; ssl_certificate_key dns.pem; default_type application/dns-message;
   server {{ listen 4432 ssl http2; keepalive_requests 20;
-           location / {{ proxy_pass http://127.0.0.1:8053; }} }}
+           location / {{ grpc_pass 127.0.0.1:8053; }} }}
   server {{ listen 4433 ssl http2; return 503 $request_uri; }}
   server {{ listen 4434 ssl http2; default_type text/html; return 200 "<html>Please log in"; }}
   server {{ listen 4435 ssl http2; set $x {"x" * 3000}; return 200 "{"$x" * 100}"; }}
@@ -63,7 +64,7 @@ http {{
   server {{ listen 4437 ssl; }}
   limit_req_zone $server_port zone=all:1m rate=1r/m;
   server {{ listen 4438 ssl http2; limit_req zone=all; limit_req_status 429; add_header Retry-After 60 always;
-           location / {{ proxy_pass http://127.0.0.1:8053; }} }}
+           location / {{ grpc_pass 127.0.0.1:8053; }} }}
 }}
 """
 PLAIN_QUERIES = """
