@@ -130,7 +130,10 @@ class Line:
     def set_ahead(self, seconds):
         """Set all clocks of the program: so many seconds ahead of the real ones."""
         self._ahead = seconds
-        (self.folder / "clock").write_text(f"{seconds:+.3f}")
+        # Debian 13's libfaketime ends a program that finds the file empty, so it is replaced in one step.
+        draft = self.folder / "clock.new"
+        draft.write_text(f"{seconds:+.3f}")
+        draft.replace(self.folder / "clock")
 
     async def _rest(self):
         def resting():
