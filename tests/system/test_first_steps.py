@@ -5,6 +5,7 @@ trust its certificate authorities.
 """
 
 import shutil
+from contextlib import contextmanager
 
 import pytest
 from system.box import run
@@ -31,9 +32,9 @@ CONTAINER = (
 ENABLED_SERVICES = "find /etc/systemd /etc/rc?.d -type l -not -name 'K*' | sort"
 
 
-@pytest.fixture(scope="module")
-def shell(tmp_path_factory):
-    root = tmp_path_factory.mktemp("first-steps") / "root"
+@contextmanager
+def new_machine(root):
+    """Yield a function that runs a script in a clone on a new Debian 13."""
     run("cp", "--archive", debian("trixie", "git", "make", "python3"), root)
     shutil.copy(AUTHORITIES, root / "root/ca.crt")
     clone = root / "root/my clone"
@@ -48,11 +49,18 @@ def shell(tmp_path_factory):
         print(output)
         return output
 
-    before = run_script(ENABLED_SERVICES)
-    yield run_script
-    after = run_script(ENABLED_SERVICES)
-    shutil.rmtree(root)
-    assert after == before
+    try:
+        yield run_script
+    finally:
+        shutil.rmtree(root)
+
+
+@pytest.fixture(scope="module")
+def shell(tmp_path_factory):
+    with new_machine(tmp_path_factory.mktemp("first-steps") / "root") as run_script:
+        before = run_script(ENABLED_SERVICES)
+        yield run_script
+        assert run_script(ENABLED_SERVICES) == before
 
 
 def test_make_run_answers(shell):
@@ -85,9 +93,11 @@ def test_make_test_passes_as_root_of_a_container(shell):
 
 
 @pytest.mark.timeout(3700)
-def test_make_test_kernel_passes(shell):
+def test_make_test_kernel_passes(tmp_path):
     """This Debian has a newer nft, and newer programs around us, than the one of the gate."""
-    output = shell("DNSPROXY_KERNEL_TESTS=required make test-kernel", timeout=3600)
+    # It needs a machine of its own, because those programs bring systemd, which enables some units.
+    with new_machine(tmp_path / "root") as shell:
+        output = shell("DNSPROXY_KERNEL_TESTS=required make test-kernel", timeout=3600)
     assert " passed" in output.splitlines()[-1]
 
 
