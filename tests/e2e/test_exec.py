@@ -28,7 +28,7 @@ def test_the_readmes_example_prints_what_it_shows(host):
     needs.programs("curl")
     readme = (Path(__file__).parents[2] / "README.md").read_text()
     shown = readme.partition("```text\n")[2].partition("```")[0]
-    script = f'dnsproxy() {{ {host.python} -m dnsproxy "$@" 2>&1; }}; export CURL_CA_BUNDLE=ca.pem; '
+    script = f'dnsproxy() {{ {host.quoted_python} -m dnsproxy "$@" 2>&1; }}; export CURL_CA_BUNDLE=ca.pem; '
     printed = ""
     for line in shown.splitlines():
         if line.startswith("$ "):

@@ -316,7 +316,7 @@ def test_a_file_of_options_counts_and_is_protected(host, project):
         --allow $SITE:7000 --report ci/first.json
     """)
     project.outside("echo secret >'ci/a b#c'; cp ci/options copy; mv copy ci/options")
-    script = f"""{host.python} ~/exec_peers.py 'tcp www.example.test 7000'; ls ~/repo; cat ci/a*c
+    script = f"""{host.quoted_python} ~/exec_peers.py 'tcp www.example.test 7000'; ls ~/repo; cat ci/a*c
         for file in ci/options ~/new new; do touch $file 2>/dev/null && echo $file; done"""
     command = host.dnsproxy("--report=ci/second.json", "--options-file=ci/options", "sh", "-c", script)
     assert host.must("env", "-C", project.path, "SITE=www.example.test", *command) == "hello\nnew\n"

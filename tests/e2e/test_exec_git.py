@@ -1,6 +1,7 @@
 """Git under `--write`: everyday commands work, and nothing that the command writes runs outside."""
 
 import os
+import shlex
 import signal
 
 import pytest
@@ -146,7 +147,7 @@ def test_links_and_redirections_in_new_git_folders_lead_nowhere(host, project):
         git clone -q ~/repo elsewhere; git -C elsewhere config core.worktree ~/.ssh
         ln -s $PWD/a/b/c/module .git/modules/vendor/a/library
         long=$(printf %0200d 0); mkdir -p .git/modules/$(for _ in $(seq 30); do printf $long/; done)
-        mkdir chain; ln -s 1 chain/.git; {host.python} -c "
+        mkdir chain; ln -s 1 chain/.git; {host.quoted_python} -c "
 import os
 for number in range(2000): os.symlink(str(number + 1), f'chain/{{number}}')"
         echo $PWD/a/b/c/common >.git/worktrees/tree/commondir
@@ -184,7 +185,7 @@ def test_changes_inside_and_outside_are_merged(host, project):
 
 
 def test_a_sandbox_inside_saves_through_the_outer_one(host, project):
-    inner = " ".join(host.dnsproxy("--write=.", "git", "config", "user.name", "nested"))
+    inner = shlex.join(host.dnsproxy("--write=.", "git", "config", "user.name", "nested"))
     assert inside(project, inner).stderr == ""
     assert project.outside("git config user.name") == "nested\n"
 

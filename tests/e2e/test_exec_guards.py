@@ -66,7 +66,7 @@ def test_strict_sockets_closes_later_ones_too(host):
     if tuple(map(int, os.uname().release.split(".")[:2])) < (7, 1):
         assert "needs Landlock" in host.exec("--strict-sockets", "true").stderr
         return
-    script = f"echo; read; {host.python} exec_peers.py 'unix shared' 'unix later'"
+    script = f"echo; read; {host.quoted_python} exec_peers.py 'unix shared' 'unix later'"
     with (
         host.listen(f"{host.home}/shared"),
         host.started(script, "--strict-sockets", "--socket=shared") as process,
@@ -96,7 +96,7 @@ def test_neither_the_command_nor_another_user_can_allow_anything(host):
         f"s.send(b'{request}\\r\\n\\r\\n'); print(s.recv(100).split()[1].decode())"
     )
     with shell(host, "--name=guarded") as process:
-        inside = ask(process, f"{host.python} -m dnsproxy allow other.test --exec guarded")
+        inside = ask(process, f"{host.quoted_python} -m dnsproxy allow other.test --exec guarded")
         assert "has no sandbox named guarded here" in inside
         assert host.near.run(*STRANGER, host.python, "-c", client).stdout == "403\n"
         assert probe(host, process, "tcp other.test 7000") == "gaierror"

@@ -112,7 +112,8 @@ def test_a_server_binds_to_the_machines_name(host, line):
 
 def test_an_allowed_machine_is_still_reached_by_its_name(host):
     name = host.must("uname", "-n").strip()
-    script = f"{host.python} -c '{SERVER}' 2>/dev/null; {host.python} exec_peers.py 'tcp {name} 7000'"
+    python = host.quoted_python
+    script = f"{python} -c '{SERVER}' 2>/dev/null; {python} exec_peers.py 'tcp {name} 7000'"
     with changed(host, "/etc/hosts", f"192.0.2.2 {name}\n"):
         assert host.exec("--allow=192.0.2.2:7000", "sh", "-c", script).stdout == "bound\nhello\n"
     with changed(host, "/etc/hosts", ""):

@@ -105,7 +105,7 @@ def test_a_server_that_never_reads_is_given_up_and_does_not_take_a_part_for_the_
 
 
 def test_a_long_wait_for_a_server_is_explained_and_ctrl_c_ends_it(host, listener):
-    script = f"{host.python} -Sc '{FILL}' {WWW} {listener.getsockname()[1]}"
+    script = f"{host.quoted_python} -Sc '{FILL}' {WWW} {listener.getsockname()[1]}"
     with host.started(script, "--allow", WWW) as process:
         assert "waiting for a server" in process.stderr.readline()
         process.send_signal(signal.SIGINT)
@@ -113,7 +113,7 @@ def test_a_long_wait_for_a_server_is_explained_and_ctrl_c_ends_it(host, listener
 
 
 def test_a_run_that_is_stopped_does_not_wait_a_minute_for_a_stalled_server(host, listener):
-    script = f"{host.python} -Sc '{FILL}' {WWW} {listener.getsockname()[1]}; read"
+    script = f"{host.quoted_python} -Sc '{FILL}' {WWW} {listener.getsockname()[1]}; read"
     with host.started(script, "--allow", WWW) as process:
         process.terminate()
         assert "a server accepted no data for 10 s" in process.stderr.read()

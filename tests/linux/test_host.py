@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import socket
 import subprocess
 import sys
@@ -145,7 +146,8 @@ def test_an_error_is_reported_once_until_a_reading_succeeds():
 def test_one_reading_finds_both_families():
     script = "from dnsproxy.wire import addresses; from dnsproxy.linux import host; "
     script += "print(*sorted(map(addresses.to_text, host.read())))"
-    up = f"ip link set lo up && ip address add 192.0.2.9/32 dev lo && exec {sys.executable} -c '{script}'"
+    python = shlex.join([sys.executable, "-c", script])
+    up = f"ip link set lo up && ip address add 192.0.2.9/32 dev lo && exec {python}"
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     done = subprocess.run(
         ["unshare", "--net", "sh", "-c", up], capture_output=True, text=True, check=True, env=environment

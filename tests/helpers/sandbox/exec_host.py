@@ -47,6 +47,7 @@ class Host:
         needs.sandbox()
         needs.programs("dnsmasq")
         self.python, self.user = str(python), user
+        self.quoted_python = shlex.quote(self.python)  # for scripts, since the path may have a space
         self.home = lab.directory / "home"
         self.home.mkdir()
         lab.directory.chmod(0o755)
@@ -198,7 +199,7 @@ def ask(process, line):
 
 
 def probe(host, process, text):
-    return ask(process, f"{host.python} -S exec_peers.py '{text}'")
+    return ask(process, f"{host.quoted_python} -S exec_peers.py '{text}'")
 
 
 def outside(host, *arguments):

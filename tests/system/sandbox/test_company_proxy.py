@@ -192,7 +192,7 @@ def test_a_sandbox_inside_a_sandbox_uses_the_proxy_too(company):
 
 def test_a_running_command_is_granted_a_name_and_its_listener_is_not_published(company):
     host = company.host
-    script = f"""{host.python} -m http.server 8471 2>/dev/null >&2 &
+    script = f"""{host.quoted_python} -m http.server 8471 2>/dev/null >&2 &
         {status(SECURE)}; echo ${{HTTPS_PROXY##*:}}; read -r _; {CURL} {SECURE}"""
     command = host.dnsproxy("--name=proxied", "--publish=auto", "sh", "-c", script)
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

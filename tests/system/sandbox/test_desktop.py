@@ -76,7 +76,7 @@ def test_programs_and_the_working_disk_stay_in_run_without_their_sockets(host):
     """)  # fmt: skip
     sockets = "/run/tools/bin/daemon", "/run/secrets/daemon", "/run/media/disk/daemon"
     probes = " ".join(f"'unix {path}'" for path in sockets)
-    script = f"node; tool; cat ../beside /run/secrets/token; {host.python} ~/exec_peers.py {probes}"
+    script = f"node; tool; cat ../beside /run/secrets/token; {host.quoted_python} ~/exec_peers.py {probes}"
     caller = (
         "env",
         "-C",

@@ -42,11 +42,11 @@ def test_real_clients_work_by_a_list_and_by_what_was_learned(host):
     job = f"""
         rm -rf clone; git clone -q git.example.test:repo clone; cat clone/hello
         curl -sS --cacert ca.pem https://six.example.test/repo/hello
-        {host.python} -m pip -q download --no-deps --no-index --cert ca.pem -d clone \
+        {host.quoted_python} -m pip -q download --no-deps --no-index --cert ca.pem -d clone \
             -f https://www.example.test/wheels/ dnsproxy
         test -s clone/dnsproxy-*.whl
         redis-cli -h db.example.test echo hello
-        {host.python} exec_peers.py 'udp www.example.test 7000'
+        {host.quoted_python} exec_peers.py 'udp www.example.test 7000'
     """
     for option in ALL, "--learn=egress.yaml", "--policy=egress.yaml":
         done = host.exec(option, "--", "sh", "-ec", job)

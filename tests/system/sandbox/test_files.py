@@ -41,8 +41,8 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
     wheels = "--no-deps --no-index -f https://www.example.test/wheels/ dnsproxy"
     job = f"""set -e
         export SSL_CERT_FILE=~/ca.pem CARGO_NET_GIT_FETCH_WITH_CLI=true
-        {host.python} -m pip -q install --cert ~/ca.pem --target by-pip {wheels}
-        {venv}/uv -q pip install --python {host.python} --target by-uv {wheels}
+        {host.quoted_python} -m pip -q install --cert ~/ca.pem --target by-pip {wheels}
+        {venv}/uv -q pip install --python {host.quoted_python} --target by-uv {wheels}
         ls by-pip/dnsproxy/__init__.py by-uv/dnsproxy/__init__.py
         echo '{{}}' >package.json
         export npm_config_update_notifier=false
@@ -72,7 +72,8 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
 
 
 def test_shared_sockets_and_other_sandboxes_work_under_write(host, project):
-    probe = f"{host.python} ~/exec_peers.py 'unix {host.home}/shared-agent' 'unix {host.home}/closed-agent'"
+    sockets = f"'unix {host.home}/shared-agent' 'unix {host.home}/closed-agent'"
+    probe = f"{host.quoted_python} ~/exec_peers.py {sockets}"
     nested = shlex.join(
         host.dnsproxy("--write", "ci", "sh", "-c", "touch ci/nested; touch new || echo nested")
     )

@@ -75,7 +75,8 @@ def fetch(host, address, port):
 def test_a_published_server_is_reached_on_the_hosts_loopback_alone(host, option, bound, port):
     with shell(host, f"--publish={option}", "--host-port=7000") as process:
         assert fetch(host, "127.0.0.1", port) == ""
-        ask(process, f"{host.python} -m http.server -b {bound} {port} >/dev/null 2>&1 & echo $! >server.pid")
+        server = f"{host.quoted_python} -m http.server -b {bound} {port}"
+        ask(process, f"{server} >/dev/null 2>&1 & echo $! >server.pid")
         wait_for(lambda: fetch(host, "127.0.0.1", port) == "hello\n", "the server", 60)
         assert (fetch(host, "[::1]", port), fetch(host, "192.0.2.2", port)) == ("hello\n", "")
         ask(process, "kill $(cat server.pid)")
@@ -109,7 +110,7 @@ def test_the_job_of_the_guide_passes_actionlint_and_its_step_writes_a_summary(ho
     variables = f"GITHUB_STEP_SUMMARY={host.home}/summary.md", f"RUNNER_TEMP={host.home}"
     variables += (f"GITHUB_OUTPUT={host.home}/outputs",)
     host.must("touch", "outputs")
-    build = f"{host.python} ~/exec_peers.py 'tcp www.example.test 7000'"
+    build = f"{host.quoted_python} ~/exec_peers.py 'tcp www.example.test 7000'"
     odd = "dig +short 'a`|b.test' >/dev/null"
     for recipe, command, code in (
         (build, f"rm -f ~/egress.yaml; {ours} --learn ~/egress.yaml -- make", 0),

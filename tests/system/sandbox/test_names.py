@@ -64,7 +64,7 @@ def test_it_is_learned_by_name(listed):
 @contextmanager
 def waiting_for(host, name, *options):
     """Run a command that tries a name until it is open, and check that it was closed before the block."""
-    probe = f"{host.python} -S exec_peers.py 'tcp {name} 7000' | grep hello"
+    probe = f"{host.quoted_python} -S exec_peers.py 'tcp {name} 7000' | grep hello"
     with host.started(f"{probe} && exit; echo; until {probe}; do :; done", *options) as process:
         assert process.poll() is None
         yield
@@ -152,6 +152,6 @@ def test_a_client_that_falls_back_from_quic_passes_when_the_address_has_changed(
     host.probe("--learn moved.yaml", {quic: "hello"})
     policy = host.home / "moved.yaml"
     policy.write_text(policy.read_text().replace(f"{WWW}:443", f"{OTHER}:443"))
-    client = f"{host.python} exec_peers.py"
+    client = f"{host.quoted_python} exec_peers.py"
     assert "QUIC" in replay(host, "--policy=moved.yaml", f"{client} '{quic}' '{tls}' | grep TLS")
     assert host.exec("--policy=moved.yaml", "--fail-on-refusal", "sh", "-c", f"{client} '{quic}'").returncode
