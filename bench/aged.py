@@ -1,7 +1,8 @@
 """What the daemon costs after a week: `python bench/aged.py [--release 59c5214] [SITE...]`, as root.
 
 The daemon starts from the stored state of aged_model.py, on a router with real queries and nftables. Its
-clocks move by a second whenever it is idle, so five minutes take only as long as their work.
+clocks move by a second whenever it is idle, so five minutes take only as long as their work. On the node, it
+is the agent of a cluster (aged_cluster.py), whose programs `tools/parts system` installs.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ from dnsproxy.wire.message import SERVFAIL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
+
+    from aged_cluster import AgedCluster
 
 HERE = Path(__file__).resolve().parent
 SITES = {
@@ -68,14 +71,24 @@ class Site:
         lab = stack.enter_context(Lab())
         self.directory = lab.directory
         self.lan, self.router, self.wan = map(lab.namespace, ("lan", "router", "wan"))
-        addresses = [model.address(number) for number in range(model.endpoints)]
-        lab.link(self.lan, self.router, [f"{address}/16" for address in addresses], [f"{ROUTER[0]}/16"])
         lab.link(self.wan, self.router, ["192.0.2.2/24"], ["192.0.2.1/24"])
-        self.lan.route("default", ROUTER[0])
         self.router.route("default", "192.0.2.2")
         self.router.forward()
-        self._clients = self.lan.call(lambda: [_bound((address, 0)) for address in addresses])
-        self._upstream = self.router.call(lambda: _bound(UPSTREAM))
+        self.cluster: AgedCluster | None = None
+        if model.is_node:
+            import aged_cluster  # noqa: PLC0415 - it needs the packages of the tests
+
+            self.cluster = aged_cluster.AgedCluster(stack, lab, model)
+            self.dns_server = self.cluster.dns_server
+            self._clients = [pod.call(lambda: _bound(("", 0))) for pod in self.cluster.pods]
+            self._upstream = self.wan.call(lambda: _bound(self.dns_server))
+        else:
+            addresses = [model.address(number) for number in range(model.endpoints)]
+            lab.link(self.lan, self.router, [f"{address}/16" for address in addresses], [f"{ROUTER[0]}/16"])
+            self.lan.route("default", ROUTER[0])
+            self.dns_server = ROUTER
+            self._clients = self.lan.call(lambda: [_bound((address, 0)) for address in addresses])
+            self._upstream = self.router.call(lambda: _bound(UPSTREAM))
         self._selector = stack.enter_context(selectors.DefaultSelector())
         for sock in (self._upstream, *self._clients):
             self._selector.register(stack.enter_context(sock), selectors.EVENT_READ, sock)
@@ -90,11 +103,13 @@ class Site:
     def start(self, command: list[str]) -> float:
         """Start a program. Return its CPU seconds until the first answer, once it is idle."""
         self.process = self.router.popen(*command, log=self.directory / "log")
+        if self.cluster:  # Without the agent's rules, the pods would ask the cluster's DNS themselves.
+            self._serve_until(lambda: "chain" in self.router.run("nft", "list", "chains").stdout)
         answered = self.answered
 
         def has_answered() -> bool:
             if self.answered == answered:
-                self._clients[0].sendto(query(name_of(10), A), ROUTER)
+                self._clients[0].sendto(query(name_of(10), A), self.dns_server)
                 time.sleep(0.05)
             return self.answered > answered
 
@@ -107,7 +122,7 @@ class Site:
         """Send queries, and wait until all have succeeded."""
         expected = self.answered + len(lookups)
         for endpoint, wire in lookups:
-            self._clients[endpoint].sendto(wire, ROUTER)
+            self._clients[endpoint].sendto(wire, self.dns_server)
         self._serve_until(lambda: self.answered >= expected)
 
     def ask_for_all(self, query_type: int) -> None:
@@ -118,7 +133,7 @@ class Site:
     def skip(self, seconds: float, *, waits: bool = True) -> None:
         """Move the daemon's clocks, wake it with a datagram that is no query, and wait until it is idle."""
         self._added[0] += seconds
-        self._clients[0].sendto(b"\0", ROUTER)
+        self._clients[0].sendto(b"\0", self.dns_server)
         if waits:
             self._serve_until(self._is_idle)
 
@@ -164,7 +179,7 @@ class Site:
         code = wire[3] & 15
         if code == SERVFAIL:  # The client asks again, as a resolver does.
             end = wire.index(0, 12) + 1
-            sock.sendto(query(wire[12:end], wire[end + 1]), ROUTER)
+            sock.sendto(query(wire[12:end], wire[end + 1]), self.dns_server)
         elif code:
             raise DnsproxyError(f"an allowed name got the response code {code}")
         else:
@@ -187,7 +202,8 @@ def daemon_command(site: Site, release: str | None, **sections: object) -> list[
     python = ["env", f"PYTHONPATH={code}", sys.executable, "-P"]
     version = site.router.run(*python, "-c", "import dnsproxy; print(dnsproxy.__version__)").stdout.strip()
     (directory / "policy").mkdir()
-    (directory / "policy/all.yaml").write_text("\n---\n".join(map(json.dumps, site.model.documents())))
+    if documents := list(site.model.documents()):
+        (directory / "policy/all.yaml").write_text("\n---\n".join(map(json.dumps, documents)))
     settings = {
         "defaults": version,
         "listen": [f"{ROUTER[0]}:{ROUTER[1]}"],
@@ -198,9 +214,15 @@ def daemon_command(site: Site, release: str | None, **sections: object) -> list[
         "admin": {"socket": str(directory / "admin.sock")},
     }
     config = directory / "config.yaml"
-    config.write_text(json.dumps(settings | sections))
+    config.write_text(json.dumps(settings | (site.cluster.settings if site.cluster else {}) | sections))
+    command = [*python, str(HERE / "moved_clock.py"), str(directory / "clock"), "run", "-c", str(config)]
+    if site.cluster:  # An agent loads the addresses of only those pods that its state knows.
+        site.start(command)
+        site.process.terminate()
+        site.process.wait(PATIENCE)
+        site.router.run("nft", "flush", "ruleset")
     site.model.store(directory / "state")
-    return [*python, str(HERE / "moved_clock.py"), str(directory / "clock"), "run", "--config", str(config)]
+    return command
 
 
 def settle(site: Site) -> None:

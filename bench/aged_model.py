@@ -114,7 +114,9 @@ class Model:
         return f"10.0.{1 + endpoint // 250}.{1 + endpoint % 250}"
 
     def documents(self) -> Iterator[dict[str, object]]:
-        """Yield the endpoints and their policy."""
+        """Yield the endpoints and their policy. A node has these in its cluster."""
+        if self.is_node:
+            return
         for number in range(self.endpoints):
             yield _document("Endpoint", f"e{number}", addresses=[self.address(number)])
         if self.is_audited:

@@ -51,6 +51,8 @@ _unused_numbers = count(10**7, 2)
 class Devices:
     """Endpoints that each have a policy of their own, and all name the same list."""
 
+    is_node = False
+
     def __init__(self, endpoints: int) -> None:
         self.endpoints = endpoints
 
