@@ -191,14 +191,15 @@ def test_no_forbidden_packet_passes_and_nothing_allowed_fails(source):
             assert "denied" not in network.asked(server)
 
 
-def test_checked_connections_survive_an_upgrade_and_a_rollback(fresh):
-    first_with_checks = HERE / "3185caf/source.tar.xz"
+@pytest.mark.parametrize("release", ["3185caf", "256e1380"], ids=["the first with checks", "0.11.0"])
+def test_checked_connections_survive_an_upgrade_and_a_rollback(fresh, release):
+    source = HERE / release / "source.tar.xz"
 
     def roll_back():
         fresh.log = fresh.directory / "rollback.log"
-        start_release(fresh, first_with_checks, "--take-over")
+        start_release(fresh, source, "--take-over")
 
-    start_release(fresh, first_with_checks)
+    start_release(fresh, source)
     await_queues(fresh)
     dig(fresh.client, GOOD)
     with secure(fresh) as secured, connect(fresh, port=80) as plain, plain.makefile("rb") as download:
