@@ -4,6 +4,7 @@ import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import cycle
 from pathlib import Path
 
 import yaml
@@ -163,6 +164,39 @@ def assert_guide_ends_well(cluster, page, *log_options):
 def to(peers, port=None):
     ports = f', toPorts: [{{ports: [{{port: "{port}"}}]}}]' if port else ""
     return f"egress: [{DNS}, {{{peers}{ports}}}]"
+
+
+def start_jobs(cluster, count, first=0, nodes=NODES, **spec):
+    both = f"wget -qO- {BAD} & wget -qO- good.example; echo -n $? >/tmp/r; wait $!; echo -n $? >>/tmp/r"
+    result = {"terminationMessagePath": "/tmp/r"}
+    pods = (
+        pod(f"job-{number}", node, "job", both, container=result, restartPolicy="Never", **spec)
+        for number, node in zip(range(first, first + count), cycle(nodes))
+    )
+    jobs = (
+        {
+            "metadata": job["metadata"],
+            "spec": {"template": {"metadata": job["metadata"], "spec": job["spec"]}},
+        }
+        for job in pods
+    )
+    cluster.apply(*({"apiVersion": "batch/v1", "kind": "Job", **job} for job in jobs))
+
+
+def statuses(cluster, app):
+    return [pod["status"] for pod in cluster.get("pods", "-l", f"app={app}")["items"]]
+
+
+def job_results(cluster):
+    """Return for each Job the exit codes of its allowed and of its forbidden request."""
+    cluster.kubectl("wait", "--for=condition=Complete", "jobs", "--all", "--timeout=300s", timeout=330)
+    results = [
+        status["containerStatuses"][0]["state"]["terminated"]["message"]
+        for status in statuses(cluster, "job")
+    ]
+    cluster.kubectl("delete", "jobs", "--all", "--wait=false")
+    cluster.kubectl("delete", "pods", "-l", "app=job")
+    return results
 
 
 class Traffic:

@@ -3,6 +3,10 @@
 import json
 import re
 import shlex
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from itertools import product
 
 import pytest
 import yaml
@@ -17,14 +21,20 @@ from system.pods import (
     assert_guide_ends_well,
     cluster_with_pods,
     expect,
+    job_results,
     pod,
     policy,
+    start_jobs,
+    statuses,
     to,
     wrong,
 )
 from system.released import TAG, released_chart, released_image
 
 from dnsproxy.defaults import LATEST
+from dnsproxy.state.journal import Batch
+from dnsproxy.state.store import Store
+from dnsproxy.wire.names import from_text
 
 CHART = TREE / "config/helm/dnsproxy"
 SYSTEM = "-n", "kube-system"
@@ -137,6 +147,80 @@ def test_an_upgrade_from_0_2_0_loses_no_policy_lookup_or_connection(cluster, tmp
         url = f"http://{address}:9353/metrics"
         wait_for(lambda url=url: cluster.box.succeeds("curl", "-sf", url), "the metrics")
     cluster.kubectl("delete", "cnp", "--all", "-A")
+
+
+def store_a_week(folder, keys):
+    """Give each of some pods 9,000 addresses in the state of an agent that is down."""
+    batch, now = Batch(whole=True), time.time()
+    for key, number in product(keys, range(1125)):
+        name = from_text(f"n{number}.aged.example")
+        addresses = tuple(bytes((20, *number.to_bytes(2), last)) for last in range(8))
+        batch.tables["lookups"].rows[key, name] = [(key, name, now + 3600, now, 3600, addresses)]
+    with closing(Store(folder)) as store:
+        store.write(batch)
+
+
+def absent_node(number):
+    """Return a node that has only a network. Without the label for Linux, it gets no agent."""
+    metadata = {"name": f"absent-{number}", "labels": {"absent": "yes"}}
+    return {
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": metadata,
+        "spec": {"podCIDR": f"10.245.{3 * number}.0/24"},
+    }
+
+
+def test_jobs_that_start_during_an_upgrade_of_an_aged_node_succeed_and_inherit_nothing(cluster):
+    node, aged = cluster.nodes["n1"], [f"aged-{number}" for number in range(8)]
+
+    def rewind_addresses():
+        node.write("/var/lib/cni/networks/pods/last_reserved_ip.0", "10.244.1.100")
+
+    restrict(cluster)
+    cluster.apply(
+        policy("aged", to("toFQDNs: [{matchPattern: '*.aged.example'}]", 443)),
+        policy("wide", "egress: [{toEntities: [world]}]"),
+        policy("job", "allow: [good.example:80]", "EgressPolicy"),
+        *(pod(name, "n1", "aged") for name in aged),
+        *map(absent_node, range(48)),
+    )
+    cluster.wait_until_ready("pods", "-l", "app=aged")
+    rewind_addresses()
+    cluster.apply(*(pod(f"wide-{number}", "n1", "wide") for number in range(4)))
+    cluster.wait_until_ready("pods", "-l", "app=wide")
+    former = {status["podIP"] for status in statuses(cluster, "wide")}
+    wait_for(lambda: "ep.default.aged-7.port4" in node.sh("nft -t list sets"), "the sets of the pods")
+    cluster.kubectl(*SYSTEM, "delete", "daemonset/dnsproxy-agent", "--cascade=foreground")
+    store_a_week(node.directory / "var/lib/dnsproxy", [f"default/{name}" for name in aged])
+    restrict(cluster)
+    elements = node.sh("nft list table inet dnsproxy").count("aged.example")
+    assert elements == len(aged) * 9000 * 3  # for TCP, UDP and SCTP
+
+    def upgrade():
+        helm(cluster, "--set=agent.podAnnotations.upgrade=aged")
+        wait_for_agents(cluster)
+        (successor,) = cluster.get("pods", *AGENTS, "--field-selector=spec.nodeName=n1")["items"]
+        log = *SYSTEM, "logs", successor["metadata"]["name"]
+        wait_for(lambda: "took over" in cluster.kubectl(*log), "the end of the take-over")
+
+    with ThreadPoolExecutor(1) as thread:
+        upgrading, count = thread.submit(upgrade), 0
+        while not upgrading.done():
+            # The first Jobs get the addresses of pods that may reach everything.
+            cluster.kubectl("delete", "pod", f"wide-{count}", "--ignore-not-found")
+            rewind_addresses()
+            # With the usual `ndots`, the search list would let a lookup survive a longer wait.
+            resolver = {"options": [{"name": "ndots", "value": "1"}]}
+            start_jobs(cluster, 1, first=count, nodes=["n1"], dnsConfig=resolver)
+            count += 1
+            wait_for(lambda n=count: sum("podIP" in each for each in statuses(cluster, "job")) == n, "a Job")
+    upgrading.result()
+    assert former & {status["podIP"] for status in statuses(cluster, "job")}
+    assert job_results(cluster) == ["01"] * count
+    cluster.kubectl("delete", "pods", "-l", "app in (aged,wide)")
+    cluster.kubectl("delete", "cnp/aged", "cnp/wide", "egp/job")
+    cluster.kubectl("delete", "nodes", "-l", "absent")
 
 
 def test_kubectl_shows_what_became_of_a_policy(cluster):

@@ -2,11 +2,12 @@
 
 import json
 import re
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from system.box import Box, require, wait_for
-from system.containers import FILTER, Host, fetch
+from system.containers import FILTER, OWN_CGROUP, Host, fetch
 from system.image import BUSYBOX
 from system.internet import BAD, DNS, GOOD, HOST
 from system.websites import CURL_FOLDERS, PLAIN_PORT, refused_names, two_sites, visit
@@ -360,6 +361,47 @@ def test_host_shared_and_macvlan_networks_are_not_called_enforced(host):
     assert (host.fetch("onhost", *TARGETS), host.fetch("beside", *TARGETS)) == (FREE, RESTRICTED)
     assert "bad.example is denied to docker/owner" in host.dnsproxy("why", "bad.example", "-e", "owner")
     host.engine("rm", "--force", "beside")
+
+
+# The first repair follows new rules, as that of a large state does, and lasts until there is a file.
+LONG_REPAIR = """
+import asyncio, os
+from dnsproxy.daemon import app
+from dnsproxy.namemanager.reconciler import Reconciler
+
+compare_at_once = Reconciler.compare_all
+
+async def compare_all(self, *, read):
+    while not os.path.exists("/run/repair-may-end"):
+        await self.let_rules_pass()
+        await self._courier.while_answers_pass(asyncio.sleep(0.05))
+    await compare_at_once(self, read=read)
+
+Reconciler.compare_all = compare_all
+app.FIRST_REPAIR = 3600
+
+from dnsproxy.cli import main
+main()
+"""
+
+
+@docker_only
+def test_a_container_that_comes_during_the_first_repair_has_its_own_policy_at_once(host):
+    host.serve("former", "--label=dnsproxy.allow=*,0.0.0.0/0")
+    assert host.fetch("former", *TARGETS) == FREE
+    address = host.engine("exec", "former", "hostname", "-i")
+    host.box.stop("dnsproxy")
+    host.engine("rm", "--force", "former")
+    script = f'{OWN_CGROUP}; exec "$0" -c "$1" run'
+    host.box.start("dnsproxy", "sh", "-ec", script, sys.executable, LONG_REPAIR)
+    try:
+        wait_for(lambda: host.box.succeeds("test", "-S", "/run/dnsproxy/admin.sock"), "the admin API")
+        both = f"({fetch(BAD)}) >/tmp/bad & {fetch('good.example')}; wait; cat /tmp/bad; hostname -i"
+        assert host.run(both, ALLOW).split() == ["ok", "refused", address]
+        assert host.status()["state"] == "starting"
+    finally:
+        host.box.write("/run/repair-may-end", "")
+    wait_for(lambda: host.status()["state"] == "enforcing", "the end of the repair")
 
 
 @docker_only

@@ -20,10 +20,13 @@ from system.pods import (
     assert_guide_ends_well,
     expect,
     install,
+    job_results,
     kill_agents,
     pod,
     policy,
     service,
+    start_jobs,
+    statuses,
     to,
 )
 
@@ -209,39 +212,6 @@ def test_init_containers_hooks_and_probes_work_from_start_to_end(cluster):
         "delete", "pods", "-l", "app in (life,plain)", "--wait=false"
     )  # process 1 ignores SIGTERM
     expect(cluster, "good.example:80", "bad:80", app="life")
-
-
-def start_jobs(cluster, count, **spec):
-    both = f"wget -qO- {BAD} & wget -qO- good.example; echo -n $? >/tmp/r; wait $!; echo -n $? >>/tmp/r"
-    result = {"terminationMessagePath": "/tmp/r"}
-    pods = (
-        pod(f"job-{number}", NODES[number % 2], "job", both, container=result, restartPolicy="Never", **spec)
-        for number in range(count)
-    )
-    jobs = (
-        {
-            "metadata": job["metadata"],
-            "spec": {"template": {"metadata": job["metadata"], "spec": job["spec"]}},
-        }
-        for job in pods
-    )
-    cluster.apply(*({"apiVersion": "batch/v1", "kind": "Job", **job} for job in jobs))
-
-
-def statuses(cluster, app):
-    return [pod["status"] for pod in cluster.get("pods", "-l", f"app={app}")["items"]]
-
-
-def job_results(cluster):
-    """Return for each Job the exit codes of its allowed and of its forbidden request."""
-    cluster.kubectl("wait", "--for=condition=Complete", "jobs", "--all", "--timeout=300s", timeout=330)
-    results = [
-        status["containerStatuses"][0]["state"]["terminated"]["message"]
-        for status in statuses(cluster, "job")
-    ]
-    cluster.kubectl("delete", "jobs", "--all", "--wait=false")
-    cluster.kubectl("delete", "pods", "-l", "app=job")
-    return results
 
 
 def test_thirty_jobs_are_governed_from_their_first_packet(cluster):
