@@ -7,7 +7,10 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
+    from ipaddress import IPv4Network, IPv6Network
+
+    Network: TypeAlias = IPv4Network | IPv6Network
 
 Span: TypeAlias = tuple[int, int]  # the first and the last number
 Spans: TypeAlias = tuple[Span, ...]
@@ -77,6 +80,25 @@ def count_blocks(spans: Spans, step: int = 1) -> int:
             count += end - start - (max(inner_end - inner_start, 0) << step)
             start, end = inner_start, inner_end
     return count
+
+
+def address_spans(networks: Iterable[tuple[Network, Sequence[Network]]], version: int) -> Spans:
+    """Return the addresses of one family in some networks, each without its exceptions of that family."""
+    addresses: list[Span] = []
+    for network, exceptions in networks:
+        if network.version != version:
+            continue
+        if exceptions:
+            holes = union(_span(hole) for hole in exceptions if hole.version == version)
+            addresses += subtract((_span(network),), holes)
+        else:
+            addresses.append(_span(network))
+    return union(addresses)
+
+
+def _span(network: Network) -> Span:
+    first = int(network.network_address)
+    return first, first + (1 << network.max_prefixlen - network.prefixlen) - 1
 
 
 class PrefixIndex(Generic[_T]):
