@@ -27,10 +27,10 @@ class SharedStorage:
 
     async def load(self) -> Mapping[str, bytes]:
         """Return all rows by key; DnsproxyError if they were lost."""
-        state = await self._keeper.load()
+        rows = await self._keeper.recall_all()
         if self._keeper.lost:
             raise DnsproxyError(LOST)
-        return state.memo
+        return rows
 
     async def remember(self, key: str, value: bytes | None) -> None:
         """Store a row; it is on disk when this returns. None deletes it."""

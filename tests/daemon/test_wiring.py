@@ -23,7 +23,7 @@ from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.service_status import service_status
-from dnsproxy.dyndns import service
+from dnsproxy.dyndns.states import States
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import host, uplinks
 from dnsproxy.state.store import Store
@@ -120,29 +120,59 @@ async def test_a_successor_deletes_no_element_while_its_predecessor_still_answer
             assert not any(sets.kernel.values())
 
 
-async def test_while_dyndns_is_loaded_queries_go_on_and_the_admin_api_waits(settings, tmp_path, monkeypatch):
+@pytest.fixture
+def with_domain(settings, tmp_path):
+    """Return settings with a DynDNS record and an admin socket."""
+    (tmp_path / "policies/domain.yaml").write_text(DOMAIN)
+    admin = settings.admin.model_copy(update={"socket": tmp_path / "admin.sock"})
+    return settings.model_copy(update={"admin": admin})
+
+
+async def get(settings, path):
+    return await asyncio.to_thread(ask_admin, settings.admin.socket, "GET", path)
+
+
+async def test_while_dyndns_is_loaded_queries_and_probes_go_on_and_the_rest_waits(with_domain, monkeypatch):
     has_begun, may_end, make_sync = threading.Event(), threading.Event(), app.make_sync
 
     def make_slowly(*arguments, **options):
         has_begun.set()
-        assert may_end.wait(PATIENCE)
+        assert may_end.wait(2 * PATIENCE)
         return make_sync(*arguments, **options)
 
     monkeypatch.setattr(app, "make_sync", make_slowly)
-    monkeypatch.setattr(service, "DISK_WAIT", PATIENCE)
-    (tmp_path / "policies/domain.yaml").write_text(DOMAIN)
-    socket = tmp_path / "admin.sock"
-    settings = settings.model_copy(update={"admin": settings.admin.model_copy(update={"socket": socket})})
-    async with running(settings) as proxy:
+    async with running(with_domain) as proxy:
         has_arrived, may_go_on = hold_calls(monkeypatch, type(proxy.shown), "wait_for_domains")
         may_go_on.set()
         await until(has_begun.is_set)
-        request = asyncio.create_task(asyncio.to_thread(ask_admin, socket, "GET", "/v1/domains"))
-        await soon(has_arrived.wait())
-        assert (await ask(proxy)).answer
-        may_end.set()
+        request = asyncio.create_task(get(with_domain, "/v1/domains"))
+        try:
+            await soon(has_arrived.wait())
+            assert (await ask(proxy)).answer
+            for probe in "/livez", "/readyz", "/healthz":
+                assert (await get(with_domain, probe))[0] == 200
+        finally:
+            may_end.set()
         status, records = await request
     assert (status, len(records)) == (200, 1)
+
+
+async def test_dyndns_does_not_read_the_whole_state_again(with_domain, monkeypatch):
+    loads, load = [], Store.load
+    monkeypatch.setattr(Store, "load", lambda *arguments: loads.append(arguments) or load(*arguments))
+    async with running(with_domain) as proxy:
+        await until(lambda: proxy.domains.sync and proxy.domains.sync.views())
+    assert len(loads) == 1
+
+
+async def test_the_admin_api_does_not_wait_for_dyndns_that_has_failed(with_domain, monkeypatch):
+    failing = AsyncMock(side_effect=RuntimeError("a fault"))
+    monkeypatch.setattr(States, "load", failing)
+    async with running(with_domain) as proxy:
+        await until(lambda: failing.called)
+        waiting = asyncio.create_task(proxy.shown.wait_for_domains())
+        await asyncio.sleep(0)
+        assert waiting.done()
 
 
 async def test_another_network_ends_the_ready_replies(settings, monkeypatch):
