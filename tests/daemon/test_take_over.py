@@ -32,7 +32,6 @@ from dnsproxy.wire.names import from_text
 pytestmark = pytest.mark.network
 
 ADDRESSES = {"a": "10.9.0.1", "b": "10.9.0.2", "c": "10.9.0.3"}  # This host would inherit loopback addresses.
-POLICY = document("EgressPolicy", "all", endpointSelector={}, allow=["*.allowed.test:443/TCP"])
 GRANTABLE = [f"n{number}.granted.test" for number in range(3)]
 
 
@@ -42,7 +41,7 @@ class Site:
     def __init__(self, folder, seed):
         self.folder, self.rng, self.former = folder, random.Random(seed), None
         (folder / "policies.d").mkdir()
-        (folder / "policies.d/all.yaml").write_text(POLICY)
+        self.choose_set()
         for name in ADDRESSES:
             self.toggle_file(name)
         chosen = {
@@ -68,6 +67,12 @@ class Site:
             async with beside_block(successor, serving):
                 pass
 
+    def choose_set(self):
+        """Write a policy that fills one of the user's sets."""
+        chosen = f"4#inet#own#set{self.rng.randrange(5)}"
+        policy = document("EgressPolicy", "all", endpointSelector={}, set=chosen, allow=["*.allowed.test"])
+        (self.folder / "policies.d/all.yaml").write_text(policy)
+
     def toggle_file(self, name):
         path = self.folder / f"policies.d/{name}.yaml"
         if path.exists():
@@ -76,14 +81,15 @@ class Site:
             path.write_text(document("Endpoint", name, addresses=[ADDRESSES[name]]))
 
     def teach(self, name):
-        """Give an endpoint an answer with an alias, a zombie and a refusal."""
+        """Give an endpoint an answer with a claim, an alias, a zombie and a refusal."""
         proxy, rng, now = self.former, self.rng, self.former.shown.clock()
         if place := proxy.plan.places.get(f"default/{name}"):
             asked, refused = (
                 from_text(f"n{rng.randrange(9)}.{zone}.test") for zone in ("allowed", "refused")
             )
             address, idle = (bytes((20, 0, 0, rng.randrange(30))) for _ in range(2))
-            proxy.plan.observe(place.view, place.view.grants(asked), asked, (address,), 4000, now)
+            elements = proxy.plan.observe(place.view, place.view.grants(asked), asked, (address,), 4000, now)
+            proxy.plan.kernel.claim(elements)
             place.zombies.add(asked, idle, now)
             proxy.exchange.aliases.extend(place.key, b"\3cdn" + asked, asked, now + 4000)
             proxy.exchange.seen.query(place.key, refused, place.view.verdict(refused), now)
@@ -97,7 +103,7 @@ class Site:
     async def live(self, steps):
         proxy, rng = self.former, self.rng
         events = {"answer": 20, "clean": 2, "grant": 3, "revoke": 3, "file": 3, "reload": 1, "add": 3}
-        events |= {"write": 5, "rewrite": 1}
+        events |= {"set": 2, "write": 5, "rewrite": 1}
         for event in rng.choices([*events], [*events.values()], k=steps):
             name = rng.choice([*ADDRESSES])
             match event:
@@ -111,6 +117,9 @@ class Site:
                     await proxy.rules.grants.revoke(rng.choice(grants), "test")
                 case "file":
                     self.toggle_file(name)
+                case "set":
+                    self.choose_set()
+                    await proxy.reloader.catch_up()
                 case "reload":
                     await proxy.reloader.catch_up()
                 case "add":
@@ -126,6 +135,7 @@ class FullLoads:
     def __init__(self, site):
         self._site, self.successor = site, None
         self._caches, self._aliases, self._seen = build.make_caches(site.settings), Aliases(), Seen()
+        self._claims, self._sets = set(), set()
         self.expected = self.found = None
 
     def follow(self, successor):
@@ -143,6 +153,9 @@ class FullLoads:
             self._load(keys, successor.shown.clock())
             self.expected = _content(keys, self._caches, self._aliases, self._seen)
             self.found = _content(keys, successor.plan.caches, exchange.aliases, exchange.seen)
+            kernel = successor.plan.kernel
+            self.expected |= {"claims": self._claims, "sets": self._sets}
+            self.found |= {"claims": set(kernel.claims()), "sets": set(kernel.restored)}
             return result
 
         successor.plan.caches.drop, successor._restore = drop_in_both, restore_in_both
@@ -154,6 +167,8 @@ class FullLoads:
         list(journal.restore(stored, self._caches, offset, now))
         self._aliases.restore(journal.aliases(stored, offset, now))
         self._seen.restore(stored.memo, offset, now)
+        self._claims.update(journal.claims(stored))
+        self._sets.update(journal.sets(stored))
 
 
 def _content(keys, caches, aliases, seen):
@@ -216,6 +231,7 @@ async def test_an_endpoint_gets_the_rows_from_before_the_first_load(tmp_path, mo
             site.toggle_file("a")
             site.former.keeper._store.whole_due = history == "rewritten"
     assert all(full_loads.found["default/a"])
+    assert full_loads.found["claims"]
     assert full_loads.found == full_loads.expected
 
 
