@@ -47,6 +47,7 @@ ROUTER, UPSTREAM = ("10.0.0.1", 53), ("127.0.0.1", 5300)
 SECONDS = 300  # that are measured; each timer of minutes fires at least once
 FLOWS = 100_000
 PATIENCE = 600  # real seconds
+WAKE_UP = b"\0"  # a datagram that is no query
 COLUMNS = CORE, WRITTEN, ASKED, MEMORY, AFTER_STATUS, RESTART, SCRAPE, WAIT = (
     "% of a core",
     "MB written an hour",
@@ -131,9 +132,9 @@ class Site:
             self.ask([(device, query(name_of(number), query_type)) for device, number in enumerate(numbers)])
 
     def skip(self, seconds: float, *, waits: bool = True) -> None:
-        """Move the daemon's clocks, wake it with a datagram that is no query, and wait until it is idle."""
+        """Move the daemon's clocks, wake it, and wait until it is idle."""
         self._added[0] += seconds
-        self._clients[0].sendto(b"\0", self.dns_server)
+        self._clients[0].sendto(WAKE_UP, self.dns_server)
         if waits:
             self._serve_until(self._is_idle)
 
@@ -172,6 +173,8 @@ class Site:
 
     def _receive(self, sock: socket.socket) -> None:
         wire, peer = sock.recvfrom(4096, socket.MSG_DONTWAIT)
+        if wire == WAKE_UP:  # It passes an agent that does not redirect its pods' queries yet.
+            return
         if sock is self._upstream:
             self.forwarded += 1
             sock.sendto(answer(wire), peer)
