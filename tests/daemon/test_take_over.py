@@ -8,10 +8,12 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from math import inf
 from unittest.mock import AsyncMock
 
+import dns.asyncquery
+import dns.message
 import pytest
 import yaml
 from helpers.commands.program import free_port
-from helpers.patience import hold_calls, soon
+from helpers.patience import PATIENCE, hold_calls, soon
 from helpers.router.home import document
 from helpers.variants import exhaustive_after
 
@@ -26,6 +28,7 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.proxy.records import seen_rows
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.state import journal
+from dnsproxy.state.keeper import Keeper
 from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text
 
@@ -44,8 +47,9 @@ class Site:
         self.choose_set()
         for name in ADDRESSES:
             self.toggle_file(name)
+        self.port = free_port()
         chosen = {
-            "listen": [f"127.0.0.1:{free_port()}"],
+            "listen": [f"127.0.0.1:{self.port}"],
             "upstream": {"servers": ["127.0.0.2"]},
             "sets": {"backend": "show"},
             "state": {"directory": "state"},
@@ -251,3 +255,30 @@ async def test_queries_do_not_wait_for_the_rows_of_the_first_load(tmp_path, monk
     (record,), row_of_refusals = read
     assert site.former.plan.caches.of("default/b").holds(record.name, *record.addresses)
     assert row_of_refusals == "seen/default/b"
+
+
+@pytest.mark.parametrize("stopped_in_load", [1, 2])
+async def test_a_successor_that_is_stopped_leaves_the_former_daemon_running(
+    tmp_path, monkeypatch, stopped_in_load
+):
+    site, loads, load = Site(tmp_path, 0), [], Keeper.load
+
+    async def load_and_stop(keeper, earlier):
+        loads.append(earlier)
+        if len(loads) == stopped_in_load:
+            successor.stop()
+        return await load(keeper, earlier)
+
+    async with site.running():
+        async with AsyncExitStack() as stack:
+            successor, serving = await app._open(
+                site.settings, None, [], stack, take_over=True, embedded=True
+            )
+            monkeypatch.setattr(Keeper, "load", load_and_stop)
+            await soon(serving())
+        assert not successor.ready.is_set()
+        assert len(loads) == stopped_in_load  # Queries are not held for a take-over that will not happen.
+        assert successor.keeper.problem is None
+        query = dns.message.make_query("localhost", "A")
+        assert await dns.asyncquery.udp(query, "127.0.0.1", PATIENCE, site.port)
+        assert await site.former.keeper.flush()
