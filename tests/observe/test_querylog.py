@@ -299,6 +299,22 @@ def test_a_rotation_needs_no_signal(tmp_path, monkeypatch):
     assert (len(lines_of(old)), len(lines_of(path))) == (1, 1)
 
 
+def test_a_pipe_that_its_reader_has_removed_does_not_become_a_file(tmp_path, monkeypatch):
+    ring, path = Ring(), tmp_path / "pipe"
+    os.mkfifo(path)
+    run = EventWriter._run
+    monkeypatch.setattr(EventWriter, "_run", lambda _: None)  # The test makes the visits itself.
+    with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+        writer = EventWriter(ring, path, rate=100, say=pytest.fail)
+        path.unlink()
+        writer._visit()
+        ring.append(response())
+        writer.stop()
+        run(writer)
+        assert not path.exists()
+        assert json.loads(reader.read())["type"] == "response"
+
+
 def test_a_stopped_writer_has_closed_its_file(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with os.fdopen(os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
