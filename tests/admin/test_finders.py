@@ -447,3 +447,8 @@ def test_an_address_that_stays_in_a_merged_range_comes_with_the_command_that_rem
         "nft delete element inet mine web '{ 20.0.0.1-20.0.0.4 }' && "
         "nft add element inet mine web '{ 20.0.0.1, 20.0.0.3-20.0.0.4 }'"
     )
+
+
+def test_a_state_that_is_not_saved_names_dyndns_only_with_a_record():
+    world = healthy(store=lambda: {"problem": "the disk is full"})
+    assert only_finding(world).message == "the state is not saved: the disk is full"
