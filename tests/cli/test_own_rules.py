@@ -35,7 +35,7 @@ def test_firewall_off_says_that_they_stay(dnsproxy, tmp_path, monkeypatch):
     monkeypatch.setattr(firewall, "remove", lambda settings: True)
     monkeypatch.setattr(service, "show", lambda unit: {})
     monkeypatch.setattr(sets_setup, "is_set_up", lambda root: True)
-    monkeypatch.setattr(sets_setup, "_own_tables", lambda root: {"inet filter": []})
+    monkeypatch.setattr(sets_setup, "installed_sets", lambda _: {"4#inet#filter#allowed4": "names.yaml"})
     _, out, _ = dnsproxy("firewall", "off", "--config", tmp_path / "settings.yaml")
     assert "nothing is restricted" not in out
     assert "the table inet filter" in out
@@ -60,8 +60,29 @@ def test_firewall_on_claims_only_what_the_daemon_finds(dnsproxy, monkeypatch, fi
         return {"findings": [{"code": finding[0], "severity": finding[1], "message": "it is so"}]}
 
     monkeypatch.setattr(client, "connect", lambda *_: SimpleNamespace(get=get))
-    monkeypatch.setattr(switching, "switch_on", lambda file: switching.SWITCHED_ON)
+    for name in "require_root", "is_daemon_running", "_daemon_follows", "forget_denials":
+        monkeypatch.setattr(switching, name, lambda *_, **__: True)
+    monkeypatch.setattr(switching, "switch", SimpleNamespace(is_off=lambda: True, clear=lambda: None))
+    monkeypatch.setattr(switching.boot, "save", lambda settings: None)
+    monkeypatch.setattr(switching.inputs, "settings", lambda file: None)
     monkeypatch.setattr(sets_setup, "is_set_up", lambda root: True)
-    monkeypatch.setattr(sets_setup, "_own_tables", lambda root: {"inet filter": []})
+    monkeypatch.setattr(sets_setup, "installed_sets", lambda _: {"4#inet#filter#allowed4": "names.yaml"})
     code, out, _ = dnsproxy("firewall", "on")
-    assert (code, "switched on again" in out, "Load your rules" in out) == (0, says_on, says_load)
+    assert (code, "switched on again" in out, "load them" in out) == (0, says_on, says_load)
+
+
+@pytest.mark.parametrize(
+    ("sets", "loads_our_file", "names_table"),
+    [
+        (sets_setup.SETS, True, False),
+        ({*sets_setup.SETS, "4#inet#mine#mail"}, True, True),
+        ({"4#inet#mine#mail"}, False, True),  # The unit is left over, and its sets would stay empty.
+        ((), True, False),  # The policies have an error.
+    ],
+)
+def test_all_rules_of_the_host_are_loaded_again(tmp_path, monkeypatch, sets, loads_our_file, names_table):
+    (tmp_path / sets_setup.RULES_UNIT).parent.mkdir(parents=True)
+    (tmp_path / sets_setup.RULES_UNIT).touch()
+    monkeypatch.setattr(sets_setup, "installed_sets", lambda _: dict.fromkeys(sets, "names.yaml"))
+    said = "\n".join(sets_setup.how_to_load(tmp_path))
+    assert (sets_setup.RELOAD_RULES in said, "inet mine" in said) == (loads_our_file, names_table)
