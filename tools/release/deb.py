@@ -143,6 +143,7 @@ def _copy_manual(source: Path, documents: Path) -> None:
         shutil.copytree(source / name, documents / name, ignore=shutil.ignore_patterns(".git*"))
     for page in source.glob("*.md"):
         shutil.copy(page, documents)
+    _link(documents / "LICENSE", "copyright")
     _link(documents / "dnsproxy", f"../../../lib/{NAME}/site/dnsproxy")
 
 
