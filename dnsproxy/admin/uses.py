@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dnsproxy.admin.list_uses import Samples, own_records
 from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.errors import KernelError
-from dnsproxy.explain.unused import UnobservedEntries, entries_to_keep, has_open_dns_port
+from dnsproxy.explain.enforcement import is_filtered
+from dnsproxy.explain.unused import UnobservedEntries, entries_of_dyndns, entries_to_keep, has_open_dns_port
 from dnsproxy.rules.allowing import allowing_lists, entry_key, name_entries, other_entries, policy_key
+from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.statements import lists_of
 from dnsproxy.util import times
 from dnsproxy.util.words import counted
@@ -74,9 +76,8 @@ class UnusedRow(Row):
 
 
 def unobserved_entries(state: State, endpoint: Endpoint, statement: Statement) -> UnobservedEntries:
-    """Return the entries of a statement whose use cannot be seen. `endpoint` tells whose labels are meant."""
-    keys = (user.key for user in _users(state, endpoint, statement))
-    return UnobservedEntries(statement, under_own_rules=any(key in state.uses.own_rules for key in keys))
+    """Return the entries of a statement whose use by an endpoint cannot be seen."""
+    return UnobservedEntries(statement, under_own_rules=not is_filtered(state.settings.firewall, endpoint))
 
 
 def uses(
@@ -163,17 +164,21 @@ async def unused(state: State, endpoint: Endpoint, seconds: float, *, summary: b
     await _catch_up(state, endpoint, statements)
     samples = await asyncio.to_thread(Samples, state.uses, statements)
 
+    # Unlike our own firewall, the user's rules restrict the daemon too.
+    of_dyndns = entries_of_dyndns(state) if HOST_KEY in state.uses.restricted_by_user else set()
     judged: dict[Statement, dict[Rule, UseRow]] = {}
     for statement in statements:
         selections = set(map(policy.selection, _users(state, endpoint, statement)))
         needs_name = any(has_open_dns_port(selection.statements) for selection in selections)
         rows = None if statement in own and not summary else samples.rows
+        entries = uses(state, endpoint, statement, rows)
         judged[statement] = await asyncio.to_thread(
-            _judged, uses(state, endpoint, statement, rows), statement, seconds, needs_name, rows
+            _judged, entries, statement, seconds, needs_name, rows, of_dyndns
         )
     groups = await asyncio.to_thread(_sorted, judged, own, samples, seconds)
+    under_own_rules = endpoint.key in state.uses.restricted_by_user
     if not summary:
-        return UnusedRow(*([row for _, row in group] for group in groups))
+        return UnusedRow(*([row for _, row in group] for group in groups), under_own_rules=under_own_rules)
 
     of_lists: dict[tuple[str, str], UseRow] = {}
     for statement in own:
@@ -181,7 +186,8 @@ async def unused(state: State, endpoint: Endpoint, seconds: float, *, summary: b
             of_lists[rule.policy, rule.path] = await asyncio.to_thread(
                 use_of_list, state, endpoint, statement, rule
             )
-    return UnusedRow(*[await asyncio.to_thread(_summarised, group, of_lists, samples) for group in groups])
+    summaries = [await asyncio.to_thread(_summarised, group, of_lists, samples) for group in groups]
+    return UnusedRow(*summaries, under_own_rules=under_own_rules)
 
 
 def _sorted(
@@ -253,7 +259,7 @@ async def _catch_up(state: State, endpoint: Endpoint, statements: list[Statement
     await state.uses.update()
     await state.uses.follow_own_rules()
     reads_notes = state.plan.caches.passes.reads_notes
-    if not (reads_notes or state.uses.own_rules):
+    if not (reads_notes or state.uses.restricted_by_user):
         return
     # Under the user's rules, a failed pass makes the use unknown instead.
     if not await state.tracker.pass_now() and reads_notes:
@@ -270,10 +276,14 @@ def _judged(
     seconds: float,
     needs_name: bool,
     rows: RowChoice | None,
+    of_dyndns: set[Rule],
 ) -> dict[Rule, UseRow]:
     """Return the rows of a statement's entries, with advice for the unused ones that have to stay."""
     found = dict(entries)
     idle = {rule for rule, row in found.items() if row.idle_seconds >= seconds}
+    for rule in idle & of_dyndns:
+        found[rule].advice = "DynDNS can need it at any time: keep it"
+    idle -= of_dyndns
     for rule, advice in entries_to_keep(statement, idle, needs_name=needs_name, rows=rows).items():
         found[rule].advice = advice
     return found

@@ -37,8 +37,10 @@ class PipHost(Host):
 
 def restrict(host):
     host.start()
-    host.sh("dnsproxy firewall off --all")
+    host.sh("systemctl restart dnsproxy")
+    paste(host, host.sh("dnsproxy firewall off --all"))
     assert "load" not in host.sh("dnsproxy firewall on"), "in the audit, it is too early for the rules"
+    assert "dport 53 redirect" in host.sh("nft list table inet allowlist"), "the audit needs the redirect"
     host.step("4. List the names")
     host.save_policy("names", block(RESTRICT, "yaml"))
     host.step("5. Load your rules")
@@ -125,6 +127,7 @@ def test_a_boot_with_a_read_only_root(box):
 
     host = Host(box)
     restrict(host)
+    host.step("3. Add a DynDNS record", editor="echo secret >")
     host.sh("dnsproxy init router --inside lan --now")
     host.save_policy("tv", TELEVISION)
     host.sh(f"rm {POLICIES}/audit-router.yaml; dnsproxy reload; dnsproxy allow a.example.net --for 1h -e tv")
@@ -183,15 +186,17 @@ def test_the_policy_is_pruned(box):
 
     host = Host(box)
     host.start()
+    host.step("3. Add a DynDNS record", editor="echo secret >")
     host.step("4. List the names")
     host.save_policy("names", block(RESTRICT, "yaml"))
     assert host.reaches(LISTED) == [True]
-    assert "no entry to delete" in unused()
+    assert "no firewall is known to restrict" in " ".join(unused().split())
     assert watched() == 0, "no rules restrict the host yet"
 
     host.step("5. Load your rules")
     said = wait_for(lambda: "*.cdn.example.com" in (said := unused()) and said, "some watched time", 30)
     assert LISTED not in said
     assert "more than a week" in said
+    assert "v4.ident.me is unused, but DynDNS can need it" in " ".join(said.split())
     assert host.reaches(MATCHED) == [True]
     assert "*.cdn.example.com" not in unused()
