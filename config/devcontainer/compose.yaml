@@ -26,12 +26,14 @@ services:
     init: true    # So it can be stopped while it starts.
     user: root    # The image's own user cannot run nft.
     cap_drop: [ALL]
-    cap_add: [NET_ADMIN, NET_BIND_SERVICE]
+    cap_add: [NET_ADMIN, NET_BIND_SERVICE, DAC_OVERRIDE]    # The last one reads files that only you may read.
     read_only: true
     tmpfs: [/run/dnsproxy, /var/lib/dnsproxy]    # In the image, these belong to that other user.
     volumes:
       - ./dnsproxy:/etc/dnsproxy:ro
       - gate:/run/gate
+    networks:
+      default: {aliases: [app]}    # The other services reach `app` at this container's address.
     healthcheck: {test: [CMD, dnsproxy, health, --ready], start_period: 90s, start_interval: 1s}
 
 volumes:

@@ -45,10 +45,11 @@ class Project:
 
     def __init__(self, docker, name="shop"):
         self.docker, self.box, self.name = docker, docker.box, name
-        build, copy, *enter = (line.replace("shop", name) for line in COPY)
+        build, copy, enter, name_it = (line.replace("shop", name) for line in COPY)
         assert build == "docker build -t dnsproxy ."  # The machine has the result, from image.py.
         self.box.sh(f"mkdir ~/{name}; cd ~/clone; {copy}")
-        self._enter = f"PATH={devcontainer_cli()}:$PATH", *enter
+        self._enter = f"PATH={devcontainer_cli()}:$PATH", enter
+        self.sh(name_it)  # Each later command runs in a new shell, as in a new terminal.
 
     def run(self, command, **options):
         return self.box.run("bash", "-ec", "\n".join((*self._enter, "exec 2>&1", command)), **options)
@@ -168,6 +169,43 @@ def test_only_allowed_names_and_services_are_reached_also_over_ipv6(shop):
     assert_ends_well("devcontainer.md", shop.dnsproxy, shop.sh("docker compose logs dnsproxy"))
 
 
+def test_a_service_is_reached_at_once_at_its_new_address(shop):
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    shop.sh("docker compose up --detach app db")
+    assert shop.reaches("db") == ["ok"]
+    # `web` takes the address that `db` had, and serves another page.
+    shop.sh("docker compose stop db; docker compose up --detach web; docker compose start db")
+    shop.sh("docker compose exec web sh -c 'echo web >/www/index.html'")
+    assert shop.sh(shop.in_app("wget -qO- http://db")) == "ok"
+
+
+def test_another_service_reaches_the_app_by_its_name(shop):
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    shop.sh(COMPOSE_UP)
+    shop.sh(shop.in_app("httpd -h /www"))
+    assert shop.sh("docker compose exec web wget -qO- http://app") == "ok"
+
+
+def test_it_works_with_files_that_only_their_owner_may_read(shop):
+    shop.sh("chown -R 1000:1000 ..; chmod -R go= ..")  # as after a clone with the umask 077
+    shop.sh(COMPOSE_UP)
+    shop.assert_restricted()
+
+
+def test_with_the_line_ends_of_windows_the_log_says_what_to_change(shop):
+    shop.sh(r"find . -type f | xargs sed -i 's/$/\r/'")
+    shop.fails(COMPOSE_UP)
+    assert "with LF line ends" in shop.sh("docker compose logs dnsproxy")
+
+
+def test_a_grant_for_all_names_shows_those_that_a_program_needs(shop):
+    grant, listing = re.search(r"run `(allow .*?)`, then the program, and then `(.*?)`", GUIDE).groups()
+    shop.sh(COMPOSE_UP)
+    shop.dnsproxy(*shlex.split(grant))
+    assert shop.reaches("example.org") == ["ok"]
+    assert "example.org" in shop.dnsproxy(*shlex.split(listing))
+
+
 def test_root_cannot_change_what_restricts_it(shop):
     shop.sh(DEVCONTAINER_UP)
     checksums = "find . -type f | sort | xargs sha256sum"
@@ -178,7 +216,7 @@ def test_root_cannot_change_what_restricts_it(shop):
     for file in shop.sh("find . -type f").split():
         assert "Read-only" in shop.fails(shop.in_app(f"echo >>.devcontainer/{file}"))
     refusals = {
-        "touch .devcontainer/.env": "Read-only",
+        "touch .devcontainer/compose.override.yaml": "Read-only",
         "echo >>/etc/resolv.conf": "Read-only",
         "mv .devcontainer old": "busy",
         "mv /workspace /old": "busy",
@@ -342,6 +380,13 @@ def test_an_error_in_the_policy_frees_nothing(shop):
     shop.fails(DEVCONTAINER_UP)
     assert not shop.is_running("app")
     assert re.search(r"names.yaml:\d+.*matchNam", shop.sh("docker compose logs dnsproxy"))
+
+
+def test_a_policy_that_selects_nothing_lets_no_query_out(shop):
+    shop.edit(POLICY, "reserved:host", "app")
+    shop.sh(COMPOSE_UP)
+    assert not shop.leaks_query("127.0.0.1")
+    assert shop.reaches(OTHER4) == ["refused"]
 
 
 def test_a_killed_daemon_comes_back_and_connections_stay(shop):

@@ -1,4 +1,6 @@
 # Loads the rules, and keeps the daemon running.
+# With the line ends of Windows, the shell can run only a single line that ends in a comment.
+if grep -q "$(printf '\r')" "$0"; then echo "cannot start: save start.sh and rules.nft with LF line ends, not CRLF" >&2; exit 1; fi #
 set -eu
 nft -f /etc/dnsproxy/rules.nft
 
