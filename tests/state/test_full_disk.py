@@ -107,6 +107,17 @@ def test_a_read_only_disk_is_a_warning_with_its_cause(disk, tmp_path):
         assert "in force, not stored" in daemon.command("allow late.demo.test").stderr
 
 
+def test_check_names_a_read_only_disk_as_the_cause(disk, tmp_path):
+    daemon = Daemon(tmp_path, events={"file": "state/events"})
+    (disk / "events").touch()
+    with read_only(disk):
+        done = daemon.command("check")
+    said = " ".join((done.stdout + done.stderr).split())
+    assert done.returncode == 3
+    assert "events: cannot be written: Read-only file system; make its directory writable" in said
+    assert f"cannot create or write to {disk}, because its file system is read-only" in said
+
+
 def test_a_damaged_file_on_a_read_only_disk_does_not_stop_the_start(disk, tmp_path):
     daemon = Daemon(tmp_path)
     (disk / FILE).write_bytes(b"worn" * 2000)
