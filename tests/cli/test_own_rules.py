@@ -9,7 +9,7 @@ from dnsproxy.cli import client
 from dnsproxy.daemon.closing.boot import SETS_DROP_IN
 from dnsproxy.daemon.plane import firewall
 from dnsproxy.doctor import checks
-from dnsproxy.errors import NetworkError
+from dnsproxy.errors import DnsproxyError, NetworkError
 from dnsproxy.install import service, sets_setup, switching
 
 
@@ -77,12 +77,18 @@ def test_firewall_on_claims_only_what_the_daemon_finds(dnsproxy, monkeypatch, fi
         (sets_setup.SETS, True, False),
         ({*sets_setup.SETS, "4#inet#mine#mail"}, True, True),
         ({"4#inet#mine#mail"}, False, True),  # The unit is left over, and its sets would stay empty.
-        ((), True, False),  # The policies have an error.
+        ((), False, False),
+        (None, True, False),  # The policies have an error.
     ],
 )
 def test_all_rules_of_the_host_are_loaded_again(tmp_path, monkeypatch, sets, loads_our_file, names_table):
+    def installed_sets(_installation):
+        if sets is None:
+            raise DnsproxyError("names.yaml has an error")
+        return dict.fromkeys(sets, "names.yaml")
+
     (tmp_path / sets_setup.RULES_UNIT).parent.mkdir(parents=True)
     (tmp_path / sets_setup.RULES_UNIT).touch()
-    monkeypatch.setattr(sets_setup, "installed_sets", lambda _: dict.fromkeys(sets, "names.yaml"))
+    monkeypatch.setattr(sets_setup, "installed_sets", installed_sets)
     said = "\n".join(sets_setup.how_to_load(tmp_path))
     assert (sets_setup.RELOAD_RULES in said, "inet mine" in said) == (loads_our_file, names_table)

@@ -60,6 +60,19 @@ def assert_restricted_for_good(host):
     assert host.sh("grep ^nameserver /etc/resolv.conf") == "nameserver 127.0.0.1\n"
 
 
+@pytest.mark.parametrize("off", ["off", "off --all"])
+def test_a_dead_daemon_during_the_first_audit(box, off):
+    host = Host(box)
+    host.start()
+    host.sh("systemctl restart dnsproxy; systemctl stop dnsproxy")
+    host.sh(f"echo nameserver {GATEWAY} >/etc/resolv.conf")  # as `off --all` advises
+    assert host.reaches(OTHER) == [False], "the redirect outlives the daemon"
+    paste(host, host.sh(f"dnsproxy firewall {off}"))
+    assert host.reaches(OTHER) == [True]
+    host.sh("systemctl start dnsproxy; dnsproxy firewall on")
+    assert "dport 53 redirect" in host.sh("nft list table inet allowlist")
+
+
 def test_a_night_with_everything_switched_off(box):
     host = Host(box)
     restrict(host)
