@@ -173,10 +173,23 @@ def test_a_service_is_reached_at_once_at_its_new_address(shop):
     shop.edit("compose.yaml", "services:\n", SERVICES)
     shop.sh("docker compose up --detach app db")
     assert shop.reaches("db") == ["ok"]
+    former_address = shop.sh("docker compose exec db hostname -i")
     # `web` takes the address that `db` had, and serves another page.
     shop.sh("docker compose stop db; docker compose up --detach web; docker compose start db")
+    assert shop.sh("docker compose exec web hostname -i") == former_address
     shop.sh("docker compose exec web sh -c 'echo web >/www/index.html'")
     assert shop.sh(shop.in_app("wget -qO- http://db")) == "ok"
+
+
+def test_an_address_without_a_lookup_is_opened_by_the_line_that_why_prints(shop):
+    shop.edit("compose.yaml", "image: dnsproxy\n", f"image: dnsproxy\n    extra_hosts: [nas={OTHER4}]\n")
+    shop.sh(COMPOSE_UP)
+    assert shop.reaches("nas") == ["refused"]
+    said = shop.dnsproxy("why", f"{OTHER4}:80")
+    rule = re.search(rf"ip daddr {OTHER4} .*?accept", said)[0]
+    shop.edit("dnsproxy/rules.nft", "ip daddr @allowed4 accept", f"ip daddr @allowed4 accept; {rule}")
+    shop.sh(f"docker compose stop; {COMPOSE_UP}")
+    assert shop.reaches("nas", "example.org") == ["ok", "denied"]
 
 
 def test_another_service_reaches_the_app_by_its_name(shop):
