@@ -299,13 +299,16 @@ def test_a_rotation_needs_no_signal(tmp_path, monkeypatch):
     assert (len(lines_of(old)), len(lines_of(path))) == (1, 1)
 
 
-def test_a_pipe_that_its_reader_has_removed_does_not_become_a_file(tmp_path, monkeypatch):
+@pytest.mark.parametrize("reader_is_late", [False, True])
+def test_a_pipe_that_its_reader_has_removed_does_not_become_a_file(tmp_path, monkeypatch, reader_is_late):
     ring, path = Ring(), tmp_path / "pipe"
     os.mkfifo(path)
     run = EventWriter._run
     monkeypatch.setattr(EventWriter, "_run", lambda _: None)  # The test makes the visits itself.
+    writer = EventWriter(ring, path, rate=100, say=pytest.fail) if reader_is_late else None
     with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
-        writer = EventWriter(ring, path, rate=100, say=pytest.fail)
+        writer = writer or EventWriter(ring, path, rate=100, say=pytest.fail)
+        writer._visit()
         path.unlink()
         writer._visit()
         ring.append(response())
