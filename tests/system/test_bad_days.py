@@ -73,6 +73,23 @@ def test_a_dead_daemon_during_the_first_audit(box, off):
     assert "dport 53 redirect" in host.sh("nft list table inet allowlist")
 
 
+def test_a_daemon_that_fails_at_each_start(box):
+    drop_in = "/etc/systemd/system/dnsproxy.service.d/zz-broken.conf"
+    host = Host(box)
+    restrict(host)
+    host.sh(f"printf '[Service]\\nExecStart=\\nExecStart=/bin/false\\n' >{drop_in}; systemctl daemon-reload")
+    host.sh("systemctl restart --no-block dnsproxy")
+    wait_for(lambda: int(host.show("NRestarts", "dnsproxy")) > 1, "some failed starts", 30)
+    host.sh(f"echo nameserver {GATEWAY} >/etc/resolv.conf")  # as `off --all` advises
+    paste(host, host.sh("dnsproxy firewall off --all"))
+    assert host.show("ActiveState", "dnsproxy") in ("inactive", "failed"), "a start would redirect again"
+    assert host.reaches(OTHER) == [True]
+
+    host.sh(f"rm {drop_in}; systemctl daemon-reload; echo nameserver 127.0.0.1 >/etc/resolv.conf")
+    paste(host, host.sh("dnsproxy firewall on"))
+    assert_restricted_for_good(host)
+
+
 def test_a_night_with_everything_switched_off(box):
     host = Host(box)
     restrict(host)
