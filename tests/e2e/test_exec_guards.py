@@ -36,6 +36,12 @@ def test_one_port_of_the_host_can_be_shared(host):
 
 
 @pytest.mark.exhaustive
+def test_a_shared_port_looks_open_without_a_server(host):
+    """The manual therefore advises a script to wait for a reply."""
+    host.probe("--host-port 7999", {"connect 127.0.0.1 7999": "connected"})
+
+
+@pytest.mark.exhaustive
 def test_the_sockets_of_the_host_are_closed_until_they_are_shared(host):
     closed = {"/run/mock.sock": "FileNotFoundError", f"{host.home}/agent": REFUSED, "@mock": REFUSED}
     probes = {f"unix {path}": result for path, result in closed.items()}
