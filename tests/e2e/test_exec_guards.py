@@ -38,7 +38,9 @@ def test_one_port_of_the_host_can_be_shared(host):
 @pytest.mark.exhaustive
 def test_a_shared_port_looks_open_without_a_server(host):
     """The manual therefore advises a script to wait for a reply."""
-    host.probe("--host-port 7999", {"connect 127.0.0.1 7999": "connected"})
+    connect = "bash", "-c", "</dev/tcp/127.0.0.1/7999"
+    assert host.run(*connect).returncode == 1
+    assert host.run(*host.dnsproxy("--host-port", "7999", *connect)).returncode == 0
 
 
 @pytest.mark.exhaustive
