@@ -12,7 +12,7 @@ from dnsproxy.admin.list_uses import Samples, own_records
 from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.errors import KernelError
 from dnsproxy.explain.enforcement import is_filtered
-from dnsproxy.explain.unused import UnobservedEntries, entries_of_dyndns, entries_to_keep, has_open_dns_port
+from dnsproxy.explain.unused import UnobservedEntries, entries_of_daemon, entries_to_keep, has_open_dns_port
 from dnsproxy.rules.allowing import allowing_lists, entry_key, name_entries, other_entries, policy_key
 from dnsproxy.rules.endpoints import HOST_KEY
 from dnsproxy.rules.statements import lists_of
@@ -165,7 +165,7 @@ async def unused(state: State, endpoint: Endpoint, seconds: float, *, summary: b
     samples = await asyncio.to_thread(Samples, state.uses, statements)
 
     # Unlike our own firewall, the user's rules restrict the daemon too.
-    of_dyndns = entries_of_dyndns(state) if HOST_KEY in state.uses.restricted_by_user else set()
+    of_daemon = entries_of_daemon(state) if HOST_KEY in state.uses.restricted_by_user else set()
     judged: dict[Statement, dict[Rule, UseRow]] = {}
     for statement in statements:
         selections = set(map(policy.selection, _users(state, endpoint, statement)))
@@ -173,7 +173,7 @@ async def unused(state: State, endpoint: Endpoint, seconds: float, *, summary: b
         rows = None if statement in own and not summary else samples.rows
         entries = uses(state, endpoint, statement, rows)
         judged[statement] = await asyncio.to_thread(
-            _judged, entries, statement, seconds, needs_name, rows, of_dyndns
+            _judged, entries, statement, seconds, needs_name, rows, of_daemon
         )
     groups = await asyncio.to_thread(_sorted, judged, own, samples, seconds)
     under_own_rules = endpoint.key in state.uses.restricted_by_user
@@ -276,14 +276,14 @@ def _judged(
     seconds: float,
     needs_name: bool,
     rows: RowChoice | None,
-    of_dyndns: set[Rule],
+    of_daemon: set[Rule],
 ) -> dict[Rule, UseRow]:
     """Return the rows of a statement's entries, with advice for the unused ones that have to stay."""
     found = dict(entries)
     idle = {rule for rule, row in found.items() if row.idle_seconds >= seconds}
-    for rule in idle & of_dyndns:
-        found[rule].advice = "DynDNS can need it at any time: keep it"
-    idle -= of_dyndns
+    for rule in idle & of_daemon:
+        found[rule].advice = "dnsproxy itself can need it at any time: keep it"
+    idle -= of_daemon
     for rule, advice in entries_to_keep(statement, idle, needs_name=needs_name, rows=rows).items():
         found[rule].advice = advice
     return found

@@ -1,4 +1,4 @@
-"""What `learn` adds for DynDNS on a host without our firewall. Only files are read."""
+"""What `learn` adds for DynDNS and the notices on a host without our firewall. Only files are read."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from dnsproxy.dyndns import documents
 from dnsproxy.explain.entries.proposal import Proposal
-from dnsproxy.explain.learning.dyndns_needs import DynDnsNeeds
+from dnsproxy.explain.learning.daemon_needs import DaemonNeeds
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import learn_rules
 from dnsproxy.sources import inputs
@@ -59,7 +59,7 @@ def learned(folder, spec="", more_settings=""):
         ("https://echo.test:8443/ip", ["echo.test"], ""),
         ("https://listed.test", [], ""),
         ("https://seen.test", [], ""),
-        ("https://denied.test", [], "DynDNS uses denied.test"),
+        ("https://denied.test", [], "dnsproxy uses denied.test"),
         ("https://192.0.2.7", [], "192.0.2.7"),
         ("dns:opendns", [], "UDP port 53 of"),
         ("fritzbox", ["fritz.box"], ""),
@@ -72,7 +72,7 @@ def test_each_source_gets_an_entry_or_a_warning(tmp_path, source, added, warning
     subjects, warnings = learned(tmp_path, f'sources: {{ipv4: ["{source}"]}}')
     assert subjects == [*added, "provider.test", "seen.test"]
     assert warning in warnings
-    assert ("DynDNS" in warnings) == bool(warning)
+    assert ("dnsproxy uses" in warnings.replace(" also", "")) == bool(warning)
 
 
 def test_built_in_sources_and_hooks_are_included(tmp_path):
@@ -116,7 +116,7 @@ def test_a_name_gets_one_entry_with_the_ports_that_it_lacks(tmp_path, allowed, s
 def test_a_learned_entry_covers_only_its_own_ports(tmp_path, seen, added):
     file = FILE.replace("  set: mine\n", "")
     settings, host, policy = load(tmp_path, 'sources: {ipv4: ["https://seen.test:8443"]}', file=file)
-    needs = DynDnsNeeds.of(settings, documents.load(inputs.policies(settings)).domains)
+    needs = DaemonNeeds.of(settings, documents.load(inputs.policies(settings)).domains)
     missing = needs.missing(policy, host, [Proposal(subject="seen.test", ports=(seen,))])
     assert [each.ports for each, _ in missing if each.subject == "seen.test"] == added
 
@@ -172,3 +172,10 @@ def test_an_ipv6_address_is_no_name(tmp_path):
     subjects, warnings = learned(tmp_path, spec)
     assert "2001:db8::7" in warnings
     assert "2001:db8::7" not in subjects
+
+
+def test_the_hook_of_the_notices_is_added_without_its_token(tmp_path):
+    without_domain = FILE.partition("---")[0]
+    rules = rules_for(tmp_path, "", "notices: {hook_url: 'https://chat.test/secret'}", file=without_domain)
+    assert sorted(proposal.subject for proposal in rules.proposals) == ["chat.test", "seen.test"]
+    assert "secret" not in repr(rules)

@@ -1,7 +1,7 @@
-"""What DynDNS needs where the user's own firewall rules restrict the host, and with it the daemon.
+"""What DynDNS and the notices need where the user's own rules restrict the host, and with it the daemon.
 
-An audit does not show that: the provider is called only when the address changes, and most sources of the
-address only when others fail.
+An audit does not show that: the provider is called only when the address changes, most sources of the
+address only when others fail, and the hook of the notices only after a refusal.
 """
 
 from __future__ import annotations
@@ -37,16 +37,18 @@ _ROUTER_NETWORKS: Final = tuple(str(network) for network in PRIVATE if network.v
 
 
 @dataclass(slots=True)
-class DynDnsNeeds:
-    """The entries that DynDNS needs, each with its reason, and the destinations that have no name."""
+class DaemonNeeds:
+    """The entries that the daemon needs, each with its reason, and the destinations that have no name."""
 
     entries: dict[Proposal, str] = field(default_factory=dict)
     unnamed: set[str] = field(default_factory=set)
 
     @classmethod
-    def of(cls, settings: Config, domains: Iterable[Domain]) -> DynDnsNeeds:
-        """Return the needs of the enabled records."""
+    def of(cls, settings: Config, domains: Iterable[Domain]) -> DaemonNeeds:
+        """Return the needs of the notices and of the enabled records."""
         needs = cls()
+        if settings.notices.hook_url:
+            needs._add_url(settings.notices.hook_url, "dnsproxy sends its notices there")
         for domain in domains:
             if not domain.enabled:
                 continue
@@ -91,9 +93,9 @@ class DynDnsNeeds:
         """Yield lines about the needs that no entry can meet."""
         for proposal in self.entries:
             if denial := overrides.of_name(policy, host, names.from_text(proposal.subject)):
-                yield f"DynDNS uses {proposal.subject}, but {denial} denies it."
+                yield f"dnsproxy uses {proposal.subject}, but {denial} denies it."
         if self.unnamed:
-            yield "DynDNS also uses these destinations without a name. Accept them in your firewall rules:"
+            yield "dnsproxy also uses these destinations without a name. Accept them in your firewall rules:"
             yield from (f"  {destination}" for destination in sorted(self.unnamed))
 
     def _add_source(self, source: str, address_size: int) -> None:
@@ -120,7 +122,7 @@ class DynDnsNeeds:
             self._add(proposal, "DynDNS asks this router")
 
     def _add_url(self, url: str, reason: str) -> None:
-        with suppress(ValueError):  # DynDNS cannot use a malformed URL either, and reports that itself.
+        with suppress(ValueError):  # The daemon cannot use a malformed URL either, and reports that itself.
             parts = urlsplit(url)
             port = parts.port or SCHEMES[parts.scheme]
             self._add(Proposal(subject=to_ascii(parts.hostname or ""), ports=(f"{port}/TCP",)), reason)
