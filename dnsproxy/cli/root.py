@@ -251,7 +251,7 @@ def run(
 
     \b
       dnsproxy run --config config/demo.yaml
-      dnsproxy run --take-over               upgrade without losing a query
+      dnsproxy run --take-over               replace a running daemon while its queries wait
 
     SIGHUP reloads the settings and policies, SIGUSR1 logs statistics, and SIGUSR2 reopens the query log.
     SIGTERM and Ctrl-C stop the proxy, and leave its firewall in place.
