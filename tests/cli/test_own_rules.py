@@ -92,3 +92,26 @@ def test_all_rules_of_the_host_are_loaded_again(tmp_path, monkeypatch, sets, loa
     monkeypatch.setattr(sets_setup, "installed_sets", installed_sets)
     said = "\n".join(sets_setup.how_to_load(tmp_path))
     assert (sets_setup.RELOAD_RULES in said, "inet mine" in said) == (loads_our_file, names_table)
+
+
+@pytest.mark.parametrize(
+    ("state", "restarts", "lifts", "stops"),
+    [
+        ("active", "5", False, False),
+        ("activating", "0", False, False),
+        ("activating", "1", False, False),
+        ("activating", "2", True, True),
+        ("failed", "0", True, False),
+        ("inactive", "0", True, False),
+    ],
+)
+def test_the_redirect_of_an_audit_goes_with_a_dead_daemon(
+    tmp_path, monkeypatch, state, restarts, lifts, stops
+):
+    (tmp_path / sets_setup.RULES_UNIT).parent.mkdir(parents=True)
+    (tmp_path / sets_setup.RULES_UNIT).touch()
+    units = {"dnsproxy.service": {"ActiveState": state, "NRestarts": restarts}}
+    monkeypatch.setattr(service, "show", lambda name: units.get(name, {}))
+    monkeypatch.setattr(sets_setup, "_nft", lambda *_: "type nat hook output priority -100")
+    said = "\n".join(sets_setup.how_to_lift(tmp_path))
+    assert ("delete table" in said, "systemctl stop" in said) == (lifts, stops)
