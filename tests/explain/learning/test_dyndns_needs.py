@@ -8,7 +8,7 @@ import pytest
 
 from dnsproxy.dyndns import documents
 from dnsproxy.explain.entries.proposal import Proposal
-from dnsproxy.explain.learning.daemon_needs import DaemonNeeds
+from dnsproxy.explain.learning.dyndns_needs import DynDnsNeeds
 from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import learn_rules
 from dnsproxy.sources import inputs
@@ -116,7 +116,7 @@ def test_a_name_gets_one_entry_with_the_ports_that_it_lacks(tmp_path, allowed, s
 def test_a_learned_entry_covers_only_its_own_ports(tmp_path, seen, added):
     file = FILE.replace("  set: mine\n", "")
     settings, host, policy = load(tmp_path, 'sources: {ipv4: ["https://seen.test:8443"]}', file=file)
-    needs = DaemonNeeds.of(settings, documents.load(inputs.policies(settings)).domains)
+    needs = DynDnsNeeds.of(settings, documents.load(inputs.policies(settings)).domains)
     missing = needs.missing(policy, host, [Proposal(subject="seen.test", ports=(seen,))])
     assert [each.ports for each, _ in missing if each.subject == "seen.test"] == added
 
