@@ -197,7 +197,8 @@ async def test_a_line_without_ipv6_gets_its_ipv4_published_once_with_and_without
     async with serving(strato, ca.context) as web:
         daemon.record(web.port, families=["ipv4", "ipv6"])
         async with daemon.running("dyndns") as process:
-            await daemon.tells("cannot detect the IPv6 address")
+            # The health check has this note for only two seconds, which a busy machine can miss.
+            await daemon.until(lambda: "cannot detect the IPv6 address" in daemon.log.read_text())
             daemon.record(web.port, families=["ipv4", "ipv6"], interval=10)
             process.send_signal(signal.SIGHUP)
             await daemon.published()
