@@ -11,7 +11,8 @@ from dnsproxy import config
 from dnsproxy.admin.why import why
 from dnsproxy.cache.zombies import Departed
 from dnsproxy.explain.diagnosis import case, probe
-from dnsproxy.explain.diagnosis.causes import Reply, read_target
+from dnsproxy.explain.diagnosis.causes import read_target
+from dnsproxy.explain.diagnosis.facts import Reply
 from dnsproxy.linux.hosts_file import HostsTable
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.wire import addresses, names

@@ -6,7 +6,7 @@ from helpers.router.home import document
 
 from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import describing
-from dnsproxy.explain.diagnosis.causes import Facts, Reply
+from dnsproxy.explain.diagnosis.facts import Facts, Reply
 from dnsproxy.explain.diagnosis.refusals import SHOWN
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.linux import hosts_file

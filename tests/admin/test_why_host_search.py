@@ -9,7 +9,7 @@ from helpers.router.home import document
 from dnsproxy import config
 from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import probe
-from dnsproxy.explain.diagnosis.causes import Reply
+from dnsproxy.explain.diagnosis.facts import Reply
 
 HOST = "default/host"
 POLICY = document(

@@ -7,7 +7,8 @@ from helpers.commands.admin_world import CI, HOST, POLICY, World
 
 from dnsproxy.explain.diagnosis import probe
 from dnsproxy.explain.diagnosis.case import Case
-from dnsproxy.explain.diagnosis.causes import Reply, read_target
+from dnsproxy.explain.diagnosis.causes import read_target
+from dnsproxy.explain.diagnosis.facts import Reply
 from dnsproxy.explain.diagnosis.surroundings import CONNECTION, Obstacle
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import NO_DNS, Answer, Fault

@@ -7,7 +7,7 @@ from helpers.commands.admin_world import CI, World
 
 from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import case
-from dnsproxy.explain.diagnosis.causes import Reply
+from dnsproxy.explain.diagnosis.facts import Reply
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import Fault
 from dnsproxy.proxy.servers import FAILURES, Routes, Server

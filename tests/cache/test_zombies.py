@@ -26,18 +26,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsproxy.cache.lookups import LookupCache
-from dnsproxy.cache.zombies import (
-    CHUNK,
-    COST,
-    DEPARTED,
-    NAMES,
-    OVERSHOOT,
-    TOLD,
-    Gone,
-    Passes,
-    ZombieRecord,
-    Zombies,
-)
+from dnsproxy.cache.passes import Passes
+from dnsproxy.cache.zombies import CHUNK, COST, DEPARTED, NAMES, OVERSHOOT, TOLD, Gone, ZombieRecord, Zombies
 
 # Cilium's scenarios
 

@@ -25,7 +25,8 @@ from dnsproxy.checker.table import (
     Packet,
     Table,
 )
-from dnsproxy.rules.checks import Check, Outcome
+from dnsproxy.rules.checks import Outcome
+from dnsproxy.rules.fields import Check
 
 SERVER = bytes([198, 51, 100, 1])
 GOOD = hello("good")

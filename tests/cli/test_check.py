@@ -12,9 +12,9 @@ import pytest
 from helpers.commands.command_line import DEMO, SAMPLE, TREE
 from helpers.users import as_another_user
 
-from dnsproxy.cli.check import checked_settings
 from dnsproxy.config import StateSection
 from dnsproxy.config import read as read_settings
+from dnsproxy.doctor.settings import checked_settings
 
 
 @pytest.fixture

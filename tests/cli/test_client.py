@@ -15,8 +15,8 @@ from helpers.commands.fake_daemon import FakeDaemon, deaf
 from helpers.patience import PATIENCE
 
 from dnsproxy.cli import client
-from dnsproxy.cli.client import DEFAULT_SOCKET, Admin, FaultsError, WrongError, connect
-from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
+from dnsproxy.cli.client import DEFAULT_SOCKET, Admin, FaultsError, connect
+from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError, WrongError
 
 
 def test_an_answer_is_its_value_and_parameters_are_escaped(daemon):

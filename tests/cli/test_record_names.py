@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dnsproxy.cli import records
-from dnsproxy.cli.client import WrongError
+from dnsproxy.errors import WrongError
 
 
 def test_a_name_of_two_endpoints_is_not_taken_for_a_project_however_the_error_is_worded():

@@ -10,8 +10,9 @@ from helpers.dyndns.dyndns_world import faults
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dnsproxy.dyndns.api_group import GROUP
 from dnsproxy.dyndns.documents import load
-from dnsproxy.dyndns.models import GROUP, DomainSpec
+from dnsproxy.dyndns.models import DomainSpec
 
 HIDDEN = "hunter2-geheim"
 

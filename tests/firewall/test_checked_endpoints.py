@@ -2,7 +2,8 @@
 
 from dnsproxy.firewall import checks
 from dnsproxy.firewall.chains import ACCEPT
-from dnsproxy.firewall.ruleset import Firewall, Settings, changes, wanted
+from dnsproxy.firewall.ruleset import Firewall, changes, wanted
+from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 

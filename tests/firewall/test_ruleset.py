@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import DROP, Chain, Hook, Lookup, Verdict
 from dnsproxy.firewall.common import STRANGER
-from dnsproxy.firewall.maps import DNS_MAPS
-from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall, Settings, changes, differences, stages, wanted
+from dnsproxy.firewall.maps import DNS_MAPS, MACS
+from dnsproxy.firewall.ruleset import CLIENTS, Firewall, changes, differences, stages, wanted
+from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.fields import EVERY_PORT
 from dnsproxy.rules.loading import load

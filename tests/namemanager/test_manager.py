@@ -17,9 +17,11 @@ from dnsproxy.cache.zombies import Gone
 from dnsproxy.errors import Cause, FirewallError, KernelError, RightsError, SetError
 from dnsproxy.firewall.elements import SetSpec, key_of
 from dnsproxy.namemanager.agenda import SHORTEST_REST
-from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, TRANSACTION, Requests
+from dnsproxy.namemanager.courier import TRANSACTION
+from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, Requests
+from dnsproxy.namemanager.patience import CALL_TIMEOUT
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
-from dnsproxy.namemanager.writer import CALL_TIMEOUT, LARGEST
+from dnsproxy.namemanager.writer import LARGEST
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule

@@ -13,7 +13,8 @@ from dnsproxy.errors import Cause, KernelError, SetError
 from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.namemanager.applied import Kernel
 from dnsproxy.namemanager.opened import Opened
-from dnsproxy.namemanager.writer import CALL_TIMEOUT, READ, SetWriter
+from dnsproxy.namemanager.patience import CALL_TIMEOUT
+from dnsproxy.namemanager.writer import READ, SetWriter
 
 pytestmark = pytest.mark.virtual
 

@@ -4,7 +4,7 @@ import pytest
 
 from dnsproxy.errors import KernelError
 from dnsproxy.firewall.chains import ACCEPT, Limit, Log, Lookup, Match
-from dnsproxy.firewall.ruleset import endpoint_rules
+from dnsproxy.firewall.endpoint import endpoint_rules
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import attribute, nested, text_of
 from dnsproxy.nftables import expressions

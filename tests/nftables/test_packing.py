@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 from pyroute2.netlink.nfnetlink.nftsocket import nft_set_elem_list_msg
 
 from dnsproxy.firewall.elements import Element, SetSpec, comment, key_of
-from dnsproxy.firewall.ruleset import CLIENTS, MACS, Firewall
+from dnsproxy.firewall.maps import MACS
+from dnsproxy.firewall.ruleset import CLIENTS, Firewall
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import message, nested
 from dnsproxy.nftables import expressions, messages, packing

@@ -6,7 +6,9 @@ from types import SimpleNamespace
 
 from helpers.router.firewall_world import endpoint, force
 
-from dnsproxy.firewall.ruleset import Firewall, Settings, changes, endpoint_rules, sets_of, wanted
+from dnsproxy.firewall.endpoint import endpoint_rules
+from dnsproxy.firewall.ruleset import Firewall, changes, sets_of, wanted
+from dnsproxy.firewall.settings import Settings
 from dnsproxy.linux.netlink import attribute, attributes
 from dnsproxy.nftables import expressions, messages, ruleset
 from dnsproxy.nftables.connection import Refusal

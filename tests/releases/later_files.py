@@ -14,8 +14,9 @@ from releases import formats, init_files
 
 import dnsproxy
 from dnsproxy import config
-from dnsproxy.daemon import boot, last_rules, switch
-from dnsproxy.explain import saving
+from dnsproxy.daemon import last_rules
+from dnsproxy.daemon.closing import boot, switch
+from dnsproxy.explain.entries import saving
 from dnsproxy.firewall import user_sets
 from dnsproxy.install import setups
 from dnsproxy.linux import subuid

@@ -8,8 +8,6 @@ from ipaddress import ip_address
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from dnsproxy.proxy.audit import timed_key
-from dnsproxy.proxy.seen import Seen
 from releases import formats, records
 from releases.records import ADDRESS, HOST, NAME, NOW, OFFSET, SENDER, SERVER, SERVICE
 from structlog.testing import capture_logs
@@ -17,8 +15,10 @@ from structlog.testing import capture_logs
 from dnsproxy.cache.caches import Caches
 from dnsproxy.dyndns import plan
 from dnsproxy.observe.use_record import UseRecord
+from dnsproxy.proxy.records.audit import timed_key
+from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.rules.allowing import entry_key, name_entries, policy_key
-from dnsproxy.rules.policy import load
+from dnsproxy.rules.loading import load
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.state import journal
 from dnsproxy.state.store import Store

@@ -20,7 +20,9 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router.sites import ask_admin
 
 HERE = Path(__file__).parent
-RELEASES = sorted(path.parent.name for path in HERE.glob("*/surface.txt"))
+RELEASES = sorted(path.parent.name for path in HERE.glob("*/state.db.gz"))
+# Only the last release has its code and its chart here, for the tests of an upgrade and of the way back.
+LAST_RELEASE = "6f84f1fd"
 
 FILES = {
     "zone": """

@@ -1,4 +1,4 @@
-"""A program that ages a state until it is killed, or checks one. It also runs with the code of 0.4.0.
+"""A program that ages a state until it is killed, or checks one.
 
 Each batch has a checksum of what was in memory, so a reader can tell whether the file holds exactly that.
 """
@@ -12,13 +12,9 @@ from dnsproxy.cache.aliases import Aliases
 from dnsproxy.cache.caches import Caches
 from dnsproxy.cache.gc import Collector
 from dnsproxy.state import journal
+from dnsproxy.state.packing import pack_early
 from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text
-
-try:
-    from dnsproxy.state.packing import pack_early
-except ImportError:  # 0.4.0 packs all rows when it writes them.
-    pack_early = None
 
 KEY, STORAGE = "default/ci", from_text("storage.test")
 HOUR, WEEK = 3600.0, 7 * 24
@@ -53,7 +49,7 @@ def age(store):
             pass
         batch = journal.Batch(whole=store.whole_due, started=now)
         for _ in changes.take(batch, 0.0):
-            if batch.whole and pack_early:
+            if batch.whole:
                 pack_early(batch)
         if hour >= WEEK:
             batch.memo["checksum"] = checksum()

@@ -1,4 +1,4 @@
-"""A week's state opens whole after SIGKILL, whether this version or 0.4.0 has written it or reads it."""
+"""A week's state opens whole after SIGKILL, whichever version has written it."""
 
 import lzma
 import os
@@ -10,34 +10,50 @@ from pathlib import Path
 
 import pytest
 from helpers.patience import PATIENCE
+from releases.scenario import HERE, LAST_RELEASE
 
-HERE = Path(__file__).parent
+OURS = HERE.parents[1]
+
+pytestmark = pytest.mark.exhaustive
 
 
-@pytest.fixture(scope="module")
-def code(tmp_path_factory):
-    release = tmp_path_factory.mktemp("release")
-    archive = HERE.parent / "releases/59c5214/source.tar.xz"
+def extract(archive, folder):
     # A minimal system has no program xz.
-    subprocess.run(["tar", "-xC", release], input=lzma.decompress(archive.read_bytes()), check=True)
-    return {"0.4.0": release, "ours": HERE.parents[1]}
+    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(archive.read_bytes()), check=True)
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize(
-    ("writer", "reader", "seed"),
-    [("0.4.0", "ours", 0), ("ours", "0.4.0", 1), *(("ours", "ours", seed) for seed in range(2, 6))],
-)
-def test_an_aged_state_opens_whole_after_sigkill(code, tmp_path, writer, reader, seed):
-    def start(version, job):
-        command = [sys.executable, HERE / "aging.py", job, tmp_path / "state"]
-        environment = os.environ | {"PYTHONPATH": str(code[version])}
-        return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
+def start(code, job, folder):
+    command = [sys.executable, Path(__file__).with_name("aging.py"), job, folder / "state"]
+    environment = os.environ | {"PYTHONPATH": str(code)}
+    return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
 
-    with start(writer, "age") as process:
+
+def age_and_kill(code, folder, seed):
+    with start(code, "age", folder) as process:
         module = process.stdout.readline()
         time.sleep(random.Random(seed).random() ** 4 / 10)  # Any moment must do.
         process.kill()
-    assert module.startswith(str(code[writer]))
-    with start(reader, "check") as process:
-        assert process.wait(PATIENCE) == 0
+    assert module.startswith(str(code))
+
+
+def opens_whole(code, folder):
+    with start(code, "check", folder) as process:
+        return process.wait(PATIENCE) == 0
+
+
+@pytest.mark.parametrize("seed", range(2, 6))
+def test_an_aged_state_opens_whole_after_sigkill(tmp_path, seed):
+    age_and_kill(OURS, tmp_path, seed)
+    assert opens_whole(OURS, tmp_path)
+
+
+def test_the_aged_state_of_a_killed_0_4_0_opens_whole(tmp_path):
+    """The archive is what aging.py left behind when it ran with the code of that release."""
+    extract(HERE / "59c5214/aged-state.tar.xz", tmp_path)
+    assert opens_whole(OURS, tmp_path)
+
+
+def test_the_last_release_opens_our_aged_state(tmp_path):
+    extract(HERE / LAST_RELEASE / "source.tar.xz", tmp_path)
+    age_and_kill(OURS, tmp_path, seed=1)
+    assert opens_whole(tmp_path, tmp_path)

@@ -21,7 +21,8 @@ from hypothesis import strategies as st
 
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
 from dnsproxy.state.journal import Batch
-from dnsproxy.state.store import FILE, PIECE, SPARE, Store
+from dnsproxy.state.packing import PIECE
+from dnsproxy.state.store import FILE, SPARE, Store
 
 SET = ("inet", "fw4", "github", 4, 0, 0)
 IN_MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # for tests that would wait for the disk

@@ -8,7 +8,8 @@ from typing import Any, get_args
 
 from pydantic import AliasChoices, BaseModel
 
-from dnsproxy.dyndns.models import GROUP, VERSION, DomainDocument
+from dnsproxy.dyndns.api_group import GROUP, VERSION
+from dnsproxy.dyndns.models import DomainDocument
 from dnsproxy.rules.documents import (
     CLUSTER_VERSION,
     Allow,

@@ -4,25 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from dnsproxy.explain.diagnosis.causes import (
-    CAUSES,
-    Facts,
-    Reply,
-    Target,
-    explain,
-    freedom,
-    judged,
-    opening_rules,
-    policy_of,
-    read_client,
-    read_target,
-)
-from dnsproxy.explain.diagnosis.facts import MissedSet, Shortage
+from dnsproxy.explain.diagnosis.causes import CAUSES, Target, explain, read_client, read_target
+from dnsproxy.explain.diagnosis.facts import Facts, MissedSet, Reply, Shortage, freedom
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
-from dnsproxy.explain.entries.homes import Home
+from dnsproxy.explain.entries.homes import Home, policy_of
 from dnsproxy.explain.outsiders import Outsider
+from dnsproxy.explain.released import judged, opening_rules
 from dnsproxy.proxy.budget import USED_UP
-from dnsproxy.rules.checks import Check
+from dnsproxy.rules.fields import Check
 from dnsproxy.rules.loading import load
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text as name

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from dnsproxy.admin.seen import seen
 from dnsproxy.errors import DocumentError
+from dnsproxy.explain.entries.homes import place, write
 from dnsproxy.explain.learning.guesses import PortGuesses
 from dnsproxy.explain.learning.learn import (
     ASKED,
@@ -24,8 +25,6 @@ from dnsproxy.explain.learning.learn import (
     fold,
     lines_for,
     needs,
-    place,
-    write,
 )
 from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import RefusedConnections

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dnsproxy.cache.lookups import LookupCache
-from dnsproxy.cache.zombies import CHUNK, Gone, Passes, Zombies
+from dnsproxy.cache.passes import Passes
+from dnsproxy.cache.zombies import CHUNK, Gone, Zombies
 from dnsproxy.wire.names import from_text
 
 A, B, C = map(from_text, ("a.example", "b.example", "c.example"))

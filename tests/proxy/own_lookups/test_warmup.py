@@ -6,7 +6,8 @@ from ipaddress import ip_network
 import dns.message
 import dns.rdatatype
 
-from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, query, targets
+from dnsproxy.proxy.own_lookups.lookup import query
+from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, targets
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce

@@ -9,7 +9,7 @@ from helpers.pods import cluster_world
 
 from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import probe
-from dnsproxy.explain.diagnosis.causes import Reply
+from dnsproxy.explain.diagnosis.facts import Reply
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.sources.kubernetes import objects
 from dnsproxy.wire import addresses, names

@@ -11,9 +11,9 @@ from helpers.patience import PATIENCE, wait_for
 from system.soak.model import GRACE, LEASE, MOVING_SERVER, MOVING_ZONE, Timeline
 from system.soak.network import INSIDE
 
-from dnsproxy.cli.client import Admin, WrongError
+from dnsproxy.cli.client import Admin
 from dnsproxy.defaults import LATEST
-from dnsproxy.errors import DnsproxyError
+from dnsproxy.errors import DnsproxyError, WrongError
 
 SETTINGS = {
     "defaults": LATEST,
