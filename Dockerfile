@@ -18,9 +18,7 @@ WORKDIR /src
 COPY pyproject.toml README.md LICENSE ./
 COPY dnsproxy dnsproxy
 RUN /opt/dnsproxy/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps --root /package .
-# A container that runs with the image's own settings must not get new defaults when the image is upgraded.
 COPY config/dnsproxy.yaml ./
-RUN sed -i 's/^defaults: .*/defaults: null/' dnsproxy.yaml
 
 FROM python:3.13-slim-trixie
 # An ordinary user gets no capabilities from --cap-add. The launcher, which can start nothing but dnsproxy, has them

@@ -15,7 +15,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv run quick test test-user test-system soak test-oldest test-old-kernel test-ipvs manifests lock lint suite deep bench parts clean
-.PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep test-old-defaults
+.PHONY: test-kernel test-hosted test-release test-packaging test-long test-first-steps test-sets-guide test-networks test-deep
 .PHONY: test-newest test-pythons test-main test-exhaustive test-matrix test-provider test-small-machine test-two-cores
 .PHONY: generate deb dist check-release push-image publish
 .DEFAULT_GOAL := help
@@ -56,7 +56,7 @@ test-system: $(VENV)/.dev $(BIN)/uv ## the product among real programs such as D
 	@tools/parts system
 	$(SYSTEM_PYTEST) -m "not (packaging or long or release)"
 
-RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-matrix test-provider test-newest test-deep test-old-defaults test-pythons test-ipvs test-small-machine test-two-cores test-old-kernel soak
+RELEASE_TESTS := test-packaging test-long test-first-steps test-sets-guide test-networks test-matrix test-provider test-newest test-deep test-pythons test-ipvs test-small-machine test-two-cores test-old-kernel soak
 test-release: ## all tests that the gate leaves out, as root; each part is a target too
 	DNSPROXY_KERNEL_TESTS=required $(MAKE) --jobs=1 --keep-going $(RELEASE_TESTS)
 
@@ -99,9 +99,6 @@ test-deep: parts $(VENV)/.dev ## the tests that are too large for every day
 	DNSPROXY_DEEP=1 $(PYTEST) -m deep --timeout=3600
 	@tools/parts system
 	DNSPROXY_DEEP=1 $(BIN)/python -m pytest -q -m deep tests/system/test_mistakes.py
-
-test-old-defaults: parts $(VENV)/.dev ## the end-to-end tests without the setting `defaults`, as root
-	DNSPROXY_OLD_DEFAULTS=1 $(PYTEST) tests/e2e --ignore-glob='*/test_exec*'
 
 # Ubuntu 24.04 has 3.12.3, which never frees an interned string. Later releases of 3.12 would hide that.
 PYTHONS := 3.12.3 3.13 3.14 3.15

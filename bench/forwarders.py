@@ -16,7 +16,6 @@ from measure import Tree
 from policies import documents
 from world import DOMAIN, HERE, PORT, UPSTREAM, World
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.demo.lab import wait_for
 from dnsproxy.errors import DnsproxyError
 
@@ -143,7 +142,6 @@ def _dnsproxy(run: Run) -> list[str]:
     (run.directory / "policies").mkdir(exist_ok=True)
     (run.directory / "policies" / "bench.yaml").write_text(documents(run.patterns))
     settings = {
-        "defaults": LATEST,
         "listen": [f"127.0.0.1:{PORT}"],
         "upstream": {"servers": [f"127.0.0.1:{UPSTREAM}"]},
         "policy": {"directory": "policies"},

@@ -25,7 +25,6 @@ import yaml
 from far_servers import FarServer, Habit
 from page import print_if_missed, print_table
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.demo.lab import Lab, Namespace
 from dnsproxy.wire.message import REFUSED, SERVFAIL
 from dnsproxy.wire.offsets import ANSWER_COUNT_LOW_BYTE
@@ -151,7 +150,6 @@ def command_for(program: str, folder: Path, address: str, servers: list[str]) ->
         (folder / "policies.d").mkdir()
         (folder / "policies.d/names.yaml").write_text(POLICY)
         settings = {
-            "defaults": LATEST,
             "listen": [f"{address}:53"],
             "upstream": {"servers": servers, "order": program},
             "sets": {"table": f"inet {program}", "backend": "nft"},

@@ -1,6 +1,5 @@
 # yaml-language-server: $schema=schemas/settings.json
 # The settings of the proxy in compose.yaml. dnsproxy.yaml explains all keys.
-defaults: "0.12.0"
 docker:
   # The same as "dns" in /etc/docker/daemon.json, such as [192.168.1.1].
   dns: []

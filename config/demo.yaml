@@ -1,7 +1,6 @@
 # yaml-language-server: $schema=schemas/settings.json
 # The settings of `make run`: it needs no network and no root. demo.zone has the names, demo.d the policy. All
 # other settings have their defaults (dnsproxy.yaml).
-defaults: "0.12.0"
 listen: ["127.0.0.1:5300"]     # not 5353: Avahi and systemd-resolved use that
 upstream:
   zone: demo.zone

@@ -4,11 +4,9 @@ The names in `__all__` are the Python API, which docs/python.md describes. Each 
 so that the commands start fast.
 """
 
-import sys
+from importlib import import_module
 
-from dnsproxy._moved import MovedModules, moved_names
-
-__version__ = "0.12.0"
+__version__ = "0.13.0"
 __all__ = ["DnsproxyError", "DocumentError", "Endpoint", "Event", "Policies", "Proxy", "Verdict", "serve"]
 
 TYPE_CHECKING = False  # Type checkers know this name, and importing `typing` for it would take time.
@@ -31,10 +29,9 @@ else:
     }
 
     def __getattr__(name: str) -> object:
-        return moved_names(__name__, _HOMES.get(name, ""), *_HOMES)(name)
+        if name not in _HOMES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"dnsproxy.{_HOMES[name]}"), name)
 
     def __dir__() -> list[str]:
         return [*globals(), *__all__]
-
-
-sys.meta_path.append(MovedModules())

@@ -26,7 +26,6 @@ from dnsproxy.config import (
     socket_address,
     upstreams_of,
 )
-from dnsproxy.defaults import LATEST
 from dnsproxy.errors import DocumentError
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import ServerAddress

@@ -1,6 +1,5 @@
 # yaml-language-server: $schema=../schemas/settings.json
 # The settings of docs/tour.md. For a real machine, start from ../host instead.
-defaults: "0.12.0"
 listen: ["10.0.0.1:53"]
 upstream:
   zone: tour.zone              # answers in place of real servers

@@ -14,7 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from dnsproxy.cache.leases import Record
-    from dnsproxy.cache.zombies import Zombie, Zombies
+    from dnsproxy.cache.passes import Zombie
+    from dnsproxy.cache.zombies import Zombies
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.wire.addresses import Network
 

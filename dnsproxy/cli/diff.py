@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.output import moment, paint, printable, show_value, wrapped
+from dnsproxy.cli.output import moment, paint, show_value, wrapped
 from dnsproxy.errors import DocumentError
+from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
     from dnsproxy.cli.output import Row

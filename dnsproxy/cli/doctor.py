@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.output import paint, printable, show_value, wrapped
+from dnsproxy.cli.output import paint, show_value, wrapped
+from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
     from pathlib import Path

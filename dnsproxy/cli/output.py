@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeAlias
 
 import click
 
-from dnsproxy.util.text import printable as printable  # noqa: PLC0414 - a released name
+from dnsproxy.util.text import printable
 from dnsproxy.util.times import relative
 from dnsproxy.util.words import counted as counted  # noqa: PLC0414 - the commands take it from here
 

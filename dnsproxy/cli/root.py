@@ -70,15 +70,12 @@ _ELSEWHERE = {
     "monitor": "monitor.monitor",
     "names": "cache.names",
     "package": "package.package",
-    "policy": "legacy.policy",
     "reload": "state.reload",
     "sets": "state.sets",
     "status": "status.status",
-    "template": "legacy.template",
     "ui": "ui.ui",
     "uninstall": "uninstall.uninstall",
     "why": "why.why",
-    "zombies": "legacy.zombies",
 }
 
 
@@ -200,26 +197,25 @@ def _failed(errors: Sequence[DnsproxyError]) -> int:
     return errors[0].exit_code
 
 
-_FIRST_FILES = f"""
+_FIRST_FILES = """
 \b
 The smallest settings, such as dnsproxy.yaml:
-  defaults: "{__version__}"
   listen: ["127.0.0.1:5300"]            # for resolv.conf, port 53
-  upstream: {{servers: [192.168.1.1]}}    # your DNS server
+  upstream: {servers: [192.168.1.1]}    # your DNS server
 
 \b
 Without root, add these lines. Sets are then only printed:
-  sets: {{backend: show}}
-  state: {{directory: state}}
-  admin: {{socket: admin.sock}}
+  sets: {backend: show}
+  state: {directory: state}
+  admin: {socket: admin.sock}
 
 \b
 Beside the settings, put a policy, such as policies.d/host.yaml:
   apiVersion: dnsproxy/v1
   kind: EgressPolicy
-  metadata: {{name: host}}
+  metadata: {name: host}
   spec:
-    endpointSelector: {{matchLabels: {{"reserved:host": ""}}}}
+    endpointSelector: {matchLabels: {"reserved:host": ""}}
     allow: [example.com]
 """
 

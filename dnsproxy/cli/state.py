@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sys
-from contextlib import suppress
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +12,6 @@ import click
 from dnsproxy.cli import options
 from dnsproxy.cli.output import cell, counted, show, show_value, wrapped
 from dnsproxy.cli.uses import USE_COLUMNS, entry_text, print_unused
-from dnsproxy.errors import WrongError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -41,7 +39,7 @@ UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 ENDPOINT_COLUMNS: Columns = {
     "Endpoint": "endpoint-id",
     "Restricted": "restricted",
-    "Audited": lambda row: row.get("timed-audit") or row.get("audited"),  # An older daemon lacks these keys.
+    "Audited": lambda row: row.get("timed-audit") or row.get("audited"),
     "Names": "names",
     "IPs": "ips",
     "Zombies": "zombies",
@@ -242,7 +240,7 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     _print_caveat(found)
     print()
     entry_of = itemgetter("policy", "path", "text")
-    uses = {entry_of(use): use for use in found.get("uses", ())}  # An older daemon lacks that key.
+    uses = {entry_of(use): use for use in found.get("uses", ())}
     rules = [{**uses.get(entry_of(rule), {}), **rule} for rule in _joined(found["rules"])]
     show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
 
@@ -250,8 +248,7 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
 def _for_output(admin: Admin, output: str, *parts: str, **query: object) -> Any:  # noqa: ANN401 - JSON
     """Ask about an endpoint. A table has one row for a list, and the other outputs have all its lines."""
     if output == "table":
-        with suppress(WrongError):  # An older daemon does not know the parameter.
-            return admin.get("/v1/endpoints", *parts, lists="summary", **query)
+        return admin.get("/v1/endpoints", *parts, lists="summary", **query)
     return admin.get("/v1/endpoints", *parts, **query)
 
 

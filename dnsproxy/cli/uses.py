@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from dnsproxy.cli.output import counted, moment, printable, show, wrapped
+from dnsproxy.cli.output import counted, moment, show, wrapped
+from dnsproxy.util.text import printable
 
 if TYPE_CHECKING:
     from dnsproxy.cli.output import Columns, Row

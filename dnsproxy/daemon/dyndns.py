@@ -20,7 +20,6 @@ from dnsproxy.daemon import eventloop, logs
 from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DocumentError
-from dnsproxy.explain.newer_defaults import notes_on_missing_line
 from dnsproxy.linux import host
 from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify, reassure_watchdog
@@ -68,8 +67,6 @@ async def _run(config: Config) -> None:
         # The first turn of the companions opens the admin socket, which `systemctl reload` needs at once.
         await asyncio.sleep(0)
         log.info("ready", domains=len(found.domains))
-        for note in notes_on_missing_line(config):
-            log.info("the defaults are old", note=str(note))
         notify("READY=1")
         await stop.wait()
         notify("STOPPING=1")

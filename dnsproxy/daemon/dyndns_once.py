@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import yaml
 
 from dnsproxy.daemon import eventloop, logs
+from dnsproxy.dyndns.api_group import GROUP, VERSION
 from dnsproxy.dyndns.documents import load
-from dnsproxy.dyndns.models import GROUP, VERSION
 from dnsproxy.dyndns.outcomes import Code, Known, Reply, Unavailable
 from dnsproxy.dyndns.plan import Phase
 from dnsproxy.dyndns.service import make_sync

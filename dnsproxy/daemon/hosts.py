@@ -29,12 +29,11 @@ CHECK_PERIOD: Final = 60.0  # seconds between two looks for leases that are half
 
 
 class HostsNames:
-    """Follows the file while the firewall judges programs of this host. Unless it `opens`, it only reads."""
+    """Follows the file while the firewall judges programs of this host."""
 
-    def __init__(self, plan: Plan, manager: NameManager, *, opens: bool) -> None:
+    def __init__(self, plan: Plan, manager: NameManager) -> None:
         self._plan = plan
         self._manager = manager
-        self._opens = opens
         self._table = HostsTable()
         self._signature = files.signature([HOSTS])
         self._is_needed = asyncio.Event()
@@ -48,7 +47,7 @@ class HostsNames:
     def name_at(self, key: str, address: bytes, server_name: bytes | None) -> bytes | None:
         """Return the one name for which a connection is recorded. Any alias would open the address."""
         aliases = self._table.opening_names(address, NAMES)
-        if not self._opens or key not in self._places or not aliases:
+        if key not in self._places or not aliases:
             return None
         view = self._places[key].view
         if server_name and server_name.lower() in aliases:
@@ -96,8 +95,7 @@ class HostsNames:
 
     def _lease_all(self, place: Place) -> None:
         self._leased[place.key] = set()
-        if self._opens:
-            self._lease(place, self._table.within_limit)
+        self._lease(place, self._table.within_limit)
 
     def _lease(self, place: Place, names: Iterable[bytes]) -> None:
         plan, now = self._plan, time.monotonic()

@@ -10,14 +10,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import structlog
 
-from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.settings import SERVER_PORT, SPARE_PORT, TRANSPARENT_PORTS
 from dnsproxy.linux.host import LOOPBACK
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.inputs import query_limits
 from dnsproxy.transport.sockets import bound, make_transparent
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import DNS_PORT, RESOLVED_STUBS, from_text
 
@@ -32,7 +30,6 @@ ATTEMPTS = 5  # to find a port that is free for both protocols and families
 log = structlog.get_logger("dnsproxy")
 
 
-@new_fields_from("transparent")
 class OwnPorts(NamedTuple):
     """The ports that the firewall redirects to (firewall/intercept.py), and their sockets."""
 
@@ -115,10 +112,6 @@ def dns_settings(
         pods_follow_policy=config.kubernetes is not None and config.kubernetes.port_53 == "policy",
         own_resolvers=_own_resolvers(config, on_port_53) - servers,
         limits=query_limits(config),
-        audit_only_observes=config.has(Behaviour.AUDIT_ONLY_OBSERVES),
-        servers_by_name=config.has(Behaviour.SERVERS_BY_NAME),
-        follows_dnames=config.has(Behaviour.FOLLOW_DNAMES),
-        pods_as_in_cilium=config.has(Behaviour.PODS_AS_IN_CILIUM),
     )
 
 

@@ -9,19 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
-from ipaddress import ip_address
 from socket import SOCK_DGRAM, SOCK_STREAM
 from typing import TYPE_CHECKING, Final
 
 import structlog
 
 from dnsproxy.daemon.build import addresses_of
-from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.linux import host, interfaces, systemd
+from dnsproxy.linux import systemd
 from dnsproxy.transport.sockets import bound, is_missing, resolve
 from dnsproxy.util.waiting import first
-from dnsproxy.wire.addresses import from_text
 
 if TYPE_CHECKING:
     import socket
@@ -30,7 +27,6 @@ if TYPE_CHECKING:
     from dnsproxy.config import Config, SocketAddress
     from dnsproxy.transport.listeners import Listeners
 
-ENGINE_BRIDGES: Final = ("docker0", "podman0")
 # Seconds between two looks. The host's addresses stay the same when a port is freed, or when IPv6 has found
 # that an address is no duplicate.
 RECHECK: Final = 1.0
@@ -39,34 +35,10 @@ log = structlog.get_logger("dnsproxy")
 
 
 def awaited_addresses(config: Config, *, from_systemd: bool = True) -> list[SocketAddress]:
-    """Return the addresses of `listen` that this host lacks, and that the daemon waits for.
-
-    Before the defaults of 0.5.0, these are only those that an interface of clients may yet get. Any other
-    missing address then counts as mistyped, and stops the start.
-    """
+    """Return the addresses of `listen` that this host lacks, and that the daemon waits for."""
     if from_systemd and systemd.has_passed_sockets():
         return []
-    return [
-        listener
-        for listener in config.listen
-        if is_missing(listener.address) and _may_come(listener.address, config)
-    ]
-
-
-def _may_come(address: str, config: Config) -> bool:
-    if config.has(Behaviour.WAITING_START):
-        return True
-    packed, zone = from_text(address), address.partition("%")[2]
-    names = [*config.firewall.inside, *(config.docker.interfaces if config.docker else ())]
-    if ip_address(address).is_loopback:
-        return False
-    if zone and not any(interfaces.numbers([zone])):
-        return interfaces.matches(zone, names)
-    if packed in host.read():  # IPv6 is still checking that nobody else has it
-        return True
-    if config.docker and not any(interfaces.numbers(ENGINE_BRIDGES)):  # the engine starts after us
-        return True
-    return any(interfaces.lacks_address_like(name, packed) for name in names)
+    return [listener for listener in config.listen if is_missing(listener.address)]
 
 
 class Listening:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.config import is_listener, resolv_conf, upstreams_of
 from dnsproxy.daemon import last_servers
 from dnsproxy.daemon.last_servers import LastServers
-from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux import sockets, uplinks
 from dnsproxy.util import files, resolver_file
@@ -51,7 +50,7 @@ class HostResolver(NamedTuple):
 
 def host_resolver(config: Config, local: Collection[bytes], last: LastServers | None = None) -> HostResolver:
     """Compare resolv.conf with the `last` servers, which are by default the stored ones. Blocking."""
-    keeps_servers = config.has(Behaviour.LAST_SERVERS) and bool(watched(config))
+    keeps_servers = bool(watched(config))
     if not keeps_servers:
         last = LastServers()
     elif last is None:
@@ -166,11 +165,8 @@ def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]
 
 
 def resolver_users(config: Config) -> tuple[int, ...]:
-    """Return the user IDs of `firewall.resolver_users`. With older defaults, an unknown name is an error."""
-    found, unknown = look_up_resolver_users(config)
-    if unknown and not config.has(Behaviour.LATE_RESOLVER_USERS):
-        raise DocumentError(unknown)
-    return found
+    """Return the user IDs of `firewall.resolver_users`."""
+    return look_up_resolver_users(config)[0]
 
 
 def look_up_resolver_users(config: Config) -> tuple[tuple[int, ...], list[Problem]]:

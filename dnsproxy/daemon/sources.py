@@ -17,11 +17,7 @@ def configured(config: Config) -> list[Source]:
         from dnsproxy.sources.kubernetes.agent import NodeAgent  # noqa: PLC0415
 
         login, server_names = credentials.find(config.kubernetes.kubeconfig), config.policy.server_names
-        sources.append(
-            NodeAgent(
-                config.kubernetes, login, server_names=server_names == "check", defaults=config.defaults
-            )
-        )
+        sources.append(NodeAgent(config.kubernetes, login, server_names=server_names == "check"))
     if config.docker is not None:
         from dnsproxy.sources.docker.source import DockerSource  # noqa: PLC0415
 

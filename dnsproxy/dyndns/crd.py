@@ -6,7 +6,8 @@ from typing import Any, Final
 
 import yaml
 
-from dnsproxy.dyndns.models import GROUP, VERSION, DomainSpec
+from dnsproxy.dyndns.api_group import GROUP, VERSION
+from dnsproxy.dyndns.models import DomainSpec
 from dnsproxy.dyndns.status import DomainStatus
 from dnsproxy.kube.crd import custom_resource, schema_of
 

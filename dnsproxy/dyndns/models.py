@@ -19,8 +19,6 @@ import idna
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from dnsproxy.dyndns.agreement import is_publishable
-from dnsproxy.dyndns.api_group import GROUP as GROUP  # noqa: PLC0414 - a released name
-from dnsproxy.dyndns.api_group import VERSION as VERSION  # noqa: PLC0414 - a released name
 from dnsproxy.dyndns.outcomes import SOURCE, Password
 from dnsproxy.util.text import decode
 from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName, Unit

@@ -7,6 +7,6 @@
 - Kinds of senders: `managed.py` and `ipvs.py` for pods and containers, and `units.py` for services and users.
   `upkeep.py` has the packets that every host needs.
 - Reporting traffic: `audit.py`, `usage.py` and `senders.py`.
-- During a boot: `closed.py` and `hold.py`.
-- Beside the user's own rules: `user_sets.py`, `rule_lines.py`, `templates.py` and `watch.py`.
+- During a boot: `closed.py`.
+- Beside the user's own rules: `user_sets.py`, `rule_lines.py` and `watch.py`.
 """

@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
 
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.rules.statements import Grant, Statement
+    from dnsproxy.rules.statements import Statement
 
 _SURELY_FITS: Final = 400  # pairs of a peer and a port, which need not be compiled to know that
 

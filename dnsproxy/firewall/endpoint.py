@@ -49,7 +49,6 @@ from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Anyone, Clause, Entity, Learned, Networks, Side, clauses
 from dnsproxy.rules.fields import WEB_PORTS
 from dnsproxy.rules.groups import Group, Kind
-from dnsproxy.rules.peers import EVERY_KIND
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -87,13 +86,6 @@ def report(prefix: str, rate: int = EVENTS) -> Rule:
     return Match("meta pkttype", "host"), Limit(rate), Log(prefix, LOG_GROUP)
 
 
-def endpoint_rules(
-    connections: Connections, kinds: tuple[SetKind, ...] = EVERY_KIND, log_rate: int = EVENTS
-) -> tuple[Rule, ...]:
-    """Return the rules of an endpoint's chain. The daemon uses `Program`, but releases have had this."""
-    return Program(connections, log_rate).rules(kinds)
-
-
 class Program:
     """The rules for some connections, for all endpoints that have them. Raises TooLargeError.
 
@@ -101,7 +93,7 @@ class Program:
     of such sets, by their usual names.
 
     With `ipvs`, conntrack does not tell which connections are translated, so all of them are taken for such.
-    With `notes_use`, a packet for a learned address gets its verdict in one of the `noting_chains`.
+    A packet for a learned address gets its verdict in one of the `noting_chains`.
     With `limits_checks`, a packet for a checked port passes the `limiting_chains` on its way to the check.
     With `hairpin`, the table has the sets HAIRPIN, by which a pod may reach itself through a Service.
     With `notes_flows`, an audit reports through the `audit_chains`, and otherwise only new connections.
@@ -114,7 +106,6 @@ class Program:
         aliases: Mapping[str, str] = MappingProxyType({}),
         *,
         ipvs: bool = False,
-        notes_use: bool = False,
         hairpin: bool = False,
         limits_checks: bool = False,
         notes_flows: bool = False,
@@ -123,7 +114,6 @@ class Program:
         self.sets: dict[str, Mapping[Key, str]] = {}  # the elements of each set, apart from those of groups
         self.groups: dict[str, str] = {}  # the name in use for each set of a group, by its usual name
         self._aliases = aliases
-        self._notes_use = notes_use
         self._protocols = connections.protocols
         self._translated = _FROM_CLIENT if ipvs else BEHIND_DNAT  # matches a connection behind DNAT
         # Audit mode reports a pod's connection to itself, so that `learn` proposes the Service for its
@@ -225,8 +215,6 @@ class Program:
         self, kinds: tuple[SetKind, ...], endpoint: str, *, is_local: bool = False
     ) -> dict[str, Chain]:
         """Return the chains that note the use of the addresses in these kinds of sets."""
-        if not self._notes_use:
-            return {}
         learned, checked = self._learned_rules(kinds)
         versions = frozenset(kind.version for kind in kinds)
         return usage.chains((*learned, *checked), endpoint, versions, self._check, is_local=is_local)
@@ -247,7 +235,7 @@ class Program:
             yield *passes, ACCEPT
 
     def _learned_rules(self, kinds: tuple[SetKind, ...]) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
-        accept, check = (usage.THEN_ACCEPT, usage.THEN_CHECK) if self._notes_use else (ACCEPT, self._check)
+        accept, check = (usage.THEN_ACCEPT, usage.THEN_CHECK)
         return _learned_rules(tuple(self._learned), kinds, self._protocols, self._translated, accept, check)
 
     def _matches(self, entry: Compact) -> Iterator[Rule]:

@@ -19,6 +19,7 @@ from dnsproxy import config
 from dnsproxy.dyndns import documents
 from dnsproxy.errors import DocumentError
 from dnsproxy.install import guest_dns, host_dns, installed, service, sets_setup, setups
+from dnsproxy.install.errors import ChoiceError
 from dnsproxy.install.setups import (
     DYNDNS_UNIT,
     FIRST_POLICY,
@@ -28,10 +29,9 @@ from dnsproxy.install.setups import (
     RECORD,
     SETTINGS,
     UNITS,
-    ChoiceError,
     Setup,
 )
-from dnsproxy.util import schemas, yamledit
+from dnsproxy.util import yamledit
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -54,6 +54,8 @@ RELEASED_UNITS: Final = (
     "b7e0abf947b8d07cfb8de4ca55e9e160cf0dd03bdd28e8a9bfe05340413ab9e7",  # 0.4.0, dnsproxy-hold.service
     "305309c746cd1a9a32320c9f8ed08bab247ef84e643d24c644c38d5c7a8f3f50",  # 0.4.0, dnsproxy-gate@.service
     "3eb63a52fc44883c215ce6a37015ea3134519680fbf21bf5d8c00b7ea8656cbc",  # 0.5.0, dnsproxy.service
+    "102cb5b54f014a3c83aef063a22a8f8e41c80a88ce7dc96a8ab4c8175db36acd",  # 0.12.0, dnsproxy.service
+    "183a1f65172cb286fa7c7df7b213c8696a0f910d9e3696967fd85720862cb3f9",  # 0.12.0, dnsproxy-fallback.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"
@@ -76,8 +78,6 @@ def combine(setup: Setup, installation: Installation, machine: Machine, program:
     has_proxy = setup.serves_dns or installation.has_proxy
     if has_proxy:
         units |= _drop_ins_of_dyndns(combined, installation)
-    if is_released(installation.read(setups.GATE_UNIT), program):
-        units[setups.GATE_UNIT] = setups.gate_unit(program)
     for path, text in units.items():
         _add_unit(combined, installation, path, text, program)
     unit = "dnsproxy" if has_proxy else "dnsproxy-dyndns"
@@ -180,8 +180,6 @@ def _combined_value(path: KeyPath, setup: Setup, installation: Installation) -> 
     """Return the value that a setting of the set-up gets in the installation; None to leave it alone."""
     proposed = yamledit.lookup(yamledit.values(setup.files[SETTINGS]), path)
     present = yamledit.lookup(yamledit.values(installation.text), path)
-    if path == ("defaults",):  # They would change what the uses that exist already do.
-        return None
     if path == SERVERS and proposed:
         return _servers(setup, installation) or None
     if path == ("listen",) and path in setup.required:
@@ -273,11 +271,6 @@ def _notes_on_listeners(setup: Setup, installation: Installation, settings: conf
 # -- policies and records
 
 
-def _is_unedited(text: str, original: str) -> bool:
-    """Tell whether a file is as `init` has written it, in this release or an earlier one."""
-    return schemas.without_comments(text) == schemas.without_comments(original)
-
-
 def _add_first_policy(combined: Setup, setup: Setup, installation: Installation) -> None:
     if setup.use == "unit":  # It has looked at the installation itself, and has files for new endpoints only.
         folder = f"{installation.policy_folder}/"
@@ -287,8 +280,7 @@ def _add_first_policy(combined: Setup, setup: Setup, installation: Installation)
     path = f"{installation.policy_folder}/{name}.yaml"
     policies = installation.policies()
     first = setup.files[FIRST_POLICY]
-    has_first = any(_is_unedited(text, first) for text in policies.values())
-    if installation.has_use(setup.use) or installation.has(path) or has_first:
+    if installation.has_use(setup.use) or installation.has(path) or first in policies.values():
         return
     if setup.use == "sets" and sets_setup.installed_sets(installation):
         return  # The host is restricted through these sets already.
@@ -307,7 +299,7 @@ def _add_record(combined: Setup, setup: Setup, installation: Installation, progr
     path = f"{installation.policy_folder}/domain.yaml"
     # Without --fqdn, the new record is a disabled example, which is of no use beside another record.
     is_wanted = not any(record.hostname == new.hostname or not new.enabled for record in present.domains)
-    if _is_unedited(policies.get(path, ""), setups.dyndns(program, None).files[RECORD]):
+    if policies.get(path) == setups.dyndns(program, None).files[RECORD]:
         combined.files[path] = text
         combined.replaced.add(path)
     elif is_wanted:
@@ -362,7 +354,4 @@ def _add_unit(
 def is_released(unit: str, program: Sequence[str]) -> bool:
     """Tell whether a text is that of an earlier release's unit, without any edits."""
     as_packaged = unit.replace(shlex.join(program).replace("%", "%%"), setups.PROGRAM)
-    # The condition of the gate has only the first word of the command, without quotes.
-    condition = f"Executable={program[0].replace('%', '%%')}\n"
-    as_packaged = as_packaged.replace(condition, f"Executable={setups.PROGRAM}\n")
     return hashlib.sha256(as_packaged.encode()).hexdigest() in RELEASED_UNITS

@@ -7,14 +7,13 @@ import shlex
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.defaults import Behaviour
 from dnsproxy.firewall.settings import HOST_INTERFACE
 from dnsproxy.install import drop_ins, installed, service, setups, unit_obstacles
 from dnsproxy.install.errors import ChoiceError
 from dnsproxy.linux import cgroups, nss
 from dnsproxy.rules import units
 from dnsproxy.sources import unit_work
-from dnsproxy.sources.units import filter_remarks, subordinate_remarks
+from dnsproxy.sources.units import filter_remarks
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -81,8 +80,7 @@ def for_users(
                 f"nothing was written, because the user {name} looks names up for all programs of this host. "
                 "To restrict those, use `dnsproxy init host`"
             )
-        key = endpoints.of_user(name, uid)
-        _add_notes(setup, key, subordinate_remarks([uid], endpoints.coverage()))
+        endpoints.of_user(name, uid)
     if helpers := machine.lookup_helpers.names:
         setup.notes.append(
             f"with {helpers}, the proxy cannot tell which user asks, so the first steps let all programs "
@@ -138,7 +136,6 @@ class _Endpoints:
         return unit_work.Coverage(
             unit_work.users_with_policy(self._table, self._policy),
             containers=settings.docker is not None,
-            subordinate_ids=settings.has(Behaviour.SUBORDINATE_IDS) or not self._installation.has_proxy,
         )
 
     def of_unit(self, name: str) -> str:

@@ -14,7 +14,6 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.linux import rtnetlink
-from dnsproxy.linux.rtnetlink import Link as Link  # noqa: PLC0414 - a released name
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -97,13 +96,6 @@ async def watch(inside: Sequence[str], changed: Callable[[], Awaitable[None]]) -
 def matches(name: str, inside: Iterable[str]) -> bool:
     """Tell whether an interface is one of `firewall.inside`."""
     return any(fnmatchcase(name, pattern) for pattern in inside)
-
-
-def lacks_address_like(pattern: str, address: bytes) -> bool:
-    """Tell whether an interface of this name is missing, or has no address of the same family and scope."""
-    links = {number for number, name in socket.if_nameindex() if fnmatchcase(name, pattern)}
-    equipped = {entry.link for entry in rtnetlink.addresses() if _kind(entry.address) == _kind(address)}
-    return not links or not links <= equipped
 
 
 def _kind(address: bytes) -> tuple[int, bool]:

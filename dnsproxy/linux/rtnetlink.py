@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import DONE, DUMP, ERROR, Request, attribute, text_of
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire.addresses import unmapped
 
 if TYPE_CHECKING:
@@ -51,7 +50,6 @@ _RT_TABLE_LOCAL, _RTPROT_STATIC, _LOOPBACK_LINK = 255, 4, 1
 _SOL_NETLINK, _NETLINK_GET_STRICT_CHK = 270, 12
 
 
-@new_fields_from("kind")
 class Link(NamedTuple):
     """A network interface. Other interfaces are given by their number, and 0 means none."""
 

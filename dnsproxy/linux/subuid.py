@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pwd
 import re
-import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -14,11 +13,6 @@ if TYPE_CHECKING:
 
 FILE: Final = Path("/etc/subuid")
 _NO_ID: Final = 0xFFFF_FFFF
-
-
-def are_usable() -> bool:
-    """Tell whether this machine has the program that gives users their subordinate IDs."""
-    return shutil.which("newuidmap") is not None
 
 
 def ranges_of(uids: Iterable[int], *, without: Iterable[int] = ()) -> tuple[range, ...]:

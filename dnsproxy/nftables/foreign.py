@@ -24,10 +24,10 @@ from dnsproxy.nftables.evaluation import (
     REDIRECTED,
     RETURN,
     UNSEEN,
+    Packet,
     Position,
     Run,
 )
-from dnsproxy.nftables.evaluation import Packet as Packet  # noqa: PLC0414
 from dnsproxy.nftables.foreign_table import Data, Table, constant
 from dnsproxy.nftables.messages import GET_CHAINS, GET_TABLES, is_our_chain
 from dnsproxy.nftables.xtables import INVALID, NEW

@@ -60,16 +60,6 @@ def matches(name: str, revision: int, options: bytes, facts: Facts) -> bool | No
     return None
 
 
-def is_newly_understood(name: str, revision: int, options: bytes, facts: Facts) -> bool:
-    """Tell whether release 0.7.0 doubted or misread a match."""
-    if (name, revision) != ("conntrack", 3):
-        return False
-    if facts.state == INVALID:
-        return True
-    (flags,) = struct.unpack_from("=H", options, _CONNTRACK_FLAGS_AT)
-    return bool(flags & _DIRECTION)
-
-
 def _conntrack(options: bytes, facts: Facts) -> bool | None:
     flags, inverted, states = struct.unpack_from("=3H", options, _CONNTRACK_FLAGS_AT)
     if flags & ~(_STATE_ALIAS | _DIRECTION) != _STATE:  # it compares more than the state and the direction

@@ -86,8 +86,6 @@ def load(
     server_names: bool = False,
     read_list: ListReader | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
-    denied_stars: bool = False,
-    tolerant_lists: bool = False,
 ) -> tuple[EndpointTable, Policy]:
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
@@ -97,13 +95,7 @@ def load(
     Files that an earlier load has `parsed` are not parsed again, unless they have changed.
     `denied_stars` and `tolerant_lists` are passed to `ListFiles`.
     """
-    parser = FileParser(
-        parsed,
-        server_names=server_names,
-        read_list=read_list,
-        denied_stars=denied_stars,
-        tolerant_lists=tolerant_lists,
-    )
+    parser = FileParser(parsed, server_names=server_names, read_list=read_list)
     content = joined(parser.parse(texts, Budget()), lenient=lenient)
     return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
 

@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from dnsproxy.proxy.events import Event
     from dnsproxy.rules.checks import GrantsByName
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.peers import Connections
     from dnsproxy.rules.policy import Policy, Verdict, View
-    from dnsproxy.rules.statements import Grant
     from dnsproxy.sandbox.record import Record
     from dnsproxy.sandbox.sockets import Address
     from dnsproxy.wire.addresses import Network

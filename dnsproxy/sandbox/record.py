@@ -9,7 +9,6 @@ from socket import IPPROTO_UDP
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dnsproxy.proxy.events import ConnectionEvent, RequestEvent, ResponseEvent
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire.message import NXDOMAIN
 
 if TYPE_CHECKING:
@@ -38,7 +37,6 @@ class Refusal(Enum):
 WRONG_NAMES = (Refusal.TLS_NAME, Refusal.HTTP_HOST)
 
 
-@new_fields_from("checked")
 class Connection(NamedTuple):
     """A packed address, an IANA protocol and a port, with the TLS name or else the names that led there."""
 

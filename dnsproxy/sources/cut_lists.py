@@ -32,9 +32,8 @@ class CutList(NamedTuple):
 class ListGuard:
     """Reads the lists of one load, and compares each with its version in the statements that are in force."""
 
-    def __init__(self, in_force: Iterable[Statement], *, holds: bool, tolerant: bool) -> None:
+    def __init__(self, in_force: Iterable[Statement], *, holds: bool) -> None:
         self.cut: dict[str, CutList] = {}  # by path
-        self._tolerant = tolerant
         self._holds = holds
         # A list can stand under `deny` and under another key, and has other names in each case.
         self._former: dict[str, dict[bool, ListTable]] = {}
@@ -46,12 +45,12 @@ class ListGuard:
 
     def read(self, policy_file: str, path: str) -> str:
         """Return the text of a list, or its former text if the new one is held back."""
-        text = list_files.read(policy_file, path, tolerant=self._tolerant, may_be_empty=True)
+        text = list_files.read(policy_file, path, may_be_empty=True)
         for denies, former in self._former.get(path, {}).items():
             if text == former.text or _size(former) < _LONG_LIST:
                 continue
             try:
-                table = read_table(path, text, denies=denies, tolerant=self._tolerant)
+                table = read_table(path, text, denies=denies)
             except DocumentError:
                 continue  # The parser reports this, unless the entry has moved to another key.
             self._new_tables.append(table)

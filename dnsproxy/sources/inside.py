@@ -6,7 +6,6 @@ import socket
 from ipaddress import IPv6Network
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.defaults import Behaviour
 from dnsproxy.linux import interfaces, rtnetlink
 from dnsproxy.wire.addresses import from_text, is_public
 
@@ -27,9 +26,7 @@ def inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
 
 
 def read_inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
-    """Return the present prefixes of the inside interfaces, if the settings' `defaults` ask for that."""
-    if not config.has(Behaviour.INSIDE_PREFIXES):
-        return ()
+    """Return the present prefixes of the inside interfaces."""
     # The clients of this firewall are only pods or containers.
     if config.firewall.has_clients and not config.firewall.inside:
         return ()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def read(policy_file: str, path: str, *, tolerant: bool = False, may_be_empty: bool = False) -> str:
+def read(policy_file: str, path: str, *, may_be_empty: bool = False) -> str:
     """Return the text of a list. DocumentError if it is not a complete file below the policy's directory.
 
     With `tolerant`, an octet that is not UTF-8 spoils only its own line.
@@ -27,7 +27,7 @@ def read(policy_file: str, path: str, *, tolerant: bool = False, may_be_empty: b
         raise DocumentError.of(path, "is a link that leads out of the policy's directory: copy it there")
     if files.is_missing(Path(path)):
         raise DocumentError.of(path, "does not exist: create it, or remove its entry")
-    text = files.read_text(Path(path), lists.MAX_SIZE, errors="replace" if tolerant else "strict")
+    text = files.read_text(Path(path), lists.MAX_SIZE, errors="replace")
     if not may_be_empty:
         refuse_empty(path, text)
     return text

@@ -51,7 +51,6 @@ class Coverage(NamedTuple):
 
     users: Mapping[int, str]
     containers: bool = False
-    subordinate_ids: bool = False
 
 
 def users_with_policy(endpoints: EndpointTable, policy: Policy) -> dict[int, str]:

@@ -20,7 +20,6 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.defaults import Behaviour
 from dnsproxy.errors import Problem
 from dnsproxy.linux import cgroups, ip_filter, nss, resolved_copy, subuid, systemd
 from dnsproxy.rules.endpoints import Caveat, EndpointTable
@@ -105,7 +104,6 @@ class LocalEndpoints:
 
     def __init__(self, config: Config | None = None) -> None:
         self._has_containers = config is not None and config.docker is not None
-        self._counts_subordinates = config is not None and config.has(Behaviour.SUBORDINATE_IDS)
         self._subordinates: Mapping[str, tuple[range, ...]] = {}  # by the key of the endpoint
         self._prepared: dict[frozenset[Endpoint], Mapping[str, tuple[range, ...]]] = {}  # see `prepare`
         self._uids: Mapping[str, int | None] = {}  # by the names in the documents
@@ -152,8 +150,6 @@ class LocalEndpoints:
         return tuple(User(name, self._uids.get(name, uid)) for name, uid in endpoint.users)
 
     def _look_up_subordinates(self, endpoints: Sequence[Endpoint]) -> dict[str, tuple[range, ...]]:
-        if not self._counts_subordinates:
-            return {}
         present = [replace(endpoint, users=self._users(endpoint)) for endpoint in endpoints]
         return subordinate_ids(present)
 
@@ -179,7 +175,7 @@ class LocalEndpoints:
             subordinates = await asyncio.to_thread(self._look_up_subordinates, endpoints)
             if endpoints == list(self._completed):  # Otherwise a reload has brought newer ones meanwhile.
                 self._subordinates = subordinates
-            coverage = Coverage(users_with_policy, self._has_containers, self._counts_subordinates)
+            coverage = Coverage(users_with_policy, self._has_containers)
             # Asking systemd is expensive, so it is done only if one of these cheap signs has changed.
             # `period` changes by itself when a recheck is due.
             helpers = _shared_resolvers(), os.access(_SYSTEM_BUS, os.F_OK)
@@ -264,7 +260,6 @@ def findings(endpoint: Endpoint, coverage: Coverage) -> list[Finding]:
         found.append(Caveat(f"lists the unknown user {name!r}", UNKNOWN_USER_FIX, gap=True))
     if endpoint.users:
         found += _caveats_of_users(endpoint.users[0].name, resolvers)
-        found += subordinate_remarks(endpoint.uids, coverage)
     return list(dict.fromkeys(found))
 
 
@@ -289,22 +284,11 @@ def _name_servers() -> list[str]:
     return servers
 
 
-def subordinate_remarks(uids: Sequence[int], coverage: Coverage) -> Iterator[Remark]:
-    """Yield a remark if users can take other IDs, which the settings do not count as theirs."""
-    if not coverage.subordinate_ids and subuid.are_usable() and subuid.ranges_of(uids):
-        yield Remark(
-            f"has users whose programs leave its policy with an ID from {subuid.FILE}, as under Podman",
-            'set `defaults: "0.5.0"` in the settings, and restart the daemon',
-        )
-
-
 def _resolv_conf_remarks(unit: str, shown: Properties, running: Mapping[str, str]) -> Iterator[Remark]:
     """Yield a remark if a service sees a copy of systemd-resolved's files that is not kept up to date."""
     problem = f"has {unit}, whose resolv.conf does not follow the host's while it runs"
     mounts = _mounts(shown)
-    if RESOLVED_FOLDER / "stub-resolv.conf" in mounts:  # The drop-ins of 0.4.0 mount the single files.
-        yield Remark(problem, f"run `dnsproxy init unit {unit}`, and the steps that it prints")
-    elif mounts.get(RESOLVED_FOLDER) == resolved_copy.COPY:
+    if mounts.get(RESOLVED_FOLDER) == resolved_copy.COPY:
         is_running = any(unit in (name, template_of(name)) for name in running)
         if is_running and resolved_copy.UNIT not in running:
             yield Remark(problem, f"run `systemctl start {resolved_copy.UNIT}`")

@@ -43,8 +43,3 @@ def with_comment(document: str, file: Path) -> str:
     if re.search(r"[\s#]", location):  # The language server would cut the path there.
         location = "../schemas/documents.json"
     return document.replace("\napiVersion:", f"\n{_COMMENT}{location}\napiVersion:", 1)
-
-
-def without_comments(text: str) -> str:
-    """Return a text without the comments that name a schema, as releases before 0.5.0 wrote it."""
-    return re.sub(rf"(?m)^{re.escape(_COMMENT)}.*\n", "", text)

@@ -9,7 +9,6 @@ import pytest
 from helpers.patience import wait_for
 from helpers.router import sites
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = pytest.mark.kernel
 

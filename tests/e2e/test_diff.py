@@ -11,7 +11,6 @@ from helpers.patience import wait_for
 from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import site
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(120)]
 
@@ -138,7 +137,7 @@ def test_all_that_newly_fails_was_listed_and_nothing_lost_still_passes(place, se
 
 def test_exit_codes_with_a_list_a_saved_policy_and_the_warm_up(place):
     # Older defaults miss short connections, so there a name of the warm-up has to count as used.
-    place.amend(defaults=LATEST, policy={"saved": "saved"}, warm_up={"interval": 5})
+    place.amend(policy={"saved": "saved"}, warm_up={"interval": 5})
     (place.directory / "saved").mkdir()
     (place.directory / "saved/other.yaml").write_text(native("other", "c.two.test"))
     for directory in place.policies, place.new:

@@ -20,7 +20,6 @@ from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import mac_of, site
 from releases.scenario import HERE as RELEASES
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -54,7 +53,7 @@ def place():
     with site() as place, place.serve(80) as plain, place.serve(443) as secure:
         place.listeners = {80: plain, 443: secure}
         place.client.address("router", "10.1.0.6/24")
-        place.write("", defaults=LATEST, firewall={"inside": ["client", "other"]})
+        place.write("", firewall={"inside": ["client", "other"]})
         (place.policies / "endpoints.yaml").unlink()
         (place.directory / "new").mkdir()
         place.nsd({"test": ZONE})

@@ -15,7 +15,6 @@ from helpers.router import sites
 from helpers.router.firewall_world import control_group
 from helpers.router.home import document
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = pytest.mark.kernel
 
@@ -129,7 +128,6 @@ def test_doctor_does_not_advise_our_firewall_for_a_recipe(site, recipe, guide):
 def test_doctor_warns_if_a_host_that_its_sets_restrict_asks_another_server(site, resolve_line):
     site.nsd({"example.com": ZONE})
     set_up(site, RESTRICT, guide=RELEASED)
-    site.amend(defaults=LATEST)
     policy = document(
         "EgressPolicy",
         "updates",

@@ -25,7 +25,6 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router.browser import chromium, firefox, log_in
 from helpers.router.sites import POLICY, open_connection, site
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.wire import names
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
@@ -106,7 +105,7 @@ def test_the_sample_host_has_whole_names_and_a_way_to_audit_mode_that_works():
 def test_an_address_under_the_users_rules_gets_an_nftables_rule_to_copy():
     sample = Path(__file__).parents[2] / "config/host"
     with site() as made, made.serve(), chromium(made) as browser:
-        made.write((sample / "policies.d/names.yaml").read_text(), defaults=LATEST)
+        made.write((sample / "policies.d/names.yaml").read_text())
         made.router.run("nft", "-f", str(sample / "rules.nft"))
         made.start()
         page = log_in(made, browser)

@@ -13,7 +13,6 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.home import ask, connects, document
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = pytest.mark.kernel
 
@@ -150,7 +149,7 @@ def inotify_overflows(site):
     ],
 )
 def test_each_kind_of_event_is_handled_after_a_fault(site, fault):
-    site.write(policy(0, 1, 2), defaults=LATEST, upstream={"timeout": 5.0})
+    site.write(policy(0, 1, 2), upstream={"timeout": 5.0})
     site.start()
     for number in (0, 1):
         look_up(site, number)
@@ -175,7 +174,7 @@ def test_each_kind_of_event_is_handled_after_a_fault(site, fault):
 
 @pytest.mark.parametrize("firewall", [{}, {"inside": ["client", "other"]}], ids=["sets only", "inside"])
 def test_a_start_without_the_state_keeps_the_elements_of_allowed_names(site, firewall):
-    site.write(policy(0, 1, mode="sets"), defaults=LATEST, firewall=firewall)
+    site.write(policy(0, 1, mode="sets"), firewall=firewall)
     site.start()
     for number in (0, 1):
         look_up(site, number)
@@ -202,7 +201,7 @@ def test_a_set_that_is_too_small_is_filled_again_after_a_load_of_the_rules(site)
 
 @pytest.mark.parametrize("firewall", [{}, {"inside": ["client", "other"]}], ids=["sets only", "inside"])
 def test_a_boot_with_saved_rules_does_not_reopen_an_address_that_has_ended(site, firewall):
-    site.write(policy(0, 1, mode="sets"), defaults=LATEST, firewall=firewall)
+    site.write(policy(0, 1, mode="sets"), firewall=firewall)
     site.start()
     for number in (0, 1):
         look_up(site, number)
@@ -219,7 +218,7 @@ def test_a_boot_with_saved_rules_does_not_reopen_an_address_that_has_ended(site,
 def test_connections_and_limits_count_again_after_a_failed_scan(site):
     zombies = {"per_endpoint": 2, "grace": 0}
     cache = {"minimum_ttl": 1, "maximum_ttl": 1, "renew": False}
-    site.write(policy(0, 1, 2, 3), defaults=LATEST, cache=cache, zombies=zombies)
+    site.write(policy(0, 1, 2, 3), cache=cache, zombies=zombies)
     load(site, RULES.replace("ct state established accept", ""))  # The kernel now tracks no connections.
     site.start()
     look_up(site, 0)

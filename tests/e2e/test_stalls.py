@@ -13,7 +13,6 @@ from helpers.router.local_programs import documents
 from helpers.router.unit_site import ALICE_ID, look_up, policies, unit_site
 from helpers.users import as_another_user
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = pytest.mark.kernel
 
@@ -61,7 +60,6 @@ def test_a_stalled_log_stops_no_answer_and_no_handover():
 
 def test_a_stalled_directory_of_users_stops_no_answer(tmp_path):
     with unit_site(tmp_path, started=False) as site:
-        site.amend(defaults=LATEST)
         site.router.run("nft", "table ip mine { set open { type ipv4_addr; }; }")
         entry = {"matchName": "alice.test", "set": "ip#mine#open"}
         (site.policies / "policy.yaml").write_text(policies(alice={"allow": [entry]}))

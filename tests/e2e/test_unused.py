@@ -11,7 +11,6 @@ from helpers.router.home import home as make_home
 from helpers.router.sites import POLICY, numbered, open_connection, site
 from helpers.router.unit_site import look_up
 
-from dnsproxy.defaults import LATEST
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(120)]
 
@@ -29,7 +28,7 @@ def show(home, *options):
 
 def test_lookups_and_connections_count_but_not_the_warm_up():
     with make_home() as home:
-        home.apply(APP, defaults=LATEST, warm_up={"interval": 5})
+        home.apply(APP, warm_up={"interval": 5})
         wait_for(lambda: home.admin("GET", "/v1/lookups?endpoint=app"), "the warm-up")
         wait_for(lambda: len(listed(home)) == 3, "a second of watching")
         wait_for(lambda: connects(home.app, BY_UPSTREAM), "the address of the warm-up")
@@ -81,7 +80,6 @@ use_watcher.LONGEST_TICK = float("inf")
         entries = "n1.test:443, n2.test:443, 192.0.2.1:22"
         place.write(
             POLICY.replace('"*.open.test:443/TCP"', entries),
-            defaults=LATEST,
             firewall={"inside": ["client", "other"]},
         )
         place.nsd({"test": numbered(3)})

@@ -8,7 +8,6 @@ from e2e.test_firewall import reaches
 from helpers.patience import wait_for
 from helpers.router import sites
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.firewall import rule_lines
 from dnsproxy.install import setups, switching
 from dnsproxy.nftables import nflog

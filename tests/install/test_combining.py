@@ -10,7 +10,6 @@ import pytest
 from helpers.variants import exhaustive_after
 
 from dnsproxy.cli import init
-from dnsproxy.defaults import LATEST
 from dnsproxy.install import dnsmasq, setups
 from dnsproxy.install.setups import DYNDNS_UNIT, PASSWORD, POLICIES, PROXY_UNIT, SETTINGS
 from dnsproxy.sources import inputs

@@ -9,7 +9,6 @@ from system.box import wait_for
 from system.docker import Docker, Podman
 from system.image import BUSYBOX, busybox_image
 
-from dnsproxy.defaults import LATEST
 
 FILTER = "/run/filter.sock"
 # `firewall.host` tells the daemon from other programs by this.
@@ -29,7 +28,6 @@ class Host:
         self.engine = Docker(box, **engine) if kind == "docker" else Podman(box)
         self.engine("load", "--input", busybox_image())
         self.settings = {
-            "defaults": LATEST,
             "docker": {"host": f"unix://{FILTER}"} if filtered else {},
             "listen": ["127.0.0.1:5300"],
             "upstream": {"servers": [internet.DNS]},

@@ -11,7 +11,6 @@ from system.docker import Docker
 from system.image import BUSYBOX, busybox_image
 from system.internet import BAD, GOOD
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.rules.units import slice_path
 
 ADMIN = "curl -s --unix-socket /run/dnsproxy/admin.sock"

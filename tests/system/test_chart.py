@@ -31,7 +31,6 @@ from system.pods import (
 )
 from system.released import TAG, released_chart, released_image
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.state.journal import Batch
 from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text

@@ -10,7 +10,6 @@ from system.pods import TREE
 from system.released import released_chart
 
 from dnsproxy import config
-from dnsproxy.defaults import LATEST
 from dnsproxy.dyndns import detect, models
 
 CHART = TREE / "config/helm/dnsproxy"

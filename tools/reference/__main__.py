@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from dnsproxy.cli.root import cli
-from tools.reference import defaults, documents, host_rules, options, settings
+from tools.reference import documents, host_rules, options, settings
 
 TREE = Path(__file__).resolve().parents[2]
 
@@ -22,7 +22,6 @@ def main() -> None:
         "dnsproxy/schemas/settings.json": json.dumps(settings.schema(), indent=2) + "\n",
         "dnsproxy/schemas/documents.json": json.dumps(documents.schema(), indent=2) + "\n",
         "docs/configuration.md": settings.with_tables(_read("docs/configuration.md")),
-        "docs/compatibility.md": defaults.with_table(_read("docs/compatibility.md")),
         "docs/options.md": options.page(cli),
         **host_rules.files(),
         "config/sidecar.yaml": host_rules.sidecar(_read("config/sidecar.yaml")),

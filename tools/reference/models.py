@@ -29,7 +29,7 @@ _INPUTS: dict[str, Schema] = {
     "_sets": {"type": ["string", "array"], "items": {"type": "string"}},
 }
 # The models' docstrings are for contributors, and their examples are parts of error messages.
-# With `default`, an editor would complete a section with all its values, which would override `defaults`.
+# With `default`, an editor would complete a section with all its values, although some depend on others.
 _DROPPED = {"$defs", "title", "description", "default", "examples", "propertyNames"}
 
 

@@ -6,13 +6,11 @@ import json
 import re
 import sys
 from fnmatch import fnmatchcase
-from itertools import pairwise
 from operator import attrgetter
 
 from pydantic import BaseModel
 
 from dnsproxy.config import REMOVED, Config, SocketAddress
-from dnsproxy.defaults import BY_VERSION, LATEST
 from tools.reference.models import HEADER, Schema, also_accept, described, read_descriptions, structure
 
 DESCRIPTIONS = read_descriptions("settings.yaml")
@@ -34,10 +32,9 @@ def schema() -> Schema:
     for key, node in nodes.items():
         text = DESCRIPTIONS[key]
         if "properties" not in node:
-            text += f"\n\nDefault: {_defaults_text(key, history=True)}."
+            text += f"\n\nDefault: {_defaults_text(key)}."
         node.update(described(text))
         _accept_lenient_forms(node)
-    nodes["defaults"]["enum"] = [*reversed(BY_VERSION), None]
     for (*section, key), instead in REMOVED.items():
         parent = nodes[section[0]] if section else root
         message = f"This setting no longer has any effect: {instead}."
@@ -67,7 +64,7 @@ def with_tables(page: str) -> str:
             if any(fnmatchcase(key, pattern) for pattern in marks[1].split()):
                 unlisted.remove(key)
                 meaning = DESCRIPTIONS[key].replace("(configuration.md#", "(#").replace("|", r"\|")
-                lines.append(f"| `{key}` | {_defaults_text(key, history=False)} | {meaning} |")
+                lines.append(f"| `{key}` | {_defaults_text(key)} | {meaning} |")
         return "\n".join([*lines, "", "<!-- end -->"])
 
     page = _TABLE.sub(table, page)
@@ -77,34 +74,16 @@ def with_tables(page: str) -> str:
     return page
 
 
-def _defaults_text(key: str, *, history: bool) -> str:
-    """Return the recommended value of a setting, and with `history` its values under older `defaults`."""
-    if key == "defaults":
-        return f'`"{LATEST}"` in a new installation; `null` if it is left out'
-    describe = _history if history else _latest
-    text = describe(key, cluster=False)
-    if "." in key and (in_cluster := describe(key, cluster=True)) != text:
+def _defaults_text(key: str) -> str:
+    """Return the default of a setting."""
+    text = _as_code(_default(key, cluster=False))
+    if "." in key and (in_cluster := _as_code(_default(key, cluster=True))) != text:
         text += f"; in a cluster {in_cluster}"
     return text
 
 
-def _latest(key: str, *, cluster: bool) -> str:
-    return _as_code(_default(key, LATEST, cluster=cluster))
-
-
-def _history(key: str, *, cluster: bool) -> str:
-    value = _default(key, LATEST, cluster=cluster)
-    text, changes = _as_code(value), []
-    for newer, older in pairwise(reversed(BY_VERSION)):
-        former = _default(key, older, cluster=cluster)
-        if former != value:
-            changes.append(f'{_as_code(former)} before `defaults: "{newer}"`')
-        value = former
-    return f"{text} ({', '.join(changes)})" if changes else text
-
-
-def _default(key: str, version: str, *, cluster: bool = False) -> object:
-    written: dict[str, object] = {"defaults": version}
+def _default(key: str, *, cluster: bool = False) -> object:
+    written: dict[str, object] = {}
     if cluster:
         written["kubernetes"] = {}
     if section := key.rpartition(".")[0]:

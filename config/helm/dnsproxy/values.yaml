@@ -32,10 +32,6 @@ agent:
   # Settings of the daemon (docs/configuration.md), which override those of the chart. For example,
   # {kubernetes: {unknown: allow}} leaves new pods unrestricted while their node's agent is down.
   settings: {}
-  # The version whose default settings apply (docs/helm.md). Defaults to the version that was first
-  # installed. `helm template` cannot detect that and assumes 0.2.0, so if you use it for a new
-  # installation, set the current version here.
-  defaults: ""
   # The port on each node for metrics and the probes, without authentication. Set 0 to disable it;
   # each probe then starts a process.
   metricsPort: 9353

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.diagnosis import firewall_commands, other_firewalls
 from dnsproxy.firewall.arrivals import ARRIVAL, DIRECT, SENT_BY_CLIENTS, SENT_BY_HOST, Way, way_of
@@ -25,7 +24,7 @@ from dnsproxy.firewall.elements import PROTOCOLS
 from dnsproxy.firewall.maps import ARRIVED, SENT, WAY_SECONDS
 from dnsproxy.firewall.settings import HOST_INTERFACE
 from dnsproxy.linux import interfaces
-from dnsproxy.nftables.foreign import Packet
+from dnsproxy.nftables.evaluation import Packet
 from dnsproxy.observe.losses import ASK_FOR_POD, Loss
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -182,10 +181,7 @@ class ArrivalWatch:
         if has_pods and not (blocker.certain if blocker else _lacks_address(firewalls, interface, queries)):
             command = ASK_FOR_POD
         if has_pods and not settings.transparent_ports:
-            cause += (
-                " (if that is a NetworkPolicy, set firewall.transparent, "
-                f"or the chart's value agent.defaults={LATEST}, which includes it)"
-            )
+            cause += " (if that is a NetworkPolicy, set firewall.transparent)"
         transports, versions = frozenset([PROTOCOLS[way.protocol].upper()]), frozenset([way.version])
         return Loss(interface, transports, versions, cause, command, bool(managed))
 

@@ -20,7 +20,7 @@ from dnsproxy.explain.diagnosis.other_firewalls import TRANSPORTS, samples
 from dnsproxy.firewall.elements import VERSIONS
 from dnsproxy.firewall.settings import HOST_INTERFACE
 from dnsproxy.linux import interfaces
-from dnsproxy.nftables.foreign import Packet
+from dnsproxy.nftables.evaluation import Packet
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:

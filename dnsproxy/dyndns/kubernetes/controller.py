@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from dnsproxy.defaults import Behaviour
 from dnsproxy.dyndns import plan
 from dnsproxy.dyndns.detect import Detector
 from dnsproxy.dyndns.documents import Documents, Domain, Missing, PasswordPlace
@@ -85,10 +84,8 @@ class Controller:
         self.sync = make_sync(
             config,
             self._notes,
-            make_provider(config, may_send=lease.is_held),
-            detector=SharedDetector(
-                Detector(stable_ipv6=config.has(Behaviour.DYNDNS_STABLE_IPV6)), self._on_new_address
-            ),
+            make_provider(may_send=lease.is_held),
+            detector=SharedDetector(Detector(), self._on_new_address),
             read_password=self._secrets.read,
             clocks=self._clocks,
             in_thread=self._in_thread,

@@ -30,10 +30,3 @@ class Evidence(NamedTuple):
         """Return the text with its label in front."""
         labels = _TERMINAL_LABELS if for_terminal else _LABELS
         return f"{labels.get(self.kind, self.kind):{INDENT - 1}} {self.text}"
-
-    @classmethod
-    def from_line(cls, line: str) -> Evidence:
-        """Read a line from a daemon before 0.6.0, which sends no kinds."""
-        label = line[:INDENT].strip()
-        kinds = {known: kind for kind, known in _LABELS.items()}
-        return cls(kinds.get(label, label), line[INDENT:])

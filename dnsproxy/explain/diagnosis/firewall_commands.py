@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from ipaddress import IPv4Interface, IPv6Interface
 
-    from dnsproxy.nftables.foreign import Packet
+    from dnsproxy.nftables.evaluation import Packet
     from dnsproxy.wire.addresses import Network
 
 # Calico moves its own rules back to the top, so only its setting lasts.

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.compiled import Flow, GrantsOf, Port
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.peers import Access, Connections, Rule
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.rules.statements import Grant
 
 ChecksByPort: TypeAlias = "Mapping[int, Sequence[Check]]"
 

@@ -6,7 +6,6 @@ import re
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy._moved import moved_names
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:
@@ -46,6 +45,3 @@ def policy_name(pod: Endpoint, content: object) -> str:
     app = labels.get("app.kubernetes.io/name") or labels.get("app") or pod.name
     digest = blake2b(ascii((labels, content)).encode(), digest_size=3).hexdigest()
     return f"learned-{re.sub('[^a-z0-9]', '-', app.lower())}-{digest}"
-
-
-__getattr__ = moved_names(__name__, "explain.released", "head")

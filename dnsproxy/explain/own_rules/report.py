@@ -22,7 +22,6 @@ class Fault(NamedTuple):
     subject: str
     message: str
     fix: str
-    is_newly_detected: bool = False  # Release 0.7.0 missed it, so it fails no command with older defaults.
     is_avoidable: bool = False  # The endpoint may send other packets that pass, so it fails no command.
 
 
@@ -50,7 +49,7 @@ class Judgement(NamedTuple):
     only_version: int = 0  # Its addresses all have this IP version, and the other one may be open.
     log_prefix: str = ""  # with which its table reports to our log group, so that nothing is recorded
     lacks_listener: bool = False  # It is another machine, and the proxy listens only on loopback.
-    lacks_rules: bool = False  # It depends on named sets that no rule uses. Older defaults never say so.
+    lacks_rules: bool = False  # It depends on named sets that no rule uses.
 
     @property
     def restricts(self) -> bool:

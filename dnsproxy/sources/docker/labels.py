@@ -12,7 +12,6 @@ from dnsproxy.rules import containers, documents, spelling
 from dnsproxy.rules.containers import ALLOW, CHECK_NAMES, DENY, DENY_PLACE, MODE, PLACE, SOURCE, split
 from dnsproxy.rules.readers import statements
 from dnsproxy.sources.docker.hosts import with_fixed_names
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.util.yamldoc import Document, check, parse
 
 if TYPE_CHECKING:
@@ -25,7 +24,6 @@ _MOST_ERRORS: Final = 5  # that are reported for one container
 _EVERYTHING: Final[list[object]] = ["*", "0.0.0.0/0", "::/0"]
 
 
-@new_fields_from("extra_hosts")
 class PolicyLabels(NamedTuple):
     """Our labels on a container: the user's, and the keys of the image's. Equal ones share a policy."""
 

@@ -16,7 +16,6 @@ from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.endpoints import Caveat, OtherPorts
 from dnsproxy.sources.docker.objects import DEFAULT_NETWORK, FOREIGN_MODES, Network
 from dnsproxy.util import resolver_file
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text, inside, to_text
 
@@ -35,7 +34,6 @@ SET_DNS: Final = (
 )
 
 
-@new_fields_from("ports")
 class Host(NamedTuple):
     """The interfaces by number, the packed addresses, the servers in resolv.conf, and the bridges' ports."""
 

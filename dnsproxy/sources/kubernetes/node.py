@@ -20,7 +20,6 @@ from dnsproxy.linux import interfaces, libc, rtnetlink, veths
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.sources.kubernetes.interfaces import USUAL_INTERFACES, arrives_by, avoiding, pattern_of
 from dnsproxy.sources.kubernetes.objects import Pod, packed
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire.addresses import from_text, to_text
 
 if TYPE_CHECKING:
@@ -34,7 +33,6 @@ _FAR_AWAY: Final = from_text("1.0.0.0"), from_text("2400::")  # to find the defa
 _EBPF: Final = {"cilium_host": "Cilium", "bpfin.cali": "Calico's eBPF data plane"}
 
 
-@new_fields_from("before_boot")
 class Attachment(NamedTuple):
     """A network of a pod, as the container runtime has noted it. `interfaces` are those on the node."""
 
@@ -45,7 +43,6 @@ class Attachment(NamedTuple):
     before_boot: bool = False
 
 
-@new_fields_from("uplinks")
 class Survey(NamedTuple):
     """What the node looks like now. `local_dns` are the addresses of NodeLocal DNSCache.
 

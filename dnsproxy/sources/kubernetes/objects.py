@@ -11,7 +11,6 @@ from dnsproxy.kube.events import Reference
 from dnsproxy.rules import spelling
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.util.sharing import share
-from dnsproxy.util.tuples import new_fields_from
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
@@ -58,7 +57,6 @@ class Node(NamedTuple):
     ready: bool
 
 
-@new_fields_from("ports")
 class Service(NamedTuple):
     """A Service; `addresses` are its cluster IPs.
 
@@ -82,7 +80,6 @@ class Service(NamedTuple):
         return f"{self.namespace}/{self.name}"
 
 
-@new_fields_from("hostnames")
 class Backends(NamedTuple):
     """An EndpointSlice; `service` is `namespace/name`."""
 

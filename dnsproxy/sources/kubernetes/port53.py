@@ -26,15 +26,14 @@ _DNS_APPS: Final = frozenset({"kube-dns", "node-local-dns"})  # values of the la
 
 def open_port_53(statement: Statement, groups: Groups) -> None:
     """Add a connection rule for each DNS rule of a statement that does not limit the names of queries."""
-    # Before the defaults of 0.5.0 (`as_in_cilium`), a statement with any names got no such rules.
-    if statement.has_names and (not groups.as_in_cilium or _limits_queries(statement)):
+    if statement.has_names and (_limits_queries(statement)):
         return
     for dns in statement.dns_rules:
         ports = tuple(ports for ports in dns.ports or () if ports.first == ports.last == DNS_PORT)
         peers = _without_usual_dns(dns.peers, groups)
         if ports and dns.everything is not None and peers != NOBODY:
             rule = replace(dns.everything, text=str(peers))
-            statement.opened.append(Access(rule, ports, peers, repeats_dns_rule=groups.as_in_cilium))
+            statement.opened.append(Access(rule, ports, peers, repeats_dns_rule=True))
 
 
 def _limits_queries(statement: Statement) -> bool:

@@ -21,7 +21,6 @@ from pathlib import Path
 
 import yaml
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.demo.lab import Lab
 from helpers.commands import program
 from helpers.guides.guide_end import assert_ends_well

@@ -9,7 +9,6 @@ from helpers.router.sites import ask_admin
 from system.box import wait_for
 from system.dyndns.provider import AUTHORITY, PASSWORD, RESOLVER, ZONE
 
-from dnsproxy.defaults import LATEST
 from dnsproxy.dyndns.pacing import FAMILY_WAIT, SECOND_LOOK
 
 NETWORK4, NETWORK6 = "84.130.17.", "2003:c8::"
@@ -47,7 +46,6 @@ class Customer:
         """)
         self._set_addresses(ipv4(20), ipv6(20))
         settings = {
-            "defaults": LATEST,
             "listen": ["127.0.0.1:337"],
             "policy": {"directory": "policies"},
             "state": {"directory": "state"},

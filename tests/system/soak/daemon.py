@@ -12,11 +12,9 @@ from system.soak.model import GRACE, LEASE, MOVING_SERVER, MOVING_ZONE, Timeline
 from system.soak.network import INSIDE
 
 from dnsproxy.cli.client import Admin
-from dnsproxy.defaults import LATEST
 from dnsproxy.errors import DnsproxyError, WrongError
 
 SETTINGS = {
-    "defaults": LATEST,
     "listen": ["0.0.0.0:53", "[::]:53"],
     "firewall": {"inside": INSIDE},
     "upstream": {"attempt": 1.0, "routes": {MOVING_ZONE: ["{}:{}".format(*MOVING_SERVER)]}},

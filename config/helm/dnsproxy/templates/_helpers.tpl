@@ -22,6 +22,9 @@ labels:
 {{- /* A colon before the last slash is a port. After `@sha256`, the tag is the digest. */ -}}
 {{- if regexMatch ":[^/@]*$" .Values.image.repository }}
 {{- fail (printf "image.repository %q must not contain a tag: move it to image.tag" .Values.image.repository) }}
+{{- end }}
+{{- if regexMatch "^v?0\\.([0-9]|1[0-2])\\." (toString .Values.image.tag) }}
+{{- fail "this chart needs an image newer than 0.12: remove image.tag, or use the chart of that release" }}
 {{- end -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -35,8 +38,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- with .Values.agent.metricsPort }}
 {{- $_ := set $settings "metrics" (dict "listen" (printf "[::]:%d" (int .)) "public" true) }}
 {{- end }}
-{{- $defaults := include "dnsproxy.defaultSettings" . | fromYaml }}
-{{- $settings = mergeOverwrite $settings $defaults (deepCopy .Values.agent.settings) }}
+{{- $settings = mergeOverwrite $settings (deepCopy .Values.agent.settings) }}
 {{- if .Values.audit }}
 {{- $_ := set $settings.policy "enforcement" "audit" }}
 {{- end }}
@@ -135,26 +137,6 @@ containers:
 {{- end }}
 {{- end }}
 
-{{/* An agent removes its rules when its node is no longer selected, but one of release 0.2.0 does not. */}}
-{{- define "dnsproxy.refuseStrandedNodes" -}}
-{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-agent") }}
-{{- $pod := .spec.template.spec }}
-{{- if not (toJson $pod | contains "DNSPROXY_DAEMON_SET") }}
-{{- $narrower := false }}
-{{- range $label, $value := $.Values.agent.nodeSelector }}
-{{- $narrower = or $narrower (ne (dig "nodeSelector" $label "(none)" $pod) $value) }}
-{{- end }}
-{{- $tolerations := $.Values.agent.tolerations | default list }}
-{{- range $pod.tolerations }}
-{{- $narrower = or $narrower (not (or (has . $tolerations) (has (dict "operator" "Exists") $tolerations))) }}
-{{- end }}
-{{- if $narrower }}
-{{- fail "the 0.2.0 agents would leave their rules on nodes that are no longer selected: first upgrade with the previous agent.nodeSelector and agent.tolerations, wait for the rollout, then change them" }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-
 {{- /*
 A pod gets its settings twice: from the ConfigMap, which an operator may edit, and from its own template, which
 `kubectl rollout undo` restores. It uses the template's copy while the ConfigMap has the checksum of its own
@@ -175,10 +157,6 @@ revision-{{ sha256sum . | trunc 12 }}
 - name: config
   projected:
     sources:
-    {{- if regexMatch "^v?0\\.[234]\\." (toString .imageTag) }}
-    # This image ignores the template's copy. Its pod waits until the node has the right ConfigMap.
-    - configMap: {name: {{ .name }}, items: [{key: {{ include "dnsproxy.revisionKey" .settings }}, path: revision}]}
-    {{- end }}
     - configMap: {name: {{ .name }}}
 {{- end }}
 

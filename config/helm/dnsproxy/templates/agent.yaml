@@ -1,7 +1,6 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := list . "agent" }}
 {{- $settings := include "dnsproxy.agentSettings" . }}
-{{- include "dnsproxy.refuseStrandedNodes" . }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -46,8 +45,6 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "dnsproxy.metadata" $agent | nindent 2 }}
-  annotations:
-    dnsproxy/defaults: {{ include "dnsproxy.defaultsVersion" . | quote }}
 data:
   {{ include "dnsproxy.revisionKey" $settings }}: ""
   dnsproxy.yaml: |
@@ -57,11 +54,6 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   {{- include "dnsproxy.metadata" $agent | nindent 2 }}
-  {{- if not (or .Values.agent.defaults (fromYaml $settings).defaults (include "dnsproxy.seesCluster" .)) }}
-  annotations:
-    # The agents report this in an Event. Set agent.defaults to choose a version.
-    dnsproxy/assumed-defaults: {{ include "dnsproxy.defaultsVersion" . | quote }}
-  {{- end }}
 spec:
   selector:
     matchLabels:
@@ -85,7 +77,7 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}-agent
       {{- include "dnsproxy.nodePod" . | nindent 6 }}
-      {{- $volume := dict "name" (print .Release.Name "-agent") "settings" $settings "imageTag" .Values.image.tag }}
+      {{- $volume := dict "name" (print .Release.Name "-agent") "settings" $settings }}
       {{- include "dnsproxy.settingsVolume" $volume | nindent 6 }}
       - {name: cni, hostPath: {path: {{ quote .Values.agent.cniDirectory }}, type: DirectoryOrCreate}}
       {{- $networks := .Values.agent.cniConfigDirectory | default "/etc/cni/net.d" }}

@@ -10,10 +10,6 @@ Only the CRDs of enabled components are managed. None is part of the release, so
 
 Without a cluster to look at, nothing is rendered.
 */}}
-{{- /* Before 0.3.0 our CRDs had no signature. These are the checksums of their `spec.versions`. */}}
-{{- $unsigned := list
-  "a39242a36e4d097a" "34d19d49cfa45482" "c611d1a667202de8"
-  "38414dbd55c6dd12" "abdc1b26dd7c4b8f" "aee4a3bf0e8c9cb9" }}
 {{- $outdated := list }}
 {{- if and .Values.manageCRDs (include "dnsproxy.seesCluster" .) }}
 {{- range $path, $_ := .Files.Glob "crds/*.yaml" }}
@@ -26,8 +22,6 @@ Without a cluster to look at, nothing is rendered.
 {{- if splitList " " $signature | last | semverCompare (print "<" $.Chart.AppVersion) }}
 {{- $outdated = append $outdated $crd.metadata.name }}
 {{- end }}
-{{- else if has (toJson $installed.spec.versions | sha256sum | trunc 16) $unsigned }}
-{{- $outdated = append $outdated $crd.metadata.name }}
 {{- end }}
 {{- else }}
 {{- $_ := set $crd.metadata "annotations" (dict "helm.sh/hook" "pre-install,pre-upgrade") }}

@@ -2,7 +2,7 @@
 Kubernetes adds these rules to its built-in roles, and `edit` and `admin` include `view`. Only `admin` may write,
 because a policy can allow a pod more than the cluster-wide ones do.
 */}}
-{{- if and (include "dnsproxy.aggregatesRoles" .) (or .Values.agent.enabled .Values.controller.enabled) }}
+{{- if and (ne (toString .Values.aggregateRoles) "false") (or .Values.agent.enabled .Values.controller.enabled) }}
 {{- $verbsByRole := dict
   "view" (list "get" "list" "watch")
   "admin" (list "create" "update" "patch" "delete" "deletecollection") }}
