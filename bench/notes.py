@@ -16,7 +16,7 @@ from statistics import median
 from page import print_if_missed
 
 from dnsproxy.demo.lab import Lab
-from dnsproxy.firewall.elements import Element, endpoint_set, key_of
+from dnsproxy.firewall.elements import Element, endpoint_set, key_suffix
 from dnsproxy.firewall.ruleset import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.namemanager.tracker import NOTES
@@ -62,7 +62,9 @@ class Router:
     async def learn(self, name: str, addresses: list[bytes], protocol: int) -> None:
         """Open the server's port of some addresses."""
         spec = endpoint_set(TABLE, f"default/{name}", 4, ports=True)
-        elements = [Element(spec, key_of(address, protocol, SERVER[1]), "a.test.") for address in addresses]
+        elements = [
+            Element(spec, address + key_suffix(protocol, SERVER[1]), "a.test.") for address in addresses
+        ]
         for first in range(0, len(elements), 1000):
             await self.sets.commit([], elements[first : first + 1000])
 

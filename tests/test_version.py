@@ -3,8 +3,9 @@
 import re
 from pathlib import Path
 
-from dnsproxy import __version__
 from dnsproxy.defaults import BY_VERSION, LATEST
+
+from dnsproxy import __version__
 
 TREE = Path(__file__).parent.parent
 FORMER = list(BY_VERSION)[-2]

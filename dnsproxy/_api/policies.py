@@ -13,11 +13,10 @@ from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.explain import judge
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
-from dnsproxy.rules.entries import to_ascii
+from dnsproxy.rules.entries import no_name, to_ascii
 from dnsproxy.rules.fields import PROTOCOLS
 from dnsproxy.rules.loading import joined
 from dnsproxy.rules.parsing import FileParser
-from dnsproxy.rules.pattern import no_name
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.sources import folder, list_files
 from dnsproxy.util import files

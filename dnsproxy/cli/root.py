@@ -229,7 +229,7 @@ Beside the settings, put a policy, such as policies.d/host.yaml:
     is_flag=True,
     help="When replaced, wait for a signal, so that a kubelet does not start it again.",
 )
-# The chart sets these two through the environment, which an older image ignores.
+# The chart sets these two through the environment.
 @click.option(
     "--daemon-set", envvar="DNSPROXY_DAEMON_SET", hidden=True, help="NAMESPACE/NAME of this agent's."
 )

@@ -15,7 +15,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import hosts_file
 from dnsproxy.linux.hosts_file import HOSTS, HostsTable
 from dnsproxy.linux.inotify import FileWatcher
-from dnsproxy.proxy.records.seen import NAMES
+from dnsproxy.proxy.records.seen_entries import NAMES
 from dnsproxy.util import files
 
 if TYPE_CHECKING:

@@ -165,8 +165,9 @@ def all_servers(config: Config, local: Collection[bytes]) -> list[ServerAddress]
 
 
 def resolver_users(config: Config) -> tuple[int, ...]:
-    """Return the user IDs of `firewall.resolver_users`."""
-    return look_up_resolver_users(config)[0]
+    """Return the user IDs of `firewall.resolver_users`, apart from the users that do not exist yet."""
+    found, _unknown = look_up_resolver_users(config)
+    return found
 
 
 def look_up_resolver_users(config: Config) -> tuple[tuple[int, ...], list[Problem]]:

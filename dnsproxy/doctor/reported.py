@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
 from dnsproxy.explain.findings import Finding, Headline
@@ -13,11 +12,9 @@ if TYPE_CHECKING:
 
 def findings_in(status: Mapping[str, Any]) -> list[Finding]:
     """Return the findings of a daemon."""
-    keys = [field.name for field in fields(Finding)]  # A newer daemon may send more.
-    return [Finding(*(row[key] for key in keys)) for row in status["findings"]]
+    return [Finding(**row) for row in status["findings"]]
 
 
 def headline_in(status: Mapping[str, Any]) -> Headline:
     """Return the headline of a daemon."""
-    sent = status["headline"]
-    return Headline(sent["word"], sent["meaning"], sent["tone"])
+    return Headline(**status["headline"])

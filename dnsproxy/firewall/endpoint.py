@@ -235,7 +235,7 @@ class Program:
             yield *passes, ACCEPT
 
     def _learned_rules(self, kinds: tuple[SetKind, ...]) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
-        accept, check = (usage.THEN_ACCEPT, usage.THEN_CHECK)
+        accept, check = usage.THEN_ACCEPT, usage.THEN_CHECK
         return _learned_rules(tuple(self._learned), kinds, self._protocols, self._translated, accept, check)
 
     def _matches(self, entry: Compact) -> Iterator[Rule]:

@@ -131,7 +131,7 @@ class _Endpoints:
         self._keys: list[str] = []
 
     def coverage(self) -> unit_work.Coverage:
-        """Return what has policies here. The settings of a new proxy get the latest defaults."""
+        """Return what has policies here."""
         settings = self._installation.settings
         return unit_work.Coverage(
             unit_work.users_with_policy(self._table, self._policy),

@@ -10,7 +10,6 @@ import asyncio
 import socket
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.linux import rtnetlink
@@ -96,10 +95,6 @@ async def watch(inside: Sequence[str], changed: Callable[[], Awaitable[None]]) -
 def matches(name: str, inside: Iterable[str]) -> bool:
     """Tell whether an interface is one of `firewall.inside`."""
     return any(fnmatchcase(name, pattern) for pattern in inside)
-
-
-def _kind(address: bytes) -> tuple[int, bool]:
-    return len(address), ip_address(address).is_link_local
 
 
 def towards(address: bytes, *, source: bytes = b"", incoming: str = "", mark: int = 0) -> str:

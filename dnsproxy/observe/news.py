@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from dnsproxy.proxy.records.seen import SeenConnection, SeenName
+from dnsproxy.proxy.records.seen_entries import SeenConnection, SeenName
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -28,9 +28,9 @@ class Backlog:
     """The queries whose large answer has come. Without `call_later`, it takes none."""
 
     def __init__(
-        self, release: Callable[[Query, Answer, float], Action], call_later: CallLater | None
+        self, deliver: Callable[[Query, Answer, float], Action], call_later: CallLater | None
     ) -> None:
-        self._deliver = release  # The argument keeps the name that it had in earlier releases.
+        self._deliver = deliver
         self._call_later = call_later
         self._queues: dict[str, deque[tuple[Query, Answer]]] = {}  # by endpoint, the next one first
         self._octets = 0

@@ -23,7 +23,6 @@ from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
-from dnsproxy.rules.readers import statements
 from dnsproxy.util.yamldoc import parse
 from dnsproxy.util.yamlparse import Budget
 
@@ -32,13 +31,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.rules.lists import ListReader
     from dnsproxy.rules.statements import Statement
-
-
-def build(
-    documents: Iterable[Object], endpoints: EndpointTable, *, enforcement: Enforcement = "default"
-) -> Policy:
-    """Return the policy of checked documents. Its notes tell which parts of them are not enforced."""
-    return _compiled(*statements(documents), endpoints, enforcement)
 
 
 def _compiled(
@@ -93,7 +85,6 @@ def load(
     does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
     release 0.1.0 did not see, as the daemon does. `server_names` opens the ports that have `serverNames`.
     Files that an earlier load has `parsed` are not parsed again, unless they have changed.
-    `denied_stars` and `tolerant_lists` are passed to `ListFiles`.
     """
     parser = FileParser(parsed, server_names=server_names, read_list=read_list)
     content = joined(parser.parse(texts, Budget()), lenient=lenient)

@@ -38,13 +38,11 @@ SOURCE = "exec"
 MISSING = "# Does not exist, so --fail-on-refusal ignores it: "
 
 
-def contribution(options: Options) -> Contribution:
-    """Return what the options allow, with notes on what is not enforced as `errors`. DocumentError if bad."""
-    return load(options)[0]
-
-
 def load(options: Options) -> tuple[Contribution, set[str]]:
-    """Return the `contribution`, and the names that did not exist when its policies were learned."""
+    """Return what the options allow, and the names that did not exist when its policies were learned.
+
+    The `errors` of the contribution are notes on what is not enforced. DocumentError if a policy is bad.
+    """
     policies, notes, missing = _read(options.policies, server_names=options.server_names)
     endpoint = selected_by(policies)
     entries = [(*_place(options, "--allow", entry), entry) for entry in options.allow]

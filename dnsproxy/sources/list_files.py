@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def read(policy_file: str, path: str, *, may_be_empty: bool = False) -> str:
     """Return the text of a list. DocumentError if it is not a complete file below the policy's directory.
 
-    With `tolerant`, an octet that is not UTF-8 spoils only its own line.
+    An octet that is not UTF-8 spoils only its own line.
     """
     policy = Path(policy_file)
     if not policy.is_file():  # A pipe has no directory.

@@ -8,20 +8,8 @@ from functools import lru_cache
 from dnsproxy.wire import names
 
 LARGEST = 32 * 1024  # octets in which the hello must be whole; with post-quantum keys it has about 2,000
-_HANDSHAKE, _CLIENT_HELLO, _SERVER_NAME = 22, b"\1", 0
+_CLIENT_HELLO, _SERVER_NAME = b"\1", 0
 _EXTENSION = struct.Struct("!HH")  # its type and its size
-
-
-class IncompleteError(Exception):
-    """The rest of the hello has not arrived yet."""
-
-
-def server_name(stream: bytes | memoryview) -> bytes | None:
-    """Return the name in wire form; None if the stream is no TLS, or has not exactly one valid name."""
-    try:
-        return name_in(_hello(stream))
-    except ValueError:
-        return None
 
 
 def name_in(message: bytes) -> bytes | None:
@@ -53,20 +41,6 @@ def name_in(message: bytes) -> bytes | None:
 def _wire_name(text: bytes) -> bytes:
     """Return a name in wire form. Clients connect to the same few names again and again."""
     return names.from_text(text.decode("ascii"))
-
-
-def _hello(stream: bytes | memoryview) -> bytes:
-    """Return the first handshake message, which may span several records."""
-    message, at = bytearray(), 0
-    while len(message) < (size := 4 + int.from_bytes(message[1:4])):
-        end = at + 5 + int.from_bytes(stream[at + 3 : at + 5])
-        if end > LARGEST or (at < len(stream) and stream[at] != _HANDSHAKE):
-            raise ValueError("no handshake")
-        if end > len(stream):
-            raise IncompleteError
-        message += stream[at + 5 : end]
-        at = end
-    return bytes(message[:size])
 
 
 def _vector(data: bytes, width: int) -> tuple[bytes, bytes]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 from helpers.commands.admin_world import CI, WEB, World, plain, rows
+from helpers.engine.keys import key_of
 
 from dnsproxy.admin.sets import EXAMPLES, Difference, sets, sets_with_owner, verified
-from dnsproxy.firewall.elements import endpoint_set, key_of
+from dnsproxy.firewall.elements import endpoint_set
 from dnsproxy.wire import addresses
 
 TABLE = ("inet", "dnsproxy")

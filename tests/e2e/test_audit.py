@@ -26,7 +26,6 @@ from helpers.router.home import (
 from helpers.router.home import home as make_home
 from helpers.router.sites import NSD
 
-
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 ALL_ALLOWED = "Everything that was seen would be allowed now."

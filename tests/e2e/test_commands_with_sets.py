@@ -9,7 +9,6 @@ import pytest
 from helpers.patience import wait_for
 from helpers.router import sites
 
-
 pytestmark = pytest.mark.kernel
 
 OLD, NEW, BRIEF, PAGE, PROVIDER = (f"198.51.100.{number}" for number in range(10, 15))

@@ -11,7 +11,6 @@ from helpers.patience import wait_for
 from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import site
 
-
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(120)]
 
 ZONE = """

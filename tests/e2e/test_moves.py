@@ -20,7 +20,6 @@ from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import mac_of, site
 from releases.scenario import HERE as RELEASES
 
-
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
 ZONE = """

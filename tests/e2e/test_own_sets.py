@@ -15,7 +15,6 @@ from helpers.router import sites
 from helpers.router.firewall_world import control_group
 from helpers.router.home import document
 
-
 pytestmark = pytest.mark.kernel
 
 # Documentation prefixes count as private anyway. These are not allocated, and the site has no way out.

@@ -8,7 +8,6 @@ from helpers.router import pihole
 from helpers.router.home import BY_BLUE, BY_RED, PIHOLE, PROXY, RED, ask, connects, native
 from helpers.router.home import home as make_home
 
-
 pytestmark = pytest.mark.kernel
 
 PIHOLE6, PROXY6 = "fd10::53", "fd10::1"

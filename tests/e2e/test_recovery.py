@@ -13,7 +13,6 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
 from helpers.router.home import ask, connects, document
 
-
 pytestmark = pytest.mark.kernel
 
 PROXY = "10.1.0.1"

@@ -13,7 +13,6 @@ from helpers.router.local_programs import documents
 from helpers.router.unit_site import ALICE_ID, look_up, policies, unit_site
 from helpers.users import as_another_user
 
-
 pytestmark = pytest.mark.kernel
 
 # While the file `stalled` exists, a lookup hangs as it does at a dead directory server.

@@ -11,7 +11,6 @@ from helpers.router.home import home as make_home
 from helpers.router.sites import POLICY, numbered, open_connection, site
 from helpers.router.unit_site import look_up
 
-
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(120)]
 
 MOVED_CLOCK = Path(__file__).parents[2] / "bench/moved_clock.py"

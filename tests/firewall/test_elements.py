@@ -3,6 +3,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
+from helpers.engine.keys import key_of
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,7 +18,6 @@ from dnsproxy.firewall.elements import (
     comment_of,
     delete_elements,
     endpoint_set,
-    key_of,
     key_text,
     name_in,
     named_set,

@@ -19,12 +19,13 @@ import dns.rrset
 import pytest
 from helpers.engine.core import leases
 from helpers.engine.fakes import CallSink, FakeSets, Writer, run_virtual
+from helpers.engine.keys import key_of
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.firewall.elements import SetSpec, address_of, endpoint_set, key_of
+from dnsproxy.firewall.elements import SetSpec, address_of, endpoint_set
 from dnsproxy.proxy.servers import Channel, Server
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.snapshot import InForce

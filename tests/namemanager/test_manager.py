@@ -11,11 +11,12 @@ from ipaddress import ip_network
 
 import pytest
 from helpers.engine.fakes import FakeSets, Writer, until
+from helpers.engine.keys import key_of
 from structlog.testing import capture_logs
 
 from dnsproxy.cache.zombies import Gone
 from dnsproxy.errors import Cause, FirewallError, KernelError, RightsError, SetError
-from dnsproxy.firewall.elements import SetSpec, key_of
+from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.namemanager.agenda import SHORTEST_REST
 from dnsproxy.namemanager.courier import TRANSACTION
 from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, Requests
@@ -23,9 +24,9 @@ from dnsproxy.namemanager.patience import CALL_TIMEOUT
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS
 from dnsproxy.namemanager.writer import LARGEST
 from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule
-from dnsproxy.rules.policy import Grant
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text

@@ -11,18 +11,20 @@ from types import SimpleNamespace
 
 import pytest
 from helpers.engine.core import Core, leases
+from helpers.engine.keys import key_of
 from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsproxy.cache.gc import Collector
 from dnsproxy.cache.zombies import Gone
-from dnsproxy.firewall.elements import SetSpec, comment, endpoint_set, key_of, key_text, split_end
+from dnsproxy.firewall.elements import SetSpec, comment, endpoint_set, key_text, split_end
 from dnsproxy.namemanager import plan as plan_module
 from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import EVERY_KIND, Rule
-from dnsproxy.rules.policy import Grant, Grants
+from dnsproxy.rules.policy import Grants
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_labels, from_text

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import pytest
 from helpers.engine.chains import Router
 from helpers.engine.fakes import FakeSets, until
+from helpers.engine.keys import key_of
 from helpers.router.home import document
 from helpers.variants import exhaustive_after
 
 from dnsproxy.errors import FirewallError
-from dnsproxy.firewall.elements import key_of
 from dnsproxy.namemanager import plan, reconciler
 from dnsproxy.wire.names import from_text
 

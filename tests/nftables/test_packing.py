@@ -3,11 +3,12 @@ from __future__ import annotations
 import struct
 
 import pytest
+from helpers.engine.keys import key_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyroute2.netlink.nfnetlink.nftsocket import nft_set_elem_list_msg
 
-from dnsproxy.firewall.elements import Element, SetSpec, comment, key_of
+from dnsproxy.firewall.elements import Element, SetSpec, comment
 from dnsproxy.firewall.maps import MACS
 from dnsproxy.firewall.ruleset import CLIENTS, Firewall
 from dnsproxy.linux import netlink

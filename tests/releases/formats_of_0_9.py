@@ -34,7 +34,7 @@ def write_pod_interfaces():
 
 def read_pod_interfaces(stored):
     pods = LocalPods()
-    snapshot.load(stored.encode(), Policies(Groups(), "cluster.local"), pods)
+    snapshot.restore(stored.encode(), Policies(Groups(), "cluster.local"), pods)
     return [f"pods are behind {name}" for name in pods.former_interfaces]
 
 

@@ -12,9 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dnsproxy.rules.endpoints import Caveat, EndpointTable, built_in_host
+from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Peers, Rule, TimedAudit
-from dnsproxy.rules.policy import Grant, Policy
+from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.wire.names import from_text
 

@@ -10,9 +10,10 @@ from helpers.router.embedded_router import endpoint, policy_text, statements
 from helpers.router.home import document
 
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
+from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import Rule
-from dnsproxy.rules.policy import Grant, Grants, Policy
+from dnsproxy.rules.policy import Grants, Policy
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.resolvers import Via
 from dnsproxy.util.memo import BoundedMemo

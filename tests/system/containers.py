@@ -9,7 +9,6 @@ from system.box import wait_for
 from system.docker import Docker, Podman
 from system.image import BUSYBOX, busybox_image
 
-
 FILTER = "/run/filter.sock"
 # `firewall.host` tells the daemon from other programs by this.
 OWN_CGROUP = "own=$(findmnt -nft cgroup2 -o TARGET)/dnsproxy; mkdir -p $own; echo 0 >$own/cgroup.procs"

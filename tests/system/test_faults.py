@@ -6,7 +6,6 @@ import pytest
 from system.box import Box
 from system.systemd import DNSPROXY, Machine
 
-
 SETTINGS = "/etc/dnsproxy/dnsproxy.yaml"
 SERVER, ROUTER, LATE, ANSWER = "93.184.215.53", "192.168.1.1", "192.168.1.2", "93.184.216.1"
 TV = "ip", "netns", "exec", "tv"

@@ -23,7 +23,6 @@ from system.box import require, wait_for
 from system.cluster import CLUSTER_DNS, POD_NETWORKS, SERVER, Cluster
 from system.pods import DB, SETTINGS, TREE, pod, policy, to
 
-
 N2, SITE = "192.168.51.2", "203.0.113.1"
 # The node, the namespace and the addresses of each pod.
 PODS = {

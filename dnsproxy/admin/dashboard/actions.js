@@ -39,7 +39,7 @@ const VIEWS = ["naming", "porting", "rules", "review"];
 
 // `act` and `done` are the label and the action of the main button, and `actions` has such pairs for further buttons.
 // `view` is the part of the dialog that the caller has filled. The result is true, so that an action can return it.
-function openDialog({about, answer, lead = "", notes = [], advice = "", evidence = [], text = "", view = "", actions = [], act = "", done}) {
+function openDialog({about, answer, lead = "", notes = [], advice = "", details = [], text = "", view = "", actions = [], act = "", done}) {
   setText($("lead"), lead);
   show("notes", notes.map((text, key) => ({key, text, data: {indented: text.startsWith(" ")}})));
   setText($("about"), about);
@@ -47,7 +47,7 @@ function openDialog({about, answer, lead = "", notes = [], advice = "", evidence
   setText($("advice"), advice);
   setText($("document"), text);
   setText($("act"), act);
-  $("evidence").replaceChildren(...evidence.map(line => Object.assign(document.createElement("li"), {textContent: line})));
+  $("evidence").replaceChildren(...details.map(evidenceLine));
   $("document").hidden = !text;
   $("act").hidden = !act;
   $("act").onclick = onClick(done);
@@ -62,6 +62,12 @@ function openDialog({about, answer, lead = "", notes = [], advice = "", evidence
   if (!document.activeElement.matches("#name, #port")) $("close").focus();
   $("dialog").scrollTop = 0;
   return true;
+}
+
+// A line of evidence begins with its kind, as in the output of `dnsproxy why`.
+function evidenceLine({kind, text}) {
+  const label = {grant: "for now", save: "for good", advice: ""}[kind] ?? kind;
+  return Object.assign(document.createElement("li"), {textContent: `${label.padEnd(8)} ${text}`});
 }
 
 async function copy(text, instruction) {

@@ -15,9 +15,7 @@ MDNS: Final = "mdns"  # says that the name may come from multicast DNS
 NO_CIDRS: Final = "# such an address stays on the client or its link: is the name blocked upstream, or wrong?"
 
 INDENT: Final = 9
-# `allow --save` of 0.5.0 looks for "for good " in the daemon's JSON, so only the terminal gets the colons.
-_LABELS: Final = {GRANT: "for now", SAVE: "for good", ADVICE: ""}
-_TERMINAL_LABELS: Final = _LABELS | {GRANT: "for now: ", SAVE: "for good:"}
+_LABELS: Final = {GRANT: "for now:", SAVE: "for good:", ADVICE: ""}
 
 
 class Evidence(NamedTuple):
@@ -26,7 +24,6 @@ class Evidence(NamedTuple):
     kind: str
     text: str
 
-    def line(self, *, for_terminal: bool = False) -> str:
+    def line(self) -> str:
         """Return the text with its label in front."""
-        labels = _TERMINAL_LABELS if for_terminal else _LABELS
-        return f"{labels.get(self.kind, self.kind):{INDENT - 1}} {self.text}"
+        return f"{_LABELS.get(self.kind, self.kind):{INDENT - 1}} {self.text}"

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Iterator, Sequence
 
     from dnsproxy.config import FirewallSection
-    from dnsproxy.proxy.records.seen import SeenConnection
+    from dnsproxy.proxy.records.seen_entries import SeenConnection
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.policy import View

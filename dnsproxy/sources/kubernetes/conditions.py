@@ -133,7 +133,7 @@ class Conditions:
             try:
                 await client.request("PATCH", f"{path}/status", patch)
             except ApiError as error:
-                # A CRD of release 0.2.0 has no status, and answers 404 until it is upgraded.
+                # The policy has just been deleted, or its CRD has no status.
                 if error.status != HTTPStatus.NOT_FOUND:
                     log.warning("cannot write the status of a policy", name=reference.name, error=str(error))
                 _, pause = self._pauses.get(resource, (now, PERIOD))

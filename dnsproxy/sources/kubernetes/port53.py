@@ -26,7 +26,7 @@ _DNS_APPS: Final = frozenset({"kube-dns", "node-local-dns"})  # values of the la
 
 def open_port_53(statement: Statement, groups: Groups) -> None:
     """Add a connection rule for each DNS rule of a statement that does not limit the names of queries."""
-    if statement.has_names and (_limits_queries(statement)):
+    if statement.has_names and _limits_queries(statement):
         return
     for dns in statement.dns_rules:
         ports = tuple(ports for ports in dns.ports or () if ports.first == ports.last == DNS_PORT)

@@ -81,13 +81,11 @@ def dump(contribution: Contribution, policies: Iterable[Policy], pods: LocalPods
     return json.dumps(stored).encode()
 
 
-def load(text: bytes, policies: Policies, pods: LocalPods) -> Contribution | None:
-    """Return the contribution in a snapshot, and fill `policies` and `pods`. None for an unknown version."""
-    return restore(text, policies, pods)[0]
-
-
 def restore(text: bytes, policies: Policies, pods: LocalPods) -> tuple[Contribution | None, list[Policy]]:
-    """Do what `load` does, and also return the policies of the contribution."""
+    """Return the contribution in a snapshot and its policies, and fill `policies` and `pods`.
+
+    The contribution is None for an unknown version.
+    """
     stored = json.loads(text)
     if stored["version"] != VERSION:
         log.warning(

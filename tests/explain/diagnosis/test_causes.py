@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from dnsproxy.explain.released import judged, opening_rules
 
 from dnsproxy.explain.diagnosis.causes import CAUSES, Target, explain, read_client, read_target
 from dnsproxy.explain.diagnosis.facts import Facts, MissedSet, Reply, Shortage, freedom
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.entries.homes import Home, policy_of
 from dnsproxy.explain.outsiders import Outsider
-from dnsproxy.explain.released import judged, opening_rules
 from dnsproxy.proxy.budget import USED_UP
 from dnsproxy.rules.fields import Check
 from dnsproxy.rules.loading import load

@@ -116,9 +116,9 @@ class Resolver(World):
 
 
 class Idle(Resolver):
-    """A client that has looked a name up once. The times are those of the defaults of 0.4.0."""
+    """A client that has looked a name up once. The times are the defaults."""
 
-    def __init__(self, spec=WWW, *, renew=True, backs_off=False, **options):
+    def __init__(self, spec=WWW, *, renew=True, **options):
         bounds = {"renew": renew, "grace": 2.0 * HOUR, "zombies_per_endpoint": 10_000}
         super().__init__(spec, bounds=bounds, **options)
         self.renewer = Renewer(
@@ -128,7 +128,6 @@ class Idle(Resolver):
             maximum_ttl=LIFE,
             at_once=200,
             clock=self.clock,
-            backs_off=backs_off,
         )
         self.zone = {"www.example.com": f"A {FIRST}"}
         self.connected = set()
@@ -145,7 +144,7 @@ class Idle(Resolver):
             self.caches.passes.complete(serial, self.now)
             self.collect()
             for _ in range(step):
-                if not self.renewer.has_backlog:
+                if not self.has_backlog:
                     break
                 self.renew_once()
                 self.now += 1

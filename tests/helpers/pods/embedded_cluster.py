@@ -71,7 +71,7 @@ class Cluster:
         async def with_agent():
             section = {"node": "n1", "cni_cache": None, "interfaces": ["client"]}
             whole = settings_of(self.router, kubernetes=section, **settings)
-            source = agent.NodeAgent(whole.kubernetes, None, defaults=whole.defaults)
+            source = agent.NodeAgent(whole.kubernetes, None)
             async with app.running(whole, [source]) as self.proxy:
                 await until(lambda: "default/tenant" in self.proxy.plan.places)
                 await self.proxy.manager.in_force()

@@ -77,9 +77,6 @@ ROOT_ZONE = {".": ""}  # Without it, NSD refuses the query of `doctor`, which a 
 class Site:
     """The network and its processes; `write` and `start` before use."""
 
-    # A site is a new installation. `make test-old-defaults` runs the tests for one that was only upgraded.
-    defaults = None if os.environ.get("DNSPROXY_OLD_DEFAULTS") else LATEST
-
     def __init__(self, lab: Lab) -> None:
         self.lab, self.directory = lab, lab.directory
         self.client, self.other, self.router, self.world = map(
@@ -115,7 +112,6 @@ class Site:
     def write(self, policy=POLICY, **settings):
         """Write settings, with any section changed, and policies."""
         base = {
-            "defaults": self.defaults,
             "listen": ["10.1.0.1:53", "10.2.0.1:53", "[fd00:1::1]:53"],
             "upstream": {"servers": ["192.0.2.53"], "attempt": 5.0, "timeout": 20.0},
             "policy": {"directory": "policies", "private": PRIVATE},
@@ -136,8 +132,6 @@ class Site:
     def _write_settings(self, base, settings):
         for section, changes in settings.items():
             base[section] = {**base.get(section, {}), **changes} if isinstance(changes, dict) else changes
-        if base.get("defaults") is None:
-            base.pop("defaults", None)  # Releases before 0.4.0 refuse this key.
         self.config.write_text(yaml.safe_dump(base))
 
     def dnsproxy(self, *arguments, check=True):

@@ -58,7 +58,6 @@ def unit_site(directory, *, host=False, started=True, **settings):
         made.world.sysctl("net.ipv6.ip_nonlocal_bind", 1)  # Its server replies from every address.
         made.router.resolver(SERVER)
         firewall = {"host": host, "units": not host, "log_rate": 1000}
-        made.defaults = made.defaults or "0.4.0"  # Units came with that release.
         made.write(policies(), listen=["127.0.0.1:337"], firewall=firewall, **settings)
         (made.policies / "endpoints.yaml").unlink()
         stack.enter_context(running(made.web, made.job, made.alice))

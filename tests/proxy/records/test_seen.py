@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from dnsproxy.proxy.records.seen import KEPT, LOOK, MEMO, NAMES, Seen
+from dnsproxy.proxy.records.retention import KEPT
+from dnsproxy.proxy.records.seen import LOOK, Seen
+from dnsproxy.proxy.records.seen_entries import NAMES
+from dnsproxy.proxy.records.seen_rows import MEMO
 from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grants, Verdict
 from dnsproxy.wire.names import from_text

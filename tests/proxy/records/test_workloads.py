@@ -3,7 +3,8 @@
 import json
 
 from dnsproxy.proxy.records import workloads
-from dnsproxy.proxy.records.seen import KEPT, LOOK, Seen
+from dnsproxy.proxy.records.retention import KEPT
+from dnsproxy.proxy.records.seen import LOOK, Seen
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Grants, Verdict

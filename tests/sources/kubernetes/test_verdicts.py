@@ -198,7 +198,7 @@ def test_the_last_good_version_outlives_errors_and_a_restart():
     stored = snapshot.dump(
         Contribution((CLIENT,), world.read.statements, peers=world.force.peers), [world.read], LocalPods()
     )
-    restored = snapshot.load(stored, Policies(Groups(), "cluster.local"), LocalPods())
+    restored = snapshot.restore(stored, Policies(Groups(), "cluster.local"), LocalPods())[0]
     assert restored.endpoints[0].links == CLIENT.links
     assert restored.policies[0].opened[0].peers.has(address("10.244.2.2"), local=False)
 
