@@ -71,9 +71,9 @@ def flattened(values: dict, before: str = "") -> set[str]:
 
 def test_the_sample_file_has_every_key_and_its_default():
     text = SAMPLE.read_text()
-    assert read(text, FILE).model_dump() == settings(f'defaults: "{LATEST}"').model_dump()
+    assert read(text, FILE).model_dump() == settings("").model_dump()
     uncommented = re.sub(r"(?m)^  # (\w+: \w+)$", r"  \1", text)
-    assert read(uncommented, FILE).model_dump() == settings("").model_dump() | {"defaults": LATEST}
+    assert read(uncommented, FILE).model_dump() == settings("").model_dump()
     assert flattened(yaml.safe_load(uncommented)) == set(keys(Config))
 
 
@@ -89,7 +89,7 @@ def test_every_key_of_the_sample_says_why():
         assert lines[number - 1].strip().startswith("#"), line
 
 
-def test_the_manual_has_every_setting_with_its_recommended_value_first():
+def test_the_manual_has_every_setting_with_its_default_first():
     manual = (TREE / "docs" / "configuration.md").read_text()
     rows = re.findall(r"^\| `([a-z_.]+)` \| `(.+?)`", manual, re.MULTILINE)
     rows = [(key, default) for key, default in rows if not key.startswith(("docker.", "kubernetes."))]
@@ -98,7 +98,7 @@ def test_the_manual_has_every_setting_with_its_recommended_value_first():
     for key, default in rows:
         section, _, name = key.rpartition(".")
         (told.setdefault(section, {}) if section else told)[name] = yaml.safe_load(default)
-    assert read(yaml.safe_dump(told), FILE).model_dump() == settings(f'defaults: "{LATEST}"').model_dump()
+    assert read(yaml.safe_dump(told), FILE).model_dump() == settings("").model_dump()
 
 
 # -- what a text means ----------------------------------------------------------------------------------

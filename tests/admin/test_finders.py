@@ -21,7 +21,6 @@ from dnsproxy.observe.losses import Loss
 from dnsproxy.proxy.floods import Flood
 from dnsproxy.proxy.servers import FAILURES, Routes, Server
 from dnsproxy.rules.loading import load
-from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.sources.folder import SET_ASIDE
 from dnsproxy.sources.unit_work import Remark
 
@@ -220,8 +219,8 @@ OPEN_FAULT, CLOSED_FAULT = Fault(OPEN, CI, "all pass", "mend"), Fault(CLOSED, CI
     ("judgement", "rules", "expected"),
     [
         ({}, 1, []),
-        ({"faults": [OPEN_FAULT]}, 1, [f"error {OPEN}"]),
-        ({"faults": [OPEN_FAULT], "doubt": "a mark"}, 1, [f"error {OPEN}"]),
+        ({"faults": [OPEN_FAULT]}, 1, [f"critical {OPEN}"]),
+        ({"faults": [OPEN_FAULT], "doubt": "a mark"}, 1, [f"critical {OPEN}"]),
         ({"doubt": "a mark"}, 1, ["note rules-unknown"]),
         ({"is_web_open": True}, 1, ["note rules-exception"]),
         ({"lacks_listener": True}, 1, ["note no-listener"]),
@@ -233,25 +232,10 @@ OPEN_FAULT, CLOSED_FAULT = Fault(OPEN, CI, "all pass", "mend"), Fault(CLOSED, CI
     ],
 )
 def test_the_judgement_of_the_users_own_rules(judgement, rules, expected):
-    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), 'defaults: "0.7.0"')
+    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]))
     world.state.survey.rules = rules
     world.state.survey.own_rules = Report({CI: Judgement(CI, **judgement)})
     assert found(world) == expected
-
-
-@pytest.mark.parametrize(("defaults", "severity"), [("0.7.0", "warning"), ("0.8.0", "error")])
-def test_a_newly_detected_fault_is_an_error_only_with_the_new_defaults(defaults, severity):
-    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), f'defaults: "{defaults}"')
-    world.state.survey.own_rules = Report(
-        {CI: Judgement(CI, [CLOSED_FAULT._replace(is_newly_detected=True)])}
-    )
-    assert found(world) == [f"{severity} {CLOSED}"]
-
-
-def test_with_older_defaults_a_fault_of_the_users_rules_is_only_a_warning():
-    world = healthy(ENDPOINT + policy(set=USER_SET, allow=["a.test"]), 'defaults: "0.6.0"')
-    world.state.survey.own_rules = Report({CI: Judgement(CI, [OPEN_FAULT])})
-    assert found(world) == [f"warning {OPEN}"]
 
 
 @pytest.mark.parametrize(
@@ -405,7 +389,6 @@ def test_no_policy_looks_unused_while_the_restrictions_are_switched_off():
 )
 def test_an_audited_host_goes_around_an_encrypted_server(certificate, mode, is_governed, expected):
     world = healthy(document("Endpoint", "host") + policy("host", allow=[], mode=mode))
-    world.plan.force = replace(world.plan.force, dns=DnsSettings(audit_only_observes=True))
     world.server.certificate, world.plan.governs = certificate, lambda _: is_governed
     assert found(world) == expected
     assert not expected or only_finding(world).fix.endswith("enforce the policy")

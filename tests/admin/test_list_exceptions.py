@@ -83,12 +83,10 @@ class ListWorld(World):
     def __init__(self, documents, lists):
         self.lists = lists
         super().__init__(documents)
-        self.state.settings = read_settings('{defaults: "0.8.0", firewall: {inside: [lan]}}', "dnsproxy.yaml")
+        self.state.settings = read_settings("{firewall: {inside: [lan]}}", "dnsproxy.yaml")
 
     def rules(self, documents):
-        table, rules = load(
-            [("p.yaml", documents)], read_list=lambda _, path: self.lists[path], tolerant_lists=True
-        )
+        table, rules = load([("p.yaml", documents)], read_list=lambda _, path: self.lists[path])
         return InForce(rules, table)
 
     def explained(self, name):

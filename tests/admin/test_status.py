@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 from helpers.commands.admin_world import CI, World, plain, rows
+from helpers.commands.answers import problems
 from helpers.router.home import document
 
 from dnsproxy.admin.sets import sets
@@ -130,7 +131,7 @@ def test_the_state_speaks_of_no_unused_sets_if_there_are_none():
 @pytest.mark.parametrize("kinds", [["settings"], ["policies"], ["settings", "policies"]])
 def test_a_failed_reload_has_the_same_words_everywhere(world, kinds):
     world.faults |= dict.fromkeys(kinds, "a.yaml:1: x")
-    for said in str(status(world.state).problems), service_status(world.state), str(ready(world.state)):
+    for said in str(problems(status(world.state))), service_status(world.state), str(ready(world.state)):
         assert said.count("keeping the previous") == said.count("keeping the previous configuration") == 1
 
 
@@ -139,7 +140,7 @@ def test_everything_that_needs_attention_is_a_sentence(world):
     world.state.broken = lambda: {"warm-up": "KeyError: 'x'"}
     spec = endpoint_set(("inet", "dnsproxy"), CI, 4, ports=True)
     world.manager.writer.failing[spec] = "set full"
-    assert status(world.state).problems == [
+    assert problems(status(world.state)) == [
         f"set {spec}: set full",
         "keeping the previous configuration because of an error: a.yaml:1: x",
         "warm-up failed; retrying: KeyError: 'x'",

@@ -87,23 +87,21 @@ async def test_an_outdated_name_in_the_comment_of_an_element_does_not_count():
         assert WWW in (await why(world.state, ADDRESS, CI)).answer
 
 
-def world_with_hosts_file(settings):
+def world_with_hosts_file():
     world = World()
-    world.state.settings = config.read(settings, "dnsproxy.yaml")
     world.state.hosts_of = lambda _: HostsTable([(PACKED, [WWW])])
     return world
 
 
-@pytest.mark.parametrize(("settings", "is_opened"), [('defaults: "0.7.0"', True), ("{}", False)])
-async def test_a_name_in_the_hosts_file_counts_if_the_daemon_opens_such_names(settings, is_opened):
-    assert (WWW in await answer(world_with_hosts_file(settings), ADDRESS)) == is_opened
+async def test_a_name_in_the_hosts_file_counts():
+    assert WWW in await answer(world_with_hosts_file(), ADDRESS)
 
 
 # -- the address and the port of a name
 
 
 async def test_a_name_in_the_hosts_file_is_not_looked_up(lookup):
-    await answer(world_with_hosts_file('defaults: "0.7.0"'), WWW)
+    await answer(world_with_hosts_file(), WWW)
     lookup.assert_not_called()
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 from helpers.commands.admin_world import CI, World
+from helpers.commands.answers import evidence_lines
 from helpers.router.home import document
 
 from dnsproxy.admin.why import why
@@ -26,7 +27,7 @@ def world_with(**spec):
 async def lines(world, target, kind):
     async with world.writing():
         found = await why(world.state, target, CI)
-    return [line[9:] for line in found.evidence if line.startswith(kind)]
+    return [line[9:] for line in evidence_lines(found) if line.startswith(kind)]
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from helpers.commands.admin_world import CI, HOST, POLICY, World
+from helpers.commands.answers import evidence_lines
 
 from dnsproxy.admin.why import why
 from dnsproxy.rules.compiled import Destination
@@ -89,4 +90,4 @@ async def test_a_backend_other_than_the_pod_itself_is_not_replaced(world):
         own_dns_server=lambda _: None,
     )
     found = await why(world.state, f"{VIRTUAL}:80", "default/pod")
-    assert any("10.244.0.7" in line for line in found.evidence)
+    assert any("10.244.0.7" in line for line in evidence_lines(found))

@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from helpers.commands.admin_world import World
+from helpers.commands.answers import evidence_lines
 from helpers.router.home import document
 
 from dnsproxy import config
@@ -110,5 +111,5 @@ async def test_a_denied_name_that_may_be_a_service_is_shown_in_full(name, text, 
         world.now += 0.001
         world.ask(name + domain, source="127.0.0.1")
     async with world.writing():
-        evidence = (await why(world.state, text, HOST)).evidence
+        evidence = evidence_lines(await why(world.state, text, HOST))
     assert [line for line in evidence if "Service" in line] == ([f"search   {hint}"] if hint else [])

@@ -48,7 +48,10 @@ def explain(world, monkeypatch):
         monkeypatch.setattr(world.state.surroundings, "obstacles", AsyncMock(return_value=list(obstacles)))
         monkeypatch.setattr(questions, "about_connection", AsyncMock(return_value=rules or Answer()))
         async with world.writing():
-            return await Case(world.state, world.plan.places[client], read_target(target)).explain()
+            finding, evidence = await Case(
+                world.state, world.plan.places[client], read_target(target)
+            ).diagnose()
+        return finding, [item.line() for item in evidence]
 
     return explain
 

@@ -4,7 +4,6 @@ import pytest
 from helpers.commands.admin_world import CI, POLICY, World
 from structlog.testing import capture_logs
 
-from dnsproxy import config
 from dnsproxy.admin.why import why
 from dnsproxy.firewall.elements import SetSpec
 
@@ -62,7 +61,6 @@ async def test_one_answer_takes_one_line_of_the_log_in_any_order(world):
     ],
 )
 async def test_the_offer_keeps_the_set_and_spares_the_clients_own_addresses(world, address, entry):
-    world.state.settings = config.read('defaults: "0.9.0"', "dnsproxy.yaml")
     world.learn(CI, NAME, address)
     async with world.writing():
         found = await why(world.state, address, CI)

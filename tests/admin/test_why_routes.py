@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from helpers.commands.admin_world import CI, World
+from helpers.commands.answers import evidence_lines
 
 from dnsproxy.admin.why import why
 from dnsproxy.explain.diagnosis import case
@@ -46,8 +47,8 @@ async def test_a_name_without_an_answer_blames_its_own_server(world, name, asked
     found = await ask(world, name)
     assert found.answer == f"{name} gets no answer: no upstream server can be reached ({asked}:53)"
     assert found.advice.startswith(f"dig @{asked} {name} ")
-    assert f"{asked}:53 has not answered" in str(found.evidence)
-    assert other not in str(found.evidence)
+    assert f"{asked}:53 has not answered" in str(evidence_lines(found))
+    assert other not in str(evidence_lines(found))
 
 
 @for_both_names
@@ -74,5 +75,5 @@ async def test_the_server_of_other_names_does_not_replace_a_blocked_one(
 
 
 async def test_an_address_without_a_name_lists_all_servers_that_are_down(world):
-    evidence = str((await ask(world, ADDRESS)).evidence)
+    evidence = str(evidence_lines(await ask(world, ADDRESS)))
     assert (USUAL in evidence, ROUTED in evidence) == (True, True)

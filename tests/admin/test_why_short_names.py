@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 from helpers.commands.admin_world import CI, POLICY, World
+from helpers.commands.answers import evidence_lines
 
 from dnsproxy.admin.http import ApiError, find_endpoint
 from dnsproxy.admin.why import why
@@ -56,8 +57,8 @@ async def test_a_single_word_is_said_to_be_no_endpoint():
     world = ready()
     world.ask("job")
     note = "note     no endpoint is called job, so this is about the DNS name; see `dnsproxy endpoints list`"
-    assert (await why(world.state, "job")).evidence[0] == note
-    assert note not in (await why(world.state, "job", CI)).evidence
+    assert evidence_lines(await why(world.state, "job"))[0] == note
+    assert note not in evidence_lines(await why(world.state, "job", CI))
 
 
 async def test_a_compose_service_leads_to_its_containers():
@@ -93,5 +94,5 @@ async def test_a_name_that_is_no_service_of_the_pod_stays():
     ("target", "words"), [("evil.test:443", "evil.test:443"), ("-evil.test", "-- -evil.test:443")]
 )
 async def test_a_pod_gets_its_temporary_rule_through_kubectl(target, words):
-    evidence = (await why(with_pod().state, target, CI)).evidence
+    evidence = evidence_lines(await why(with_pod().state, target, CI))
     assert f"for now  kubectl dnsproxy {CI} allow {words}" in evidence

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from dnsproxy.checker.http import LARGEST_HEAD, HttpReader
 from dnsproxy.checker.reader import Release, UnreadableError
 from dnsproxy.checker.tls import TlsReader
-from dnsproxy.wire import clienthello, names
+from dnsproxy.wire import names
 
 ONE, TWO = hello("one.test"), hello("two.test")
 CHANGE_CIPHER, EARLY_DATA = b"\x14\3\3\0\1\1", b"\x17\3\3\0\3\x16\3\3"
@@ -61,8 +61,6 @@ def test_both_hellos_are_found_in_any_records_and_pieces(size, cuts):
 def test_the_pieces_of_a_damaged_handshake_do_not_matter(stream, cuts):
     found = shown(TlsReader(), stream)
     assert shown(TlsReader(), stream, cuts) == found
-    if found and found[0]:
-        assert names.to_text(clienthello.server_name(stream)) == f"{found[0]}."
 
 
 @pytest.mark.parametrize(

@@ -180,12 +180,12 @@ def test_a_firewall_that_forgets_machines_gets_a_note(dnsproxy, folder, write):
         assert (code, err) == (0, "")
         return [line.removeprefix(f"{folder}/") for line in out.splitlines()[:-1]]
 
-    settings = "defaults: '0.2.0'\nupstream: {servers: [192.0.2.53]}\nlisten: ['0.0.0.0:53']\n"
+    settings = "upstream: {servers: [192.0.2.53]}\nlisten: ['0.0.0.0:53']\n"
     write(folder, "dnsproxy.yaml", settings)
     assert notes() == []
     write(folder, "dnsproxy.yaml", settings + "firewall: {inside: [br0]}\n")
     (found,) = notes()
-    assert found.startswith("dnsproxy.yaml:4:20: note: firewall.inside: clients without an Endpoint")
+    assert found.startswith("dnsproxy.yaml:3:20: note: firewall.inside: clients without an Endpoint")
     write(folder, "policies.d/everybody.yaml", EVERYBODY)
     (found,) = notes()
     assert found.startswith("policies.d/ci.yaml:4:19: note: spec.addresses: with another address")

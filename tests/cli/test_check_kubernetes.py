@@ -64,16 +64,6 @@ def test_a_rule_that_is_narrower_than_in_cilium_has_a_note_with_its_line(checked
     assert "default/p: PartlyEnforced" in output
 
 
-@pytest.mark.parametrize(
-    "egress", ["[]\n  ingress: [{}]", "[{toPorts: [{ports: [{port: '53'}], rules: {dns: []}}]}]"]
-)
-def test_an_empty_list_keeps_its_reason_under_older_defaults(checked, tmp_path, egress):
-    (tmp_path / "old.yaml").write_text("{defaults: '0.4.0', kubernetes: {}}")
-    assert "PartlyEnforced" not in checked(
-        f"{HEAD}  egress: {egress}", "--config", str(tmp_path / "old.yaml")
-    )
-
-
 def test_it_uses_the_latest_defaults_or_the_given_settings(checked, tmp_path):
     assert "Accepted" in checked(HEAD + SERVER_NAMES)
     (tmp_path / "old.yaml").write_text("kubernetes: {}")

@@ -48,7 +48,7 @@ def test_firewall_off_says_that_they_stay(dnsproxy, tmp_path, monkeypatch):
         (("flood", "warning"), True, False),
         (("sets-unused", "critical"), False, True),
         (("sets-unused", "warning"), False, False),  # in an audit
-        (("rules-open", "warning"), False, True),  # with older defaults
+        (("rules-open", "critical"), False, True),
         (("rules-unknown", "note"), False, False),
         (None, False, False),
     ],

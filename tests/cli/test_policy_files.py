@@ -4,7 +4,6 @@ import asyncio
 import fcntl
 import json
 import os
-from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
@@ -71,7 +70,7 @@ def run(dnsproxy, daemon, policy, tmp_path):
     daemon.says("GET /v1/seen", [SEEN])
     daemon.says("GET /v1/endpoints", [])
     daemon.says("GET /v1/endpoints?endpoint=ci", [])
-    daemon.says("GET /v1/why", {"evidence": []})
+    daemon.says("GET /v1/why", {"details": []})
     daemon.says("POST /v1/reload", {"reloaded": True, "faults": []})
     return lambda *words: dnsproxy(*words, "--config", tmp_path / "dnsproxy.yaml")
 
@@ -356,14 +355,7 @@ def test_a_command_does_not_overwrite_a_file_that_was_edited_meanwhile(tmp_path)
     assert file.read_text() == "# edited\n"
 
 
-@pytest.mark.parametrize(
-    ("settings", "is_accepted"),
-    [(None, False), ("[", False), ('defaults: "0.7.0"', False), ('defaults: "0.8.0"', True)],
-)
-def test_check_of_a_path_reads_lists_as_the_daemon_of_this_machine_does(tmp_path, settings, is_accepted):
+def test_check_of_a_path_skips_a_few_bad_lines_of_a_list_as_the_daemon_does(tmp_path):
     (tmp_path / "p.yaml").write_text(f"{LEARNED}  deny: [{{file: ads}}]\n")
     (tmp_path / "ads").write_text("ads.example\n" * 99 + "shop.example/ads\n")
-    if settings:
-        (tmp_path / "settings").write_text(settings)
-    with nullcontext() if is_accepted else pytest.raises(DocumentError, match="skips a few such lines"):
-        assert not checked_files(tmp_path / "settings", None, [tmp_path / "p.yaml"]).faults
+    assert not checked_files(tmp_path / "settings", None, [tmp_path / "p.yaml"]).faults

@@ -10,7 +10,7 @@ import pytest
 FOUND = {
     "answer": "a.test is denied",
     "advice": '- "a.test:443"',
-    "evidence": ["rule     none"],
+    "details": [{"kind": "rule", "text": "none"}],
     "fine": False,
 }
 

@@ -27,7 +27,7 @@ async def test_a_line_stays_open_for_a_week_and_only_for_this_host(tmp_path, mon
     monkeypatch.setattr(hosts_file, "HOSTS", tmp_path / "hosts")
     monkeypatch.setattr(hosts, "time", SimpleNamespace(monotonic=writer.clock))
     monkeypatch.setattr(hosts, "FileWatcher", lambda _: SimpleNamespace(changes=no_changes))
-    names = hosts.HostsNames(writer.plan, writer.manager, opens=True)
+    names = hosts.HostsNames(writer.plan, writer.manager)
     names.follow_rules()
     async with writer.running(), background(names.run()):
         for _ in range(7 * 24):

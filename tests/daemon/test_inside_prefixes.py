@@ -38,7 +38,6 @@ async def test_a_failed_reading_keeps_the_old_prefix_until_the_new_one_is_known(
     (tmp_path / "zone").write_text("$ORIGIN test.\n$TTL 600\n@ SOA ns hostmaster 1 60 60 60 60\n")
     (tmp_path / "ci.yaml").write_text(document("Endpoint", "ci", addresses=["127.0.0.9"]))
     chosen = {
-        "defaults": "0.8.0",
         "listen": [f"127.0.0.1:{free_port()}"],
         "upstream": {"zone": "zone"},
         "policy": {"directory": "."},

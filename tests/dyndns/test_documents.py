@@ -9,7 +9,7 @@ from helpers.dyndns.dyndns_world import document as domain
 from dnsproxy.dyndns.documents import Missing, PasswordPlace, load
 from dnsproxy.dyndns.models import ENDPOINT
 from dnsproxy.dyndns.outcomes import Password
-from dnsproxy.util.files import read_policies
+from dnsproxy.sources import folder
 from dnsproxy.wire import addresses
 
 # The original's own sample, and a Secret as its README has it.
@@ -209,7 +209,7 @@ def test_a_file_that_is_no_yaml_is_ours_unless_it_may_have_a_policy():
 
 def test_a_secret_that_is_no_utf_8_is_reported_with_its_place(tmp_path):
     (tmp_path / "s.yaml").write_bytes(b"kind: Secret\nstringData: {a: gr\xfcn}")
-    found = load(read_policies(tmp_path))
+    found = load(folder.named([tmp_path], "name").texts)
     assert [(each.line, each.column) for each in found.faults] == [(2, 19)]
     assert "invalid UTF-8" in str(found.faults[0])
     assert found.broken == {f"{tmp_path}/s.yaml"}

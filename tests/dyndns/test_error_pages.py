@@ -4,7 +4,6 @@ import pytest
 from helpers.dyndns.dyndns_world import V4, World, domain, gaps, minutes
 from helpers.variants import exhaustive_after
 
-from dnsproxy.config import Config
 from dnsproxy.dyndns import strato
 from dnsproxy.dyndns.service import make_provider
 from dnsproxy.util.http_client import Response
@@ -16,7 +15,7 @@ PAGE = b"<html>We will be back soon</html>"
 
 @pytest.fixture
 def serve(monkeypatch):
-    def serve(status, body=PAGE, *, defaults="0.6.0", times=7):
+    def serve(status, body=PAGE, *, times=7):
         world, asked = World(), []
 
         async def fetch(*_):
@@ -24,7 +23,7 @@ def serve(monkeypatch):
             return Response(status, {}, body) if len(asked) <= times else Response(200, {}, b"good")
 
         monkeypatch.setattr(strato, "fetch", fetch)
-        world.provider.publish = make_provider(Config(defaults=defaults)).publish
+        world.provider.publish = make_provider().publish
         return world, asked
 
     return serve
@@ -41,18 +40,9 @@ async def test_a_page_is_tried_again_ever_more_rarely_also_after_a_restart(serve
     assert world.reasons().count("DynDnsUpdateBlocked") == 1
 
 
-@pytest.mark.parametrize(
-    ("status", "body", "defaults"),
-    [
-        (401, PAGE, "0.6.0"),
-        (403, b"badauth", "0.6.0"),
-        (404, b"nohost", "0.6.0"),
-        (403, PAGE, "0.5.0"),
-        (404, PAGE, "0.5.0"),
-    ],
-)
-async def test_the_replies_that_still_halt(serve, status, body, defaults):
-    world, asked = serve(status, body, defaults=defaults)
+@pytest.mark.parametrize(("status", "body"), [(401, PAGE), (403, b"badauth"), (404, b"nohost")])
+async def test_the_replies_that_halt(serve, status, body):
+    world, asked = serve(status, body)
     async with world.running(domain()):
         await minutes(180)
     assert (len(asked), world.reasons()[-1]) == (1, "DynDnsUpdateHalted")

@@ -2,9 +2,6 @@
 
 import asyncio
 import json
-import lzma
-import subprocess
-import sys
 from dataclasses import replace
 from functools import cache
 from unittest.mock import Mock
@@ -14,13 +11,12 @@ import dns.rrset
 import pytest
 from helpers.dyndns.dyndns_world import OTHER, THIRD, V4, V6, Home, World, domain, gaps, minutes
 from helpers.pods.fake_cluster import FakeClient, background
-from releases.scenario import HERE
 
 from dnsproxy import config
 from dnsproxy.admin.metrics import of_records
 from dnsproxy.dyndns import lookup, plan, record
 from dnsproxy.dyndns.documents import Documents
-from dnsproxy.dyndns.kubernetes import controller, notes, objects, reports
+from dnsproxy.dyndns.kubernetes import controller, objects, reports
 from dnsproxy.dyndns.outcomes import Code
 from dnsproxy.dyndns.service import make_sync
 from dnsproxy.dyndns.states import Clocks
@@ -371,9 +367,8 @@ async def test_the_field_ends_the_lookups_and_the_mismatch(world):
     assert "no lookup has confirmed" in world.hooks[-1].message
 
 
-@pytest.mark.parametrize(("defaults", "sent"), [("0.7.0", [V4]), ("0.8.0", [V4, V4])])
-async def test_single_runs_from_a_timer_repair_only_with_the_new_defaults(world, defaults, sent):
-    settings = config.read(f'defaults: "{defaults}"', "dnsproxy.yaml")
+async def test_single_runs_from_a_timer_repair_too(world):
+    settings = config.Config()
     world.provider.clock = world.now
     parts = {"detector": world.home, "ask_dns": world.ask, "clocks": Clocks(world.now, world.now, "boot")}
     for run in range(12):
@@ -383,8 +378,7 @@ async def test_single_runs_from_a_timer_repair_only_with_the_new_defaults(world,
         if run == 1:
             world.provider.records[HOST] = (OTHER,)
         await minutes(10)
-    assert world.sent() == sent
-    assert bool(world.lookups) == (defaults == "0.8.0")
+    assert world.sent() == [V4, V4]
 
 
 class Cluster(FakeClient):
@@ -411,7 +405,7 @@ async def test_the_next_leader_of_the_controller_knows_of_the_repair(world, monk
     monkeypatch.setattr(controller, "Clocks", lambda: Clocks(world.now, world.now))
     monkeypatch.setattr(controller, "make_provider", lambda *_, **__: world.provider)
     monkeypatch.setattr(lookup, "ask_resolver", lambda _file, *question: world.ask(*question))
-    cluster, settings = Cluster(), config.read('defaults: "0.8.0"', "dnsproxy.yaml")
+    cluster, settings = Cluster(), config.Config()
     allowed = objects.Allowed(["https://provider.example/"], {})
     for expected in ("True", "InSync"), ("False", "DnsMismatch"):
         leader = controller.Controller(settings, cluster, Mock(), Mock(), allowed=allowed, namespace="")
@@ -421,38 +415,6 @@ async def test_the_next_leader_of_the_controller_knows_of_the_repair(world, monk
         (ready,) = cluster.domain["status"]["conditions"]
         assert (ready["status"], ready["reason"]) == expected
     assert world.sent() == [V4, V4]
-
-
-ROLLBACK = """
-import os, sys
-from dnsproxy.dyndns import plan
-from dnsproxy.dyndns.kubernetes.notes import state_in
-assert plan.__file__.startswith(os.getcwd())
-row, clock = sys.stdin.read(), plan.Clock(float(sys.argv[1]), 0, "boot")
-state = plan.from_row(row.encode(), clock)
-assert state_in("www.example.de v1:writer " + row, clock) == state
-print(plan.to_row(state, clock).decode())
-"""
-
-
-def rewritten_by_0_7_0(row, now, folder):
-    archive = lzma.decompress((HERE / "01cc0189/source.tar.xz").read_bytes())
-    subprocess.run(["tar", "-xC", folder], input=archive, check=True)
-    return subprocess.check_output([sys.executable, "-c", ROLLBACK, str(now)], input=row, cwd=folder)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("code", [Code.BADAUTH, Code.ABUSE])
-async def test_0_7_0_keeps_the_waits_of_a_row_or_annotation_and_passes_the_repair_on(world, code, tmp_path):
-    world.provider.replies = [None, code]
-    async with world.running(domain()):
-        await world.overwrite(OTHER)
-    row, clock = world.disk.rows[KEY], plan.Clock(world.now() + 1, 0, "boot")
-    state = notes.state_in(f"{HOST} v1:writer {row.decode()}", clock)
-    assert state.hold.code is code
-    assert state.dns.mismatches
-    back = plan.parse_row(rewritten_by_0_7_0(row, clock.now, tmp_path), clock)
-    assert back == replace(state, dns=DnsCheck(repair=RepairStage.SENT))
 
 
 @pytest.mark.parametrize("damage", ["", 7, '[0, {"looked_up_at": NaN}]', '[0, {"repair": "other"}]'])

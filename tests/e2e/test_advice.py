@@ -18,6 +18,7 @@ import dns.message
 import dns.query
 import pytest
 import yaml
+from helpers.commands.answers import evidence_lines
 from helpers.engine.tls_hello import hello
 from helpers.patience import PATIENCE, wait_for
 from helpers.policies.editor import errors_in
@@ -419,7 +420,7 @@ def test_nothing_is_proposed_where_nothing_would_help(who, kind):
     assert not who.can(use)
     explained = who.why(use)
     assert (explained["fine"], explained["entry"]) == (False, None)
-    assert not [line for line in explained["evidence"] if line.startswith(("for now", "policy"))]
+    assert not [line for line in evidence_lines(explained) if line.startswith(("for now", "policy"))]
     route = who.route("policy/draft", use) + "&advised=true"
     status, body = ask_admin(who.gateway.directory / "admin.sock", "POST", route)
     assert (status, explained["answer"] in body["error"]) == (409, True)
@@ -582,7 +583,7 @@ def test_no_command_for_now_is_offered_that_would_open_every_port(who, port):
     who.reset("enforce")
     explained = who.why(Use("ping.open.test", port))
     assert explained["entry"] == f'"ping.open.test:{port}"'
-    assert not [line for line in explained["evidence"] if line.startswith("for now")]
+    assert not [line for line in evidence_lines(explained) if line.startswith("for now")]
 
 
 def test_what_was_learned_passes_and_the_rest_is_refused(who):
@@ -661,7 +662,7 @@ def has_seen_twin(who, verdict):
 
 
 def allow_for_now(who, use):
-    (line,) = (line for line in who.why(use)["evidence"] if line.startswith("for now"))
+    (line,) = (line for line in evidence_lines(who.why(use)) if line.startswith("for now"))
     program, command, *arguments = shlex.split(line.removeprefix("for now"))
     if program == "kubectl":  # do what the plugin does in the agent
         pod, command, *target = arguments

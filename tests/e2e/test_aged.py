@@ -43,7 +43,6 @@ def place():
     with site() as made:
         made.nsd({"open.test": f"a 1 A {FIRST}\nb 1 A {SECOND}\nc 1 A {THIRD}"}, "192.0.2.53")
         made.write(
-            defaults="0.5.0",
             firewall={"inside": ["client", "other"]},
             cache={"minimum_ttl": 1},
             zombies={"per_endpoint": 2},

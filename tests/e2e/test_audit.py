@@ -1,4 +1,4 @@
-"""With `defaults`, audit mode changes no answer, and `learn` makes up for what enforcing changes.
+"""Audit mode changes no answer, and `learn` makes up for what enforcing changes.
 
 Each job runs without the proxy, in audit mode, and under its learned policy.
 """
@@ -92,7 +92,7 @@ def home():
 
 
 def start(home, policy, **settings):
-    home.apply(policy, **{"defaults": LATEST, "upstream": {"servers": [home.resolver]}} | settings)
+    home.apply(policy, **{"upstream": {"servers": [home.resolver]}} | settings)
     home.await_refusal_log()
 
 
@@ -191,24 +191,22 @@ def test_a_server_that_is_allowed_by_name_gets_allowed_queries_and_opens_nothing
 
 
 @pytest.mark.parametrize(
-    ("entry", "deny", "defaults"),
+    ("entry", "deny"),
     [
-        (NS1, [], "0.3.0"),
-        (NS1, [f"{SPARE}:53"], "0.4.0"),
-        (NS1 | {"ports": ["50-60"]}, [], "0.4.0"),
-        ({"name": "ns1.zone.example", "cidrs": [SPARE]}, [], "0.4.0"),
-        ({"pattern": "*.zone.example", "ports": [53], "cidrs": [SPARE]}, [], "0.4.0"),
+        (NS1, [f"{SPARE}:53"]),
+        (NS1 | {"ports": ["50-60"]}, []),
+        ({"name": "ns1.zone.example", "cidrs": [SPARE]}, []),
+        ({"pattern": "*.zone.example", "ports": [53], "cidrs": [SPARE]}, []),
     ],
-    ids=["older defaults", "deny", "a range", "every port", "a pattern"],
+    ids=["deny", "a range", "every port", "a pattern"],
 )
-def test_no_other_entry_keeps_a_server(home, entry, deny, defaults):
+def test_no_other_entry_keeps_a_server(home, entry, deny):
     ZoneServer(home)
     selector = {"matchLabels": {"app": "app"}}
     allow = [entry, "www.zone.example:443"]
     start(
         home,
         document("EgressPolicy", "app", endpointSelector=selector, allow=allow, deny=deny),
-        defaults=defaults,
     )
     assert ask(home.app, "ns1.zone.example", PROXY) == SPARE
     assert ask(home.app, "www.zone.example", SPARE) == BY_UPSTREAM
@@ -324,13 +322,8 @@ def test_a_resolver_can_ask_many_servers(home):
         assert {ask(home.app, "www.good.test", server) for server in servers} == {BY_RED}
 
 
-@pytest.mark.parametrize(
-    ("other", "defaults"),
-    [("", "0.3.0"), (document("EgressPolicy", "block", endpointSelector={}, deny=["ads.test"]), "0.4.0")],
-    ids=["older defaults", "an enforced block list"],
-)
-def test_otherwise_audit_mode_uses_the_upstream_servers(home, other, defaults):
-    start(home, audit() + other, defaults=defaults)
+def test_beside_an_enforced_block_list_audit_mode_uses_the_upstream_servers(home):
+    start(home, audit() + document("EgressPolicy", "block", endpointSelector={}, deny=["ads.test"]))
     assert ask(home.app, "www.good.test", RED) == BY_UPSTREAM
     assert dig(home.app, PROXY, "photos.home.example") == ""
 

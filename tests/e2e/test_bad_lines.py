@@ -28,7 +28,6 @@ FORMS = {"UDP": "{}", "TLS": "tls://{}#dns.test", "HTTPS": "https://{}/dns-query
 @pytest.fixture
 def site():
     with home() as made:
-        made.defaults = "0.9.0"
         yield made
 
 
@@ -58,12 +57,10 @@ def filter_world(site, rule):
     site.world.run("nft", f"table ip line {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}")
 
 
-@pytest.mark.parametrize(("defaults", "answer"), [("0.9.0", BY_UPSTREAM), ("0.8.0", BY_RED)])
-def test_a_lost_datagram_does_not_hand_a_name_to_the_second_server(site, defaults, answer):
-    site.defaults = defaults
+def test_a_lost_datagram_does_not_hand_a_name_to_the_second_server(site):
     start(site, UPSTREAM, RED, attempt=2.0)
     filter_world(site, f"ip daddr {UPSTREAM} udp dport 53 numgen inc mod 1000 0 drop")
-    assert look_up(site) == answer
+    assert look_up(site) == BY_UPSTREAM
 
 
 @pytest.mark.usefixtures("spare")
@@ -83,7 +80,6 @@ def test_a_slow_name_stays_at_the_first_server_of_a_dnsmasq_with_strict_order(si
     ("form", "verdict"), [("UDP", "drop"), ("UDP", "reject"), ("TLS", "drop"), ("HTTPS", "drop")]
 )
 def test_no_lookup_fails_when_a_vpn_takes_the_route_and_the_old_address_stays(site, form, verdict):
-    site.defaults = None
     start(site, FORMS[form].format(SPARE), attempt=1.0, timeout=4.0)
     site.router.batch([f"link add vpn up type veth peer vpn netns {site.world.pid}"])
     site.router.address("vpn", "10.8.0.2/24")
@@ -97,7 +93,6 @@ def test_no_lookup_fails_when_a_vpn_takes_the_route_and_the_old_address_stays(si
 
 
 def test_a_query_in_flight_is_answered_by_the_server_that_a_reload_brings(site):
-    site.defaults = None
     start(site, UPSTREAM)
     filter_world(site, f"ip daddr {UPSTREAM} drop")
     with ThreadPoolExecutor() as pool:

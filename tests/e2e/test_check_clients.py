@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 from helpers import needs
+from helpers.commands.answers import evidence_lines
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.checked_site import (
     ALLOWED,
@@ -246,7 +247,7 @@ def test_the_advice_for_a_client_without_a_name_opens_no_other_site(changing, da
         assert not send(changing, GOOD, data, port=port)
     found = why(changing)
     assert "showed no server name" in found["answer"]
-    assert not [line for line in found["evidence"] if line.startswith("for now")]
+    assert not [line for line in evidence_lines(found) if line.startswith("for now")]
     paste(changing, ALLOWED, found["advice"])
     scheme = "https" if port == 443 else "http"
     assert [curl(changing.client, name, scheme=scheme) for name in (GOOD, BAD)] == [True, False]

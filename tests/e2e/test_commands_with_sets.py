@@ -130,12 +130,8 @@ def test_a_learned_policy_fills_the_sets(site, policy):
 
 
 @pytest.mark.parametrize("allowed", ["[]", "[lan.example.com]"])
-@pytest.mark.parametrize(
-    ("defaults", "other"), [(None, ""), (LATEST, BLOCK_LIST)], ids=["older defaults", "a block list"]
-)
-def test_an_audit_that_changes_answers_learns_only_usable_private_addresses(site, defaults, other, allowed):
-    site.defaults = defaults
-    start(site, NATIVE.replace("MODE", "audit").replace("[]", allowed) + other)
+def test_an_audit_that_changes_answers_learns_only_usable_private_addresses(site, allowed):
+    start(site, NATIVE.replace("MODE", "audit").replace("[]", allowed) + BLOCK_LIST)
     assert resolve(site, "lan") == ["10.2.0.5"]
     assert resolve(site, "link") == []
     assert resolve(site, "blocked", "corp.lan") == ["0.0.0.0"]

@@ -135,7 +135,6 @@ def test_all_that_newly_fails_was_listed_and_nothing_lost_still_passes(place, se
 
 
 def test_exit_codes_with_a_list_a_saved_policy_and_the_warm_up(place):
-    # Older defaults miss short connections, so there a name of the warm-up has to count as used.
     place.amend(policy={"saved": "saved"}, warm_up={"interval": 5})
     (place.directory / "saved").mkdir()
     (place.directory / "saved/other.yaml").write_text(native("other", "c.two.test"))

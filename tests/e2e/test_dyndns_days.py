@@ -322,7 +322,7 @@ async def test_a_changed_record_is_right_again_within_two_hours(tmp_path, ca, ow
         (tmp_path / "resolv.conf").write_text(f"nameserver {zone.RESOLVER}\n")
         # The proxy has no policy for the name, and must not need a resolv.conf.
         upstream = {"servers": [zone.RESOLVER]} if program == "run" else {"resolv_conf": "resolv.conf"}
-        line.amend(defaults="0.8.0", upstream=upstream, listen=["127.0.0.1:5353"], sets={"backend": "show"})
+        line.amend(upstream=upstream, listen=["127.0.0.1:5353"], sets={"backend": "show"})
         line.add("www")
         async with line.running(program=program):
             await pass_minutes(20)
@@ -356,7 +356,7 @@ def checked_zone(line, stack, *command, env=None):
     zone = Zone(line, stack)
     stack.callback(stack.enter_context(subprocess.Popen(command, env=env)).terminate)
     wait_for(lambda: zone.address_at(FILTER) == OTHER, command[0])
-    line.amend(defaults="0.8.0", upstream={"resolv_conf": "resolv.conf"})
+    line.amend(upstream={"resolv_conf": "resolv.conf"})
     use_resolver(line, FILTER)
     return zone
 

@@ -50,7 +50,7 @@ CLIENTS = (
 @pytest.fixture(scope="module")
 def site():
     needs.programs("iptables")
-    with network(defaults="0.7.0") as site:
+    with network() as site:
         yield site
 
 
@@ -271,7 +271,7 @@ def test_why_fails_only_if_no_listener_answers(site, setup, works):
 
 
 def test_a_wildcard_listener_and_a_real_device_outweigh_the_addresses_that_we_would_guess():
-    with network(listen=["0.0.0.0:53"], defaults="0.8.0") as site:
+    with network(listen=["0.0.0.0:53"]) as site:
         for admitted, severity, code in (FIRST, "warning", 0), ("10.9.0.5", "error", 1):
             rules = RESTRICTING + dns_only_at("192.0.2.1", f"ip saddr {admitted}")
             trial = Trial(site, Setup(rules, ("10.1.0.0/24",), (FIRST,)))

@@ -116,12 +116,3 @@ def test_systemd_is_told_of_addresses_that_come_after_their_interface(gateway, m
         wait_for(lambda: manager.recv(4096) == b"STATUS=enforcing", "a status without problems")
         monkeypatch.delenv("NOTIFY_SOCKET")
         assert_all_are_served(gateway)
-
-
-@pytest.mark.parametrize("mistyped", ["10.8.0.11:53", "[fd00:8::11]:53", "[fe80::1%gw0]:53"])
-def test_a_mistyped_address_stops_the_start_if_no_interface_lacks_one(gateway, mistyped):
-    plug_in(gateway)
-    gateway.write(defaults="0.4.0", listen=[LAN, mistyped], firewall={"inside": ["client", "wg0"]})
-    refused = command(gateway, "run", check=False)
-    assert refused.returncode == 4
-    assert mistyped in refused.stderr

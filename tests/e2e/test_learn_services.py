@@ -39,7 +39,7 @@ seccomp_sandbox=NO
 
 @pytest.fixture(scope="module")
 def shared_site(tmp_path_factory):
-    with unit_site(tmp_path_factory.mktemp("groups"), host=True, started=False, defaults="0.5.0") as made:
+    with unit_site(tmp_path_factory.mktemp("groups"), host=True, started=False) as made:
         made.hosts = made.directory / "hosts"
         made.hosts.write_text(HOSTS)
         made.router.run("mount", "--bind", str(made.hosts), "/etc/hosts")
@@ -231,18 +231,6 @@ def test_a_blocklist_in_the_hosts_file_does_not_crowd_out_other_lines(place):
     finally:
         place.hosts.write_text(HOSTS)
     wait_for(lambda: "/etc/hosts" in why(place, "listed.test", "-e", ALICE), "the former file")
-
-
-def test_older_defaults_keep_such_a_name_closed_and_why_says_so(place):
-    restart(place, defaults="0.4.0")
-    try:
-        change(place, web={"allow": ["unwanted.test:443"]})
-        assert not reaches(place.web, "unwanted.test")
-        said = why(place, "unwanted.test:443", "-e", WEB)
-        assert all(words in said for words in ('- "198.51.100.62:443/TCP"', "/etc/hosts has", "defaults:"))
-    finally:
-        restart(place, defaults="0.5.0")
-    wait_for(lambda: reaches(place.web, "unwanted.test"), "the address from the file")
 
 
 def test_why_names_the_setting_for_the_dns_server_of_guests(place):

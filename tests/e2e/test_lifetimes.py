@@ -47,8 +47,8 @@ def place():
         pool = "\n".join(f"pool{number} 1 A {address}" for number, address in enumerate(POOL))
         rotating = "\n".join(f"rotate 1 A {address}" for address in POOL)
         made.nsd({"open.test": f"one 1 A 198.51.100.200\n{pool}\n{rotating}"})
-        made.defaults = None  # Later ones keep an idle address for hours, as test_renewal.py shows.
-        made.write(cache={"minimum_ttl": 1})
+        # By default, an idle address stays for hours, as test_renewal.py shows.
+        made.write(cache={"minimum_ttl": 1, "renew": False}, zombies={"grace": 0})
         made.start()
         made.router.run("nft", "-f", "-", stdin=STRICT)
         with made.serve() as made.listener:

@@ -44,7 +44,7 @@ def test_downloaded_lists_are_applied_shown_and_never_replaced_by_an_error_page(
 
         download("video.txt", f"video.example.com\nfull:music.example.com\nkeyword:tube\n{UNUSED}")
         download("ads.txt", "! Title: ads\n*.ads.video.example.com\n")
-        site.write(POLICY, defaults="0.7.0", firewall={"inside": ["client", "other"]})
+        site.write(POLICY, firewall={"inside": ["client", "other"]})
         site.start()
         assert resolving() == ["video", "www.video", "music"]
         assert "ads.txt:2" in said("why", "ads.video.example.com", "-e", "client")
@@ -77,7 +77,7 @@ def test_a_list_survives_typing_errors_and_cut_downloads_and_gets_the_exception_
         )
         lists = site.policies / "lists"
         lists.mkdir()
-        settings = {"defaults": "0.8.0", "firewall": {"inside": ["client", "other"]}}
+        settings = {"firewall": {"inside": ["client", "other"]}}
         ads = f"||video.example.com^\n@@||www.video.example.com^\nshop.example/ads\n{UNUSED}"
 
         def download(text):

@@ -4,7 +4,6 @@ import random
 import re
 import select
 import socket
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from fnmatch import fnmatch
@@ -18,7 +17,7 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router import unit_site
 from helpers.router.home import ask, connects, document, native
 from helpers.router.sites import mac_of, site
-from releases.scenario import HERE as RELEASES
+from releases.scenario import with_last_code
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -403,16 +402,10 @@ Reloader.now, Reloader.tell = now, lambda *_: None
 """
 
 
-def code_of_0_10_0(place):
-    """Return a patch with which `place.start` runs that release."""
-    subprocess.run(["tar", "-xf", RELEASES / "f2771973/source.tar.xz", "-C", place.directory], check=True)
-    place.amend(defaults="0.10.0")
-    first_in_path = f"import sys; sys.path.insert(0, {str(place.directory)!r})"
-    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == '0.10.0'"
-
-
 @pytest.mark.parametrize(
-    "is_upgrade", [False, pytest.param(True, marks=pytest.mark.deep)], ids=["same version", "from 0.10.0"]
+    "is_upgrade",
+    [False, pytest.param(True, marks=pytest.mark.deep)],
+    ids=["same version", "from the last release"],
 )
 def test_a_crash_at_any_step_of_a_switch_leaves_one_policy_and_the_next_start_no_copy(place, is_upgrade):
     def text(port, lan=LAN):
@@ -430,7 +423,7 @@ def test_a_crash_at_any_step_of_a_switch_leaves_one_policy_and_the_next_start_no
         return "tcp drop" in chain
 
     old, new = [("b.one.test", 80)], [("b.one.test", 443)]
-    code = code_of_0_10_0(place) if is_upgrade else ""
+    code = with_last_code(place, place.directory) if is_upgrade else ""
     # Strangers get no reset while a network changes, and a crash can leave that rule behind too.
     new_lan = LAN.replace("/8", "/9") if is_upgrade else LAN
     crashes_with_a_copy = crashes_with_a_drop = 0

@@ -6,6 +6,7 @@ import socket
 import dns.message
 import dns.name
 import pytest
+from helpers.commands.answers import messages
 from helpers.patience import wait_for
 from helpers.router.home import BY_UPSTREAM, PROXY, ask, connects, document, exchange, native
 from helpers.router.home import home as make_home
@@ -84,7 +85,7 @@ def test_status_and_doctor_name_a_hook_until_it_works_again():
     with make_home() as home:
         home.apply(APP, notices={"hook_command": ["./notify.sh"]})
         assert ask(home.app, "first.test", PROXY) == "NXDOMAIN"
-        wait_for(lambda: home.admin("GET", "/v1/status")["failed-hooks"], "the failure")
+        wait_for(lambda: messages(home.admin("GET", "/v1/status"), "hook-failed"), "the failure")
         for command in "status", "doctor":
             said = home.dnsproxy(command, "--config", str(home.config), check=command == "status").stdout
             assert "the last call of notices.hook_command failed: cannot run ./notify.sh" in " ".join(
@@ -95,4 +96,4 @@ def test_status_and_doctor_name_a_hook_until_it_works_again():
         script.write_text("#!/bin/sh\n")
         script.chmod(0o755)
         assert ask(home.app, "second.test", PROXY) == "NXDOMAIN"
-        wait_for(lambda: not home.admin("GET", "/v1/status")["failed-hooks"], "a call that works")
+        wait_for(lambda: not messages(home.admin("GET", "/v1/status"), "hook-failed"), "a call that works")

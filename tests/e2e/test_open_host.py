@@ -29,16 +29,8 @@ def status(host):
     return json.loads(done.stdout)["state"], done.returncode
 
 
-@pytest.mark.parametrize(
-    ("defaults", "inside", "expected"),
-    [
-        ("0.7.0", [], ("sets only", 0)),
-        ("0.8.0", [], ("sets only", 1)),
-        ("0.6.0", ["client"], ("not enforcing", 1)),
-    ],
-)
-def test_rules_that_are_open_or_gone(host, defaults, inside, expected):
-    host.defaults = defaults
+@pytest.mark.parametrize(("inside", "expected"), [([], ("sets only", 1)), (["client"], ("not enforcing", 1))])
+def test_rules_that_are_open_or_gone(host, inside, expected):
     start(host, ENFORCED, RULES, inside)
     for change in OPENING, f"{REMOVAL}; {SETS}", REMOVAL:
         load(host, change)
@@ -51,15 +43,12 @@ def test_rules_that_are_open_or_gone(host, defaults, inside, expected):
     wait_for(lambda: status(host) == ("enforcing" if inside else "sets only", 0), "the restriction")
 
 
-@pytest.mark.parametrize(
-    ("defaults", "inside", "code"), [("0.6.0", [], 0), ("0.7.0", [], 1), ("0.6.0", ["client"], 1)]
-)
-def test_with_old_defaults_doctor_newly_fails_only_for_a_false_enforcing(host, defaults, inside, code):
-    host.defaults = defaults
+@pytest.mark.parametrize("inside", [[], ["client"]])
+def test_doctor_fails_while_the_rules_are_open(host, inside):
     start(host, ENFORCED, f"{RULES}\n{OPENING}", inside)
     done = host.dnsproxy("doctor", "--config", host.config, check=False)
     assert "reach any address" in done.stdout
-    assert done.returncode == code, done.stdout
+    assert done.returncode == 1, done.stdout
 
 
 def test_doctor_lets_an_audited_host_that_only_follows_a_name_ask_any_server(host):
@@ -71,13 +60,11 @@ def test_doctor_lets_an_audited_host_that_only_follows_a_name_ask_any_server(hos
 
 @pytest.mark.parametrize("inside", [[], ["client"]])
 def test_missing_rules_count_even_if_another_table_cannot_be_judged(host, inside):
-    host.defaults = "0.8.0"
     start(host, ENFORCED, f"{SETS}; {UNCERTAIN}", inside)
     assert status(host) == ("not enforcing" if inside else "sets only", 1)
 
 
 def test_init_sets_is_not_stopped_or_warned_by_what_its_next_steps_do(host):
-    host.defaults = "0.8.0"
     start(host, ENFORCED)
     (host.directory / "resolv.conf").write_text(f"nameserver {SERVER}\n")
     usual = host.dnsproxy("status", "--config", host.config, check=False)

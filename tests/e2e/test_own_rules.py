@@ -220,9 +220,7 @@ def test_wrong_rules_get_a_finding_whose_fix_works(site, ruleset):
     load(site, ruleset)
     assert real_faults(site, ruleset) == set(ruleset.faults)
     (finding,) = alarms(site)
-    severity = "error" if site.defaults else "warning"
-    if site.defaults and OPEN in ruleset.faults:
-        severity = "critical"
+    severity = "critical" if OPEN in ruleset.faults else "error"
     assert (finding["code"], finding["severity"]) == (*ruleset.faults, severity)
     assert ruleset.chain in finding["message"]
     assert site.admin("GET", "/v1/status")["headline"]["tone"] == (
@@ -247,7 +245,7 @@ def test_what_cannot_be_known_is_not_claimed(own_site, ruleset):
     assert real_faults(site, ruleset) == set(ruleset.faults)
     assert [(each["code"], each["severity"]) for each in findings(site)] == [("rules-unknown", "note")]
     assert "cannot tell" in site.admin("GET", "/v1/status")["headline"]["meaning"]
-    assert "cannot tell" in str(why(site, f"{STRANGER[4]}:443")["evidence"])
+    assert "cannot tell" in str(why(site, f"{STRANGER[4]}:443")["details"])
 
 
 def command(site, *words):
@@ -255,21 +253,18 @@ def command(site, *words):
     return done.returncode, " ".join(done.stdout.split())
 
 
-@pytest.mark.parametrize(("defaults", "severity"), [("0.7.0", "error"), ("0.6.0", "warning")])
-def test_the_defaults_choose_the_severity_and_nothing_is_critical(own_site, defaults, severity):
+def test_status_and_doctor_agree_on_the_severities(own_site):
     site = own_site
-    site.write(listen=["127.0.0.1:53"], defaults=defaults, upstream=sites.asking_the_proxy(site))
+    site.write(listen=["127.0.0.1:53"], upstream=sites.asking_the_proxy(site))
     site.start()
     load(
         site, WRONG["nothing refuses the rest"], policy() + policy(sets=(), name="more", allow=["extra.test"])
     )
     found = {(each["code"], each["severity"]) for each in findings(site)}
-    assert found == {(OPEN, severity), ("name-in-no-set", severity)}
+    assert found == {(OPEN, "critical"), ("name-in-no-set", "error")}
     code, text = command(site, "status")
-    assert code == 0
+    assert code == 1
     assert "SETS ONLY: your firewall rules let default/host reach any address" in text
-    if severity == "error":
-        return  # `doctor` takes long, so one of the cases has to do.
     by_doctor = json.loads(command(site, "doctor", "-o", "json")[1])
     assert found <= {(each["code"], each["severity"]) for each in by_doctor}
 

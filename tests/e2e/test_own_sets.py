@@ -9,6 +9,7 @@ import sys
 
 import pytest
 import yaml
+from helpers.commands.answers import messages
 from helpers.guides.sets_guide import ADMIT, CONTAINER, GUIDE, RELEASED, RESTRICT, VPN, block, blocks
 from helpers.patience import PATIENCE, wait_for
 from helpers.router import sites
@@ -55,8 +56,6 @@ def load(site, rules):
 
 def set_up(site, recipe, *listen, guide=GUIDE):
     settings = yaml.safe_load(block("Set up", "yaml", RELEASED))
-    if guide == GUIDE:
-        settings["defaults"] = LATEST
     settings["listen"] += listen
     site.write(block(recipe, "yaml", guide), **settings)
     (site.policies / "endpoints.yaml").unlink()
@@ -164,18 +163,16 @@ def test_no_command_advises_our_firewall_beside_the_users_rules(site):
     assert "other.example.com" in said(site, "learn", "jobs")
 
 
-@pytest.mark.parametrize(("defaults", "exit_code"), [("0.7.0", 0), (LATEST, 1)])
-def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site, defaults, exit_code):
+def test_the_rules_of_a_recipe_do_not_hide_that_others_are_missing(site):
     site.nsd({"example.com": ZONE})
     set_up(site, CONTAINER, "10.1.0.1:53")
-    site.amend(defaults=defaults)
     (site.policies / "admit.yaml").write_text(block(ADMIT, "yaml"))
     load(site, block(CONTAINER, "nft") + block(ADMIT, "nft"))
     site.start()
     assert "no firewall rule" not in said(site, "status")
     site.router.run("nft", "flush chain inet jobs forward")
     status = command(site, "status")
-    assert status.returncode == exit_code
+    assert status.returncode == 1
     assert "no firewall rule uses 4#inet#jobs#allowed4 or 6#inet#jobs#allowed6" in status.stdout
 
 
@@ -300,7 +297,7 @@ def test_admit_a_dyndns_name(site, guide):
         return tuple(found)
 
     def warnings():
-        return site.admin("GET", "/v1/status")["set-warnings"]
+        return messages(site.admin("GET", "/v1/status"), "set-warning")
 
     server = publish(old)
     set_up(site, ADMIT, guide=guide)
@@ -357,7 +354,7 @@ def test_a_followed_address_outlasts_weeks_without_the_daemon_and_then_moves(gro
     site.start(
         group, patch=f"import time; wall = time.time; time.time = lambda: wall() + 14 * 86_400; {QUICK}"
     )
-    wait_for(lambda: site.admin("GET", "/v1/status")["set-warnings"])
+    wait_for(lambda: messages(site.admin("GET", "/v1/status"), "set-warning"))
     site.collect()
     assert admitted() == ["198.51.100.1"]
     site.nsd({"example.com": "home 1 A 198.51.100.2"})
@@ -425,16 +422,16 @@ def test_a_merged_address_is_reported_with_a_command_that_removes_it(site):
     add_routed(site, "198.51.100.11")
     assert command(site, "sets", "resync").returncode == 0
     status = site.admin("GET", "/v1/status")
-    assert (status["set-warnings"], status["sets"]["drift"]) == ([], 0)
+    assert (messages(status, "set-warning"), status["sets"]["drift"]) == ([], 0)
     without_names(site)
     site.stop()
     site.start()
-    (warning,) = site.admin("GET", "/v1/status")["set-warnings"]
+    (warning,) = messages(site.admin("GET", "/v1/status"), "set-warning")
     assert "merged into the range 198.51.100.10-198.51.100.11" in warning
     for arguments in ["status"], ["why", "video.example.com"], ["why", "198.51.100.10"]:
         assert "stays in the set inet vpn routed4" in said(site, *arguments)
     site.router.run("sh", "-c", warning.split("`")[1])
-    wait_for(lambda: not site.admin("GET", "/v1/status")["set-warnings"])
+    wait_for(lambda: not messages(site.admin("GET", "/v1/status"), "set-warning"))
     assert re.findall(r"198[\d./]+", routed(site)) == ["198.51.100.11", "198.51.101.0/24"]
 
 
@@ -472,7 +469,7 @@ data: {password: cGFzc3dvcmQ=}
 @pytest.mark.parametrize("firewall", [{}, {"inside": ["client", "other"]}], ids=["own", "managed"])
 def test_a_foreign_name_opens_no_machine_in_the_house(site, firewall):
     site.nsd({"example.com": ZONE})
-    site.write(HOUSE, defaults="0.5.0", firewall=firewall)
+    site.write(HOUSE, firewall=firewall)
     if not firewall:
         site.load_rules()
     renumber(site, site.other, TODAY)
@@ -518,7 +515,7 @@ def test_the_house_stays_out_of_the_users_sets_beside_our_firewall_for_the_host(
 
 def test_a_timed_audit_keeps_the_house_closed_and_learn_outlasts_the_prefix(site):
     site.nsd({"example.com": ZONE})
-    site.write(HOUSE.replace("*.house", "video"), defaults="0.5.0", firewall={"inside": ["client", "other"]})
+    site.write(HOUSE.replace("*.house", "video"), firewall={"inside": ["client", "other"]})
     renumber(site, site.other, TODAY)
     site.start()
     assert command(site, "audit", "client", "--for", "10m").returncode == 0
@@ -527,15 +524,3 @@ def test_a_timed_audit_keeps_the_house_closed_and_learn_outlasts_the_prefix(site
         assert reaches(site.client, "2001:db8:1::11")
         assert not reaches(site.client, f"{TODAY}5")
         wait_for(lambda: "2000::/3" in said(site, "learn", "client"), "the proposal", 10)
-
-
-def test_older_defaults_have_no_marks_and_no_private_prefix(site):
-    site.nsd({"example.com": ZONE})
-    set_up(site, VPN, "10.1.0.1:53")
-    (site.policies / "policy.yaml").write_text(block(VPN, "yaml").replace("video", "house"))
-    site.amend(defaults="0.4.0")
-    renumber(site, site.client, TODAY)
-    site.start()
-    resolve(site.client, "10.1.0.1", "nas.house")
-    table = site.router.run("nft", "list", "table", "inet", "vpn").stdout
-    assert f'{TODAY}5 comment "nas.house.example.com."' in table

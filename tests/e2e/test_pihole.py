@@ -34,7 +34,7 @@ POLICIES = {
     "unrestricted": native("guest"),
     "with cidrs": native("app", FOR_ZERO, "*.example.com:443"),
 }
-old_and_new = pytest.mark.parametrize(("defaults", "strips"), [(None, False), (LATEST, True)])
+stripping_or_not = pytest.mark.parametrize("strips", [False, True])
 
 
 def apply(home, policy, *, strips):
@@ -51,10 +51,9 @@ def why(home, name):
     return done.returncode, " ".join(done.stdout.split())
 
 
-@old_and_new
-def test_why_says_that_the_pihole_blocks_a_name(home, defaults, strips):
+@stripping_or_not
+def test_why_says_that_the_pihole_blocks_a_name(home, strips):
     start_pihole(home, "--address=/ads.example.com/#")
-    home.defaults = defaults
     for kind, policy in POLICIES.items():
         apply(home, policy, strips=strips)
         # Both names have the same address, and the cache has both answers before the question.
@@ -67,11 +66,10 @@ def test_why_says_that_the_pihole_blocks_a_name(home, defaults, strips):
             assert [word for word in ("cidrs", "may connect", "unfiltered") if word in said] == [], kind
 
 
-@old_and_new
-def test_a_name_with_another_address_is_not_called_blocked(home, defaults, strips):
+@stripping_or_not
+def test_a_name_with_another_address_is_not_called_blocked(home, strips):
     records = "six.example.com,0.0.0.0,2606:2800::7", "nas.example.com,0.0.0.0", "nas.example.com,10.7.0.7"
     start_pihole(home, *(f"--host-record={record}" for record in records))
-    home.defaults = defaults
     for kind in "unrestricted", "audited", "allowed":
         apply(home, POLICIES[kind], strips=strips)
         for name in "six.example.com", "nas.example.com":

@@ -21,7 +21,6 @@ def place():
     with site() as made:
         made.names = made.nsd(zones(), UPSTREAM)
         made.write(
-            defaults="0.5.0",
             firewall={"inside": ["client", "other"]},
             dns={"servers": [OFFICE]},
             cache={"minimum_ttl": 1},

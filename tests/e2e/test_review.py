@@ -306,16 +306,13 @@ def test_neither_the_dashboard_nor_learn_applies_a_list_that_was_cut_off(home):
     ads.write_text("".join(f"n{number}.shut.test\n" for number in range(100)))
     denying = POLICY.format(mode="enforce", allow="[{file: ads.txt}]").replace("allow:", "deny:")
     (home.site.policies / "ads.yaml").write_text(denying.replace("name: all", "name: ads"))
-    home.site.stop()
-    home.site.amend(defaults="0.8.0")
-    home.site.start()
+    home.command("reload")
     ads.write_text("Forbidden")
     wait_for(lambda: "list-cut-off" in str(home.site.admin("GET", "/v1/status")), "the finding")
 
     home.enforce("0")
     assert "has lost 99" in home.command("status")
 
-    home.site.amend(defaults="0.7.0")  # The daemon keeps its `defaults` until a restart.
     home.command("audit", "tv", "--for", "10m")
     assert home.answered("late", "n1") == ["late"]
     assert "is in effect" in home.command("learn", "tv", "--apply")

@@ -2,13 +2,11 @@
 
 import os
 import shlex
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from helpers.router.sites import ENDPOINTS, POLICY, open_connection, site
 from helpers.router.unit_site import ALICE, WEB, command, look_up, unit_site
-from releases.scenario import HERE
 
 pytestmark = pytest.mark.kernel
 
@@ -157,18 +155,12 @@ def test_a_private_address_needs_a_second_command(gateway):
     assert reaches(gateway.client, "nas.test")
 
 
-@pytest.mark.parametrize("daemon", ["reworded", "0.5.0"])
-def test_the_commands_do_not_depend_on_the_wording_or_the_age_of_the_daemon(tmp_path, daemon):
+def test_the_commands_do_not_depend_on_the_wording_of_the_daemon():
     patch = "from dnsproxy.explain.diagnosis.evidence import Evidence; Evidence.line = lambda _: 'for good x'"
-    if daemon == "0.5.0":
-        subprocess.run(["tar", "-xf", HERE / "6fbe045a/source.tar.xz", "-C", tmp_path], check=True)
-        patch = f"import sys; sys.path.insert(0, {str(tmp_path)!r})"
     with site() as made:
         made.write(firewall={"inside": ["client", "other"]})
-        made.amend(defaults="0.5.0")
         made.nsd({"test": f"nas A {PRIVATE}\n* A 198.51.100.2"})
         made.start(patch=patch)
-        assert ("details" in made.admin("GET", "/v1/why")) == (daemon != "0.5.0")
         assert "saved: new.test:443" in follow_why(made, "for good:", "new.test", "-e", "client")
         done = save(made, "nas.test:443")
         assert done.returncode == 1

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
 import sys
 from contextlib import contextmanager
 
 import pytest
 import yaml
 from helpers.commands import program
+from helpers.commands.answers import problems
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.browser import chromium, log_in
 from helpers.router.firewall_world import control_group
 from helpers.router.sites import numbered, site
-from releases.scenario import HERE as RELEASES
+from releases.scenario import LAST_VERSION, with_last_code
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -260,16 +260,14 @@ def test_the_page_names_the_senders_of_earlier_and_of_new_refusals(host):
 def test_the_last_release_takes_over_and_the_senders_are_still_there_afterwards(audited):
     made, checkout = audited.site, audited.site.directory / "release"
     checkout.mkdir()
-    subprocess.run(["tar", "-xf", RELEASES / "3185caf/source.tar.xz", "-C", checkout], check=True)
     audited.curl("backup.service", "http://198.51.100.113")
     audited.events(type="connection")
-    made.amend(defaults=None)
-    for patch in f"import sys; sys.path.insert(0, {str(checkout)!r})", "pass":
+    for patch in with_last_code(made, checkout), "pass":
         former, made.log = made.proxy, made.directory / f"{len(patch)}.log"
         made.start(audited.own_group, "--take-over", patch=patch)
         assert former.wait(PATIENCE) == 0
         status = made.admin("GET", "/v1/status")
-        assert (status["version"] == "0.3.0", status["problems"]) == (patch != "pass", [])
+        assert (status["version"] == LAST_VERSION, problems(status)) == (patch != "pass", [])
     audited.curl("www.service", "http://198.51.100.113")
     audited.events(2, type="connection")
     (row,) = made.admin("GET", "/v1/seen")

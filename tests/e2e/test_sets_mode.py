@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
+from helpers.commands.answers import messages
 from helpers.patience import wait_for
 from helpers.router import sites
 from helpers.router.firewall_world import control_group
@@ -51,7 +52,7 @@ def beside(spec):
 
 
 def start(site, text, **settings):
-    site.write(text, defaults="0.6.0", **settings)
+    site.write(text, **settings)
     site.start()
     wait_for(lambda: elements(site, "admitted") == [HOME], "the followed address")
 
@@ -127,7 +128,7 @@ def test_it_allows_nothing_beside_a_restricting_policy_and_deny_wins(site):
     assert "this entry has no effect" in said(site, "check")
     said(site, "reload")
     assert elements(site, "admitted") == []
-    wait_for(lambda: "is denied to" in str(site.admin("GET", "/v1/status")["set-warnings"]))
+    wait_for(lambda: "is denied to" in str(messages(site.admin("GET", "/v1/status"), "set-warning")))
 
     (site.policies / "policy.yaml").write_text(FILLING)
     said(site, "reload")
@@ -135,7 +136,7 @@ def test_it_allows_nothing_beside_a_restricting_policy_and_deny_wins(site):
 
 
 def test_it_allows_nothing_under_enforcement_always_until_an_audit(site):
-    site.write(FILLING, defaults="0.6.0", firewall=MANAGED)
+    site.write(FILLING, firewall=MANAGED)
     site.amend(policy={"enforcement": "always"})
     site.start()
     wait_for(lambda: elements(site, "admitted") == [HOME])
@@ -147,7 +148,7 @@ def test_it_allows_nothing_under_enforcement_always_until_an_audit(site):
 
 def test_a_restricted_host_follows_a_name_that_it_cannot_reach(group, site):
     text = beside("allow: []").replace("app: test", '"reserved:host": ""')
-    site.write(text, defaults="0.6.0", firewall={"host": True})
+    site.write(text, firewall={"host": True})
     site.start(group)
     wait_for(lambda: elements(site, "admitted") == [HOME])
     with pytest.raises((ConnectionRefusedError, PermissionError)):
@@ -156,7 +157,7 @@ def test_a_restricted_host_follows_a_name_that_it_cannot_reach(group, site):
 
 def test_it_fills_the_sets_while_all_restrictions_are_off(site):
     switch = site.directory / "switched-off"
-    site.write(beside("allow: []"), defaults="0.6.0", firewall=MANAGED)
+    site.write(beside("allow: []"), firewall=MANAGED)
     site.start(patch=f"import dnsproxy.daemon.closing.switch as switch; switch.FILE = {str(switch)!r}")
     wait_for(lambda: elements(site, "admitted") == [HOME])
     switch.touch()

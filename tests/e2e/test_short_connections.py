@@ -26,7 +26,7 @@ def test_a_connection_in_time_wait_keeps_its_address(firewall):
         site.nsd({"test": f"pool 1 A {USED}\npool 1 A {IDLE}"})
         site.router.run("nft", "-f", "-", stdin=RULES)
         cache = {"minimum_ttl": 0, "renew": False}
-        site.write(POLICY, defaults="0.9.0", firewall=firewall, cache=cache, zombies={"grace": GRACE})
+        site.write(POLICY, firewall=firewall, cache=cache, zombies={"grace": GRACE})
         site.start(patch=QUICK_SCANS)
         site.client.run("dig", "@10.1.0.1", "pool.test")
         server.settimeout(PATIENCE)

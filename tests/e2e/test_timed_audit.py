@@ -3,7 +3,6 @@
 import json
 import select
 import socket
-import subprocess
 import time
 from contextlib import contextmanager
 
@@ -12,7 +11,7 @@ from helpers.engine.tls_hello import hello
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.sites import ENDPOINTS, open_connection, site
 from helpers.router.unit_site import ADDRESS, ALICE, WEB, command, look_up, udp_socket, unit_site
-from releases.scenario import HERE
+from releases.scenario import with_last_code
 
 pytestmark = pytest.mark.kernel
 
@@ -223,19 +222,17 @@ def test_a_udp_stream_lasts_until_it_is_denied_or_the_audit_ends(gateway):
     assert gateway.admin("GET", "/v1/grants") == []
 
 
-def test_the_last_release_enforces_the_policy_instead_and_keeps_the_grants(gateway, tmp_path):
+def test_the_last_release_keeps_the_audit_and_the_grants(gateway, tmp_path):
     command(gateway, "allow", "twin.test:443", "-e", "client")
     command(gateway, "audit", "client")
-    assert connects(gateway.client, look_up(gateway.client, "new.test"))
+    grants = gateway.admin("GET", "/v1/grants")
     gateway.stop()
-    subprocess.run(["tar", "-xf", HERE / "59c5214/source.tar.xz", "-C", tmp_path], check=True)
-    gateway.amend(defaults="0.4.0")
     gateway.log = gateway.directory / "release.log"
-    gateway.start(patch=f"import sys; sys.path.insert(0, {str(tmp_path)!r})")
-    assert [grant["name"] for grant in gateway.admin("GET", "/v1/grants")] == ["twin.test"]
-    wait_for(lambda: gateway.admin("GET", "/v1/status")["state"] == "enforcing", "its rules")
-    assert not connects(gateway.client, NEW)
-    assert connects(gateway.client, look_up(gateway.client, "twin.test"))
+    gateway.start(patch=with_last_code(gateway, tmp_path))
+    kept = gateway.admin("GET", "/v1/grants")
+    assert [(row["number"], row["name"]) for row in kept] == [(row["number"], row["name"]) for row in grants]
+    assert len(kept) == 2
+    assert connects(gateway.client, look_up(gateway.client, "new.test"))
 
 
 def test_an_audit_that_cannot_work_is_refused():

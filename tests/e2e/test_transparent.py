@@ -12,6 +12,7 @@ import dns.message
 import dns.query
 import pytest
 from helpers import needs
+from helpers.commands.answers import problems
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.home import (
     BLUE,
@@ -109,7 +110,7 @@ def test_queries_pass_a_filter_that_knows_only_their_servers(home, bridge_filter
     assert connects(home.app, BY_RED)
     assert not connects(home.app, "203.0.113.66")
     assert home.admin("POST", "/v1/sets/resync")
-    assert not home.admin("GET", "/v1/status")["problems"]
+    assert not problems(home.admin("GET", "/v1/status"))
 
 
 def test_conntrack_has_the_flow_that_kube_proxy_expects(home):

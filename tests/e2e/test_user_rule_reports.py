@@ -27,7 +27,6 @@ also_beside_router = pytest.mark.parametrize("inside", [[], ["client"]], ids=["a
 @pytest.fixture
 def host():
     with sites.site() as made, made.serve():
-        made.defaults = LATEST
         made.nsd({"example.com": f"* A {NAMED}"})
         yield made
 
@@ -189,7 +188,6 @@ def test_a_name_from_etc_hosts_needs_a_rule_for_its_address(host):
     said = run(host, "why", "nas.example.com:443", "-e", "host")
     assert rule in said
     assert f"/etc/hosts has {BARE} for nas.example.com" in said
-    assert "defaults:" not in said
 
 
 def test_another_program_keeps_the_log_group(host):
@@ -201,15 +199,6 @@ def test_another_program_keeps_the_log_group(host):
         learned = run(host, "learn", "host")
         assert "another program is using this group" in learned
         assert ALL_ALLOWED not in learned
-
-
-def test_older_defaults_leave_the_log_group_alone(host):
-    host.defaults = "0.6.0"
-    start(host, AUDIT)
-    look_up(host)
-    assert not is_watched(host)
-    assert "no ports, and no connections to bare addresses" in run(host, "learn", "host")
-    take_log_group(host).close()  # This fails if the daemon has it.
 
 
 def test_a_resolver_that_bypasses_the_proxy_is_reported_until_a_rule_redirects(host):

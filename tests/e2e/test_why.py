@@ -25,9 +25,11 @@ SMALL = "table inet mine { set small { type ipv4_addr; size 1; elements = { 192.
 def gateway():
     with site() as made:
         made.write(
-            defaults=None,  # Later ones prevent some of these breakages.
             firewall={"inside": ["client", "other"]},
-            cache={"minimum_ttl": 1},
+            # The defaults of these settings prevent some of the breakages.
+            policy={"follow_cnames": False},
+            cache={"minimum_ttl": 1, "renew": False},
+            zombies={"grace": 0},
         )
         made.names = made.nsd(ZONES)
         made.listener = made.serve()

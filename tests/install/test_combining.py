@@ -73,23 +73,11 @@ def test_all_uses_end_in_one_service_in_any_order(run, tmp_path, order):
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("first", RELEASED)
 @pytest.mark.parametrize("release", ["c437d6b", "3185caf"])
-def test_it_adds_to_the_files_of_a_release_and_keeps_their_defaults(run, tmp_path, release, first):
+def test_it_adds_to_the_files_of_a_release(run, tmp_path, release, first):
     write(tmp_path, json.loads((TREE / "tests/releases" / release / "init.json").read_text())[first])
     for use in USES:
         assert "Next" in run(use)
     assert_has_all_uses(tmp_path)
-    assert inputs.settings(tmp_path / SETTINGS).defaults is None
-
-
-@pytest.mark.parametrize("use", USES)
-def test_the_first_init_writes_the_defaults_and_a_further_one_leaves_them(run, tmp_path, use):
-    run(use)
-    file = tmp_path / SETTINGS
-    assert (inputs.settings(file).defaults, inputs.settings(file).cache.renew) == (LATEST, True)
-    file.write_text(file.read_text().replace(f'"{LATEST}"', '"0.3.0"'))
-    for further in USES:
-        assert "Next" in run(further)
-    assert inputs.settings(file).defaults == "0.3.0"
 
 
 def test_edits_comments_modes_and_links_stay(run, tmp_path):
@@ -327,4 +315,3 @@ def test_it_updates_the_units_of_0_4_0(run, tmp_path):
     assert "differs from the default" not in run("host")
     for path, text in setups.proxy_units([setups.PROGRAM]).items():
         assert (tmp_path / path).read_text() == text
-    assert inputs.settings(tmp_path / SETTINGS).defaults == "0.4.0"

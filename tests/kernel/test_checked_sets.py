@@ -1,7 +1,6 @@
 """The rules and sets of an endpoint with checked entries, as the kernel has them."""
 
 import subprocess
-from dataclasses import replace
 
 import pytest
 from helpers.netns import network_namespace
@@ -40,10 +39,10 @@ PLAIN = """{apiVersion: dnsproxy/v1, kind: EgressPolicy, metadata: {name: p},
 net = pytest.fixture(scope="module")(world)
 
 
-def firewall_of(text, *grants, notes_use=False):
+def firewall_of(text, *grants):
     table, policy = load([("endpoint.yaml", ENDPOINT), ("policy.yaml", text)], server_names=True)
     policy.grant({None: tuple(grant.for_policy() for grant in grants)} if grants else {})
-    return wanted(InForce(policy, table), replace(SETTINGS, notes_use=notes_use))
+    return wanted(InForce(policy, table), SETTINGS)
 
 
 def nft(*arguments, text=None):
@@ -56,10 +55,9 @@ def endpoint_chain(text):
     return text.split("chain ep.default/ci {")[1].partition("}")[0]
 
 
-@pytest.mark.parametrize("notes_use", [False, True])
-async def test_a_saved_ruleset_loads_and_nothing_stays_behind(net, notes_use):
+async def test_a_saved_ruleset_loads_and_nothing_stays_behind(net):
     grant = TimedGrant(1, None, "d.test", 443, "root", 2**31, 0.0, 0.0, "TLS")
-    checked, plain = firewall_of(CHECKED, grant, notes_use=notes_use), firewall_of(PLAIN)
+    checked, plain = firewall_of(CHECKED, grant), firewall_of(PLAIN)
     sets = net.router.call(NftSets)
     try:
         firewall = NftFirewall(sets, SETTINGS.table)

@@ -75,12 +75,12 @@ def cluster(router, monkeypatch):
         yield cluster
 
 
-def run(cluster, scenario, defaults="0.5.0", **settings):
+def run(cluster, scenario, **settings):
     async def when_restricted():
         await cluster.selected()
         await scenario()
 
-    cluster.run(when_restricted, defaults=defaults, **settings)
+    cluster.run(when_restricted, **settings)
 
 
 async def send(router, message, server, way=dns.query.udp):
@@ -138,7 +138,6 @@ def test_deny_applies_at_a_server_of_the_pods_choice(cluster, router):
 @pytest.mark.parametrize(
     ("rules", "denials", "settings"),
     [
-        pytest.param([ALL_NAMES, WORLD_53], [], {"defaults": "0.4.0"}, id="older defaults"),
         pytest.param([ALL_NAMES, WORLD_53], [], {"dns": {"strict": True}}, id="strict"),
         pytest.param([ALL_NAMES, WORLD_53], [], {"dns": {"budget": 4096}}, id="budget"),
         pytest.param([rule(53, ["*.test"], toEndpoints=KUBE_DNS), WORLD_53], [], {}, id="list of names"),
@@ -169,21 +168,20 @@ def test_an_answer_keeps_the_address_of_a_node_that_the_policy_opens(cluster, ro
 
 
 @pytest.mark.parametrize(
-    ("allowed", "denials", "defaults"),
+    ("allowed", "denials"),
     [
-        (rule(toEntities=["cluster"]), [], "0.4.0"),
-        (rule(toEntities=["cluster"]), [rule(toEntities=["host"])], "0.5.0"),
-        (rule(53, toEntities=["cluster"]), [], "0.5.0"),
-        (rule(toEntities=["world"]), [], "0.5.0"),
+        (rule(toEntities=["cluster"]), [rule(toEntities=["host"])]),
+        (rule(53, toEntities=["cluster"]), []),
+        (rule(toEntities=["world"]), []),
     ],
 )
-def test_an_event_tells_when_it_is_removed(cluster, router, allowed, denials, defaults):
+def test_an_event_tells_when_it_is_removed(cluster, router, allowed, denials):
     async def scenario():
         assert await ask(router, "node.example.com", CLUSTER_DNS) != NODE
         await cluster.event("AddressRemoved", f"{NODE} from the answer for node.example.com")
 
     cluster.cilium_policy(ALL_NAMES, allowed, egressDeny=denials)
-    run(cluster, scenario, defaults)
+    run(cluster, scenario)
 
 
 def test_a_single_address_is_open_where_the_node_translates_it_to_itself(cluster, router):
@@ -205,21 +203,14 @@ def test_a_single_address_is_open_where_the_node_translates_it_to_itself(cluster
     run(cluster, scenario)
 
 
-@pytest.mark.parametrize(
-    ("denials", "defaults"),
-    [
-        ([], "0.4.0"),
-        ([rule(80, toCIDR=["203.0.113.0/24"])], "0.5.0"),
-        ([rule(toEntities=["world"])], "0.5.0"),
-    ],
-)
-def test_it_stays_closed_under_a_denial_and_with_older_defaults(cluster, router, denials, defaults):
+@pytest.mark.parametrize("denials", [[rule(80, toCIDR=["203.0.113.0/24"])], [rule(toEntities=["world"])]])
+def test_it_stays_closed_under_a_denial(cluster, router, denials):
     async def scenario():
         assert not router.reaches(HELPER, 80)
         assert await ask(router, "www.test", CLUSTER_DNS) == await ask(router, "www.test") == WWW
 
     cluster.cilium_policy(ALL_NAMES, FQDNS, rule(toCIDR=[f"{HELPER}/32"]), egressDeny=denials)
-    run(cluster, scenario, defaults, firewall={"inside": ["client"], "transparent": False})
+    run(cluster, scenario, firewall={"inside": ["client"], "transparent": False})
 
 
 def test_events_tell_where_a_name_or_a_service_may_not_lead(cluster, router):

@@ -126,21 +126,21 @@ def reload_with(router, rules, scenario, **settings):
     router.namespace.call(lambda: asyncio.run(with_daemon()))
 
 
-def test_with_defaults_an_endpoint_of_a_file_keeps_its_connections(router):
+def test_an_endpoint_of_a_file_keeps_its_connections(router):
     async def scenario(restrict):
         async with talking(router, DB), talking(router, WWW):
             assert await restrict() == {DB, WWW}
         assert not router.reaches(API)
 
     allow = ["www.test:443", {"name": "db.test", "ports": ["443"], "cidrs": ["172.20.0.0/16"]}]
-    reload_with(router, {"allow": allow}, scenario, defaults="0.4.0")
+    reload_with(router, {"allow": allow}, scenario)
 
 
 def test_a_private_address_stays_closed_without_cidrs(router):
     async def scenario(restrict):
         assert await restrict() == {WWW}
 
-    reload_with(router, {"allow": ["www.test:443", "db.test:443"]}, scenario, defaults="0.4.0")
+    reload_with(router, {"allow": ["www.test:443", "db.test:443"]}, scenario)
 
 
 def test_without_defaults_a_reload_looks_nothing_up(router):

@@ -5,6 +5,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
+from helpers.commands.answers import problems
 from helpers.router.embedded_router import API, WWW, allowing, endpoint, with_daemon
 
 from dnsproxy.admin import api
@@ -51,7 +52,7 @@ async def assert_only_the_tenant_is_closed(router):
     assert await router.resolve("www.test") == "SERVFAIL"
     assert not router.reaches(WWW)
     state = State(router.proxy)
-    (problem,) = status(state).problems
+    (problem,) = problems(status(state))
     assert problem.startswith("default/tenant is closed because the kernel refused")
     assert problem in str(await why(state, "www.test:443", "default/tenant"))
     verified = [row async for rows in api._verify(state, "default/tenant") for row in rows]
@@ -72,7 +73,7 @@ def test_an_endpoint_that_the_kernel_refuses_is_closed_alone_also_at_a_start(rou
         await assert_only_the_tenant_is_closed(router)
         await router.publish(allowing("www.test:443"))
         assert router.reaches(WWW)
-        assert status(State(router.proxy)).problems == []
+        assert problems(status(State(router.proxy))) == []
 
     router.run(before_the_restart)
     router.run(after_the_restart)

@@ -2,8 +2,6 @@
 
 import asyncio
 import socket
-import subprocess
-import sys
 
 import pytest
 from helpers.needs import programs
@@ -11,10 +9,10 @@ from helpers.netns import needs_linux
 from helpers.patience import PATIENCE
 from helpers.router.embedded_router import API, TENANT, WWW, allowing, policy_text, statements, with_daemon
 from helpers.router.firewall_world import Here, again, ask, connected, control_group, force
-from releases.scenario import HERE
 
 from dnsproxy.firewall import maps, ruleset, usage
 from dnsproxy.firewall.elements import Element, endpoint_set
+from dnsproxy.firewall.settings import Settings
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.wire import names
@@ -30,36 +28,10 @@ DNAT = f"""table ip aliases {{ chain prerouting {{
 }}; }}"""
 NAMES = {WWW: "brief.test", API: "idle.test"}
 GRACE = 3
-ROLLBACK = f"""
-import asyncio
-import dnsproxy
-from dnsproxy.firewall.ruleset import Settings, wanted
-from dnsproxy.nftables.ruleset import NftFirewall
-from dnsproxy.nftables.sets import NftSets
-from dnsproxy.rules.loading import load
-from dnsproxy.rules.snapshot import InForce
-
-ENDPOINT = "{{apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {{name: tenant, labels: {{app: tenant}}}},"
-ENDPOINT += " spec: {{addresses: [{TENANT}]}}}}"
-POLICY = {policy_text("tenant", allow=["www.test:443"])!r}
-
-async def take_over():
-    endpoints, policy = load([("endpoint", ENDPOINT), ("policy", POLICY)])
-    goal = wanted(InForce(policy, endpoints), Settings(inside=("client",)))
-    sets = NftSets()
-    firewall = NftFirewall(sets, goal.table)
-    await firewall.enforce(goal)
-    assert await firewall.check(goal) == []
-    await sets.close()
-
-assert dnsproxy.__version__ == "0.3.0"
-asyncio.run(take_over())
-"""
 
 
 @pytest.fixture
 def router(router):
-    router.settings |= {"defaults": "0.4.0"}
     with (router.directory / "zone").open("a") as zone:
         zone.write(f"six AAAA {SIX}\ntranslated A {ALIAS}\nbrief 1 A {WWW}\nidle 1 A {API}\n")
     return router
@@ -73,12 +45,6 @@ async def ages(*addresses, who="tenant"):
     finally:
         await sets.close()
     return {to_text(address): age for address, age in found.items()}
-
-
-def assert_nothing_is_noted(router):
-    listed = router.namespace.run("nft", "list table inet dnsproxy").stdout
-    assert "dnsproxy/used" not in listed
-    assert "dnsproxy/part" not in listed
 
 
 async def wait_until_older(address, seconds):
@@ -170,7 +136,7 @@ def test_a_connection_of_this_host_is_noted(router, tmp_path):
     async def scenario(group):
         sets = NftSets()
         firewall = NftFirewall(sets, TABLE)
-        settings = ruleset.Settings(host=True, cgroup=f"/{group.name}", notes_use=True)
+        settings = Settings(host=True, cgroup=f"/{group.name}")
         try:
             await firewall.enforce(ruleset.wanted(force(restricted=["host"]), settings))
             learned = endpoint_set(TABLE, "default/host", 4, ports=False)
@@ -185,7 +151,7 @@ def test_a_connection_of_this_host_is_noted(router, tmp_path):
 
 
 def test_nft_loads_the_rules_as_they_are_shown(router):
-    settings = ruleset.Settings(inside=("client",), notes_use=True)
+    settings = Settings(inside=("client",))
     text = ruleset.text(ruleset.wanted(force(router.tenant, restricted=["tenant"]), settings))
     router.namespace.run("nft", "-f", "-", stdin=text)
     router.namespace.run("nft", f"add element inet dnsproxy ep.default.tenant.addr4 {{ {WWW} }}")
@@ -225,7 +191,7 @@ async def test_a_flood_fills_only_the_share_of_its_endpoint(router):
     assert 0.9 * usage.NEW_NOTES_BURST < len(await ages(*flooded)) < 1.5 * usage.NEW_NOTES_BURST
 
 
-def test_notes_outlast_a_restart_and_go_with_the_setting(router):
+def test_notes_outlast_a_restart(router):
     async def connect(router):
         await router.publish(allowing("www.test:443"))
         await router.resolve("www.test")
@@ -236,29 +202,6 @@ def test_notes_outlast_a_restart_and_go_with_the_setting(router):
 
     router.run(connect)
     assert router.run(look) == ([WWW], 0)
-    del router.settings["defaults"]
-    assert router.run(look) == ([], 0)
-    assert_nothing_is_noted(router)
-
-
-def test_release_0_3_0_takes_the_table_over(router):
-    async def connect(router):
-        await router.publish(allowing("www.test:443", "api.test:443/TLS"))
-        await router.resolve("www.test")
-        assert router.reaches(WWW)
-        await router.publish(
-            statements(policy_text("tenant", allow=["www.test:443", "api.test:443/TLS"], mode="audit"))
-        )
-        assert router.reaches(WWW, 22)
-
-    router.run(connect)
-    release = router.directory / "release"
-    release.mkdir()
-    subprocess.run(["tar", "-xf", HERE / "3185caf" / "source.tar.xz", "-C", release], check=True)
-    router.namespace.run("env", "-C", str(release), sys.executable, "-c", ROLLBACK)
-    assert_nothing_is_noted(router)
-    assert router.reaches(WWW)
-    assert not router.reaches(API)
 
 
 def test_an_address_with_short_connections_stays_until_its_grace_after_the_last_one(router):

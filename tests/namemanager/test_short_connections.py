@@ -44,7 +44,7 @@ class Host:
         monkeypatch.setattr(tracker, "POLL", 30)  # A day takes fewer steps.
 
         (folder / "all.yaml").write_text(f"{ENDPOINTS}---{policy}")
-        sections = {"defaults": "0.9.0", "policy": {"directory": str(folder)}, "cache": {"renew": False}}
+        sections = {"policy": {"directory": str(folder)}, "cache": {"renew": False}}
         settings = config.read(json.dumps(sections | changes), "settings")
         force = Rulebook(settings.policy, load_documents(settings), frozenset(), ()).force
         caches = build.make_caches(settings)
@@ -105,7 +105,7 @@ async def test_an_idle_address_closes_within_two_minutes_after_its_grace_and_the
 
 @pytest.mark.parametrize(
     "settings",
-    [OUR_FIREWALL, {"zombies": {"grace": 0}}, {"defaults": None, "zombies": {"grace": 600}}, {"policy": ""}],
+    [OUR_FIREWALL, {"zombies": {"grace": 0}}, {"policy": ""}],
 )
 async def test_nothing_changes_where_no_zombie_depends_on_scans(make_host, settings):
     host = make_host(**settings)

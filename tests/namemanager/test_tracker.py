@@ -14,7 +14,7 @@ from dnsproxy.cache import zombies as zombies_module
 from dnsproxy.cache.caches import Caches
 from dnsproxy.errors import KernelError, RightsError
 from dnsproxy.namemanager import tracker as tracker_module
-from dnsproxy.namemanager.tracker import POLL, Tracker, adapted
+from dnsproxy.namemanager.tracker import POLL, Tracker
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.wire.addresses import from_text as address
 from dnsproxy.wire.names import from_text
@@ -162,34 +162,6 @@ async def test_an_idle_time_ends_a_long_interval():
         assert len(world.since(start)) == 2
 
 
-@pytest.mark.parametrize(
-    ("idle", "after"),
-    [
-        (0.0, 100), (0.01, 150), (0.049, 150), (0.05, 100), (0.25, 100),
-        (0.5, 50), (0.9, 30), (1.0, 30), (0.8, 30),
-    ],
-)  # fmt: skip
-def test_the_interval_follows_the_share_of_zombies_without_a_connection(idle, after):
-    assert adapted(100, idle, 30, 300) == pytest.approx(after)
-
-
-def test_the_interval_shrinks_by_ninety_per_cent_at_most():
-    assert adapted(1000, 1.0, 1, 2000) == pytest.approx(100)
-    assert adapted(280, 0.01, 30, 300) == 300
-
-
-async def test_the_interval_adapts_to_what_a_pass_found():
-    world = World(shortest=30, longest=300)
-    many = [bytes((93, 0, 0, last)) for last in range(100)]
-    world.put_up(*many)
-    world.connections = [("192.0.2.10", f"93.0.0.{last}") for last in range(1, 100)]
-    async with world.running():
-        await asyncio.sleep(1000)
-    gaps = [later - earlier for earlier, later in zip(world.reads, world.reads[1:], strict=False)]
-    assert gaps[:6] == [45, 67.5, 101.25, 151.875, 227.8125, 300]
-    assert world.tracker.idle == 0.01
-
-
 async def test_after_a_long_pass_is_a_long_rest():
     world = World(shortest=30)
     world.put_up(ONE)
@@ -231,7 +203,6 @@ async def test_a_pass_marks_zombies_of_the_endpoint_whose_connection_it_is_and_o
     assert world.marked(WEB) == {TWO}
     assert world.passes.started_at == begun
     assert world.tracker.entries == 4
-    assert world.tracker.idle == 0.5
 
 
 async def test_a_pass_counts_from_its_begin():

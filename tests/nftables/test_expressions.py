@@ -4,11 +4,12 @@ import pytest
 
 from dnsproxy.errors import KernelError
 from dnsproxy.firewall.chains import ACCEPT, Limit, Log, Lookup, Match
-from dnsproxy.firewall.endpoint import endpoint_rules
+from dnsproxy.firewall.endpoint import Program
+from dnsproxy.firewall.settings import EVENTS
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import attribute, nested, text_of
 from dnsproxy.nftables import expressions
-from dnsproxy.rules.peers import Connections
+from dnsproxy.rules.peers import EVERY_KIND, Connections
 
 # That the kernel has what the text of a rule says is tested in tests/kernel/test_firewall_kernel.py.
 
@@ -32,7 +33,7 @@ def test_what_was_compared_once_is_not_compared_again():
 @pytest.mark.parametrize("name", ["default.ci", "default.ic", "a.b", "n" * 130, "m" * 130])
 def test_a_rule_from_a_sample_is_what_packing_it_would_give(name):
     fresh = expressions._samples.__wrapped__
-    rules = endpoint_rules(Connections(restricted=True))
+    rules = Program(Connections(restricted=True), EVENTS).rules(EVERY_KIND)
     assert expressions.packed(rules, name) == list(fresh(rules, name))
 
 

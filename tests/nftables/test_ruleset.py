@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 from helpers.router.firewall_world import endpoint, force
 
-from dnsproxy.firewall.endpoint import endpoint_rules
+from dnsproxy.firewall.endpoint import Program
 from dnsproxy.firewall.ruleset import Firewall, changes, sets_of, wanted
-from dnsproxy.firewall.settings import Settings
+from dnsproxy.firewall.settings import EVENTS, Settings
 from dnsproxy.linux.netlink import attribute, attributes
 from dnsproxy.nftables import expressions, messages, ruleset
 from dnsproxy.nftables.connection import Refusal
@@ -75,7 +75,7 @@ def test_the_sets_of_an_endpoint_that_is_gone_are_found_by_its_rules():
         (Connections(True), (SetKind(True, 4), SetKind(True, 4, 1234)), 2),
         (Connections(False, (networks,)), (), 0),
     ):
-        rules = expressions.packed(endpoint_rules(connections, kinds), "default.old")
+        rules = expressions.packed(Program(connections, EVENTS).rules(kinds), "default.old")
         found = ruleset._recognised("ep.default/old", None, rules, goal)
         assert len(sets_of(goal.table, "ep.default/old", found)) == count
 

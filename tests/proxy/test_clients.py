@@ -207,7 +207,7 @@ def test_the_usual_server_of_an_endpoint_follows_from_those_that_it_has_asked(
 @pytest.mark.parametrize("stream", [False, True])
 def test_a_server_that_is_allowed_by_name_gets_queries_once_that_name_leads_to_it(stream):
     port = "53/TCP" if stream else "53/UDP"
-    world = world_with(ENDPOINT + native("ci", NAME, f"ns.example.net:{port}"), servers_by_name=True)
+    world = world_with(ENDPOINT + native("ci", NAME, f"ns.example.net:{port}"))
 
     def server_for(name):
         world.ask(name, at=packed(PUBLIC), stream=stream)

@@ -4,14 +4,12 @@ import pytest
 from helpers.engine.exchange_world import STRICT
 from helpers.engine.resolver_world import FIRST, HOUR, SECOND, Resolver
 
-from dnsproxy.rules.snapshot import DnsSettings
-
 WILDCARD = "  allow: ['*.old.example.com:443']"
 DENIED = "NXDOMAIN", []
 
 
-def renamed(spec=WILDCARD, *, follows=True):
-    resolver = Resolver(spec, dns=DnsSettings(follows_dnames=follows))
+def renamed(spec=WILDCARD):
+    resolver = Resolver(spec)
     resolver.dnames = {"old.example.com": "mid.test", "mid.test": "new.test"}
     resolver.zone = {"a.new.test": f"A {FIRST}"}
     resolver.zone |= dict.fromkeys(("b.new.test", "deep.b.new.test", "new.test"), f"A {SECOND}")
@@ -41,16 +39,15 @@ def test_other_names_other_endpoints_and_later_queries_gain_nothing():
 
 
 @pytest.mark.parametrize(
-    ("spec", "follows"),
+    "spec",
     [
-        (WILDCARD, False),
-        ("  allow: [a.old.example.com:443]", True),
-        ("  allow: [{pattern: '*.old.example.com', cnames: false}]", True),
-        *((f"{WILDCARD}\n  deny: [b.{zone}]", True) for zone in ("old.example.com", "mid.test", "new.test")),
+        "  allow: [a.old.example.com:443]",
+        "  allow: [{pattern: '*.old.example.com', cnames: false}]",
+        *(f"{WILDCARD}\n  deny: [b.{zone}]" for zone in ("old.example.com", "mid.test", "new.test")),
     ],
 )
-def test_the_target_stays_denied(spec, follows):
-    resolver = renamed(spec, follows=follows)
+def test_the_target_stays_denied(spec):
+    resolver = renamed(spec)
     assert resolver.look_up("a.old.example.com") == ("NOERROR", [FIRST])
     assert resolver.look_up("b.new.test") == DENIED
 

@@ -31,7 +31,6 @@ from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.plan import STEP
 from dnsproxy.observe.use_record import RESOLUTION
 from dnsproxy.proxy.servers import Channel
-from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.wire import addresses, names
 
 NAME, SIBLING, DENIED = "www.example.com", "cdn.example.com", "bad.example.com"
@@ -253,7 +252,6 @@ async def test_a_reply_outlives_an_event_that_does_not_concern_it(event):
 @pytest.mark.virtual
 async def test_a_new_dname_ends_a_reply_whose_query_now_counts_for_the_old_name_too():
     world = World(documents("*.old.test:22"))
-    world.enforce(replace(world.force, dns=DnsSettings(follows_dnames=True)))
     async with world.writing():
         await world.make_ready()
         chain = record("old.test", "example.com.", "DNAME"), record("cdn.old.test", f"{SIBLING}.", "CNAME")
@@ -293,7 +291,7 @@ async def test_a_line_that_leaves_the_hosts_file_ends_the_reply(tmp_path, monkey
     world = World(document("Endpoint", "host") + native("host", f"{NAME}:443"))
     monkeypatch.setattr(hosts, "time", SimpleNamespace(monotonic=world.clock))
     world.asker, world.plan.governs = HOST, lambda _: True
-    hosts_names = hosts.HostsNames(world.plan, world.manager, opens=True)
+    hosts_names = hosts.HostsNames(world.plan, world.manager)
     hosts_names.follow_rules()
     async with world.writing():
         await world.make_ready()

@@ -28,7 +28,7 @@ KEY, NAME, DENIED, PUBLIC = "default/ci", "www.example.com", "denied.example.net
 RED = packed("203.0.113.5")
 ENDPOINT = document("Endpoint", "ci", addresses=["192.0.2.10"])
 EVERY_NAME = dns_rule(names="*", toEndpoints=[{"matchLabels": {"k8s-app": "kube-dns"}}])
-AS_IN_CILIUM = {"pods_as_in_cilium": True, "pods_follow_policy": True}
+AS_IN_CILIUM = {"pods_follow_policy": True}
 TSIG = dns.tsig.Key("key.", b"secret")
 
 
@@ -110,9 +110,7 @@ def test_an_update_for_a_closed_server_is_recorded_as_a_refused_connection(optio
     ("mode", "at", "may"), [("audit", RED, True), ("audit", b"", False), ("enforce", RED, False)]
 )
 def test_only_an_audited_client_with_its_own_server_may_send_more_than_queries(mode, at, may):
-    world = world_with(
-        ENDPOINT + policy(mode=mode, allow=[NAME]), audit_only_observes=True, servers=frozenset([RED])
-    )
+    world = world_with(ENDPOINT + policy(mode=mode, allow=[NAME]), servers=frozenset([RED]))
     assert world.exchange.clients.find(CI, stream=False, server=at).may_send_anything == may
 
 
@@ -148,7 +146,7 @@ def test_a_resolver_is_not_told_that_nothing_is_below_the_parent_of_an_allowed_n
 
 
 def test_doctor_gets_a_reply_from_a_server_that_does_not_exist_during_an_audit():
-    world = world_with(ENDPOINT + policy(mode="audit", allow=[NAME]), audit_only_observes=True)
+    world = world_with(ENDPOINT + policy(mode="audit", allow=[NAME]))
     world.ask("probe.invalid", at=RED)
     assert ([outcome(reply) for reply in world.replies()], world.log) == (["NXDOMAIN"], [])
 
@@ -233,7 +231,7 @@ def test_only_a_pod_keeps_a_private_address_that_its_policy_opens_without_a_name
 def test_the_key_for_hiding_a_name_is_removed_only_where_that_name_is_checked(
     mode, entry, checks_all, has_key
 ):
-    world = world_with(ENDPOINT + policy(mode=mode, allow=[entry]), audit_only_observes=True)
+    world = world_with(ENDPOINT + policy(mode=mode, allow=[entry]))
     world.exchange.checks_all_tls = checks_all
     for padding in ("h2", "h" * 250):  # A large answer takes another path.
         data = f'1 . alpn="{padding},{padding}x" ech="AAT+AQAA"'
@@ -537,7 +535,7 @@ def test_a_held_reply_is_denied_if_a_reload_denies_its_cname_target():
     ("entry", "expected"), [(f"{NAME}:443", PUBLIC), ({"name": NAME, "set": "web"}, "SERVFAIL")]
 )
 def test_an_audited_client_needs_the_kernel_only_for_the_sets_of_the_user(entry, expected):
-    world = world_with(ENDPOINT + policy(mode="audit", allow=[entry]), audit_only_observes=True)
+    world = world_with(ENDPOINT + policy(mode="audit", allow=[entry]))
     world.ask(NAME)
     world.answer(WWW)
     [(_, hold)] = world.waiting

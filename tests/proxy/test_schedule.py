@@ -4,11 +4,10 @@ import pytest
 from helpers.engine.exchange_world import STRICT
 from helpers.engine.moody_servers import REFUSED, SERVFAIL, TTL, Habit, Network
 
-from dnsproxy.cache.failures import SHORT_PAUSE, Failures
+from dnsproxy.cache.failures import Failures
 from dnsproxy.proxy.own_lookups.lookup import look_up_upstream
 from dnsproxy.wire import names
 
-any_defaults = pytest.mark.parametrize("repeats_early", [False, True])
 any_transport = pytest.mark.parametrize("encrypted", [(), (0, 1)], ids=["UDP", "streams"])
 
 
@@ -26,7 +25,6 @@ def times(lookup):
 # -- errors and late answers ------------------------------------------------------------------------------
 
 
-@any_defaults
 @any_transport
 @pytest.mark.parametrize(
     ("habits", "server"),
@@ -39,8 +37,8 @@ def times(lookup):
         ([Habit(1.2, is_closed=True), Habit(0.5), Habit()], 1),
     ],
 )
-def test_an_error_does_not_beat_an_answer_that_is_on_its_way(habits, server, encrypted, repeats_early):
-    network = Network(*habits, encrypted=encrypted, repeats_early=repeats_early)
+def test_an_error_does_not_beat_an_answer_that_is_on_its_way(habits, server, encrypted):
+    network = Network(*habits, encrypted=encrypted)
     assert network.look_up("a").outcome == server
     assert network.ask("a").outcome == server, "from the cache"
 
@@ -51,11 +49,10 @@ def test_the_last_error_is_passed_on_at_once(rcode):
     assert (lookup.outcome, lookup.wait) == ("error", pytest.approx(0.04))
 
 
-@any_defaults
 @pytest.mark.parametrize("delay", [0.9, 3.5])
 @pytest.mark.parametrize("after_outage", [False, True])
-def test_a_slow_answer_renews_a_stale_one(delay, after_outage, repeats_early):
-    network = Network(Habit(), repeats_early=repeats_early)
+def test_a_slow_answer_renews_a_stale_one(delay, after_outage):
+    network = Network(Habit())
     network.look_up("a")
     network.run(TTL)
     if after_outage:
@@ -88,9 +85,8 @@ def test_a_client_that_joins_a_refresh_gets_its_stale_answer_in_time():
     assert (lookup.outcome, lookup.wait) == ("stale", pytest.approx(1.8, abs=0.06))
 
 
-@any_defaults
-def test_a_silent_server_in_the_middle_comes_last(repeats_early):
-    network = measured(Habit(rcode=REFUSED), Habit(loss=1), Habit(), repeats_early=repeats_early)
+def test_a_silent_server_in_the_middle_comes_last():
+    network = measured(Habit(rcode=REFUSED), Habit(loss=1), Habit())
     assert network.look_up().asked == [0, 2]
 
 
@@ -111,7 +107,7 @@ def test_the_refreshes_of_an_outage_leave_room_for_another_route():
 
 
 def test_a_name_that_keeps_failing_is_asked_again_after_five_seconds():
-    failures, asked = Failures(SHORT_PAUSE), []
+    failures, asked = Failures(), []
     for now in range(20):
         if failures.reason(b"key", now) is None:
             asked.append(now)
@@ -135,7 +131,6 @@ def test_a_name_that_fails_once_a_day_is_asked_again_after_a_second():
         ({}, [0, 0], 0.1),
         ({"prefix": "10.0.0"}, [0, 0], 0.55),
         ({"prefix": "127.0.0", "attempt": 3.0}, [0, 0], 1.55),
-        ({"repeats_early": False}, [0, 1], 1.05),
         ({"encrypted": [0]}, [0, 1], 1.05),
     ],
 )
@@ -236,11 +231,10 @@ def test_a_refused_repeat_does_not_end_the_attempt(habits, seconds):
 # -- the order --------------------------------------------------------------------------------------------
 
 
-@any_defaults
 @any_transport
 @pytest.mark.parametrize("delay", [0.02, 0.8])
-def test_a_slow_name_moves_no_other_name_to_the_second_server(delay, encrypted, repeats_early):
-    network = measured(Habit(delay, slow_names=9), Habit(), encrypted=encrypted, repeats_early=repeats_early)
+def test_a_slow_name_moves_no_other_name_to_the_second_server(delay, encrypted):
+    network = measured(Habit(delay, slow_names=9), Habit(), encrypted=encrypted)
     for _ in range(60):
         network.ask("slow{}", source=STRICT)
         assert network.ask().asked == [0]

@@ -114,14 +114,11 @@ class Story(Network):
                 self.renewals += 1
 
 
-@pytest.mark.parametrize(
-    "repeats_early", exhaustive_after(1, [True, False]), ids=["new defaults", "old defaults"]
-)
 @pytest.mark.parametrize("fastest_first", exhaustive_after(1, [False, True]), ids=["written", "fastest"])
-def test_an_answer_in_time_reaches_its_client_and_the_queries_are_bounded(fastest_first, repeats_early):
+def test_an_answer_in_time_reaches_its_client_and_the_queries_are_bounded(fastest_first):
     seen = Counter()
     for seed in SEEDS:
-        story = Story(seed, fastest_first=fastest_first, repeats_early=repeats_early)
+        story = Story(seed, fastest_first=fastest_first)
         for lookup in story.lookups:
             seen[lookup.outcome] += 1  # It has exactly one.
             assert lookup.wait <= TIMEOUT + TICK, (seed, lookup)
@@ -134,7 +131,7 @@ def test_an_answer_in_time_reaches_its_client_and_the_queries_are_bounded(fastes
             datagrams = Counter(each.channel.server for each in messages if not each.channel.stream)
             # A reload can end a turn early.
             turns = TIMEOUT / ATTEMPT + sum(0 < at - lookup.started < TIMEOUT for at in story.reloaded_at)
-            assert max(datagrams.values(), default=0) <= turns + repeats_early, (seed, lookup)
+            assert max(datagrams.values(), default=0) <= turns + 1, (seed, lookup)
         assert [each for each in story.well_served if each.outcome == "error"] == [], seed
         assert not story.flights.waiting
         assert not story.flights.places(story.endpoint().key).taken

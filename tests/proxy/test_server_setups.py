@@ -9,7 +9,6 @@ PRIVATE, PUBLIC = "10.0.0", "198.51.100"
 DAY = 86_400
 
 any_address = pytest.mark.parametrize("prefix", [PRIVATE, PUBLIC])
-any_defaults = pytest.mark.parametrize("repeats_early", [False, True])
 any_order = pytest.mark.parametrize("fastest_first", [False, True])
 
 
@@ -28,10 +27,9 @@ def ports(messages):
 
 
 @any_address
-@any_defaults
 @pytest.mark.parametrize("rate", [1_000, 1e20], ids=["on all sockets", "in one batch"])
-def test_a_burst_passes_a_rate_limit(rate, prefix, repeats_early):
-    network = in_use(Habit(rate_limit=20), prefix=prefix, repeats_early=repeats_early)
+def test_a_burst_passes_a_rate_limit(rate, prefix):
+    network = in_use(Habit(rate_limit=20), prefix=prefix)
     lookups = network.traffic(72 / rate, rate=rate)
     network.run(5)
     assert [each.outcome for each in lookups] == [0] * 72
@@ -59,11 +57,10 @@ def test_servers_that_were_asked_together_are_found_to_be_down_together():
 
 
 @any_order
-@any_defaults
 @pytest.mark.parametrize("encrypted", [(), (0,)], ids=["UDP", "streams"])
 @pytest.mark.parametrize("habit", [Habit(rcode=SERVFAIL), Habit(rcode=REFUSED), Habit(is_closed=True)])
-def test_a_long_dead_server_delays_an_error_by_one_attempt(habit, encrypted, repeats_early, fastest_first):
-    settings = {"encrypted": encrypted, "repeats_early": repeats_early, "fastest_first": fastest_first}
+def test_a_long_dead_server_delays_an_error_by_one_attempt(habit, encrypted, fastest_first):
+    settings = {"encrypted": encrypted, "fastest_first": fastest_first}
     network = in_use(Habit(loss=1), Habit(), **settings)
     network.habits[1] = habit
     lookup = network.look_up()
@@ -92,12 +89,11 @@ def test_a_reply_that_came_too_late_earns_a_dead_server_the_whole_timeout_again(
 # -- dead flows -------------------------------------------------------------------------------------------
 
 
-@any_defaults
 @pytest.mark.parametrize("dead_sockets", [1, 4])
 @pytest.mark.parametrize("delay", [0.001, 0.6])
 @pytest.mark.parametrize("rate", [0.2, 50])
-def test_no_lookup_fails_of_dead_flows(rate, delay, dead_sockets, repeats_early):
-    network = in_use(Habit(delay), repeats_early=repeats_early)
+def test_no_lookup_fails_of_dead_flows(rate, delay, dead_sockets):
+    network = in_use(Habit(delay))
     network.habits[0].dead_flows = network.servers[0].udp[:dead_sockets]
     lookups = network.traffic(20, rate=rate)
     network.run(4)

@@ -25,7 +25,7 @@ from dnsproxy.sources.files import load_documents
 from dnsproxy.wire.names import from_text
 
 ROOT = "/ROOT"  # In a sample, this stands for the temporary folder.
-SETTINGS = "defaults: '0.5.0'\npolicy: {directory: policies.d}\nstate: {directory: .}\n"
+SETTINGS = "policy: {directory: policies.d}\nstate: {directory: .}\n"
 POLICY = """\
 {apiVersion: dnsproxy/v1, kind: Endpoint, metadata: {name: tv}, spec: {addresses: [10.1.0.20]}}
 ---
@@ -143,7 +143,6 @@ def write_closed_users():
 
 def read_closed_users(stored):
     with _boot_folder(USERS | stored) as root:
-        # These settings have no `defaults`, so only the stored file can tell that ranges are closed too.
         boot.save_users(_settings(root, "policy: {directory: policies.d}"))
         return set(re.findall(r"skuid [\d-]+", "".join(boot.saved_files().values())))
 
@@ -176,7 +175,7 @@ def read_marks(stored):
 
 
 def write_pod_settings():
-    manifest = Path(dnsproxy.__file__).parents[1] / "config/kubernetes/install-0.5.yaml"
+    manifest = Path(dnsproxy.__file__).parents[1] / "config/kubernetes/install.yaml"
     objects = {each["kind"]: each for each in yaml.safe_load_all(manifest.read_text()) if each}
     files = objects["ConfigMap"]["data"]
     agent = objects["DaemonSet"]["spec"]["template"]["spec"]["containers"][0]

@@ -1,4 +1,4 @@
-"""Records the surface and a state file of a release: `cd tests && python -m releases.record COMMIT`."""
+"""Records the stored data and the code of a release: `cd tests && python -m releases.record COMMIT`."""
 
 import gzip
 import json
@@ -12,11 +12,9 @@ from tempfile import TemporaryDirectory
 
 from helpers.patience import PATIENCE
 from releases.scenario import HERE, Daemon, with_preload
-from releases.surface import NO_CONNECTIONS, surface
 
-# These scripts also run with the code of a release, so they import modules by their released paths.
+# These scripts run with the code of the release.
 RECORDINGS = {
-    "python_api.py": "python.txt",
     "formats.py": "formats.json",
     "init_files.py": "init.json",
     "records.py": "records.json",
@@ -43,15 +41,16 @@ def record(commit, checkout, folder):
     release, daemon = HERE / commit, Daemon(folder, checkout, state=with_preload(folder))
     release.mkdir(exist_ok=True)
     # A checkout may lack the history, so the code that test_take_over.py runs is kept too.
-    # tests/system/test_chart.py also installs the chart.
+    # tests/system/test_chart.py also installs the chart. Only the last release needs these archives.
     for name, folder_in_git in (("source", "dnsproxy"), ("chart", "config/helm")):
+        for outdated in HERE.glob(f"*/{name}.tar.xz"):
+            outdated.unlink()
         kept = subprocess.check_output(["git", "archive", commit, folder_in_git], cwd=HERE.parents[1])
         (release / f"{name}.tar.xz").write_bytes(lzma.compress(kept, preset=9))
     for script, recording in RECORDINGS.items():
         (release / recording).write_text(run_script(script, checkout))
-    with daemon.running(prelude=NO_CONNECTIONS):
+    with daemon.running():
         daemon.live()
-        (release / "surface.txt").write_text("\n".join(sorted(surface(daemon))) + "\n")
         state = {
             "time": round(time.time()),
             "provider": daemon.provider_port,

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import lzma
 import os
 import ssl
 import subprocess
@@ -22,7 +23,7 @@ from helpers.router.sites import ask_admin
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/state.db.gz"))
 # Only the last release has its code and its chart here, for the tests of an upgrade and of the way back.
-LAST_RELEASE = "6f84f1fd"
+LAST_RELEASE, LAST_VERSION = "6f84f1fd", "0.12.0"
 
 FILES = {
     "zone": """
@@ -73,6 +74,24 @@ def unpack(release, folder):
     folder.mkdir(exist_ok=True)
     (folder / "state.db").write_bytes(gzip.decompress((HERE / release / "state.db.gz").read_bytes()))
     return json.loads((HERE / release / "state.json").read_text())
+
+
+def extract(archive, folder):
+    # A minimal system has no program xz.
+    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(archive.read_bytes()), check=True)
+
+
+def unpack_last_code(folder):
+    """Put the package of the last release into a folder."""
+    extract(HERE / LAST_RELEASE / "source.tar.xz", folder)
+
+
+def with_last_code(site, folder):
+    """Prepare a site for the last release, and return the patch with which `site.start` runs that release."""
+    unpack_last_code(folder)
+    site.amend(defaults=LAST_VERSION)  # Without this line, it would behave as 0.2.0 did.
+    first_in_path = f"import sys; sys.path.insert(0, {str(folder)!r})"
+    return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == {LAST_VERSION!r}"
 
 
 def with_preload(folder):

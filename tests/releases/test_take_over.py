@@ -1,9 +1,8 @@
-"""This version replaces the running code of a release, under allowed and forbidden traffic."""
+"""This version replaces the running code of the last release, under allowed and forbidden traffic."""
 
 import itertools
 import re
 import socket
-import subprocess
 import sys
 import threading
 from collections import Counter
@@ -14,6 +13,7 @@ from functools import partial
 import dns.message
 import dns.query
 import pytest
+from helpers.commands.answers import problems
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.checked_site import await_queues, connect, dig, goes_on, secure
 from helpers.router.checked_site import fresh as fresh  # noqa: PLC0414 - a fixture
@@ -34,13 +34,12 @@ from helpers.router.home import (
     outcome,
 )
 from helpers.router.two_sites import BAD, GOOD, LARGE, curl, request
-from releases.scenario import HERE
+from releases.scenario import LAST_VERSION, unpack_last_code
 
 from dnsproxy import __version__
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
-SOURCES = sorted(HERE.glob("*/source.tar.xz"))
 POLICY = cilium("app", dns_rule(PROXY, RED, RED6))
 # The proxy, a server that the policy names, and another one, each with the answer that comes from asking it.
 ANSWERS = {PROXY: BY_UPSTREAM, RED: BY_RED, RED6: BY_RED, BLUE: BY_UPSTREAM, BLUE6: BY_UPSTREAM}
@@ -144,30 +143,22 @@ def repeating(machine, clients):
         future.result()
 
 
-def latest_defaults(checkout):
-    """Return the `defaults` that a release's `init` writes, or None if it does not have that setting."""
-    if not (checkout / "dnsproxy/defaults.py").exists():
-        return None
-    return re.search(r'__version__ = "(.*)"', (checkout / "dnsproxy/__init__.py").read_text())[1]
-
-
-def start_release(network, source, *options):
+def start_release(network, *options):
     checkout = network.directory / "release"
     checkout.mkdir(exist_ok=True)
-    subprocess.run(["tar", "-xf", source, "-C", checkout], check=True)
-    network.amend(defaults=latest_defaults(checkout))
+    unpack_last_code(checkout)
+    network.amend(defaults=LAST_VERSION)  # Without this line, it would behave as 0.2.0 did.
     command = ("env", "-C", str(checkout), sys.executable, "-m", "dnsproxy", "run", "-c", str(network.config))
     network.proxy = network.router.popen(*command, *options, log=network.log)
     network.await_log("ready")
     return network.proxy
 
 
-@pytest.mark.parametrize("source", SOURCES, ids=lambda source: source.parent.name)
-def test_no_forbidden_packet_passes_and_nothing_allowed_fails(source):
+def test_no_forbidden_packet_passes_and_nothing_allowed_fails():
     with home() as network:
         network.configure(POLICY)
         network.world.run("nft", "-f", "-", stdin=WATCH)
-        release = start_release(network, source)
+        release = start_release(network)
         assert network.admin("GET", "/v1/status")["version"] != __version__
         assert ask(network.app, "first.good.test", PROXY) == BY_UPSTREAM
         clients = {forbidden_packets(): 0.001, allowed_connections(network.listener): 0.005}
@@ -182,7 +173,7 @@ def test_no_forbidden_packet_passes_and_nothing_allowed_fails(source):
             go_on()
 
         status = network.admin("GET", "/v1/status")
-        assert (status["version"], status["state"], status["problems"]) == (__version__, "enforcing", [])
+        assert (status["version"], status["state"], problems(status)) == (__version__, "enforcing", [])
         seen = network.world.run("nft", "list", "table", "inet", "watch").stdout
         assert re.findall(r"packets (\d+)", seen) == ["0", "0"]
         assert "query[" not in network.asked(BLUE)
@@ -191,15 +182,12 @@ def test_no_forbidden_packet_passes_and_nothing_allowed_fails(source):
             assert "denied" not in network.asked(server)
 
 
-@pytest.mark.parametrize("release", ["3185caf", "256e1380"], ids=["the first with checks", "0.11.0"])
-def test_checked_connections_survive_an_upgrade_and_a_rollback(fresh, release):
-    source = HERE / release / "source.tar.xz"
-
+def test_checked_connections_survive_an_upgrade_and_a_rollback(fresh):
     def roll_back():
         fresh.log = fresh.directory / "rollback.log"
-        start_release(fresh, source, "--take-over")
+        start_release(fresh, "--take-over")
 
-    start_release(fresh, source)
+    start_release(fresh)
     await_queues(fresh)
     dig(fresh.client, GOOD)
     with secure(fresh) as secured, connect(fresh, port=80) as plain, plain.makefile("rb") as download:

@@ -11,8 +11,8 @@ from dnsproxy.admin.parameters import OfGrant
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.loading import load
+from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.options import Options
-from dnsproxy.sandbox.policy import contribution
 
 
 def granted(statements):
@@ -22,7 +22,7 @@ def granted(statements):
 
 
 def of_exec(**options):
-    return granted(contribution(Options(["true"], **options)).policies)
+    return granted(sandbox_policy.load(Options(["true"], **options))[0].policies)
 
 
 def in_policy(entry):

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain import list_notes
 from dnsproxy.explain.entries import overrides
@@ -19,19 +18,14 @@ NAMES = "a.test", "x.a.test", "y.x.a.test"
 ONLY_NAME, BELOW, DOMAIN = list(NAMES[:1]), list(NAMES[1:]), list(NAMES)
 
 
-def load(text, key, *, denied_stars=False, tolerant=False, annotations=(), **entry):
+def load(text, key, *, annotations=(), **entry):
     spec = {"endpointSelector": {"matchLabels": {"reserved:host": ""}}}
     if key == "sets":
         key, spec = "allow", spec | {"mode": "sets", "set": "4#inet#fw4#routed4"}
     spec[key] = [{"file": "list"} | entry]
     metadata = {"name": "p", "annotations": dict(annotations)}
     document = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": metadata, "spec": spec}
-    return loading.load(
-        [("p.yaml", json.dumps(document))],
-        read_list=lambda *_: text,
-        denied_stars=denied_stars,
-        tolerant_lists=tolerant,
-    )
+    return loading.load([("p.yaml", json.dumps(document))], read_list=lambda *_: text)
 
 
 def matched(text, key, **entry):
@@ -52,7 +46,7 @@ def errors(text, key="allow", **entry):
 
 def in_exec(tmp_path, text):
     (tmp_path / "list").write_text(text)
-    return sandbox_policy.contribution(Options(["true"], allow_files=[tmp_path / "list"]))
+    return sandbox_policy.load(Options(["true"], allow_files=[tmp_path / "list"]))[0]
 
 
 @pytest.mark.parametrize("key", ["allow", "resolve", "deny"])
@@ -147,8 +141,8 @@ def test_subdomains_widen_a_line_of_any_form_downwards_only(line):
     assert ("a.test" in found) == (line == "a.test")
 
 
-def test_a_bare_name_stays_exact_where_denied_stars_are_domains():
-    assert matched("a.test", "deny", denied_stars=True) == ONLY_NAME
+def test_a_bare_name_stays_exact_under_deny():
+    assert matched("a.test", "deny") == ONLY_NAME
 
 
 def test_a_port_on_a_line_cannot_open_another_protocol_than_its_entry():
@@ -239,16 +233,11 @@ def test_the_words_of_geosite_are_still_names_if_a_port_follows():
 
 
 @pytest.mark.parametrize(
-    ("key", "subdomains", "denied_stars", "expected"),
-    [
-        ("deny", True, True, DOMAIN),
-        ("deny", True, False, BELOW),
-        ("deny", False, True, ["x.a.test"]),
-        ("allow", True, True, BELOW),
-    ],
+    ("key", "subdomains", "expected"),
+    [("deny", True, DOMAIN), ("deny", False, ["x.a.test"]), ("allow", True, BELOW)],
 )
-def test_only_new_defaults_make_a_denied_star_a_domain(key, subdomains, denied_stars, expected):
-    assert matched("*.a.test", key, subdomains=subdomains, denied_stars=denied_stars) == expected
+def test_with_subdomains_a_denied_star_is_a_domain(key, subdomains, expected):
+    assert matched("*.a.test", key, subdomains=subdomains) == expected
 
 
 @pytest.mark.parametrize(
@@ -333,9 +322,8 @@ def test_the_selectors_of_a_list_work_as_a_set():
     assert selectors | {"c.test."} == {"a.test.", "b.test.", "c.test."}
 
 
-def notes(text, key, defaults="0.7.0", **entry):
-    settings = config.read(f'defaults: "{defaults}"', "settings")
-    return [note.message for note in list_notes.notes(load(text, key, **entry)[1], settings)]
+def notes(text, key, **entry):
+    return [note.message for note in list_notes.notes(load(text, key, **entry)[1])]
 
 
 @pytest.mark.parametrize(
@@ -362,18 +350,9 @@ def test_an_exception_that_takes_out_less_than_it_seems_to_gets_a_note(key):
     assert notes_for("video.test", "**.video.test") == notes_for("video.test", subdomains=False) == []
 
 
-def test_denied_stars_with_older_defaults_get_a_note_on_them():
-    (note,) = notes("*.a.test", "deny", "0.6.0", subdomains=True)
-    assert 'set `defaults: "0.7.0"`' in note
-    assert "despite `subdomains`" in note
-    (note,) = notes("*.a.test", "deny", "0.6.0")
-    assert "deeper names. If" in note
-    assert 'add `subdomains: true` and set `defaults: "0.7.0"`' in note
-
-
 @pytest.mark.parametrize(("text", "has_stars"), [("*.a.test", True), ("a.test", False)])
 def test_the_note_is_about_the_kind_of_rows_that_the_list_has(text, has_stars):
-    (note,) = list_notes.notes(load(text, "deny")[1], None)
+    (note,) = list_notes.notes(load(text, "deny")[1])
     assert ("`*.NAME`" in note.message) == has_stars
 
 

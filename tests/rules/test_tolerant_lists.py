@@ -1,4 +1,4 @@
-"""What `defaults: "0.8.0"` makes of the lines of a downloaded list, and what older defaults still do."""
+"""The lines of a downloaded list: those of AdGuard and dnsmasq, invalid ones, and one that was cut off."""
 
 from functools import cache
 from unittest.mock import Mock
@@ -30,13 +30,11 @@ def filler(count):
         ("local=/a.test/ # why", "deny", DOMAIN),
     ],
 )
-def test_a_newer_form_needs_the_new_defaults(line, key, expected):
+def test_a_line_of_another_program_counts_on_its_side(line, key, expected):
     text = f"other.test\n{line}\n"
-    assert matched(text, key, tolerant=True, subdomains=True) == expected
-    assert warnings(text, key, tolerant=True) == []
-    assert matched(text, "allow" if key == "deny" else "deny", tolerant=True) == []
-    assert matched(text, key) == []
-    assert 'defaults: "0.8.0"' in warnings(text, key)[0]
+    assert matched(text, key, subdomains=True) == expected
+    assert warnings(text, key) == []
+    assert matched(text, "allow" if key == "deny" else "deny") == []
 
 
 @pytest.mark.parametrize(
@@ -54,13 +52,13 @@ def test_a_newer_form_needs_the_new_defaults(line, key, expected):
     ],
 )
 def test_a_line_with_another_meaning_denies_nothing(line):
-    assert matched(f"other.test\n{line}", "deny", tolerant=True) == []
-    assert "1 line is skipped" in warnings(f"other.test\n{line}", "deny", tolerant=True)[0]
+    assert matched(f"other.test\n{line}", "deny") == []
+    assert "1 line is skipped" in warnings(f"other.test\n{line}", "deny")[0]
 
 
 @pytest.mark.parametrize("line", ["a.test#why", "a.test @cn# why"])
 def test_a_comment_needs_no_space(line):
-    assert matched(line, "allow", tolerant=True) == ONLY_NAME
+    assert matched(line, "allow") == ONLY_NAME
 
 
 @pytest.mark.parametrize(
@@ -77,25 +75,24 @@ def test_a_comment_needs_no_space(line):
 )
 def test_one_bad_line_in_a_hundred_is_skipped(line, key, entry):
     text = f"a.test\n{line}\n{filler(98)}"
-    assert matched(text, key, tolerant=True, **entry) == ONLY_NAME
-    assert not load(text, key, tolerant=True, **entry)[1].statements[0].opened
-    (warning,) = warnings(text, key, tolerant=True, **entry)
+    assert matched(text, key, **entry) == ONLY_NAME
+    assert not load(text, key, **entry)[1].statements[0].opened
+    (warning,) = warnings(text, key, **entry)
     assert warning.startswith(f"list:2:1: 1 line is skipped, {line!r}")
 
-    assert errors(text, key, **entry)
-    assert errors(f"{text}another/one\n", key, tolerant=True, **entry)
-    assert errors(text.replace("n0.example", "# a comment"), key, tolerant=True, **entry)
+    assert errors(f"{text}another/one\n", key, **entry)
+    assert errors(text.replace("n0.example", "# a comment"), key, **entry)
 
 
 def test_many_bad_lines_of_a_long_list_share_one_short_warning():
     text = "".join(f"{'x' * 999}/{number}\n" for number in range(20)) + filler(2000)
-    (warning,) = warnings(text, "deny", tolerant=True)
+    (warning,) = warnings(text, "deny")
     assert "20 lines are skipped" in warning
     assert len(warning) < 500
 
 
 def test_a_page_around_a_list_is_an_error():
-    assert "HTML page" in errors(f"<html><pre>\n{filler(500)}</pre></html>", "deny", tolerant=True)[0]
+    assert "HTML page" in errors(f"<html><pre>\n{filler(500)}</pre></html>", "deny")[0]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -109,26 +106,25 @@ def _parse_the_public_suffixes_once():
 @pytest.mark.parametrize("suffix", ["com", "co.uk"])
 @pytest.mark.parametrize("front", [".", "**.", "*.", "domain:", "+.", "payload:\n- .", ""])
 def test_a_last_line_that_was_cut_off_opens_no_public_suffix(start, front, suffix):
-    def covers(text, key="allow", *, tolerant=True):
-        table, policy = load(text, key, tolerant=tolerant, subdomains=not front)
+    def covers(text, key="allow"):
+        table, policy = load(text, key, subdomains=not front)
         return policy.view(table.host).verdict(names.from_text(f"stranger.{suffix}")).rule is not None
 
     text = start + front + suffix
     assert not covers(text)
     assert not covers(text, "resolve")
-    assert "no line end" in warnings(text, "allow", tolerant=True, subdomains=not front)[0]
+    assert "no line end" in warnings(text, "allow", subdomains=not front)[0]
     assert covers(f"{text}\n")
     assert covers(text, "deny")
-    assert covers(text, tolerant=False)
 
 
 def test_any_other_last_line_needs_no_line_end():
-    assert matched("payload:\n- .a.test", "allow", tolerant=True) == BELOW
-    assert warnings("nas", "allow", tolerant=True) == []
+    assert matched("payload:\n- .a.test", "allow") == BELOW
+    assert warnings("nas", "allow") == []
 
 
 def test_a_list_of_exceptions_alone_is_no_block_list():
-    assert "under `allow`" in errors("@@||a.test^", "deny", tolerant=True)[0]
+    assert "under `allow`" in errors("@@||a.test^", "deny")[0]
 
 
 @pytest.mark.parametrize(
@@ -141,7 +137,7 @@ def test_except_takes_only_names_out_of_a_list(entry):
 
 @pytest.mark.parametrize(("more", "entry"), [("@@|x.a.test^", {}), ("", {"except": ["x.a.test"]})])
 def test_a_zone_with_an_exception_keeps_its_keys_and_can_be_granted(more, entry):
-    table, policy = load(f"||a.test^\n||b.test^\n{more}", "deny", tolerant=True, **entry)
+    table, policy = load(f"||a.test^\n||b.test^\n{more}", "deny", **entry)
     for zone, has_exception in ("a.test", True), ("b.test", False):
         assert policy.view(table.host).is_above(names.from_text(zone)) == has_exception
         assert bool(overrides.of_pattern(policy, table.host, match_pattern(f"**.{zone}"))) != has_exception
@@ -161,16 +157,16 @@ def test_a_star_in_a_list_for_sets_gets_a_note():
 
 
 def test_the_ipv6_twin_of_a_blocking_line_needs_no_warning():
-    assert warnings("address=/a.test/0.0.0.0\naddress=/a.test/::", "deny", tolerant=True) == []
+    assert warnings("address=/a.test/0.0.0.0\naddress=/a.test/::", "deny") == []
 
 
 def test_important_is_not_blamed_for_a_skipped_star():
-    (warning,) = warnings("a.test\n@@|x-*.a.test^$important", "allow", tolerant=True)
+    (warning,) = warnings("a.test\n@@|x-*.a.test^$important", "allow")
     assert "modifier" not in warning
 
 
 def test_the_public_suffixes_are_read_once_for_a_last_line_with_many_names(monkeypatch):
     reading = Mock(wraps=publicsuffixlist.PublicSuffixList)
     monkeypatch.setattr(publicsuffixlist, "PublicSuffixList", reading)
-    assert matched("nftset=/c.test/b.test/a.test/vpn", "allow", tolerant=True) == DOMAIN
+    assert matched("nftset=/c.test/b.test/a.test/vpn", "allow") == DOMAIN
     assert reading.call_count <= 1

@@ -7,8 +7,8 @@ from click.testing import CliRunner
 
 from dnsproxy.cli.exec import exec_
 from dnsproxy.errors import DocumentError
+from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.options import Options
-from dnsproxy.sandbox.policy import contribution
 
 
 @pytest.mark.parametrize(
@@ -84,4 +84,4 @@ def test_a_backslash_continues_a_line_unless_it_is_escaped_or_in_a_comment(parse
 def test_a_bad_entry_names_its_line(parsed, option):
     options = parsed(f"--allow \\\n a.test\n{option}api..example.com\n")
     with pytest.raises(DocumentError, match=r"^options:3:.*api\.\.example"):
-        contribution(options)
+        sandbox_policy.load(options)

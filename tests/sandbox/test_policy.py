@@ -6,10 +6,10 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
+from dnsproxy.sandbox import policy as sandbox_policy
 from dnsproxy.sandbox.inspector import Inspector
 from dnsproxy.sandbox.learning import LearnedPolicy
 from dnsproxy.sandbox.options import Options
-from dnsproxy.sandbox.policy import contribution
 from dnsproxy.sandbox.record import Record, Refusal
 from dnsproxy.sandbox.report import Report
 from dnsproxy.wire import addresses, names
@@ -32,7 +32,7 @@ spec:
 
 class Run:
     def __init__(self, enforcement="always", limit=100, **options):
-        found = contribution(Options(["true"], **options))
+        found = sandbox_policy.load(Options(["true"], **options))[0]
         (endpoint,) = found.endpoints
         policy = Policy(found.policies, EndpointTable([endpoint], built_in_host()), enforcement)
         self.view, self.record = policy.view(endpoint), Record(limit)
@@ -182,7 +182,7 @@ def test_no_wildcard_is_learned(tmp_path):
 def test_a_plain_list_as_a_policy_is_pointed_to_the_right_option(tmp_path):
     (tmp_path / "names.txt").write_text("example.com\n")
     with pytest.raises(DocumentError, match="for a plain list of names, use --allow-file"):
-        contribution(Options(("true",), policies=(tmp_path / "names.txt",)))
+        sandbox_policy.load(Options(("true",), policies=(tmp_path / "names.txt",)))
 
 
 def test_a_private_network_covers_its_addresses_behind_nat64():
@@ -196,6 +196,6 @@ def test_a_private_network_covers_its_addresses_behind_nat64():
 
 def test_an_entry_for_a_ping_gets_a_note():
     entries = ("a.test:ping", "[2001:db8::1]:ping", "b.test:443", "c.test")
-    notes = contribution(Options(("true",), allow=entries)).errors
+    notes = sandbox_policy.load(Options(("true",), allow=entries))[0].errors
     assert [note.file for note in notes] == ["--allow 'a.test:ping'", "--allow '[2001:db8::1]:ping'"]
     assert all("ping does not work" in note.message for note in notes)

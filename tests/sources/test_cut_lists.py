@@ -9,20 +9,20 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.sources.files import load_documents
 
 
-def load(folder, text, former=None, *, defaults="0.8.0", holds=True, **entry):
+def load(folder, text, former=None, *, holds=True, **entry):
     (folder / "policy.yaml").write_text(policy("deny", **entry))
     (folder / "list").write_text(text, encoding="latin-1")
-    settings = config.read(f'{{defaults: "{defaults}", policy: {{directory: {folder}}}}}', "settings")
+    settings = config.read(f"{{policy: {{directory: {folder}}}}}", "settings")
     return load_documents(settings, former, holds_cut_lists=holds)
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "defaults", "is_held"),
-    [(100, 49, "0.8.0", True), (100, 50, "0.8.0", False), (99, 1, "0.8.0", False), (100, 1, "0.7.0", False)],
+    ("before", "after", "is_held"),
+    [(100, 49, True), (100, 50, False), (99, 1, False)],
 )
-def test_a_long_list_may_not_lose_over_half_of_its_names(tmp_path, before, after, defaults, is_held):
-    former = load(tmp_path, filler(before), defaults=defaults)
-    loaded = load(tmp_path, filler(after), former, defaults=defaults)
+def test_a_long_list_may_not_lose_over_half_of_its_names(tmp_path, before, after, is_held):
+    former = load(tmp_path, filler(before))
+    loaded = load(tmp_path, filler(after), former)
     assert verdict(loaded, "n98.example").by_deny == bool(loaded.cut_lists) == is_held
 
 
@@ -44,9 +44,7 @@ def test_an_emptied_list_is_held_while_other_edits_apply(tmp_path, text):
     assert "lost 100 of its 100 names" in str(held.cut_lists[0])
 
 
-@pytest.mark.parametrize(
-    ("before", "options"), [(100, {"holds": False}), (99, {}), (100, {"defaults": "0.7.0"})]
-)
+@pytest.mark.parametrize(("before", "options"), [(100, {"holds": False}), (99, {})])
 def test_an_emptied_list_that_is_not_held_is_an_error(tmp_path, before, options):
     former = load(tmp_path, filler(before), **options)
     with pytest.raises(DocumentError, match="is empty"):

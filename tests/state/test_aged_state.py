@@ -1,6 +1,5 @@
 """A week's state opens whole after SIGKILL, whichever version has written it."""
 
-import lzma
 import os
 import random
 import subprocess
@@ -10,16 +9,11 @@ from pathlib import Path
 
 import pytest
 from helpers.patience import PATIENCE
-from releases.scenario import HERE, LAST_RELEASE
+from releases.scenario import HERE, extract, unpack_last_code
 
 OURS = HERE.parents[1]
 
 pytestmark = pytest.mark.exhaustive
-
-
-def extract(archive, folder):
-    # A minimal system has no program xz.
-    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(archive.read_bytes()), check=True)
 
 
 def start(code, job, folder):
@@ -54,6 +48,6 @@ def test_the_aged_state_of_a_killed_0_4_0_opens_whole(tmp_path):
 
 
 def test_the_last_release_opens_our_aged_state(tmp_path):
-    extract(HERE / LAST_RELEASE / "source.tar.xz", tmp_path)
+    unpack_last_code(tmp_path)
     age_and_kill(OURS, tmp_path, seed=1)
     assert opens_whole(tmp_path, tmp_path)

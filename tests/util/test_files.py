@@ -9,16 +9,19 @@ from helpers.users import ORDINARY_USER, as_ordinary_user, give
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.util.files import (
+    TextReader,
     _look,
     changes,
     check_writable,
     policy_files,
-    read_paths,
-    read_policies,
     read_text,
     signature,
     unwritable,
 )
+
+
+def read_policies(folder, *limit):
+    return TextReader().read_all(map(str, policy_files(folder)), *limit)
 
 
 def test_policy_files_come_in_lexical_order_without_hidden_ones(tmp_path):
@@ -218,11 +221,6 @@ def refusal(read, path, *limits):
     return str(caught.value)
 
 
-def test_a_folder_without_policies_is_no_policy(tmp_path):
-    (tmp_path / "README").write_text("nothing here")
-    assert refusal(read_policies, tmp_path).startswith(f"{tmp_path}: contains no *.yaml file")
-
-
 @pytest.mark.parametrize("text", ["", " \n\n"])
 def test_a_file_without_a_word_is_no_policy(tmp_path, text):
     (tmp_path / "a.yaml").write_text("# says that it says nothing\n")
@@ -281,9 +279,9 @@ def test_a_file_without_end_is_not_read_to_its_end(tmp_path):
 def test_files_may_be_so_large_together(tmp_path):
     for name in ("a", "b"):
         (tmp_path / f"{name}.yaml").write_bytes(b"#" * (1 << 19))
-    assert len(read_paths([tmp_path], 1 << 20)) == 2
+    assert len(read_policies(tmp_path, 1 << 20)) == 2
     (tmp_path / "c.yaml").write_text("#")
-    assert refusal(read_paths, [tmp_path], 1 << 20).startswith(
+    assert refusal(read_policies, tmp_path, 1 << 20).startswith(
         f"{tmp_path}/c.yaml: exceeds the limit of 1 MiB"
     )
 

@@ -19,7 +19,7 @@ from dnsproxy.errors import DocumentError
     ],
 )
 def test_they_are_read(written, meant):
-    first, second = (read(f'defaults: "0.5.0"\n{text}', "dnsproxy.yaml") for text in (written, meant))
+    first, second = (read(text, "dnsproxy.yaml") for text in (written, meant))
     assert dict(first) == dict(second)
 
 

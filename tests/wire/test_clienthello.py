@@ -1,9 +1,6 @@
 import random
 
-import pytest
-from helpers.engine.tls_hello import hello
-
-from dnsproxy.wire.clienthello import IncompleteError, name_in, server_name
+from dnsproxy.wire.clienthello import name_in
 
 NAME = b"\3www\7example\4test\0"
 
@@ -32,11 +29,3 @@ def test_damaged_hellos_raise_nothing():
         message[draw.randrange(len(message))] = draw.choice([0, 1, 2, 255])
         results.add(name_in(bytes(message)))
     assert results == {NAME, None}
-
-
-def test_the_released_reader_of_records_still_works():
-    stream = hello("WWW.example.test")
-    assert server_name(stream) == NAME
-    assert server_name(b"SSH-2.0-") is None
-    with pytest.raises(IncompleteError):
-        server_name(stream[:-1])

@@ -1,4 +1,4 @@
-"""Whether the network waits for the daemon during a boot, or the daemon for the network."""
+"""Whether the network waits for the daemon during a boot."""
 
 import pytest
 
@@ -8,19 +8,19 @@ from dnsproxy.daemon.closing import boot
 LATE = "listen: ['192.0.2.1:53']"
 
 
-@pytest.mark.parametrize(
-    ("defaults", "settings", "expected"),
-    [
-        ("0.4.0", LATE, ["daemon-waits"]),
-        ("0.4.0", "firewall: {host: true}", ["daemon-waits"]),
-        ("0.3.0", "firewall: {inside: [lan]}", ["daemon-waits"]),
-        ("0.5.0", LATE, []),
-        ("0.5.0", f"{LATE}\nfirewall: {{host: true}}", ["network-waits"]),
-    ],
-)
-def test_saving_tells_the_units_who_waits(tmp_path, monkeypatch, defaults, settings, expected):
+@pytest.mark.parametrize(("settings", "waits"), [(LATE, False), (f"{LATE}\nfirewall: {{host: true}}", True)])
+def test_saving_tells_the_units_whether_the_network_waits(tmp_path, monkeypatch, settings, waits):
     monkeypatch.setattr(boot, "RULES", tmp_path)
-    for outdated in {"daemon-waits", "network-waits"}.difference(expected):
-        (tmp_path / outdated).touch()
-    boot.save(read(f"defaults: '{defaults}'\n{settings}\n", str(tmp_path / "dnsproxy.yaml")))
-    assert [path.name for path in tmp_path.glob("*-waits")] == expected
+    if not waits:
+        (tmp_path / "network-waits").touch()
+    boot.save(read(settings, str(tmp_path / "dnsproxy.yaml")))
+    assert (tmp_path / "network-waits").exists() == waits
+
+
+def test_the_units_of_0_12_0_neither_hold_queries_nor_wait_for_the_network(tmp_path, monkeypatch):
+    monkeypatch.setattr(boot, "RULES", tmp_path)
+    (tmp_path / "daemon-waits").touch()
+    settings = "{defaults: '0.4.0', firewall: {host: true, hold_dns_at_boot: 60}}"
+    boot.save(read(settings, str(tmp_path / "dnsproxy.yaml")))
+    assert (tmp_path / "holds-nothing").exists()
+    assert not (tmp_path / "daemon-waits").exists()

@@ -129,17 +129,16 @@ def test_a_lease_keeps_its_rank_while_its_prefix_lives():
 
 @pytest.mark.kernel
 async def test_a_temporary_address_of_this_host_gives_way_to_the_stable_one_of_its_prefix(tmp_path):
-    async def detected(address, *, stable_ipv6=True):
+    async def detected(address):
         (tmp_path / "seen").write_text(address)
         search = Search(None, Wanted((f"file:{tmp_path}/seen",)), quorum=1)
-        return to_text((await Detector(stable_ipv6=stable_ipv6).find(search)).ipv6.address)
+        return to_text((await Detector().find(search)).ipv6.address)
 
     with network_namespace():
         temporary = add_temporary_address("2a01:238:1::1")
         ip("address add 2a01:238:2::1/64 dev wan nodad")
         ip("address add 2a01:238:1::2/64 dev other nodad")  # as for Wi-Fi beside a cable
         assert await detected(temporary) == "2a01:238:1::1"
-        assert await detected(temporary, stable_ipv6=False) == temporary
         assert await detected("2a01:238:1::99") == "2a01:238:1::99"  # another machine's
         ip("address change 2a01:238:1::1/64 dev wan nodad mngtmpaddr valid_lft 900 preferred_lft 0")
         assert await detected(temporary) == "2a01:238:1::1"

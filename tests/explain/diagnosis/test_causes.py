@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
-from dnsproxy.explain.released import judged, opening_rules
+from dataclasses import replace
 
-from dnsproxy.explain.diagnosis.causes import CAUSES, Target, explain, read_client, read_target
-from dnsproxy.explain.diagnosis.facts import Facts, MissedSet, Reply, Shortage, freedom
+import pytest
+
+from dnsproxy.explain.diagnosis.causes import CAUSES, Target, explain, read_client, read_target, rule_evidence
+from dnsproxy.explain.diagnosis.facts import Facts, MissedSet, Reply, Shortage, freedom, policy_facts
 from dnsproxy.explain.diagnosis.surroundings import Obstacle
 from dnsproxy.explain.entries.homes import Home, policy_of
 from dnsproxy.explain.outsiders import Outsider
@@ -329,19 +330,21 @@ spec: {endpointSelector: {}, egressDeny: [{toPorts: [{ports: [{port: "53"}]}]}]}
 def test_the_policy_tells_which_names_are_denied_and_which_ports_open():
     table, policy = load([("ci.yaml", DOCUMENTS)])
     ci = table.named("ci")
-    a, b, c, d = (judged(policy, table, ci, name(f"{each}.test")) for each in "abcd")
-    assert (a["denied"], a["opens"]) == ("", {(6, 80), (6, 81), (6, 82)})
-    assert (b["denied"], b["opens"]) == ("", None)
-    assert (c["denied"], c["stray"]) == (
+    a, b, c, d = (policy_facts(policy, table, ci, name(f"{each}.test")) for each in "abcd")
+    assert (a.denied, a.opens) == ("", {(6, 80), (6, 81), (6, 82)})
+    assert (b.denied, b.opens) == ("", None)
+    assert (c.denied, c.stray) == (
         "no rule allows this name",
         "EgressPolicy shop/ci spec.allow[0] (ci.yaml:15)",
     )
-    assert (d["denied"], d["stray"]) == ("no rule allows this name", "")
+    assert (d.denied, d.stray) == ("no rule allows this name", "")
     assert (policy_of(policy, ci), policy_of(policy, table.host)) == (
         "ci.yaml:10",
         "an EgressPolicy that selects it",
     )
-    assert list(opening_rules(policy, ci, name("a.test"))) == ["rule     a.test opens 80-82/tcp (ci.yaml:10)"]
+    assert list(rule_evidence(policy, ci, name("a.test"))) == [
+        ("rule", "a.test opens 80-82/tcp (ci.yaml:10)")
+    ]
     assert (freedom(policy, ci), freedom(policy, table.host)) == ("", "no policy restricts its connections")
 
 
@@ -365,8 +368,8 @@ def test_a_line_for_a_policy_names_the_place_of_allow_or_of_its_parent(rules, li
 
 def test_a_rule_that_denies_dns_is_named_and_no_further_rule_proposed():
     table, policy = load([("ci.yaml", f"{DOCUMENTS}---{SILENT}")])
-    facts = judged(policy, table, table.named("ci"), name("a.test"))
-    found = explain(Facts(client="default/ci", **facts))
+    facts = policy_facts(policy, table, table.named("ci"), name("a.test"))
+    found = explain(replace(facts, client="default/ci"))
     assert found.answer == "a.test is denied to default/ci: egressDeny covers the DNS port"
     assert found.advice == "# change CiliumNetworkPolicy default/silent spec.egressDeny[0] (ci.yaml:20)"
 

@@ -18,7 +18,7 @@ BOUNDS = {
     "zombies_per_endpoint": 0, "grace": 0.0, "unobserved": 3600.0,
 }  # fmt: skip
 # The settings of the questions on their way.
-FLIGHTS = ("timeout", "attempt", "per_channel", "entropy", "repeats_early", "fastest_first")
+FLIGHTS = ("timeout", "attempt", "per_channel", "entropy", "fastest_first")
 
 
 class Sent(list):

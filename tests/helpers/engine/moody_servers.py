@@ -111,7 +111,7 @@ class Network(Core):
         self.messages, self.probes, self.flown = [], [], {}
         self.closed_at = {}  # by channel
         self._events, self._numbers = [], count()
-        settings = {"repeats_early": True, "entropy": self.random.randbytes} | settings
+        settings = {"entropy": self.random.randbytes} | settings
         self.exchange = self.make_exchange([], Held(), answers=Answers(1000, stale=stale), **settings)
         self.reload(*range(len(habits)))
         self._tick()

@@ -149,6 +149,11 @@ class Idle(Resolver):
                 self.renew_once()
                 self.now += 1
 
+    @property
+    def has_backlog(self):
+        """Whether questions wait to be sent."""
+        return any(self.renewer._queues.values()) or any(self.renewer._due_endpoints())
+
     def renew_once(self):
         served = len(self.log)
         self.renewer.ask_due()

@@ -20,6 +20,7 @@ import threading
 from contextlib import contextmanager
 from ipaddress import ip_network
 from pathlib import Path
+from types import SimpleNamespace
 
 from dnsproxy.demo.lab import Lab
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
@@ -250,6 +251,9 @@ class Restricting:
 
     def selecting(self, endpoint):
         return ()
+
+    def terms(self, endpoint):
+        return SimpleNamespace(dns_server_names=frozenset()), ()
 
     def resolvers(self, endpoint):
         return resolvers_of(())

@@ -40,7 +40,7 @@ KINDS = {
     "only macs": ({"fields": {"prefixes": (), "macs": (MAC,)}}, UPSTREAM),
     "strict": ({"dns": replace(LISTED, limits=QueryLimits(strict=True))}, UPSTREAM),
     "audited": (
-        {"spec": "  mode: audit\n" + NAMES, "dns": replace(LISTED, audit_only_observes=True)},
+        {"spec": "  mode: audit\n" + NAMES, "dns": LISTED},
         UPSTREAM,
     ),
     "server in the policy": ({"spec": WITH_SERVER, "dns": DnsSettings()}, UPSTREAM),
@@ -196,7 +196,7 @@ async def test_enforcing_a_long_learned_policy_does_not_flood_the_server(has_ask
         world.look_up("n599.example.com")
         world.log.clear()
     enforced = world.rules(DOCUMENTS + spec)
-    first = FirstAnswers(world.exchange, world.plan, world.clock, relies_on_audit=True)
+    first = FirstAnswers(world.exchange, world.plan, world.clock)
     await world.serve_during(first.prepare(enforced.endpoints, enforced.policy))
     assert len(world.log) == queries
     assert ("n599.example.com", UPSTREAM) in world.take_asked()
@@ -247,7 +247,7 @@ async def test_a_name_with_two_servers_keeps_the_addresses_of_both():
 
 
 async def test_enforcing_keeps_the_names_that_an_audited_client_asked_at_the_upstream_itself():
-    settings = DnsSettings(audit_only_observes=True, upstreams=frozenset({packed(UPSTREAM)}))
+    settings = DnsSettings(upstreams=frozenset({packed(UPSTREAM)}))
     world = TwoServers("  mode: audit\n" + NAMES, dns=settings)
     world.look_up(PUBLIC, server=packed(UPSTREAM))
     world.swap(DOCUMENTS + NAMES)

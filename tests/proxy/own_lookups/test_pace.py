@@ -99,7 +99,7 @@ def test_a_server_that_ignores_queries_gets_fewer():
 def test_three_hundred_devices_need_one_query_for_a_common_name():
     office = Restarted(300, own=1, shared=10)
     office.run(40)
-    assert (len(office.log), office.renewer.has_backlog) == (310, False)
+    assert (len(office.log), office.has_backlog) == (310, False)
 
 
 def test_the_backlog_of_a_busy_office_takes_two_hours():

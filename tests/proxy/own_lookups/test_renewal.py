@@ -308,17 +308,16 @@ def test_a_renewal_that_waits_for_the_budget_closes_nothing():
     assert (idle.questions(), idle.ports("93.184.0.2")) == ([], {443})
 
 
-@pytest.mark.parametrize(("backs_off", "queries"), [(False, 83), (True, 8)])
-def test_the_queries_for_a_name_that_was_visited_once(backs_off, queries):
-    idle = resolved_once(backs_off=backs_off)
+def test_the_queries_for_a_name_that_was_visited_once():
+    idle = resolved_once()
     idle.wait(LIFE)
     assert idle.ports(FIRST) == {443}
     idle.wait(DAY)
-    assert (idle.ports(FIRST), len(idle.log)) == (set(), queries)
+    assert (idle.ports(FIRST), len(idle.log)) == (set(), 8)
 
 
-def test_with_rarer_renewals_a_lost_address_closes_within_a_day():
-    idle = resolved_once(backs_off=True)
+def test_a_lost_address_closes_within_a_day():
+    idle = resolved_once()
     while len(idle.log) < 4:
         idle.wait(600)
     idle.zone["www.example.com"] = f"A {SECOND}"

@@ -7,7 +7,7 @@ import dns.message
 import dns.rdatatype
 
 from dnsproxy.proxy.own_lookups.lookup import query
-from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, targets
+from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, exact_names
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
@@ -67,7 +67,7 @@ def test_a_query_is_one_that_others_can_read():
 
 def test_only_exact_names_that_may_be_asked_and_connected_to_are_looked_up():
     endpoints, policy = load([("policy.yaml", DOCUMENTS)], enforcement="default")
-    assert list(targets(InForce(policy, endpoints))) == [(ONE, NAME)]
+    assert list(exact_names(InForce(policy, endpoints))) == [("default/ci", NAME)]
 
 
 def test_an_endpoint_asks_from_an_address_that_is_its_own():

@@ -28,8 +28,6 @@ from dnsproxy.wire.addresses import to_text
 KEY, SITE = "default/ci", "93.184.216.34"
 CHOSEN, UPSTREAM, NAMED = packed("8.8.8.8"), packed("198.51.100.1"), packed("1.1.1.1")
 SETTINGS = DnsSettings(
-    audit_only_observes=True,
-    servers_by_name=True,
     upstreams=frozenset([UPSTREAM]),
     servers=frozenset([NAMED]),
 )

@@ -11,11 +11,12 @@ from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.firewall import ruleset
+from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.groups import Group
 from dnsproxy.sources.rulebook import ProxyEnforcer
 from dnsproxy.wire.addresses import from_text
 
-SETTINGS = ruleset.Settings(inside=("cni0",))
+SETTINGS = Settings(inside=("cni0",))
 RULES = "egress: [{toEndpoints: [{matchLabels: {app: db}}]}, {toCIDRSet: [{cidrGroupRef: partners}]}]"
 
 

@@ -54,20 +54,18 @@ def to_port(port, app="kube-dns", protocol="UDP"):
 
 @pytest.mark.parametrize("target", [8053, "queries"])
 @pytest.mark.parametrize(
-    ("defaults", "rules", "resolves"),
+    ("rules", "resolves"),
     [
-        ("0.6.0", f"egress: {to_port(8053)}", True),
-        ("0.5.0", f"egress: {to_port(8053)}", False),
-        ("0.6.0", f"egress: {to_port(9153)}", False),
-        ("0.6.0", f"egress: {to_port(8053, protocol='TCP')}", False),
-        ("0.6.0", f"egress: {to_port(8053, app='other')}", False),
-        ("0.6.0", f"egress: {to_port(53)}, egressDeny: {to_port(8053)}", False),
-        ("0.5.0", f"egress: {to_port(53)}, egressDeny: {to_port(8053)}", True),
+        (f"egress: {to_port(8053)}", True),
+        (f"egress: {to_port(9153)}", False),
+        (f"egress: {to_port(8053, protocol='TCP')}", False),
+        (f"egress: {to_port(8053, app='other')}", False),
+        (f"egress: {to_port(53)}, egressDeny: {to_port(8053)}", False),
     ],
 )
-def test_the_port_behind_the_dns_service_counts(target, defaults, rules, resolves):
+def test_the_port_behind_the_dns_service_counts(target, rules, resolves):
     world, labels = (
-        World(rules, groups=Groups.configured(KubernetesSection(), defaults)),
+        World(rules, groups=Groups.configured(KubernetesSection())),
         {"k8s-app": "kube-dns"},
     )
     ports = (53, target), (9153, 9153)
@@ -81,7 +79,7 @@ def test_the_port_behind_the_dns_service_counts(target, defaults, rules, resolve
 
     contribution = Contribution((CLIENT,), world.read.statements, peers=world.force.peers)
     stored = snapshot.dump(contribution, [world.read], LocalPods())
-    policies = Policies(Groups.configured(KubernetesSection(), defaults), "cluster.local")
+    policies = Policies(Groups.configured(KubernetesSection()), "cluster.local")
     _, (world.restored,) = snapshot.restore(stored, policies, LocalPods())
     view = world.force.policy.view(CLIENT, server=Via.CLUSTER_DNS)
     assert view.verdict(names.from_text("a.example")).allowed == resolves, "after a restart without the API"

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 from helpers.commands.admin_world import CI, POLICY, World
+from helpers.commands.answers import evidence_lines
 from helpers.pods import cluster_world
 
 from dnsproxy.admin.why import why
@@ -60,7 +61,7 @@ async def test_the_advice_for_an_address_is_the_service_that_leads_there(world, 
 
 @pytest.mark.parametrize(("target", "offered"), [("web.shop.svc:80", False), ("evil.example.net:80", True)])
 async def test_no_grant_is_offered_for_a_service_since_it_would_be_refused(world, target, offered):
-    evidence = (await why(world.state, target, CI)).evidence
+    evidence = evidence_lines(await why(world.state, target, CI))
     assert any(line.startswith("for now") for line in evidence) is offered
 
 
@@ -137,6 +138,6 @@ async def test_the_spec_of_a_pod_tells_its_server(world, monkeypatch, dns_policy
 
     found = await why(world.state, "db:80", cluster_world.CLIENT.key)
     assert probe.Client.call_args.args[-1] == (addresses.from_text(probed) if probed else b"")
-    evidence = "\n".join(found.evidence)
+    evidence = "\n".join(evidence_lines(found))
     assert said in evidence if said else "it asks" not in evidence
     assert ("does not exist" in found.answer) == (probed == "10.96.0.10")
