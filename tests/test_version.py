@@ -1,22 +1,20 @@
-"""After a change of the version, no sample or page tells a new user to take the former one."""
+"""The version is the same everywhere, and no sample or page tells a new user to take the former one."""
 
 import re
+import tomllib
 from pathlib import Path
 
+import yaml
+
 from dnsproxy import __version__
-from dnsproxy.defaults import BY_VERSION, LATEST
 
 TREE = Path(__file__).parent.parent
-FORMER = list(BY_VERSION)[-2]
-FORMER_MANIFEST = f"install-{FORMER.removesuffix('.0')}.yaml"
+NEWEST, FORMER, *_ = re.findall(r"^## (\d+\.\d+\.\d+)", (TREE / "CHANGELOG.md").read_text(), re.MULTILINE)
 
 # These name earlier releases on purpose.
 ABOUT_EARLIER_RELEASES = {
-    "docs/compatibility.md",
+    "docs/compatibility.md",  # It has the way back.
     "docs/performance.md",  # Figures name the version that was measured.
-    "docs/tested.md",  # So do the trials outside the suite.
-    "config/helm/dnsproxy/templates/_defaults.tpl",
-    f"config/kubernetes/{FORMER_MANIFEST}",
 }
 
 
@@ -25,8 +23,10 @@ def samples_and_pages():
     return {str(file.relative_to(TREE)) for file in files if file.is_file()}
 
 
-def test_the_present_version_has_the_latest_defaults():
-    assert __version__ == LATEST
+def test_the_version_is_the_same_in_all_its_places():
+    project = tomllib.loads((TREE / "pyproject.toml").read_text())["project"]
+    chart = yaml.safe_load((TREE / "config/helm/dnsproxy/Chart.yaml").read_text())
+    assert {project["version"], chart["version"], chart["appVersion"], NEWEST} == {__version__}
 
 
 def test_no_sample_or_page_has_the_former_version():
@@ -36,6 +36,6 @@ def test_no_sample_or_page_has_the_former_version():
         f"{file}:{number}: {line}"
         for file in sorted(samples_and_pages() - ABOUT_EARLIER_RELEASES)
         for number, line in enumerate((TREE / file).read_text(errors="replace").splitlines(), 1)
-        if former_version.search(line) or FORMER_MANIFEST in line
+        if former_version.search(line)
     ]
-    assert not outdated, "\n".join([f"Change these lines to version {LATEST}:", *outdated])
+    assert not outdated, "\n".join([f"Change these lines to version {__version__}:", *outdated])
