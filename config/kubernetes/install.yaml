@@ -1,4 +1,3 @@
-# For upgrades of an installation from 0.3.0. A new installation takes install-0.12.yaml.
 # Made by `make manifests` from the chart. Do not edit.
 ---
 # Source: dnsproxy/templates/agent.yaml
@@ -22,16 +21,10 @@ metadata:
     app.kubernetes.io/name: dnsproxy
     app.kubernetes.io/instance: "dnsproxy"
     app.kubernetes.io/component: agent
-  annotations:
-    dnsproxy/defaults: "0.3.0"
 data:
-  revision-0de30937d4ba: ""
+  revision-93f81148e1e2: ""
   dnsproxy.yaml: |
-    firewall:
-      transparent: true
     kubernetes:
-      node_backends: deny
-      port_53: policy
       unknown: hold
     listen:
     - 127.0.0.1:334
@@ -40,7 +33,6 @@ data:
       public: true
     policy:
       directory: /etc/dnsproxy/policies.d
-      server_names: check
 ---
 # Source: dnsproxy/templates/agent.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -130,7 +122,7 @@ spec:
         app.kubernetes.io/instance: "dnsproxy"
         app.kubernetes.io/component: agent
       annotations:
-        checksum/settings: 0de30937d4baa2ebc7875ed85c9eaed7192fb1a0f300eee88d93f181551f81f1
+        checksum/settings: 93f81148e1e265eb4605fd4801b2393aa840414b081b3c27daf472eaa5a0aa38
     spec:
       serviceAccountName: dnsproxy-agent
       hostNetwork: true
@@ -160,11 +152,7 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - name: DNSPROXY_POD_SETTINGS
           value: |-
-            firewall:
-              transparent: true
             kubernetes:
-              node_backends: deny
-              port_53: policy
               unknown: hold
             listen:
             - 127.0.0.1:334
@@ -173,8 +161,7 @@ spec:
               public: true
             policy:
               directory: /etc/dnsproxy/policies.d
-              server_names: check
-        image: "localhost/dnsproxy:0.12.0"
+        image: "localhost/dnsproxy:0.13.0"
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext:
@@ -207,3 +194,31 @@ spec:
           timeoutSeconds: 30
           failureThreshold: 10
 
+---
+# Source: dnsproxy/templates/roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: dnsproxy-admin
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: roles
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+rules:
+- {apiGroups: [policy.dnsproxy], resources: [egresspolicies], verbs: ["create","update","patch","delete","deletecollection"]}
+- {apiGroups: [cilium.io], resources: [ciliumnetworkpolicies], verbs: ["create","update","patch","delete","deletecollection"]}
+---
+# Source: dnsproxy/templates/roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: dnsproxy-view
+  labels:
+    app.kubernetes.io/name: dnsproxy
+    app.kubernetes.io/instance: "dnsproxy"
+    app.kubernetes.io/component: roles
+    rbac.authorization.k8s.io/aggregate-to-view: "true"
+rules:
+- {apiGroups: [policy.dnsproxy], resources: [egresspolicies], verbs: ["get","list","watch"]}
+- {apiGroups: [cilium.io], resources: [ciliumnetworkpolicies], verbs: ["get","list","watch"]}

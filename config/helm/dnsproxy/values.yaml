@@ -1,7 +1,7 @@
 # Build the image from the Dockerfile, and push it where the nodes can pull it.
 image:
   repository: localhost/dnsproxy
-  # Defaults to the version of the chart.
+  # Defaults to the version of the chart. The image must be 0.13.0 or later.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -14,8 +14,8 @@ audit: false
 manageCRDs: false
 
 # Let the built-in role `view` read the policies and Domains of a namespace, and `admin` change them.
-# With null, a new installation has that, and an upgrade keeps what it has (docs/helm.md).
-aggregateRoles: null
+# Set it to false if the admin of a namespace must not allow more than your cluster-wide policies do.
+aggregateRoles: true
 
 # Create a PodMonitor and alert rules. This needs the CRDs of the Prometheus operator.
 monitoring:

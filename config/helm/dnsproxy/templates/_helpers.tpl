@@ -23,10 +23,12 @@ labels:
 {{- if regexMatch ":[^/@]*$" .Values.image.repository }}
 {{- fail (printf "image.repository %q must not contain a tag: move it to image.tag" .Values.image.repository) }}
 {{- end }}
-{{- if regexMatch "^v?0\\.([0-9]|1[0-2])\\." (toString .Values.image.tag) }}
-{{- fail "this chart needs an image newer than 0.12: remove image.tag, or use the chart of that release" }}
+{{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
+{{- /* An image up to 0.12 needs the setting `defaults`, which this chart does not write. A digest hides the version. */}}
+{{- if regexMatch ":v?0[.]([0-9]|1[0-2])([^0-9]|$)" $image }}
+{{- fail (printf "the image %q is too old for this chart, and would run with the unsafe defaults of 0.2.0: set image.tag to %s, or remove it. To go back to an earlier release, use `helm rollback`" $image .Chart.AppVersion) }}
 {{- end -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ quote $image }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
@@ -46,8 +48,8 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
 {{/*
-Under `helm upgrade --reuse-values`, the values lack every key that the previous chart did not have. So the
-templates read keys that came after 0.2.0 with a default of their own.
+A release that is always upgraded with `--reuse-values` keeps the values of its first chart, and lacks every
+later key. So the templates read keys that came after 0.2.0 with a default of their own.
 */}}
 {{- define "dnsproxy.taintKey" -}}
 {{- .Values.agent.taintKey | default "dnsproxy/agent-not-ready" }}
@@ -140,7 +142,8 @@ containers:
 {{- /*
 A pod gets its settings twice: from the ConfigMap, which an operator may edit, and from its own template, which
 `kubectl rollout undo` restores. It uses the template's copy while the ConfigMap has the checksum of its own
-content as a key (dnsproxy/sources/pod_settings.py). These two take the settings.
+content as a key (dnsproxy/sources/pod_settings.py). So a pod that restarts during an upgrade keeps the settings
+that were written for its image. These two take the settings.
 */}}
 {{- define "dnsproxy.revisionKey" -}}
 revision-{{ sha256sum . | trunc 12 }}
@@ -153,11 +156,15 @@ revision-{{ sha256sum . | trunc 12 }}
     {{- replace "$" "$$" . | nindent 4 }}
 {{- end }}
 
+{{- /*
+Takes the name of the ConfigMap. Installed workloads have this volume as a projected one, so it keeps that type.
+Server-side apply would leave the former type beside a new one once kubectl owns it, and the upgrade would fail.
+*/}}
 {{- define "dnsproxy.settingsVolume" -}}
 - name: config
   projected:
     sources:
-    - configMap: {name: {{ .name }}}
+    - configMap: {name: {{ . }}}
 {{- end }}
 
 {{/* The agent's resources. Kubernetes refuses a request above the limit, so a lower limit replaces the default request. */}}

@@ -77,8 +77,7 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}-agent
       {{- include "dnsproxy.nodePod" . | nindent 6 }}
-      {{- $volume := dict "name" (print .Release.Name "-agent") "settings" $settings }}
-      {{- include "dnsproxy.settingsVolume" $volume | nindent 6 }}
+      {{- include "dnsproxy.settingsVolume" (print .Release.Name "-agent") | nindent 6 }}
       - {name: cni, hostPath: {path: {{ quote .Values.agent.cniDirectory }}, type: DirectoryOrCreate}}
       {{- $networks := .Values.agent.cniConfigDirectory | default "/etc/cni/net.d" }}
       {{- if .Values.agent.closedAtBoot }}

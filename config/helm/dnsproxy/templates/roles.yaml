@@ -1,6 +1,8 @@
 {{- /*
 Kubernetes adds these rules to its built-in roles, and `edit` and `admin` include `view`. Only `admin` may write,
 because a policy can allow a pod more than the cluster-wide ones do.
+
+Only `aggregateRoles: false` leaves the roles out. `--reuse-values` can pass on null or no value, which means true.
 */}}
 {{- if and (ne (toString .Values.aggregateRoles) "false") (or .Values.agent.enabled .Values.controller.enabled) }}
 {{- $verbsByRole := dict
