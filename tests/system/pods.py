@@ -149,6 +149,26 @@ def expect(cluster, passing, refused="", app="client"):
     wait_for(holds, "the verdicts", 60)
 
 
+@contextmanager
+def plugin_rules(cluster, hook, rules):
+    """Give some nodes a rule like those that a network plugin makes of a NetworkPolicy."""
+    for name, rule in rules.items():
+        chain = f"chain pods {{ type filter hook {hook} priority 0; {rule}; }}"
+        cluster.nodes[name].run("nft", f"table ip plugin {{ {chain}; }}")
+    try:
+        yield
+    finally:
+        for name in rules:
+            cluster.nodes[name].run("nft", "delete table ip plugin")
+
+
+def dns_pods_only(cluster):
+    """Like Calico, these rules judge a pod's packets for its node by their address after DNAT."""
+    backend = cluster.addresses["coredns"][0]
+    clients = {name: cluster.addresses[f"client-{name}"][0] for name in NODES}
+    return {name: f"ip saddr {client} ip daddr != {backend} drop" for name, client in clients.items()}
+
+
 def ask_agent(cluster, *arguments):
     done = cluster.box.run(TREE / "config/kubernetes/kubectl-dnsproxy", *arguments, check=False)
     print(done.stdout, done.stderr)
@@ -216,9 +236,9 @@ class Traffic:
         mount = {"volumeMounts": [{"name": "log", "mountPath": "/log"}]}
         for app, commands in steps.items():
             loops = [
-                f"for i in $(seq 3000); do {command}; sleep 0.2; done >>/log/errors &" for command in commands
+                f"for i in $(seq 9000); do {command}; sleep 0.2; done >>/log/errors &" for command in commands
             ]
-            talk = f"for i in $(seq 3000); do echo; sleep 0.1; done | nc good.example 7 >/log/{app}"
+            talk = f"for i in $(seq 9000); do echo; sleep 0.1; done | nc good.example 7 >/log/{app}"
             script = "\n".join([*loops, talk])
             cluster.apply(
                 *(

@@ -1,4 +1,4 @@
-"""The chart and the image of release 0.2.0, from the archives that tests/releases keeps."""
+"""The chart and the image of the last release, from the archives that tests/releases keeps."""
 
 import hashlib
 import io
@@ -6,24 +6,28 @@ import json
 import tarfile
 from pathlib import Path
 
+from releases.scenario import HERE, LAST_RELEASE
 from system.box import run
 from system.cache import cached
 from system.image import project_image
 
-RELEASE = Path(__file__).parents[1] / "releases" / "c437d6b"
-TAG = "0.2.0"
+RELEASE = HERE / LAST_RELEASE
+TAG = "0.12.0"
 
 
-def released_chart(folder, commit=RELEASE.name):
-    """Unpack the chart of a release into a folder, and return its path."""
-    run("tar", "-xf", RELEASE.with_name(commit) / "chart.tar.xz", "-C", folder)
+def released_chart(folder):
+    """Unpack the chart into a folder, and return its path."""
+    run("tar", "-xf", RELEASE / "chart.tar.xz", "-C", folder)
     return folder / "config/helm/dnsproxy"
 
 
 def released_image():
-    """Return the archive of dnsproxy:0.2.0: today's image, with a layer that replaces the package."""
+    """Return the archive of dnsproxy:TAG: today's image, with a layer that replaces the package."""
     image = project_image()
-    return cached("released-image", (image, TAG), lambda folder: _write(image, folder)) / "image.tar"
+    return (
+        cached("released-image", (image, LAST_RELEASE, TAG), lambda folder: _write(image, folder))
+        / "image.tar"
+    )
 
 
 def _write(image, folder):

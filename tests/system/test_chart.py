@@ -20,8 +20,11 @@ from system.pods import (
     Traffic,
     assert_guide_ends_well,
     cluster_with_pods,
+    dns_pods_only,
     expect,
     job_results,
+    kill_agents,
+    plugin_rules,
     pod,
     policy,
     start_jobs,
@@ -31,6 +34,7 @@ from system.pods import (
 )
 from system.released import TAG, released_chart, released_image
 
+from dnsproxy import __version__
 from dnsproxy.state.journal import Batch
 from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text
@@ -39,6 +43,7 @@ CHART = TREE / "config/helm/dnsproxy"
 SYSTEM = "-n", "kube-system"
 IMAGE = {"repository": "dnsproxy", "tag": "latest", "pullPolicy": "Never"}
 VALUES = {"image": IMAGE, "agent": {"settings": SETTINGS}}
+MANAGED = "--skip-crds", "--set=manageCRDs=true"
 ONE_SITE = policy("client", "allow: [good.example:80]", "EgressPolicy")
 RESTRICTED = "good.example:80", "bad.example:80 bad:80"
 TAINT = {"key": "dnsproxy/agent-not-ready", "effect": "NoSchedule"}
@@ -97,55 +102,111 @@ def taints(cluster, name):
     return cluster.get("node", name)["spec"].get("taints", [])
 
 
+def image_on(node):
+    """Return the full name of today's image in a node's runtime."""
+    images = node.run("ctr", "-n", "k8s.io", "images", "list", "--quiet").stdout.split()
+    (image,) = (name for name in images if name.endswith("/library/dnsproxy:latest"))
+    return image
+
+
 def follow_guide(cluster, heading):
     """Run the first commands below a heading of the guide, with the test's image and settings."""
     section = (TREE / "docs/helm.md").read_text().partition(f"# {heading}\n")[2]
     commands = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
-    values = yaml.safe_dump(VALUES | {"agent": VALUES["agent"] | {"defaults": "0.4.0"}})
-    cluster.box.write("/run/guide/values.yaml", values)
+    cluster.box.write("/run/guide/values.yaml", yaml.safe_dump(VALUES))
     script = f"cd /run/guide; ln -sfn {shlex.quote(str(TREE / 'config'))} config; set -o pipefail\n{commands}"
     cluster.box.sh(script, timeout=400)
 
 
-def test_an_upgrade_from_0_2_0_loses_no_policy_lookup_or_connection(cluster, tmp_path):
+@pytest.fixture(scope="module")
+def images_by_version(cluster):
+    """Give the nodes both images under the tags that the two charts choose by themselves."""
+    cluster.load(released_image())
+    for node in cluster.nodes.values():
+        image = image_on(node)
+        node.run("ctr", "-n", "k8s.io", "images", "tag", image, image.replace(":latest", f":{__version__}"))
+
+
+@pytest.fixture
+def released_values(cluster, images_by_version, tmp_path):
+    """Install the last release anew, with its own CRDs and two policies. Return the file of its values."""
     cluster.helm("uninstall", "dnsproxy", *SYSTEM, "--ignore-not-found")
     cluster.kubectl("delete", "crds", "--all")
-    cluster.load(released_image())
-    helm(cluster, f"--set=image.tag={TAG}", chart=released_chart(tmp_path))
+    values = tmp_path / "values.yaml"
+    values.write_text(yaml.safe_dump(VALUES | {"image": {"repository": "dnsproxy", "pullPolicy": "Never"}}))
+    cluster.helm("install", "dnsproxy", released_chart(tmp_path), *SYSTEM, "-f", values, *MANAGED)
+    cluster.kubectl("wait", "--for=condition=Established", "crds", "--all")
+    cluster.apply(ONE_SITE, policy("busy", to("toFQDNs: [{matchName: good.example}]")))
+    # These rules cut the clients off from DNS if an agent of 0.12.0 falls back to the defaults of 0.2.0.
+    with plugin_rules(cluster, "input", dns_pods_only(cluster)):
+        assert_agents_enforce(cluster, TAG)
+        yield values
+    cluster.kubectl("delete", "cnp/busy")
+
+
+def assert_agents_enforce(cluster, version):
     wait_for_agents(cluster)
-    assert TAG in cluster.kubectl(*SYSTEM, "exec", "ds/dnsproxy-agent", "--", "dnsproxy", "version")
-    # 0.2.0 took this misspelt selector. The object has to outlive a schema that refuses it.
-    misspelt = policy("misspelt", "egress: [{}], endpointSelector: {matchLabel: {a: b}}")
-    misspelt["metadata"]["namespace"] = "kube-public"
-    cluster.apply(ONE_SITE, policy("busy", to("toFQDNs: [{matchName: good.example}]")), misspelt)
+    for agent in cluster.get("pods", *AGENTS)["items"]:
+        in_agent = *SYSTEM, "exec", agent["metadata"]["name"], "--"
+        assert version in cluster.kubectl(*in_agent, "dnsproxy", "version")
     expect(cluster, *RESTRICTED)
 
+
+@pytest.mark.parametrize("reuses_values", [True, False], ids=["reused values", "given values"])
+def test_an_upgrade_from_the_last_release_and_its_rollback_lose_no_policy_lookup_or_connection(
+    cluster, released_values, reuses_values
+):
     def stored():
         objects = cluster.get("egp,cnp", "-A")["items"]
         return [(item["metadata"]["uid"], item["spec"]) for item in objects]
 
     before = stored()
+    options = ["--reuse-values"] if reuses_values else ["-f", released_values, *MANAGED]
     with Traffic(cluster) as traffic:
         assert not traffic.errors()
-        narrower = helm(cluster, "--set=agent.nodeSelector.pool=a", check=False)
-        assert "upgrade with the previous agent.nodeSelector" in narrower.stderr
-
-        helm(cluster, "--reuse-values")
-        wait_for_agents(cluster)
-        expect(cluster, *RESTRICTED)
-        assert "ACCEPTED" not in cluster.kubectl("get", "egp")
-        # The annotation brings new agents. These would wait for minutes before they write a status again.
-        helm(cluster, "--reuse-values", "--set=manageCRDs=true,agent.podAnnotations.crds=new")
-        wait_for_agents(cluster)
+        cluster.helm("upgrade", "dnsproxy", CHART, *SYSTEM, *options)
+        assert_agents_enforce(cluster, __version__)
+        cluster.kubectl(*SYSTEM, "wait", "--for=condition=Complete", "job/dnsproxy-crds-2", "--timeout=110s")
+        assert f"Defined by dnsproxy {__version__}" in str(
+            cluster.get("crd", "egresspolicies.policy.dnsproxy")
+        )
         cluster.kubectl("wait", "--for=condition=Accepted", "egp/client", "cnp/busy", "--timeout=110s")
+        for address in ("192.168.50.11", "[fd00:50::11]"):
+            url = f"http://{address}:9353/metrics"
+            wait_for(lambda url=url: cluster.box.succeeds("curl", "-sf", url), "the metrics")
+        assert not traffic.errors()
+
+        cluster.helm("rollback", "dnsproxy", *SYSTEM)
+        assert_agents_enforce(cluster, TAG)
         assert not traffic.errors()
     assert stored() == before
+
+
+def test_an_agent_of_the_last_release_keeps_its_defaults_beside_the_new_configmap(cluster, released_values):
+    def has_new_configmap(name):
+        path = "/etc/dnsproxy-agent/dnsproxy.yaml"
+        return "defaults" not in cluster.kubectl(*SYSTEM, "exec", name, "--", "cat", path)
+
+    # The nodes lack this image, so the rollout is stuck, and the old agents stay.
+    old_agents = [agent["metadata"]["name"] for agent in cluster.get("pods", *AGENTS)["items"]]
+    upgrade = "upgrade", "dnsproxy", CHART, *SYSTEM, "-f", released_values
+    cluster.helm(*upgrade, "--set=image.tag=missing")
+    # The kubelet refreshes the volumes of a pod that has changed at once, and otherwise once a minute.
+    cluster.kubectl(*SYSTEM, "annotate", "pods", *old_agents, "refresh=now")
+    wait_for(lambda: all(map(has_new_configmap, old_agents)), "the new ConfigMap in the old pods", 180)
+    kill_agents(cluster)
     expect(cluster, *RESTRICTED)
-    assert "transparent" not in cluster.kubectl(*SYSTEM, "get", "configmap/dnsproxy-agent", "-o", "yaml")
-    for address in ("192.168.50.11", "[fd00:50::11]"):
-        url = f"http://{address}:9353/metrics"
-        wait_for(lambda url=url: cluster.box.succeeds("curl", "-sf", url), "the metrics")
-    cluster.kubectl("delete", "cnp", "--all", "-A")
+
+    with Traffic(cluster) as traffic:
+        cluster.helm(*upgrade)
+        assert_agents_enforce(cluster, __version__)
+        assert not traffic.errors()
+        cluster.kubectl(*SYSTEM, "rollout", "undo", "ds/dnsproxy-agent", "--to-revision=1")
+        assert_agents_enforce(cluster, TAG)
+        assert has_new_configmap("ds/dnsproxy-agent")
+        assert not traffic.errors()
+    cluster.helm(*upgrade, "--force-conflicts")
+    assert_agents_enforce(cluster, __version__)
 
 
 def store_a_week(folder, keys):
@@ -264,8 +325,7 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
 
     # A boot empties /run and the firewall, and the network plugin writes its file again. The agent is late,
     # because its image is missing.
-    images = node.run("ctr", "-n", "k8s.io", "images", "list", "--quiet").stdout.split()
-    (image,) = (name for name in images if name.endswith("/library/dnsproxy:latest"))
+    image = image_on(node)
     node.sh(f"ctr -n k8s.io images tag {image} localhost/kept:1; ctr -n k8s.io images rm {image}")
     cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1")
     node.sh("nft delete table inet dnsproxy; nft delete table bridge dnsproxy; rm /run/dnsproxy-gate/opened")
@@ -356,15 +416,7 @@ def test_rendered_manifests_install_and_only_the_guides_removal_frees_the_pods(c
     wait_for(lambda: not cluster.get("pods", *cleanup)["items"], "the cleanup pods to end")
     assert cluster.kubectl(*SYSTEM, "get", "daemonsets", "-o", "name") == "daemonset.apps/dnsproxy-agent\n"
 
-    def description():
-        return cluster.kubectl(*SYSTEM, "describe", "ds/dnsproxy-agent")
-
-    assert "OldDefaults" not in description()
-    cluster.apply(cluster.helm("template", "dnsproxy", CHART, *SYSTEM, "-f", "-", input=json.dumps(VALUES)))
-    wait_for(lambda: re.search(f"OldDefaults.*Set agent.defaults={LATEST}", description()), "the Event")
-
     follow_guide(cluster, "GitOps")
-    assert "assumed-defaults" not in description()
     assert cluster.kubectl(*SYSTEM, "get", "ds,jobs", "-o", "name") == "daemonset.apps/dnsproxy-agent\n"
     cluster.apply(ONE_SITE)
     wait_for_agents(cluster)

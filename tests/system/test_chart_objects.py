@@ -7,14 +7,15 @@ import pytest
 import yaml
 from system.cluster import Cluster
 from system.pods import TREE
-from system.released import released_chart
+from system.released import TAG, released_chart
 
-from dnsproxy import config
+from dnsproxy import __version__, config
 from dnsproxy.dyndns import detect, models
 
 CHART = TREE / "config/helm/dnsproxy"
 DOMAINS, GROUPS = "domains.dyndns.contrib.strato.com", "ciliumcidrgroups.cilium.io"
 MANAGED = "--skip-crds", "--set=manageCRDs=true"
+CONTROLLER = "--set=controller.enabled=true"
 
 
 @pytest.fixture(scope="module")
@@ -42,87 +43,80 @@ def of_another_program(name):
     return definition
 
 
-def new_defaults(configmap):
-    """Return whether the agent has a default of 0.3.0, and whether it has one of 0.4.0."""
-    settings = config.read(configmap["data"]["dnsproxy.yaml"], "dnsproxy.yaml")
-    return settings.firewall.transparent, settings.cache.renew
+def objects_of(manifest):
+    """Return the objects of a release that are no hooks, by their kinds and names."""
+    documents = filter(None, yaml.safe_load_all(manifest))
+    return {
+        (document["kind"], document["metadata"]["name"]): document
+        for document in documents
+        if "helm.sh/hook" not in document["metadata"].get("annotations", {})
+    }
 
 
-def installed(cluster, release, *options, chart=CHART):
-    cluster.helm("upgrade", "--install", release, chart, *options)
-    return cluster.get("configmap", f"{release}-agent")
+def installed(cluster, *options, chart=CHART):
+    cluster.helm("upgrade", "--install", "test", chart, *options)
+    return objects_of(cluster.helm("get", "manifest", "test"))
 
 
-def test_only_a_new_installation_has_the_new_defaults_and_it_keeps_them(cluster, tmp_path):
-    def after(release, *options, chart=CHART):
-        return new_defaults(installed(cluster, release, *options, chart=chart))
-
-    assert after("old", chart=released_chart(tmp_path)) == (False, False)
-    assert after("old", "--reuse-values") == after("old") == (False, False)
-    assert after("old", "--set=agent.defaults=0.3.0") == (True, False)
-    assert after("old", "--set=agent.defaults=0.4.0") == (True, True)
-    assert after("new") == after("new") == after("new", "--reuse-values") == (True, True)
-    assert after("new", "--set=agent.settings.firewall.transparent=false") == (False, True)
+def rendered_objects(cluster, *options):
+    return objects_of(cluster.helm("template", "test", CHART, *options))
 
 
-@pytest.mark.parametrize(
-    ("version", "commit"),
-    [
-        ("0.3.0", "3185caf"),
-        ("0.4.0", "59c5214"),
-        ("0.5.0", "6fbe045a"),
-        ("0.6.0", "8ebb1947"),
-        ("0.7.0", "01cc0189"),
-        ("0.8.0", "22cf6722"),
-        ("0.9.0", "611ef9ce"),
-        ("0.10.0", "f2771973"),
-        ("0.11.0", "256e1380"),
-    ],
-)
-def test_an_older_installation_or_image_gets_the_settings_of_its_chart(cluster, tmp_path, version, commit):
-    released = installed(cluster, "old", chart=released_chart(tmp_path, commit))
-    upgraded = installed(cluster, "old", "--reuse-values"), installed(cluster, "old")
-    for configmap in (*upgraded, installed(cluster, "pinned", f"--set=image.tag={version}")):
-        assert configmap["data"]["dnsproxy.yaml"] == released["data"]["dnsproxy.yaml"]
-        assert configmap["metadata"]["annotations"]["dnsproxy/defaults"] == version
+def test_a_rendering_and_an_installation_have_the_same_agent_and_controller(cluster):
+    objects = installed(cluster, CONTROLLER)
+    assert objects == rendered_objects(cluster, CONTROLLER)
+    text = objects["ConfigMap", "test-agent"]["data"]["dnsproxy.yaml"]
+    settings = config.read(text, "dnsproxy.yaml")
+    assert (settings.firewall.transparent, settings.cache.renew) == (True, True)
 
 
-def test_only_a_new_controller_has_the_new_defaults_and_it_keeps_them(cluster, tmp_path):
-    def after(release, *options, chart=CHART):
-        alone = "--set=agent.enabled=false,controller.enabled=true", "--no-hooks"
-        cluster.helm("upgrade", "--install", release, chart, *alone, *options)
-        settings = cluster.get("configmap", f"{release}-controller")["data"]["dnsproxy.yaml"]
-        return config.read(settings, "dnsproxy.yaml").defaults
-
-    assert after("old", chart=released_chart(tmp_path, "6fbe045a")) is None
-    assert after("old") is None
-    assert after("pinned", "--set=image.tag=0.5.0") is None
-    assert after("new") == after("new") == LATEST
-    assert after("new", "--set=controller.settings.defaults=0.5.0") == "0.5.0"
+def test_the_settings_in_the_values_override_the_defaults(server):
+    objects = rendered_objects(server, "--set=agent.settings.firewall.transparent=false")
+    settings = config.read(objects["ConfigMap", "test-agent"]["data"]["dnsproxy.yaml"], "dnsproxy.yaml")
+    assert (settings.firewall.transparent, settings.cache.renew) == (False, True)
 
 
-def test_only_a_new_installation_or_the_option_gives_the_roles_of_a_namespace_rights(cluster, tmp_path):
-    def has_roles(release, *options, chart=CHART):
-        cluster.helm("upgrade", "--install", release, chart, *options)
-        return cluster.box.succeeds("kubectl", "get", "clusterroles", f"{release}-view", f"{release}-admin")
+@pytest.mark.parametrize("defaults", ["", "0.2.0", TAG])
+def test_an_upgrade_gives_what_a_new_installation_has_whatever_the_defaults_were(cluster, tmp_path, defaults):
+    installed(cluster, CONTROLLER, f"--set=agent.defaults={defaults}", chart=released_chart(tmp_path))
+    new = rendered_objects(cluster, CONTROLLER)
+    assert installed(cluster, "--reuse-values") == new
+    assert ("agent.defaults is ignored" in cluster.helm("get", "notes", "test")) == bool(defaults)
+    assert installed(cluster, CONTROLLER) == new
 
-    assert not has_roles("old", chart=released_chart(tmp_path, "3185caf"))
-    assert not has_roles("old", "--reuse-values")
-    assert not has_roles("old", "--set=agent.defaults=0.4.0")
-    assert not has_roles("old", "--set=agent.enabled=false,controller.enabled=true", "--no-hooks")
-    cluster.kubectl(
-        "create", "clusterrole", "old-view", "--verb=list", "--resource=pods"
-    )  # an operator's own
-    assert not has_roles("old")
-    cluster.kubectl("delete", "clusterrole", "old-view")
-    assert has_roles("old", "--set=aggregateRoles=true")
-    assert has_roles("new")
-    assert has_roles("new")
-    assert not has_roles("new", "--set=aggregateRoles=false")
-    for version, count in (("", 0), ("0.3.0", 0), ("0.4.0", 2)):
-        assert (
-            cluster.helm("template", CHART, f"--set=agent.defaults={version}").count("aggregate-to-") == count
-        )
+
+def test_an_upgrade_that_reuses_an_old_image_tag_changes_nothing(cluster, tmp_path):
+    before = installed(cluster, f"--set=image.tag={TAG}", chart=released_chart(tmp_path))
+    refused = cluster.box.run("helm", "upgrade", "test", CHART, "--reuse-values", check=False)
+    assert f"set image.tag to {__version__}, or remove it" in refused.stderr
+    assert objects_of(cluster.helm("get", "manifest", "test")) == before
+    assert installed(cluster, "--reuse-values", "--set=image.tag=") == rendered_objects(cluster)
+
+
+def test_the_chart_of_the_last_release_needs_agent_defaults_to_replace_this_one(cluster, tmp_path):
+    def settings(*options):
+        installed(cluster)
+        objects = installed(cluster, *options, chart=released_chart(tmp_path))
+        return yaml.safe_load(objects["ConfigMap", "test-agent"]["data"]["dnsproxy.yaml"])
+
+    # Unlike `helm rollback`, this renders the old chart anew, which takes the installation for one of 0.2.0.
+    assert "defaults" not in settings()
+    assert settings(f"--set=agent.defaults={TAG}")["defaults"] == TAG
+
+
+def test_the_roles_of_a_namespace_get_rights_unless_the_option_is_false(cluster, tmp_path):
+    def has_roles(*options, chart=CHART):
+        installed(cluster, *options, chart=chart)
+        return cluster.box.succeeds("kubectl", "get", "clusterroles", "test-view", "test-admin")
+
+    released = released_chart(tmp_path)
+    assert not has_roles("--set=aggregateRoles=false", chart=released)
+    assert not has_roles("--reuse-values")
+    # With its default of null, the last release gives no roles to an installation that lacks them.
+    assert not has_roles("--reset-values", chart=released)
+    assert has_roles("--reuse-values")
+    assert not has_roles("--set=aggregateRoles=false")
+    assert has_roles("--set=aggregateRoles=null")
 
 
 @pytest.mark.parametrize(
@@ -144,18 +138,10 @@ def test_the_probes_use_the_metrics_port_unless_the_values_move_what_they_need(s
 
 
 @pytest.mark.parametrize(
-    ("version", "expected"), [("", (False, False)), ("0.3.0", (True, False)), ("0.4.0", (True, True))]
-)
-def test_a_rendering_has_the_defaults_that_its_values_name(server, version, expected):
-    documents = yaml.safe_load_all(server.helm("template", CHART, f"--set=agent.defaults={version}"))
-    assert [new_defaults(document) for document in documents if document["kind"] == "ConfigMap"] == [expected]
-
-
-@pytest.mark.parametrize(
     "options",
     ["", "--include-crds", "--include-crds --set=agent.enabled=false", "--api-versions=apps/v1/DaemonSet"],
 )
-def test_a_rendering_has_the_crds_that_it_had_with_0_2_0(server, tmp_path, options):
+def test_a_rendering_has_the_crds_of_the_last_release(server, tmp_path, options):
     # One more CRD would replace that of another program, and a missing one would be pruned with its objects.
     def names(chart, *more):
         documents = yaml.safe_load_all(server.helm("template", chart, *options.split(), *more))
@@ -167,7 +153,7 @@ def test_a_rendering_has_the_crds_that_it_had_with_0_2_0(server, tmp_path, optio
     assert names(CHART) == names(CHART, "--set=manageCRDs=true") == released
 
 
-def test_helms_own_options_decide_on_the_crds_as_with_0_2_0(cluster, tmp_path):
+def test_helms_own_options_decide_on_the_crds(cluster, tmp_path):
     cluster.apply((released_chart(tmp_path) / "crds/domains.yaml").read_text())
     before = crds(cluster)
     cluster.helm("install", "test", CHART, "--skip-crds", "--set=controller.enabled=true")

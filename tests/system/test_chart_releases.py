@@ -1,17 +1,16 @@
-"""Values and patches that were written for the chart of a release work with today's chart."""
+"""Values and patches that were written for the chart of the last release work with today's chart."""
 
 import pytest
 import yaml
-from releases.scenario import HERE
 from system.box import require, run
 from system.pods import TREE
 from system.released import released_chart
 
+from dnsproxy import __version__
+
 CHART = TREE / "config/helm/dnsproxy"
-RELEASES = sorted(path.parent.name for path in HERE.glob("*/chart.tar.xz"))
+DIGEST = "0a" * 32
 SWITCHES = "controller.enabled", "agent.closedAtBoot", "agent.taintNodes", "monitoring.podMonitor"
-# 0.4.0 has raised the agent's CPU request and renamed the volume `settings`, and its users rely on that.
-BEFORE_0_4_0 = "c437d6b", "3185caf"
 
 
 def flattened(values, prefix=""):
@@ -46,21 +45,56 @@ def patched_names(chart, *options):
     return names
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_each_value_keeps_its_default(release, tmp_path):
-    released, today = default_values(released_chart(tmp_path, release)), default_values(CHART)
-    if release in BEFORE_0_4_0:
-        del released["agent.resources.requests.cpu"]
+def test_each_value_keeps_its_default(tmp_path):
+    released, today = default_values(released_chart(tmp_path)), default_values(CHART)
+    # The first value is ignored, and the null of the second one means true.
+    del released["agent.defaults"]
+    released["aggregateRoles"] = True
     assert {key: today.get(key) for key in released} == released
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_containers_and_volumes_keep_their_names(release, tmp_path):
-    chart = released_chart(tmp_path, release)
-    options = [f"--set={key}=true" for key in SWITCHES if key in default_values(chart)]
-    gone = patched_names(chart, *options) - patched_names(CHART, *options)
-    expected = {"settings"} if release in BEFORE_0_4_0 else set()
-    assert {name for _, _, name in gone} == expected
+def test_containers_and_volumes_keep_their_names(tmp_path):
+    options = [f"--set={key}=true" for key in SWITCHES]
+    assert patched_names(released_chart(tmp_path), *options) <= patched_names(CHART, *options)
+
+
+@pytest.mark.parametrize("version", ["", "0.2.0", "0.12.0"])
+def test_agent_defaults_is_accepted_and_ignored(version):
+    controller = "--set=controller.enabled=true"
+    assert rendered(CHART, controller, f"--set=agent.defaults={version}") == rendered(CHART, controller)
+
+
+@pytest.mark.parametrize(("value", "count"), [("null", 2), ("true", 2), ("false", 0)])
+def test_only_false_leaves_out_the_roles_of_a_namespace(value, count):
+    assert str(rendered(CHART, f"--set=aggregateRoles={value}")).count("aggregate-to-") == count
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        "image.tag=0.2.0",
+        "image.tag=0.9.0",
+        "image.tag=0.12.0",
+        "image.tag=0.12",
+        "image.tag=v0.12.1-arm64",
+        f"image.tag=0.12.0@sha256:{DIGEST}",
+        f"image.repository=dnsproxy:0.12.0@sha256,image.tag={DIGEST}",
+        "image.tag=0.12.0,agent.enabled=false,controller.enabled=true",
+    ],
+)
+def test_an_image_up_to_0_12_is_refused(values):
+    require("helm")
+    done = run("helm", "template", CHART, f"--set={values}", check=False)
+    assert done.returncode == 1
+    assert "is too old for this chart" in done.stderr
+    assert f"set image.tag to {__version__}, or remove it" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "tag", ["0.13.0", "v0.20.1", "0.120.0", "1.0.12", "10.2.0", "latest", f"0.13.0@sha256:{DIGEST}"]
+)
+def test_other_images_are_accepted(tag):
+    assert f"localhost/dnsproxy:{tag}" in str(rendered(CHART, f"--set=image.tag={tag}"))
 
 
 @pytest.mark.parametrize(

@@ -131,7 +131,6 @@ def test_a_record_that_is_wrong_in_dns_is_repaired_once_by_all_leaders_together(
     box.start("resolver", "dnsmasq", *options.split(), "-a", "127.0.0.9", "--hostsdir=/run/records")
     box.write("/run/records.conf", "nameserver 127.0.0.9\n")
     settings = {
-        "defaults": "0.8.0",
         "admin": {"socket": None},
         "upstream": {"resolv_conf": "/run/records.conf"},
     }

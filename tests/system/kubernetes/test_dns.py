@@ -2,13 +2,26 @@
 
 import itertools
 import re
-from contextlib import contextmanager
 
 import pytest
 import yaml
 from system.box import wait_for
 from system.cluster import CLUSTER_DNS, INTERNET_DNS
-from system.pods import BAD, DB, GOOD, NODES, ask_agent, expect, install, pod, policy, to, wrong
+from system.pods import (
+    BAD,
+    DB,
+    GOOD,
+    NODES,
+    ask_agent,
+    dns_pods_only,
+    expect,
+    install,
+    plugin_rules,
+    pod,
+    policy,
+    to,
+    wrong,
+)
 
 COMPANY_DNS, WIKI = "198.51.100.54", "wiki.corp.example"
 ASKS_COMPANY = f"dns:{WIKI}@{COMPANY_DNS}"
@@ -23,26 +36,6 @@ def company_dns(cluster):
     cluster.box.start("company-dns", *server, *records)
     yield
     cluster.box.stop("company-dns")
-
-
-@contextmanager
-def plugin_rules(cluster, hook, rules):
-    """Give some nodes a rule like those that a network plugin makes of a NetworkPolicy."""
-    for name, rule in rules.items():
-        chain = f"chain pods {{ type filter hook {hook} priority 0; {rule}; }}"
-        cluster.nodes[name].run("nft", f"table ip plugin {{ {chain}; }}")
-    try:
-        yield
-    finally:
-        for name in rules:
-            cluster.nodes[name].run("nft", "delete table ip plugin")
-
-
-def dns_pods_only(cluster):
-    """Like Calico, these rules judge a pod's packets for its node by their address after DNAT."""
-    backend = cluster.addresses["coredns"][0]
-    clients = {name: cluster.addresses[f"client-{name}"][0] for name in NODES}
-    return {name: f"ip saddr {client} ip daddr != {backend} drop" for name, client in clients.items()}
 
 
 def event(cluster, pod, text):
@@ -204,7 +197,7 @@ def test_a_pod_without_names_cannot_go_around_strict_by_another_server(cluster):
     expect(cluster, service, f"{ASKS_COMPANY} dns:good.example@{COMPANY_DNS} dns:good.example@{CLUSTER_DNS}")
 
 
-def test_the_settings_of_an_upgrade_keep_port_53_and_report_a_network_policy(cluster):
+def test_settings_can_keep_port_53_at_the_proxy_and_nat_reports_a_network_policy(cluster):
     install(cluster, firewall={"transparent": False}, kubernetes={"port_53": "proxy"})
     try:
         cluster.apply(policy("client", to("toCIDR: [198.51.100.54/31]", 53)))
