@@ -106,7 +106,7 @@ def test_the_manual_has_every_setting_with_its_default_first():
 
 def test_an_empty_text_means_the_defaults():
     assert read("", FILE).model_dump() == settings("listen: ['127.0.0.1:53', '[::1]:53']").model_dump()
-    assert read("# only a comment\n", FILE).sets.hold == 1.0
+    assert read("# only a comment\n", FILE).sets.hold == 4.0
 
 
 def test_values_are_plain_and_canonical():
@@ -125,7 +125,7 @@ def test_values_are_plain_and_canonical():
     assert config.upstream.routes == {"Corp.example": [ServerAddress("10.0.0.53", 54)]}
     assert config.policy.private == [ip_network("10.0.0.0/8"), ip_network("fd00::/8")]
     assert config.sets.table == TableName("ip6", "my-table_2")
-    assert config.sets.hold == 1.0
+    assert config.sets.hold == 4.0
 
 
 def test_relative_paths_belong_to_the_folder_of_the_settings():
@@ -183,8 +183,8 @@ def test_no_error_quotes_the_path_of_a_server(text):
 )
 def test_a_server_over_tls_has_the_name_in_its_certificate_or_else_its_address(text, server, canonical):
     [found] = settings(f"upstream: {{servers: ['{text}']}}").upstream.servers
-    assert found == server
-    assert settings(f"upstream: {{servers: ['{found}']}}").upstream.servers == [server]
+    assert found == ServerAddress(*server)
+    assert settings(f"upstream: {{servers: ['{found}']}}").upstream.servers == [found]
     if canonical:
         assert str(found) == canonical
 
@@ -370,6 +370,19 @@ def test_a_removed_setting_is_noted_at_its_line_and_changes_nothing():
         f"{FILE}:4:1: conntrack: this setting no longer has any effect and can be removed: connections are"
     )
     assert config.model_dump() == settings("upstream: {mark: 7}").model_dump()
+
+
+@pytest.mark.parametrize(
+    ("text", "hold", "transparent"),
+    [
+        ("{}", 4, False),
+        ("{sets: {on_timeout: release}, kubernetes: {}}", 1, True),
+        ("{sets: {on_timeout: release, hold: 4}, kubernetes: {}, firewall: {transparent: false}}", 4, False),
+    ],
+)
+def test_two_defaults_follow_other_settings_unless_they_are_written(text, hold, transparent):
+    config = settings(text)
+    assert (config.sets.hold, config.firewall.transparent) == (hold, transparent)
 
 
 @pytest.mark.parametrize("path", REMOVED, ids=".".join)

@@ -226,7 +226,7 @@ OPEN_FAULT, CLOSED_FAULT = Fault(OPEN, CI, "all pass", "mend"), Fault(CLOSED, CI
         ({"lacks_listener": True}, 1, ["note no-listener"]),
         ({"log_prefix": "refused: "}, 1, ["note connections-unrecorded"]),
         # Without any rule for the sets, that is the one thing to say about addresses that pass.
-        ({"faults": [OPEN_FAULT]}, 0, ["error sets-unused"]),
+        ({"faults": [OPEN_FAULT]}, 0, ["critical sets-unused"]),
         ({"doubt": "a mark"}, 0, ["error sets-unused"]),
         ({"faults": [CLOSED_FAULT]}, 0, ["error sets-unused", f"error {CLOSED}"]),
     ],
@@ -350,7 +350,7 @@ def test_endpoints_that_lack_the_same_setting_share_a_finding():
 
 @pytest.mark.parametrize(
     ("used_set", "expected"),
-    [("web", ["warning name-in-no-set"]), ("ep.default.ci.addr4", []), ("extra", [])],
+    [("web", ["error name-in-no-set"]), ("ep.default.ci.addr4", []), ("extra", [])],
 )
 def test_a_name_is_in_no_set_unless_the_users_rules_read_one_that_it_fills(used_set, expected):
     entries = [{"name": "a.test", "set": USER_SET}, {"name": "b.test", "set": "extra"}]

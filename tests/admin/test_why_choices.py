@@ -7,7 +7,6 @@ from unittest.mock import AsyncMock
 import pytest
 from helpers.commands.admin_world import CI, HOST, POLICY, WEB, World
 
-from dnsproxy import config
 from dnsproxy.admin.why import why
 from dnsproxy.cache.zombies import Departed
 from dnsproxy.explain.diagnosis import case, probe

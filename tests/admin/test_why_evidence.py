@@ -42,14 +42,11 @@ def test_the_answer_has_its_code_or_addresses(reply, ending):
     assert describing.answer(reply).text.endswith(ending)
 
 
-@pytest.mark.parametrize(
-    ("opens_hosts", "most_names", "kinds"),
-    [(True, 2, ["hosts"]), (True, 1, ["hosts", "limit"]), (False, 2, ["hosts", "setting"])],
-)
-def test_a_name_of_etc_hosts_says_what_keeps_it_from_opening(monkeypatch, opens_hosts, most_names, kinds):
+@pytest.mark.parametrize(("most_names", "kinds"), [(2, ["hosts"]), (1, ["hosts", "limit"])])
+def test_a_name_of_etc_hosts_says_what_keeps_it_from_opening(monkeypatch, most_names, kinds):
     monkeypatch.setattr(hosts_file, "MOST_NAMES", most_names)
     table = hosts_file.HostsTable([(PACKED, ["nas.test", "nas"])])
-    assert [line.kind for line in describing.hosts_entry(table, PACKED, opens_hosts=opens_hosts)] == kinds
+    assert [line.kind for line in describing.hosts_entry(table, PACKED)] == kinds
 
 
 async def test_a_policy_file_that_is_left_out_is_named():

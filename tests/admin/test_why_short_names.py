@@ -95,4 +95,4 @@ async def test_a_name_that_is_no_service_of_the_pod_stays():
 )
 async def test_a_pod_gets_its_temporary_rule_through_kubectl(target, words):
     evidence = evidence_lines(await why(with_pod().state, target, CI))
-    assert f"for now  kubectl dnsproxy {CI} allow {words}" in evidence
+    assert f"for now: kubectl dnsproxy {CI} allow {words}" in evidence

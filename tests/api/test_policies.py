@@ -123,3 +123,18 @@ def test_the_lazy_names_behave_like_attributes():
     assert [getattr(dnsproxy, name).__name__ for name in dnsproxy.__all__] == dnsproxy.__all__
     assert set(dnsproxy.__all__) <= set(dir(dnsproxy))
     assert not hasattr(dnsproxy, "missing")
+
+
+@pytest.mark.parametrize("line", ["*.ads.example", "address=/ads.example/"])
+def test_a_deny_list_denies_the_same_names_as_in_the_daemon(tmp_path, line):
+    (tmp_path / "ads.txt").write_text(f"tracker.example\n{line}\n")
+    (tmp_path / "ci.yaml").write_text(
+        DOCUMENTS.replace(
+            "resolve: [only.example]", "resolve: ['**.example']\n  deny: [{file: ads.txt, subdomains: true}]"
+        )
+    )
+    policies = Policies.from_files(tmp_path)
+    resolves = {
+        name: bool(policies.verdict(name, endpoint="runner")) for name in ("ads.example", "other.example")
+    }
+    assert resolves == {"ads.example": False, "other.example": True}

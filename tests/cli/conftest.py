@@ -40,7 +40,7 @@ def write():
 def folder(tmp_path, write):
     """Settings and one endpoint with a policy, which tests may spoil."""
     (tmp_path / "policies.d").mkdir()
-    write(tmp_path, "dnsproxy.yaml", "upstream: {servers: [192.0.2.53]}\ndefaults: '0.2.0'\n")
+    write(tmp_path, "dnsproxy.yaml", "upstream: {servers: [192.0.2.53]}\n")
     write(
         tmp_path,
         "policies.d/ci.yaml",

@@ -14,10 +14,11 @@ from dnsproxy.cli import client
 from dnsproxy.config import DockerSection, KubernetesSection
 from dnsproxy.doctor import checks, probes
 from dnsproxy.doctor.checks import FAIL, OK, WARN, Case
+from dnsproxy.explain.findings import FIREWALL
 from dnsproxy.sources import inputs
 
 STATUS = {
-    "pid": 7, "state": "enforcing", "problem": None, "rules": None, "problems": [],
+    "pid": 7, "state": "enforcing", "problem": None, "rules": None, "findings": [],
     "conntrack": {"observing": True},
 }  # fmt: skip
 
@@ -28,6 +29,10 @@ def case(folder, tmp_path):
     made = Case(folder / "dnsproxy.yaml", partial(client.connect, tmp_path / "admin.sock", folder))
     assert [found.result for found in checks.settings(made)] == [OK]
     return made
+
+
+def finding(severity, subject):
+    return {"code": "any", "severity": severity, "subject": subject, "message": "it is so", "fix": "mend it"}
 
 
 def results(found):
@@ -47,23 +52,25 @@ def test_every_fault_of_the_files_is_a_failure(folder, write):
 def test_the_daemon_answers_and_names_its_problems(case, daemon):
     daemon.says("GET /v1/status", STATUS)
     assert results(checks.daemon(case)) == [OK]
-    daemon.says("GET /v1/status", STATUS | {"problems": ["policies have a fault"]})
+    daemon.says("GET /v1/status", STATUS | {"findings": [finding("error", "policies")]})
     assert results(checks.daemon(case)) == [OK, FAIL]
 
 
 @pytest.mark.parametrize(
-    ("state", "rules", "result"),
+    ("state", "severities", "result"),
     [
-        ("enforcing", None, OK),
-        ("sets only", 3, OK),
-        ("sets only", 0, FAIL),
-        ("not enforcing", None, FAIL),
-        ("shown, not enforced", None, WARN),
+        ("enforcing", [], OK),
+        ("sets only", [], OK),
+        ("sets only", ["error"], FAIL),
+        ("not enforcing", [], FAIL),
+        ("shown, not enforced", ["warning"], WARN),
     ],
 )
-def test_the_firewall_is_told_in_the_words_of_the_daemon(case, state, rules, result):
+def test_the_firewall_is_told_in_the_words_of_the_daemon(case, state, severities, result):
     assert results(checks.firewall(case)) == []
-    case.status = STATUS | {"state": state, "meaning": "in its own words", "rules": rules}
+    headline = {"word": state, "meaning": "in its own words", "tone": "calm"}
+    findings = [finding(severity, FIREWALL) for severity in severities]
+    case.status = STATUS | {"state": state, "headline": headline, "findings": findings}
     (found,) = checks.firewall(case)
     assert (found.result, found.message) == (result, f"{state}: in its own words")
 
@@ -225,26 +232,26 @@ def with_firewall(case, **settings):
     case.settings = case.settings.model_copy(update={"firewall": changed})
 
 
-def test_upstreams_are_judged_by_the_daemon_where_the_firewall_takes_our_own_questions(case, monkeypatch):
+def test_upstreams_are_judged_by_the_daemon_where_the_firewall_takes_our_own_questions(
+    case, daemon, monkeypatch
+):
     monkeypatch.setattr(probes, "ask", lambda *_, **__: pytest.fail("the proxy itself would be asked"))
     with_firewall(case, host=True)
     assert results(checks.upstream(case)) == [WARN]
-    servers = [
-        {"server": "192.0.2.53:53", "failures": failures, "usable": failures < 3, "problem": ""}
-        for failures in (0, 3)
-    ]
-    case.status = STATUS | {"upstreams": servers}
+    probed = {"server": "192.0.2.53:53", "problem": "", "clock-suspected": False}
+    servers = [probed | {"result": result} for result in ("answer", "silence")]
+    daemon.says("POST /v1/upstreams/probe", {"servers": servers})
+    case.status = STATUS
     assert results(checks.upstream(case)) == [OK, FAIL]
 
 
-@pytest.mark.parametrize(
-    "fields", [{"problem": "reworded", "clock-suspected": True}, {"problem": "this host's clock is ahead"}]
-)
-def test_the_hint_about_the_clock_comes_with_new_and_old_daemons(case, fields):
+def test_a_server_that_fails_for_the_clock_gets_a_hint_about_it(case, daemon):
     with_firewall(case, host=True)
-    case.status = STATUS | {"upstreams": [{"server": "one", "failures": 3, "usable": False, **fields}]}
-    (finding,) = checks.upstream(case)
-    assert checks._SET_CLOCK in finding
+    probed = {"server": "one", "result": "silence", "problem": "reworded", "clock-suspected": True}
+    daemon.says("POST /v1/upstreams/probe", {"servers": [probed]})
+    case.status = STATUS
+    (found,) = checks.upstream(case)
+    assert found.hint == checks._SET_CLOCK
 
 
 def test_a_process_in_the_network_of_the_host_needs_the_firewall_of_the_host(case):

@@ -68,8 +68,7 @@ def policy(tmp_path):
 @pytest.fixture
 def run(dnsproxy, daemon, policy, tmp_path):
     daemon.says("GET /v1/seen", [SEEN])
-    daemon.says("GET /v1/endpoints", [])
-    daemon.says("GET /v1/endpoints?endpoint=ci", [])
+    daemon.has_nothing_to_add()
     daemon.says("GET /v1/why", {"details": []})
     daemon.says("POST /v1/reload", {"reloaded": True, "faults": []})
     return lambda *words: dnsproxy(*words, "--config", tmp_path / "dnsproxy.yaml")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from socket import AF_INET, AF_INET6
+from unittest.mock import AsyncMock
 
 import pytest
 from helpers.dyndns.dyndns_world import OTHER, V4, V6, World, domain, gaps, minutes, packed
@@ -11,7 +12,7 @@ from helpers.dyndns.dyndns_world import OTHER, V4, V6, World, domain, gaps, minu
 from dnsproxy.dyndns import pacing
 from dnsproxy.dyndns.detect import Detector
 from dnsproxy.dyndns.outcomes import Code
-from dnsproxy.dyndns.sources import NoAddressError, echo, router
+from dnsproxy.dyndns.sources import NoAddressError, echo, interface, router
 from dnsproxy.util.http_client import Failure, Response, Trouble
 
 pytestmark = pytest.mark.virtual
@@ -53,6 +54,8 @@ def line(monkeypatch):
     made = Line()
     monkeypatch.setattr(echo, "fetch", made.fetch)
     monkeypatch.setattr(router, "ask", made.ask_router)
+    # The real function reads this machine's addresses in a thread, which virtual time cannot wait for.
+    monkeypatch.setattr(interface, "stable_address", AsyncMock(side_effect=lambda address: address))
     return made
 
 

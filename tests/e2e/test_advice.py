@@ -663,7 +663,7 @@ def has_seen_twin(who, verdict):
 
 def allow_for_now(who, use):
     (line,) = (line for line in evidence_lines(who.why(use)) if line.startswith("for now"))
-    program, command, *arguments = shlex.split(line.removeprefix("for now"))
+    program, command, *arguments = shlex.split(line.removeprefix("for now:"))
     if program == "kubectl":  # do what the plugin does in the agent
         pod, command, *target = arguments
         arguments = ["--endpoint", pod, *target]

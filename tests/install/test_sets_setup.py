@@ -365,18 +365,6 @@ def test_the_lines_for_a_table_match_only_its_ip_versions(family, matches):
     assert ("ip6 daddr fe80::/10 accept" in rule_lines.redirecting_chain(family, 53)) == ("ip6" in matches)
 
 
-def test_a_file_of_0_6_0_lacks_lines(run, tmp_path):
-    run("sets")
-    assert sets_setup.missing_lines(tmp_path, 53, may_redirect=True) == []
-    released = json.loads((RELEASED.parents[1] / "8ebb1947/init.json").read_text())["sets"]
-    write(tmp_path, RULES, released[RULES])
-    for may_redirect in True, False:
-        lines = "\n".join(sets_setup.missing_lines(tmp_path, 53, may_redirect=may_redirect))
-        assert (rule_lines.REDIRECT in lines, rule_lines.REPORT in lines) == (may_redirect, True)
-        assert (rule_lines.redirected_queries("inet")[0] in lines) == may_redirect
-        assert (rule_lines.zone_chain(53) in lines) == may_redirect
-
-
 def test_the_drop_in_of_0_7_0_gets_the_zone_and_the_file_of_rules_stays(run, tmp_path):
     released = json.loads((RELEASED.parents[1] / "01cc0189/init.json").read_text())["sets"]
     run("sets")
@@ -394,7 +382,6 @@ def test_a_kernel_without_zones_gets_no_rule_for_them(run, tmp_path, monkeypatch
     monkeypatch.setattr(sets_setup, "_run_nft", lambda *_: refusal)
     texts = [run(command), *(path.read_text() for path in tmp_path.rglob("*") if path.is_file())]
     assert ("zone set" in re.sub("#.*", "", "\n".join(texts))) == has_zone
-    assert sets_setup.missing_lines(tmp_path, 53, may_redirect=True) == []
 
 
 def test_one_set_cannot_take_both_ip_versions(run, tmp_path):

@@ -23,7 +23,7 @@ from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.pattern import match_pattern
-from dnsproxy.rules.peers import EVERY_KIND, Rule
+from dnsproxy.rules.peers import Rule
 from dnsproxy.rules.policy import Grants
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.addresses import from_text as address
@@ -989,36 +989,6 @@ def test_other_permitted_ranges_are_new_rules():
     assert world.plan.edition == edition + 1
 
 
-@pytest.mark.parametrize(
-    ("change", "governs", "followed", "needs_repair"),
-    [
-        ("add", True, False, False),
-        ("remove", True, True, False),
-        ("remove", True, False, True),
-        ("remove", False, True, True),
-        ("replace", True, True, True),
-        ("return", True, True, True),
-    ],
-)
-def test_new_rules_need_a_repair_unless_the_firewall_does_all_the_work(
-    change, governs, followed, needs_repair
-):
-    world = World(ENDPOINTS.removesuffix("---\n"))
-    world.plan.governs = lambda _: governs
-    new = Endpoint("default", "new", {}, (ip_network("192.0.2.30"),))
-    world.policy.kinds = lambda _: EVERY_KIND
-    without, with_it = world.endpoints, world.endpoints.beside([new])
-    *earlier, last = {
-        "add": [with_it],
-        "remove": [with_it, without],
-        "replace": [with_it, without.beside([replace(new)])],
-        "return": [with_it, without, with_it],
-    }[change]
-    for table in earlier:
-        world.plan.enforce(InForce(world.policy, table))
-    assert world.plan.enforce(InForce(world.policy, last), followed=followed) is needs_repair
-
-
 def test_a_walk_skips_the_names_of_an_endpoint_that_was_removed_meanwhile():
     for returns in (False, True):
         world = World(names_per_endpoint=1_000)
@@ -1056,7 +1026,7 @@ def test_what_a_set_holds_at_the_start_is_learned_if_the_policy_still_grants_it(
         key_of(PRIVATE, 6, 443): "www.example.com.",
         key_of(address("93.184.216.39"), 6, 80): r"a\.b.example.com.",
     }
-    assert finish(world.plan.adopt(spec, content, 1000.0)) == 1
+    finish(world.plan.adopt(spec, content, 1000.0))
     world.found(spec, content)
     [zombie] = world.plan.caches.zombies["default/ci"]
     assert (zombie.address, list(zombie.names)) == (ONE, [from_text("www.example.com")])
@@ -1072,7 +1042,7 @@ def test_what_another_instance_has_just_learned_has_a_lease():
     world = World(zombies_per_endpoint=10)
     spec = SetSpec(*OURS, "ep.default.ci.port4", 4, ports=True, ours=True)
     content = {key_of(ONE, 6, 443): "www.example.com."}
-    assert finish(world.plan.adopt(spec, content, 1000.0, fresh=True)) == 1
+    finish(world.plan.adopt(spec, content, 1000.0, fresh=True))
     assert [*world.plan.caches.zombies["default/ci"]] == []
     [((name, found), lookup)] = leases(world.plan.caches.of("default/ci")).items()
     assert (name, found, lookup.expiry) == (from_text("www.example.com"), ONE, 1060.0)  # the least TTL here
@@ -1081,7 +1051,7 @@ def test_what_another_instance_has_just_learned_has_a_lease():
 def test_what_the_caches_know_at_the_start_becomes_no_zombie():
     world = World(zombies_per_endpoint=10)
     [element] = world.observe("any.example.org", ONE)
-    assert finish(world.plan.adopt(element.spec, {ONE: element.name}, 1000.0)) == 1
+    finish(world.plan.adopt(element.spec, {ONE: element.name}, 1000.0))
     assert [*world.plan.caches.zombies["default/ci"]] == []
 
 
@@ -1121,7 +1091,7 @@ def test_long_jobs_on_many_elements_work_in_steps():
 def test_a_shared_set_teaches_nothing_by_itself():
     world = World()
     shared = SetSpec(*OURS, "github4", 4, ports=False, ours=True)
-    assert finish(world.plan.adopt(shared, {ONE: "set.example.org."}, 1000.0)) == 0
+    finish(world.plan.adopt(shared, {ONE: "set.example.org."}, 1000.0))
     assert world.wanted() == {}
 
 

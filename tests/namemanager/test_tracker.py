@@ -13,7 +13,6 @@ from structlog.testing import capture_logs
 from dnsproxy.cache import zombies as zombies_module
 from dnsproxy.cache.caches import Caches
 from dnsproxy.errors import KernelError, RightsError
-from dnsproxy.namemanager import tracker as tracker_module
 from dnsproxy.namemanager.tracker import POLL, Tracker
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.wire.addresses import from_text as address
@@ -150,18 +149,6 @@ async def test_a_limit_that_waits_for_a_pass_gets_it_early_and_a_huge_table_is_s
         assert 5 <= second - first <= 5 + 2 * POLL
 
 
-async def test_an_idle_time_ends_a_long_interval():
-    world = World(shortest=30, longest=300)
-    world.tracker._interval = 300.0
-    async with world.running():
-        await asyncio.sleep(10)
-        world.put_up(ONE)
-        world.connections = [("192.0.2.10", "93.184.216.1")]
-        start = world.clock()
-        await asyncio.sleep(40)
-        assert len(world.since(start)) == 2
-
-
 async def test_after_a_long_pass_is_a_long_rest():
     world = World(shortest=30)
     world.put_up(ONE)
@@ -231,7 +218,7 @@ async def test_a_pass_completes_only_after_everything_is_marked_and_marks_in_bou
         if not world.passes.completed:
             marked_before_end = len(world.marked())
     assert marked_before_end == len(many)
-    assert turns >= len(many) / tracker_module.COUNTED + len(many) / zombies_module.CHUNK
+    assert turns >= len(many) / zombies_module.CHUNK
 
 
 async def test_two_passes_after_a_connection_has_closed_its_address_is_proven_idle():

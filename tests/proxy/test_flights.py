@@ -41,7 +41,8 @@ def nothing_is_left(world):
 def test_a_silent_server_is_followed_by_the_next_and_both_may_answer():
     world = World(attempt=1.0)
     world.ask("www.example.com")
-    assert world.exchange.expire(100.9) == []
+    world.tick(100.9)
+    assert world.upstream(1) == []
     world.tick(101.0)
     assert len(world.upstream(1)) == 1
     world.answer(WWW, server=0, now=101.2)

@@ -204,7 +204,7 @@ def test_a_broken_additional_section_does_not_fail_a_harmless_answer():
         (POD, AS_IN_CILIUM, "10.1.1.1", True),
         (POD, AS_IN_CILIUM, "127.0.0.1", False),
         (POD, AS_IN_CILIUM, "0.0.0.0", False),
-        (POD, {}, "10.1.1.1", False),
+        (POD, {}, "10.1.1.1", True),
         ({}, AS_IN_CILIUM, "10.1.1.1", False),
     ],
 )

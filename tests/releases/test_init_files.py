@@ -8,10 +8,12 @@ import pytest
 from releases import init_files
 from releases.scenario import HERE
 
+from dnsproxy import config
 from dnsproxy.install import combining, setups
 from dnsproxy.linux import resolved_copy
 
 RECORDED = {path.parent.name: json.loads(path.read_text()) for path in sorted(HERE.glob("*/init.json"))}
+HOLD_UNIT = f"{setups.UNITS}/dnsproxy-hold.service"  # No unit of today starts it, so it needs no update.
 WITH_RESOLVED = [release for release, uses in RECORDED.items() if "resolved" in uses]
 
 
@@ -29,9 +31,21 @@ def test_each_unit_is_unchanged_or_known_as_released(release, todays_files):
     for files in RECORDED[release].values():
         units.update((path, text) for path, text in files.items() if Path(path).parent == Path(setups.UNITS))
     assert units
+    units = {(path, text) for path, text in units if path != HOLD_UNIT}
     for path, text in sorted(units):
         if not combining.is_released(text, [setups.PROGRAM]):
             assert todays_files[path] == text, f"add the hash of the released {path} to RELEASED_UNITS"
+
+
+@pytest.mark.parametrize("release", RECORDED)
+def test_each_settings_file_loads_and_means_what_it_would_without_the_line_defaults(release):
+    texts = [files[setups.SETTINGS] for files in RECORDED[release].values()]
+    assert texts
+    for text in texts:
+        settings = config.read(text, "dnsproxy.yaml")
+        without_line, removed_lines = re.subn(r"(?m)^defaults:.*\n", "", text)
+        assert [note.path for note in settings.notes] == ["defaults"] * removed_lines
+        assert settings.model_dump() == config.read(without_line, "dnsproxy.yaml").model_dump()
 
 
 @pytest.mark.parametrize("release", WITH_RESOLVED)

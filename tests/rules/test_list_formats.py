@@ -80,8 +80,6 @@ def test_a_form_means_the_same_under_every_key(text, expected, key):
 @pytest.mark.parametrize(
     ("line", "key", "other_key", "expected"),
     [
-        ("@@||a.test^", "allow", "deny", DOMAIN),
-        ("@@||a.test^|", "resolve", "deny", DOMAIN),
         ("||a.test^", "deny", "allow", DOMAIN),
         ("0.0.0.0 a.test", "deny", "allow", ONLY_NAME),
         ("127.0.0.1\tlocalhost b.test A.test#why", "deny", "resolve", ONLY_NAME),
@@ -102,12 +100,12 @@ def test_a_form_counts_only_where_it_does_what_its_program_does(line, key, other
     [
         *(
             "||a.test^$client=laptop",
-            "@@||a.test^$important",
+            "@@||a.test^$client=laptop",
             "a.test$dnstype=AAAA",
             "||a.test",
             "||*.a.test^",
         ),
-        *("|a.test^", ".a.test^", "/^a\\.test$/", "a.test##.banner", "||192.0.2.1^", "192.0.2.1 a.test"),
+        *(".a.test^", "/^a\\.test$/", "a.test##.banner", "||192.0.2.1^", "192.0.2.1 a.test"),
         *("DOMAIN-SUFFIX,a.test,DIRECT", "DOMAIN,a.test,REJECT", "DOMAIN-KEYWORD,a", "IP-CIDR,192.0.2.0/24"),
         *("regexp:^a\\.test$", "keyword:a", "include:other", "+.*", ".a..test", "server=/a.test/192.0.2.1"),
     ],

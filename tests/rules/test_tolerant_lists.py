@@ -20,10 +20,13 @@ def filler(count):
 @pytest.mark.parametrize(
     ("line", "key", "expected"),
     [
+        ("@@||a.test^", "allow", DOMAIN),
+        ("@@||a.test^|", "resolve", DOMAIN),
         ("@@||a.test^$important", "allow", DOMAIN),
         ("@@|a.test^$important", "allow", ONLY_NAME),
         ("@@|A.test^|", "resolve", ONLY_NAME),
         ("||a.test^$important", "deny", DOMAIN),
+        ("|a.test^", "deny", ONLY_NAME),
         ("|a.test|", "deny", ONLY_NAME),
         *((f"address=/b.test/.a.test/{null}", "deny", DOMAIN) for null in ("#", "", "0.0.0.0")),
         ("server=/a.test/", "deny", DOMAIN),
@@ -151,9 +154,9 @@ def test_a_remark_comes_once_for_a_list(line):
 
 
 def test_a_star_in_a_list_for_sets_gets_a_note():
-    (note,) = list_notes.notes(load("*.a.test", "sets")[1], None)
+    (note,) = list_notes.notes(load("*.a.test", "sets")[1])
     assert "subdomains: true" in note.message
-    assert not list(list_notes.notes(load("*.a.test", "sets", subdomains=True)[1], None))
+    assert not list(list_notes.notes(load("*.a.test", "sets", subdomains=True)[1]))
 
 
 def test_the_ipv6_twin_of_a_blocking_line_needs_no_warning():

@@ -199,3 +199,15 @@ def test_an_entry_for_a_ping_gets_a_note():
     notes = sandbox_policy.load(Options(("true",), allow=entries))[0].errors
     assert [note.file for note in notes] == ["--allow 'a.test:ping'", "--allow '[2001:db8::1]:ping'"]
     assert all("ping does not work" in note.message for note in notes)
+
+
+@pytest.mark.parametrize("line", ["*.ads.example", "address=/ads.example/"])
+def test_a_deny_list_denies_the_same_names_as_in_the_daemon(tmp_path, line):
+    (tmp_path / "ads.txt").write_text(f"tracker.example\n{line}\n")
+    (tmp_path / "policy.yaml").write_text(
+        "apiVersion: dnsproxy/v1\nkind: EgressPolicy\nmetadata: {name: ads}\n"
+        "spec: {endpointSelector: {}, allow: ['**.example'], deny: [{file: ads.txt, subdomains: true}]}\n"
+    )
+    view = Run(policies=[tmp_path / "policy.yaml"]).view
+    assert not view.verdict(names.from_text("ads.example")).allowed
+    assert view.verdict(names.from_text("other.example")).allowed

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from dnsproxy.explain.diagnosis.causes import CAUSES, Target, explain, read_client, read_target, rule_evidence
@@ -369,7 +367,7 @@ def test_a_line_for_a_policy_names_the_place_of_allow_or_of_its_parent(rules, li
 def test_a_rule_that_denies_dns_is_named_and_no_further_rule_proposed():
     table, policy = load([("ci.yaml", f"{DOCUMENTS}---{SILENT}")])
     facts = policy_facts(policy, table, table.named("ci"), name("a.test"))
-    found = explain(replace(facts, client="default/ci"))
+    found = explain(Facts(client="default/ci", **vars(facts)))
     assert found.answer == "a.test is denied to default/ci: egressDeny covers the DNS port"
     assert found.advice == "# change CiliumNetworkPolicy default/silent spec.egressDeny[0] (ci.yaml:20)"
 

@@ -63,6 +63,12 @@ class FakeDaemon:
         text = value if isinstance(value, str) else json.dumps(value)
         self._answers[request] = (status, text, whole)
 
+    def has_nothing_to_add(self) -> None:
+        """Answer the further requests of `learn` as a daemon without containers, grants or findings."""
+        for path in "/v1/endpoints", "/v1/workloads", "/v1/grants", "/v1/seen/answers":
+            self.says(f"GET {path}", [])
+        self.says("GET /v1/status", {"findings": [], "watches-host": False, "sets": {"failing": {}}})
+
     def find(self, method: str, path: str) -> tuple[int, str, bool]:
         for request in (f"{method} {path}", f"{method} {path.partition('?')[0]}"):
             if request in self._answers:

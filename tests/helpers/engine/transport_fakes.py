@@ -7,6 +7,7 @@ import socket
 from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 
+from dnsproxy.proxy.backpressure import Backpressure
 from dnsproxy.transport.tcp import framed
 from helpers.patience import soon
 
@@ -25,6 +26,7 @@ class Uncached:
     """An exchange without a cache. Each address is an endpoint."""
 
     clients = SimpleNamespace(endpoint_key=bytes.hex)
+    backpressure = Backpressure()
 
     def ready(self, datagrams, now, *, stream=False):
         return [], [], datagrams

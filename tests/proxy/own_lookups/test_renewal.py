@@ -60,7 +60,7 @@ def test_an_address_that_the_name_has_lost_closes_and_the_new_one_stays_closed()
     idle = resolved_once()
     idle.wait(DAY)
     idle.zone["www.example.com"] = f"A {SECOND}"
-    idle.wait(3 * HOUR)
+    idle.wait(DAY + HOUR)
     assert (idle.ports(FIRST), idle.ports(SECOND)) == (set(), set())
     idle.log.clear()
     idle.wait(DAY)
@@ -118,7 +118,7 @@ def test_a_name_that_opens_nothing_any_longer_is_not_asked_for(spec):
     idle.swap(DOCUMENTS + spec)
     idle.log.clear()
     assert idle.ports(FIRST) == set()
-    idle.wait(3 * HOUR)
+    idle.wait(DAY + HOUR)
     idle.swap(DOCUMENTS + WWW)
     assert (idle.ports(FIRST), idle.questions()) == (set(), [])
 
@@ -195,7 +195,7 @@ def test_an_outage_closes_nothing_for_a_day(failure):
     idle.serve = (lambda *_: idle.tick(idle.now + 5)) if failure == "silence" else respond_with(idle, failure)
     idle.wait(PATIENCE)
     assert idle.ports(FIRST) == {443}
-    idle.wait(5 * HOUR)
+    idle.wait(DAY + HOUR)  # The outage counts from the first question that it hits, and these are rare.
     assert idle.ports(FIRST) == set()
 
 
@@ -271,10 +271,10 @@ def many_names(count, **options):
     return idle
 
 
-def test_an_idle_name_costs_one_question_in_two_hours():
+def test_an_idle_name_costs_two_questions_on_its_first_day():
     idle = many_names(20)
     idle.wait(DAY)
-    assert 10 * 20 <= len(idle.log) <= 12 * 20
+    assert len(idle.log) == 2 * 20
 
 
 def test_one_endpoint_gets_only_a_few_questions_at_a_time():

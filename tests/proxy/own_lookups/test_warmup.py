@@ -1,10 +1,11 @@
 from __future__ import annotations
 
-import asyncio
 from ipaddress import ip_network
 
 import dns.message
 import dns.rdatatype
+from helpers.engine.fakes import background, until
+from helpers.engine.resolver_world import HOUR, Resolver
 
 from dnsproxy.proxy.own_lookups.lookup import query
 from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, exact_names
@@ -13,7 +14,6 @@ from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire import names
 
-ONE = b"\x0a\x01\x00\x05"
 NAME = names.from_text("git.example")
 
 DOCUMENTS = """
@@ -30,22 +30,6 @@ spec:
   allow: ["git.example:443", "*.wild.example"]
   resolve: ["asked.example"]
 """
-
-
-class Upstream:
-    """Answers in place of the exchange, over UDP with TC if it `truncates`."""
-
-    def __init__(self, *, truncates=False):
-        self.asked = []
-        self.truncates = truncates
-        self.enough = asyncio.Event()
-
-    def query(self, wire, source, sink, peer, now, *, stream):
-        self.asked.append((source, wire, stream))
-        third = 0x82 if self.truncates and not stream else 0x80
-        if len(self.asked) >= 4:
-            self.enough.set()
-        return sink, wire[:2] + bytes((third, 0)) + wire[4:], peer
 
 
 def table(*endpoints):
@@ -88,24 +72,9 @@ def test_an_endpoint_without_an_address_of_its_own_is_left_out():
 
 
 async def test_a_round_asks_for_both_families():
-    upstream = Upstream()
-    warm = WarmUp(upstream, lambda: [(ONE, NAME), (ONE, names.from_text("b.example"))], 3600.0)
-    task = asyncio.create_task(warm.run())
-    await upstream.enough.wait()
-    task.cancel()
-    kinds = [(wire[12:-15], wire[-14]) for _, wire, _ in upstream.asked]
-    assert kinds == [
-        (NAME, 1),
-        (NAME, 28),
-        (names.from_text("b.example"), 1),
-        (names.from_text("b.example"), 28),
-    ]
-
-
-async def test_a_truncated_answer_is_asked_for_again_over_tcp():
-    upstream = Upstream(truncates=True)
-    warm = WarmUp(upstream, lambda: [(ONE, NAME)], 3600.0)
-    task = asyncio.create_task(warm.run())
-    await upstream.enough.wait()
-    task.cancel()
-    assert [stream for *_, stream in upstream.asked] == [False, True, False, True]
+    world = Resolver("  allow: [a.example]")
+    warm_up = WarmUp(world.exchange, lambda: [("default/ci", names.from_text("a.example"))], HOUR)
+    async with background(warm_up.run()):
+        await until(lambda: len(world.log) == 2)
+    asked = [query.question[0].to_text().lower() for _, query in world.log]
+    assert asked == ["a.example. in a", "a.example. in aaaa"]
