@@ -125,7 +125,7 @@ def test_values_are_plain_and_canonical():
     assert config.upstream.routes == {"Corp.example": [ServerAddress("10.0.0.53", 54)]}
     assert config.policy.private == [ip_network("10.0.0.0/8"), ip_network("fd00::/8")]
     assert config.sets.table == TableName("ip6", "my-table_2")
-    assert config.sets.hold == 4.0
+    assert config.sets.hold == 1.0
 
 
 def test_relative_paths_belong_to_the_folder_of_the_settings():

@@ -19,7 +19,7 @@ USER_SET = "4#inet#mine#web"
 def saved_copies(monkeypatch):
     """What the files of nftables.service would give."""
     found = []
-    monkeypatch.setattr(surroundings, "saved_table", lambda _table: found)
+    monkeypatch.setattr(surroundings, "saved_table", lambda: found)
     return found
 
 

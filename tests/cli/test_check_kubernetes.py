@@ -64,10 +64,10 @@ def test_a_rule_that_is_narrower_than_in_cilium_has_a_note_with_its_line(checked
     assert "default/p: PartlyEnforced" in output
 
 
-def test_it_uses_the_latest_defaults_or_the_given_settings(checked, tmp_path):
+def test_it_uses_the_defaults_or_the_given_settings(checked, tmp_path):
     assert "Accepted" in checked(HEAD + SERVER_NAMES)
-    (tmp_path / "old.yaml").write_text("kubernetes: {}")
-    assert "PartlyEnforced" in checked(HEAD + SERVER_NAMES, "--config", str(tmp_path / "old.yaml"))
+    (tmp_path / "closed.yaml").write_text("{kubernetes: {}, policy: {server_names: closed}}")
+    assert "PartlyEnforced" in checked(HEAD + SERVER_NAMES, "--config", str(tmp_path / "closed.yaml"))
 
 
 @pytest.mark.parametrize(

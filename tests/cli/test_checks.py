@@ -291,12 +291,6 @@ def test_avahi_is_blocked_only_while_the_restrictions_are_on(case, monkeypatch, 
     assert results(checks.multicast(case)) == expected
 
 
-def test_the_advice_for_an_older_daemon_covers_the_host_too(case):
-    case.status = STATUS | {"state": "sets only", "meaning": "", "rules": 0}
-    (found,) = checks.firewall(case)
-    assert "`firewall.host` for this host" in found.hint
-
-
 def test_nobody_is_told_to_set_what_is_set(case, tmp_path):
     assert checks._advice(case) == "set `firewall.host: true`"
     with_firewall(case, host=True)

@@ -322,6 +322,7 @@ def test_a_set_that_the_label_of_a_container_fills_is_not_taken(run, daemon, pol
     policy.with_name("own.yaml").write_text(text)
     labels = {containers.POLICY: "label-1", containers.ALLOW: "{name: a.test, set: '4#inet#t#web'}"}
     daemon.says("GET /v1/endpoints", [{"endpoint-id": "docker/job", "labels": labels, "source": "docker"}])
+    daemon.says("GET /v1/endpoints?endpoint=ci", [])
     assert run(*WRITERS[writer])[0] == 0
     (written,) = (path.read_text() for path in policy.parent.iterdir() if NAME in path.read_text())
     assert "4#inet#t#web" not in written

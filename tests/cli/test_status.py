@@ -3,22 +3,33 @@
 from __future__ import annotations
 
 import json
+from dataclasses import asdict
 
 import pytest
 from helpers.commands.admin_world import POLICY, World, plain
 
 from dnsproxy.admin.status import status
 from dnsproxy.config import read
+from dnsproxy.explain.findings import Finding, headline
 
 STATUS = plain(status(World(now=12.0).state))
-DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": ""}
-# A daemon up to 0.5.0 sends no verdict, so the command has to make it.
-OLDER = {key: value for key, value in STATUS.items() if key not in ("headline", "findings")}
-FINE = OLDER | {"state": "enforcing", "meaning": "it was read back"}
+DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": "", "health": "down"}
+FINE = STATUS | {"state": "enforcing", "meaning": "it was read back"}
+
+
+def finding(severity, message, code="any"):
+    return {"code": code, "severity": severity, "subject": "", "message": message, "fix": ""}
+
+
+def changed(**change):
+    """Return a status with the headline that the daemon would give it."""
+    found = FINE | change
+    findings = [Finding(**row) for row in found["findings"]]
+    return found | {"headline": asdict(headline(found["state"], found["meaning"], found["modes"], findings))}
 
 
 def told(dnsproxy, daemon, **change) -> tuple[int, dict[str, str]]:
-    daemon.says("GET /v1/status", FINE | change)
+    daemon.says("GET /v1/status", changed(**change))
     code, out, err = dnsproxy("status")
     assert err == ""
     return code, dict(line.split("   ", 1) for line in out.splitlines())
@@ -31,18 +42,16 @@ def told(dnsproxy, daemon, **change) -> tuple[int, dict[str, str]]:
         ({"state": "shown, not enforced"}, 0, "SHOWN, NOT ENFORCED: "),
         ({"state": "starting"}, 1, "STARTING: "),
         ({"state": "not enforcing", "meaning": "no right"}, 1, "NOT ENFORCING: no right"),
-        ({"faults": {"policies": "a:1: x"}}, 1, "ENFORCING: "),
-        ({"broken": {"warm-up": "KeyError: 'x'"}}, 1, "ENFORCING: "),
-        ({"upstreams": [DEAD]}, 1, "ENFORCING: "),
-        ({"upstreams": [DEAD, DEAD | {"usable": True}]}, 0, "ENFORCING: "),
+        ({"findings": [finding("critical", "a:1: x")]}, 1, "ENFORCING: "),
+        ({"findings": [finding("error", "a record is halted")]}, 0, "ENFORCING: "),
     ],
 )
 def test_code_and_first_line_tell_whether_all_is_well(dnsproxy, daemon, change, code, first):
-    daemon.says("GET /v1/status", FINE | change)
+    daemon.says("GET /v1/status", changed(**change))
     found, out, _ = dnsproxy("status")
     assert found == code
     assert out.splitlines()[0].split(None, 1)[1].startswith(first)
-    assert json.loads(dnsproxy("status", "-o", "json")[1]) == FINE | change
+    assert json.loads(dnsproxy("status", "-o", "json")[1]) == changed(**change)
 
 
 def test_what_is_wrong_stands_out(dnsproxy, daemon):
@@ -151,14 +160,18 @@ def test_a_count_of_one_has_the_singular(dnsproxy, daemon):
 
 
 def test_only_the_json_repeats_a_note_on_a_unit(dnsproxy, daemon):
-    _, lines = told(dnsproxy, daemon, **{"unit-notes": ["runs as root"], "unit-warnings": ["uses su"]})
+    findings = [
+        finding("note", "runs as root", "unit-uncovered"),
+        finding("warning", "uses su", "unit-uncovered"),
+    ]
+    _, lines = told(dnsproxy, daemon, findings=findings)
     assert "note" not in lines
     assert "uses su" in lines["warning"]
     assert "runs as root" in dnsproxy("status", "-o", "json")[1]
 
 
 def test_the_brief_form_for_init_keeps_the_problems(dnsproxy, daemon):
-    daemon.says("GET /v1/status", FINE)
+    daemon.says("GET /v1/status", changed())
     out = dnsproxy("status", "--brief")[1]
     assert "ENFORCING" in out
     assert "halted" in out

@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from dnsproxy.dyndns import crd, documents
+from dnsproxy.dyndns.models import DomainSpec
 
 FOLDER = Path(__file__).parents[2] / "config" / "dyndns"
 VERSION = crd.definition()["spec"]["versions"][0]
@@ -70,7 +71,7 @@ def test_all_samples_together_have_no_host_twice():
 
 def test_a_sample_shows_every_field():
     shown = set(next(yaml.safe_load_all((FOLDER / "domain-full.yaml").read_text()))["spec"])
-    fields = {each.alias for each in documents.DomainSpec.model_fields.values()}
+    fields = {each.alias for each in DomainSpec.model_fields.values()}
     assert fields - shown == {"ipAddress", "ipv6Address"}
 
 

@@ -17,6 +17,7 @@ from zlib import crc32
 import dns.message
 import dns.rrset
 import pytest
+from helpers.engine.chains import IntactFirewall
 from helpers.engine.core import leases
 from helpers.engine.fakes import CallSink, FakeSets, Writer, run_virtual
 from helpers.engine.keys import key_of
@@ -244,7 +245,7 @@ def test_invariant_2_after_a_quiet_repair_the_kernel_is_what_is_wanted(seed, cou
     run_virtual(main())
 
 
-class Chains:
+class Chains(IntactFirewall):
     """A firewall of ours: as it follows the rules, an endpoint's sets come and go with its chain."""
 
     def __init__(self, sets, delay):
@@ -261,12 +262,6 @@ class Chains:
             self.sets.kernel.pop(spec, None)
         self.sets.kernel = {spec: {} for spec in specs} | self.sets.kernel
         self.named = specs
-
-    async def check(self, force):
-        return []
-
-    def interfaces(self):
-        return []
 
 
 # An endpoint left before the firewall knew it, and its sets stayed with their elements.

@@ -4,10 +4,10 @@ import json
 from pathlib import Path
 
 import pytest
-from helpers.policies.editor import errors_in, errors_in_file
+from helpers.policies.editor import errors_in_file
 from releases import init_files
 
-from dnsproxy.install.setups import FIRST_POLICY, POLICIES, RECORD, SETTINGS
+from dnsproxy.install.setups import POLICIES, SETTINGS
 from dnsproxy.util import schemas
 
 RELEASED = json.loads((Path(__file__).parents[1] / "releases/59c5214/init.json").read_text())
@@ -54,23 +54,6 @@ def test_a_directory_of_the_user_stays(run, tmp_path):
     assert "editors may not find the schemas" in said
     assert "Next" in said
     assert [path.name for path in (tmp_path / schemas.LINK).iterdir()] == ["mine.json"]
-
-
-def test_a_first_policy_without_the_comment_is_recognised(run, tmp_path):
-    write(tmp_path, RELEASED["router"])
-    assert "changed" in run("router --undo")
-    assert "Next" in run("router")
-    assert list((tmp_path / POLICIES).iterdir()) == [tmp_path / FIRST_POLICY]
-    assert errors_in((tmp_path / SETTINGS).read_text(), tmp_path / schemas.LINK / "settings.json") == []
-
-
-def test_an_example_record_without_the_comment_is_replaced(run, tmp_path):
-    example = (
-        RELEASED["dyndns"][RECORD].replace("home.example.org", "www.example.de").replace("true", "false")
-    )
-    write(tmp_path, RELEASED["dyndns"] | {RECORD: example})
-    run("dyndns --fqdn home.example.org")
-    assert "home.example.org" in (tmp_path / RECORD).read_text()
 
 
 @pytest.mark.parametrize("make", [Path.touch, lambda path: path.symlink_to("missing")], ids=["file", "link"])

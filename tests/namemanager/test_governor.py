@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from helpers.engine.chains import IntactFirewall
 
 from dnsproxy.errors import FirewallError
 from dnsproxy.namemanager.governor import SHOWN, Governor
@@ -10,7 +11,7 @@ from dnsproxy.namemanager.governor import SHOWN, Governor
 OLD, NEW = object(), object()
 
 
-class Firewall:
+class Firewall(IntactFirewall):
     """A firewall from which somebody takes parts; `stuck` ones never come back."""
 
     def __init__(self):

@@ -10,6 +10,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 import pytest
+from helpers.engine.chains import IntactFirewall
 from helpers.engine.fakes import FakeSets, Writer, until
 from helpers.engine.keys import key_of
 from structlog.testing import capture_logs
@@ -670,18 +671,12 @@ async def test_an_endpoint_is_added_without_a_repair():
 
 
 async def test_an_error_of_the_firewall_reaches_its_user_and_does_not_stop_answers():
-    class Firewall:
+    class Firewall(IntactFirewall):
         fails = False
 
         async def enforce(self, force):
             if self.fails:
                 raise FirewallError("the table belongs to another program")
-
-        async def check(self, force):
-            return []
-
-        def interfaces(self):
-            return []
 
     firewall = Firewall()
     async with Writer(POLICY, sets_with_hub(), firewall=firewall).running() as writer:

@@ -6,6 +6,7 @@ from functools import partial
 from ipaddress import ip_network
 
 import pytest
+from helpers.engine.chains import IntactFirewall
 from helpers.engine.fakes import FakeSets, Writer
 from helpers.router.home import document
 
@@ -21,7 +22,7 @@ DOCUMENTS += document("EgressPolicy", "web", endpointSelector={}, allow=["*.test
 ONE, TWO = bytes([20, 0, 0, 1]), bytes([20, 0, 0, 2])
 
 
-class SlowFirewall:
+class SlowFirewall(IntactFirewall):
     def __init__(self):
         self.free = asyncio.Event()
         self.free.set()
@@ -31,12 +32,6 @@ class SlowFirewall:
         await self.free.wait()
         if self.error:
             raise self.error
-
-    async def check(self, force):
-        return []
-
-    def interfaces(self):
-        return []
 
 
 def grant(writer, *names):

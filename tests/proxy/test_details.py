@@ -66,7 +66,7 @@ def seconds_with_a_question(world, start):
 
 def test_a_failure_is_cached_for_longer_and_longer_until_an_answer_comes():
     world = cached()
-    assert seconds_with_a_question(world, 100.0) == [0, 1, 3, 7, 15, 31, 61, 91]
+    assert seconds_with_a_question(world, 100.0) == [0, 1, 3, *range(7, 120, 5)]
     assert [reply.rcode() for reply in world.replies()] == [dns.rcode.SERVFAIL] * 120
     world.ask(NAME, now=222.0)
     world.answer(WWW, now=222.0)

@@ -88,6 +88,8 @@ class Twin:
                 form, name, port, _ = line
                 if text_of(line) not in seen:
                     ports = {"ports": PORTS[port]} if port else {}
+                    if (key, form, subdomains) == ("deny", "*.{}", True):
+                        form = ".{}"  # A block list means the whole domain.
                     patterns = [pattern.format(name) for pattern in FORMS[form][subdomains]]
                     singles += (
                         (options | ports | {"pattern": text}, f"{file}:{number}") for text in patterns

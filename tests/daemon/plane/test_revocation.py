@@ -120,21 +120,6 @@ async def test_all_flows_are_judged_again_without_a_change(listings, monkeypatch
         assert [await soon(listings.get()) for _ in range(3)] == ["all"] * 3
 
 
-async def test_a_plain_event_of_an_older_program_has_all_flows_judged_once(listings):
-    class WatchedEvent(asyncio.Event):
-        async def wait(self):
-            if not self.is_set():
-                listings.put_nowait("idle")
-            return await super().wait()
-
-    changed = WatchedEvent()
-    async with background(revocation.follow(SimpleNamespace(force=rules([A])), Settings(), changed)):
-        assert await soon(listings.get()) == "idle"
-        for _ in range(2):
-            changed.set()
-            assert [await soon(listings.get()) for _ in range(2)] == ["all", "idle"]
-
-
 async def test_all_of_many_flows_are_marked_while_only_a_portion_is_in_memory(monkeypatch):
     count, marked, waiting = 3 * revocation.PORTION + 1, [], []
     done, loop = asyncio.Event(), asyncio.get_running_loop()

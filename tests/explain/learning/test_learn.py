@@ -315,7 +315,7 @@ def test_a_name_with_private_addresses_keeps_their_networks(job, tmp_path):
     entry = '{name: "git.corp.example", ports: [443/TCP], cidrs: ["10.0.0.0/16", "fd00::/48"]}'
     assert f"  - {entry}  # asked 2 times, and has private addresses\n" in text
     assert all(allows(*enforced(text), need) for need in job.needs)
-    assert not any(allows(*enforced(text.replace("10.0.0.7", "10.0.0.8")), need) for need in job.needs)
+    assert not any(allows(*enforced(text.replace("10.0.0.0/16", "10.1.0.0/16")), need) for need in job.needs)
 
 
 def test_ports_are_left_open_where_nobody_sees_connections(job, tmp_path):

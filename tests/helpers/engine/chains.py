@@ -6,7 +6,29 @@ from dnsproxy.firewall.elements import key_text
 from helpers.engine.fakes import Writer, until
 
 
-class Chains:
+class IntactFirewall:
+    """A firewall that nobody damages and that closes no endpoint. A subclass says what `enforce` does."""
+
+    async def check(self, force):
+        return []
+
+    def interfaces(self):
+        return []
+
+    def closed(self):
+        return {}
+
+    def retry(self):
+        pass
+
+    async def prune(self, kept):
+        pass
+
+    async def freeze(self, specs, prefix):
+        pass
+
+
+class Chains(IntactFirewall):
     """A firewall. `switches` has, for each load, the elements that the endpoint `ci` had at that moment."""
 
     def __init__(self, router):
@@ -39,9 +61,6 @@ class Chains:
 
     def closed(self):
         return dict(self.refused)
-
-    def retry(self):
-        pass
 
     async def freeze(self, specs, prefix):
         self.copies = {spec: spec._replace(name=spec.name.replace("ep.", prefix, 1)) for spec in specs}

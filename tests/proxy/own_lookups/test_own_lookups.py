@@ -164,7 +164,7 @@ async def test_only_the_names_of_a_default_server_follow_to_the_next_one(sender)
     world.wait(2 * DAY)
     assert world.ports(FIRST) == world.ports(SECOND) == {443}
     world.zone = {}
-    world.wait(6 * HOUR)
+    world.wait(DAY)  # By now, the name is renewed only once a day.
     assert (world.ports(FIRST), world.ports(SECOND)) == (set(), {443})
 
 
