@@ -1,4 +1,4 @@
-"""What the daemon costs after a week: `python bench/aged.py [--release 59c5214] [SITE...]`, as root.
+"""What the daemon costs after a week: `python bench/aged.py [--last-release] [SITE...]`, as root.
 
 The daemon starts from the stored state of aged_model.py, on a router with real queries and nftables. Its
 clocks move by a second whenever it is idle, so five minutes take only as long as their work. On the node, it
@@ -195,20 +195,21 @@ def _bound(address: tuple[str, int]) -> socket.socket:
     return sock
 
 
-def daemon_command(site: Site, release: str | None, **sections: object) -> list[str]:
-    """Write the settings, policies and state. Return the command for this checkout or for a release."""
+def daemon_command(site: Site, *, last_release: bool = False, **sections: object) -> list[str]:
+    """Write the settings, policies and state. Return the command for this checkout or the last release."""
     directory, code = site.directory, HERE.parent
-    if release:
-        archive, code = code / "tests/releases" / release / "source.tar.xz", directory
+    if last_release:
+        (archive,) = code.glob("tests/releases/*/source.tar.xz")  # No other release keeps its code.
         subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
+        code = directory
+        # Without this setting, 0.12.0 would behave as 0.2.0 did.
+        sections = {"defaults": "0.12.0", **sections}
     subprocess.run([sys.executable, "-m", "compileall", "-q", code / "dnsproxy"], check=True)
     python = ["env", f"PYTHONPATH={code}", sys.executable, "-P"]
-    version = site.router.run(*python, "-c", "import dnsproxy; print(dnsproxy.__version__)").stdout.strip()
     (directory / "policy").mkdir()
     if documents := list(site.model.documents()):
         (directory / "policy/all.yaml").write_text("\n---\n".join(map(json.dumps, documents)))
     settings = {
-        "defaults": version,
         "listen": [f"{ROUTER[0]}:{ROUTER[1]}"],
         "upstream": {"servers": [f"{UPSTREAM[0]}:{UPSTREAM[1]}"]},
         "firewall": {"inside": ["lan"]},
@@ -305,9 +306,9 @@ def with_flows(site: Site) -> dict[str, float]:
     return everyday(site) | {WAIT: longest}
 
 
-def measure_daemon(name: str, site: Site, release: str | None) -> Iterator[Row]:
+def measure_daemon(name: str, site: Site, *, last_release: bool) -> Iterator[Row]:
     """Yield the rows of one site."""
-    command = daemon_command(site, release)
+    command = daemon_command(site, last_release=last_release)
     if name == "empty":
         shutil.rmtree(site.directory / "state")
         site.start(command)
@@ -357,22 +358,25 @@ def _cell(figure: float | None) -> str:
     return f"{figure:,.0f}" if figure >= 10 else f"{figure:.2f}"
 
 
-def chosen_sites(description: str, sites: Collection[str]) -> tuple[list[str], str | None]:
-    """Return the sites and the release that the command line chooses."""
+def add_release_option(parser: argparse.ArgumentParser) -> None:
+    """Add the option `--last-release`."""
+    parser.add_argument("--last-release", action="store_true", help="measure the last release's code instead")
+
+
+def chosen_sites(description: str, sites: Collection[str]) -> tuple[list[str], bool]:
+    """Return the sites that the command line chooses, and whether it asks for the last release."""
     parser = argparse.ArgumentParser(description=description)
     parser.add_argument("sites", nargs="*", metavar="SITE", help=f"of {', '.join(sites)} (all)")
-    parser.add_argument(
-        "--release", help="measure the code in this folder of tests/releases (0.4.0 or later)"
-    )
+    add_release_option(parser)
     options = parser.parse_args()
     if unknown := set(options.sites).difference(sites):
         parser.error(f"no site {', '.join(sorted(unknown))}; choose from {', '.join(sites)}")
-    return options.sites or list(sites), options.release
+    return options.sites or list(sites), options.last_release
 
 
 def main() -> None:
     """Print the table."""
-    names, release = chosen_sites("Measure what the daemon costs after a week.", SITES)
+    names, last_release = chosen_sites("Measure what the daemon costs after a week.", SITES)
     rows = []
     for name in names:
         if name == "smartdns" and not shutil.which("smartdns"):
@@ -380,8 +384,10 @@ def main() -> None:
             continue
         with ExitStack() as stack:
             site = Site(stack, SITES[name])
-            is_ours = name != "smartdns"
-            measured = measure_daemon(name, site, release) if is_ours else measure_smartdns(site)
+            if name == "smartdns":
+                measured = measure_smartdns(site)
+            else:
+                measured = measure_daemon(name, site, last_release=last_release)
             for label, figures in measured:
                 rows.append([label, *(_cell(figures.get(column)) for column in COLUMNS)])
                 print("measured:", " | ".join(rows[-1]), file=sys.stderr, flush=True)

@@ -1,4 +1,4 @@
-"""How long changes take after a week: `python bench/aged_changes.py [--release f2771973] [SITE...]`, as root.
+"""How long changes take after a week: `python bench/aged_changes.py [--last-release] [SITE...]`, as root.
 
 The sites are those of aged.py, but no clock is moved. Each change is measured once, in the order of the
 table. Its CPU time counts until the daemon is idle again. On the node, new pods start meanwhile.
@@ -52,11 +52,11 @@ LOOKUP_PAUSE, STATUS_PAUSE, POD_PAUSE = 0.2, 1.0, 0.5  # seconds
 class Changes:
     """Changes one site. Each change returns its seconds by the clock, and the daemon's CPU seconds."""
 
-    def __init__(self, stack: ExitStack, model: Model, release: str | None) -> None:
+    def __init__(self, stack: ExitStack, model: Model, *, last_release: bool) -> None:
         self.site = site = Site(stack, model)
         self.longest_wait = self.longest_pod_wait = self.peak_memory = 0.0
         firewall: dict[str, object] = {"firewall": {}} if model.has_own_sets else {}
-        self._command = daemon_command(site, release, log={"format": "json"}, **firewall)
+        self._command = daemon_command(site, last_release=last_release, log={"format": "json"}, **firewall)
         self._documents: list[Any] = list(model.documents())
         self._new_sites = count(10**7, 2)
         if model.has_own_sets:
@@ -249,11 +249,12 @@ def _cell(seconds: float, cpu: float) -> str:
 
 def main() -> None:
     """Print the table."""
-    names, release = aged.chosen_sites("Measure how long changes take after a week.", SITES)
+    names, last_release = aged.chosen_sites("Measure how long changes take after a week.", SITES)
     rows = []
     for name in names:
         with ExitStack() as stack:
-            changes = (NodeChanges if SITES[name].is_node else Changes)(stack, SITES[name], release)
+            kind = NodeChanges if SITES[name].is_node else Changes
+            changes = kind(stack, SITES[name], last_release=last_release)
             rows.append(["home, your own sets" if name == "own-sets" else name, *measure(changes)])
             print("measured:", " | ".join(rows[-1]), file=sys.stderr, flush=True)
             changes.site.process.kill()

@@ -1,14 +1,17 @@
-"""What the dashboard costs in the audited home of aged.py: `python bench/dashboard.py [RELEASE]`, as root."""
+"""What the dashboard costs: `python bench/dashboard.py [--last-release]`, as root.
+
+The site is the audited home of aged.py.
+"""
 
 from __future__ import annotations
 
+import argparse
 import json
-import sys
 import time
 from contextlib import ExitStack
 from statistics import median
 
-from aged import SITES, Site, daemon_command, request_cost
+from aged import SITES, Site, add_release_option, daemon_command, request_cost
 from aged_model import TXT, A, Model, name_of, query
 from page import print_if_missed, print_table
 
@@ -18,43 +21,41 @@ ROUNDS = 5
 REVIEWED = 2_000
 REQUESTS = {  # as in dnsproxy/admin/dashboard/stream.js
     "a routine refresh": ("status", "endpoints", "clients", "domains", "grants", "totals"),
-    "the search for refusals that are allowed by now": ("seen?{}allowed=true&most=600",),
-    "the list of refusals, when the page opens": ("seen?{}allowed=false&most=60",),
+    "the search for refusals that are allowed by now": ("seen?verdict=denied&allowed=true&most=600",),
+    "the list of refusals, when the page opens": ("seen?verdict=denied&allowed=false&most=60",),
 }
 
 
-def main(release: str | None = None) -> None:
+def main() -> None:
     """Print the tables."""
+    parser = argparse.ArgumentParser(description="Measure what the dashboard costs.")
+    add_release_option(parser)
+    last_release = parser.parse_args().last_release
     rows, first_load = [], 0.0
-    verdict = "" if release else "verdict=denied&"  # Releases up to 0.5.0 list audited names too.
     with ExitStack() as stack:
         site = Site(stack, SITES["audit"])
-        site.start(daemon_command(site, release))
+        site.start(daemon_command(site, last_release=last_release))
         site.ask_for_all(TXT)
         site.skip(60)
         for label, paths in REQUESTS.items():
-            costs = [
-                sum(request_cost(site, f"/v1/{path.format(verdict)}") for path in paths)
-                for _ in range(ROUNDS)
-            ]
+            costs = [sum(request_cost(site, f"/v1/{path}") for path in paths) for _ in range(ROUNDS)]
             first_load += 1000 * median(costs)
             rows.append([label, f"{1000 * median(costs):,.0f}"])
         site.process.kill()
     print_table(["the dashboard of the audited home", "CPU, ms"], rows)
     print_if_missed("the CPU time of the first load, in ms,", first_load, 135)
-    if release is None:
-        seconds, wait = review()
-        row = [f"{REVIEWED:,} names", f"{seconds:.1f}", f"{wait:.3f}"]
-        print_table(["the first review", "answered after, s", "longest wait for a new name, s"], [row])
-        print_if_missed("the time for a review", seconds, 3)
-        print_if_missed("the longest wait during a review", wait, 0.1)
+    seconds, wait = review(last_release=last_release)
+    row = [f"{REVIEWED:,} names", f"{seconds:.1f}", f"{wait:.3f}"]
+    print_table(["the first review", "answered after, s", "longest wait for a new name, s"], [row])
+    print_if_missed("the time for a review", seconds, 3)
+    print_if_missed("the longest wait during a review", wait, 0.1)
 
 
-def review() -> tuple[float, float]:
+def review(*, last_release: bool) -> tuple[float, float]:
     """Return the seconds until a review is answered, and those of the slowest query of another device."""
     with ExitStack() as stack:
         site = Site(stack, Model(2, is_audited=True))
-        site.start(daemon_command(site, None))
+        site.start(daemon_command(site, last_release=last_release))
         for number in range(REVIEWED - 1):  # The start has asked for one name.
             site.ask([(0, query(from_text(f"n{2 * number}.site{number}.test"), A))])
         request_cost(site, "/v1/status")  # An open page has loaded the HTTP server.
@@ -77,4 +78,4 @@ def review() -> tuple[float, float]:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

@@ -1,7 +1,7 @@
 """What the scans for short connections cost: `python bench/extra_scans.py`, as root.
 
-An idle daemon has a week's addresses of one device, under the user's own rules. It is compared with release
-0.9.0, which makes no such scans. aged.py explains how the clocks move.
+An idle daemon has a week's addresses of one device, under the user's own rules. The figures are all its work,
+with these scans. aged.py explains how the clocks move.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ def open_flows(count: int) -> None:
             sock.sendto(b"x", ("192.0.2.2", 1000 + number))
 
 
-def shares(release: str | None) -> Iterator[str]:
+def shares() -> Iterator[str]:
     """Yield the percentage of a core for each size of the table."""
     with ExitStack() as stack:
         site = Site(stack, Model(1))
         site.router.run("nft", "-f", "-", stdin=RULES)
         site.router.sysctl("net.netfilter.nf_conntrack_udp_timeout", HOUR)
-        site.start(daemon_command(site, release, firewall={}))
+        site.start(daemon_command(site, firewall={}))
         settle(site)
         for count in ENTRIES:
             site.lan.call(partial(open_flows, count))
@@ -50,7 +50,7 @@ def shares(release: str | None) -> Iterator[str]:
 
 def main() -> None:
     """Print the table."""
-    rows = [["0.9.0", *shares("611ef9ce")], ["now", *shares(None)]]
+    rows = [["an idle daemon", *shares()]]
     print_table(["% of a core", *(f"{count:,} connections" for count in ENTRIES)], rows)
 
 

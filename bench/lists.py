@@ -125,7 +125,7 @@ def of_dnsproxy(endpoints: int, names: int) -> Iterator[tuple[str, float]]:
     """Yield the figures of several rounds."""
     with ExitStack() as stack:
         site = Site(stack, cast("Model", Devices(endpoints)))
-        command, path = daemon_command(site, None), site.directory / "policy/names.conf"
+        command, path = daemon_command(site), site.directory / "policy/names.conf"
         _replace(path, list_of(names))
         site.start(command)
         _settle(site)

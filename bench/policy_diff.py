@@ -40,7 +40,7 @@ def main() -> None:
     """Print the table."""
     with ExitStack() as stack:
         site = Site(stack, SITES["home"])
-        site.start(daemon_command(site, None))
+        site.start(daemon_command(site))
         policy, new = (site.directory / "policy/all.yaml").read_text(), site.directory / "new"
         new.mkdir()
         (new / "names.txt").write_text("".join(f"n{number}.list.test\n" for number in range(100_000)))

@@ -1,18 +1,18 @@
-"""The waits beside a connection to an address with 160,000 names: `python bench/shared_address.py [RELEASE]`.
+"""The waits beside a busy address with 160,000 names: `python bench/shared_address.py [--last-release]`.
 
 Run it as root. One device has the connection, and another asks for a cached name while the daemon scans.
 """
 
 from __future__ import annotations
 
+import argparse
 import socket
-import sys
 import time
 from contextlib import ExitStack, closing
 from statistics import median
 from typing import TYPE_CHECKING
 
-from aged import Site, daemon_command
+from aged import Site, add_release_option, daemon_command
 from aged_model import HOUR, STREAM_SERVERS, STREAMS, A, Model, name_of, query
 
 from dnsproxy.state.journal import Batch
@@ -52,11 +52,14 @@ def longest_wait(site: Site) -> tuple[float, float]:
     return wall, spent
 
 
-def main(release: str | None = None) -> None:
+def main() -> None:
     """Print the median of the scans."""
+    parser = argparse.ArgumentParser(description="Measure the waits beside an address with many names.")
+    add_release_option(parser)
+    last_release = parser.parse_args().last_release
     with ExitStack() as stack:
         site = Site(stack, SharedAddress(2))
-        site.start(daemon_command(site, release))
+        site.start(daemon_command(site, last_release=last_release))
         site.router.sysctl("net.netfilter.nf_conntrack_udp_timeout", HOUR)
         with site.lan.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as sock:
             sock.bind((site.model.address(0), 0))
@@ -69,4 +72,4 @@ def main(release: str | None = None) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

@@ -1,4 +1,4 @@
-"""Whether memory levels off: `python bench/year.py [--release COMMIT] [--devices N] [--days N]`, as root.
+"""Whether memory levels off: `python bench/year.py [--last-release] [--devices N] [--days N]`, as root.
 
 The devices of aged_model.py visit new names each day, and the daemon's clocks move by hours at a time.
 Renewals are paced by the second, so they are off, and idle addresses stay for their grace instead.
@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from itertools import count, islice
 from statistics import mean
 
-from aged import Site, daemon_command
+from aged import Site, add_release_option, daemon_command
 from aged_model import AAAA, HOUR, VISITED, A, Model, name_of, query
 from measure import Tree
 
@@ -40,13 +40,13 @@ def daily_memory(site: Site, days: int) -> list[float]:
 def main() -> None:
     """Print the memory in the middle and at the end, each as the mean of a week."""
     parser = argparse.ArgumentParser(description="Measure the daemon's memory over a simulated year.")
-    parser.add_argument("--release", help="measure the code in this folder of tests/releases")
+    add_release_option(parser)
     parser.add_argument("--devices", type=int, default=5)
     parser.add_argument("--days", type=int, default=364)
     options = parser.parse_args()
     with ExitStack() as stack:
         site = Site(stack, Model(options.devices))
-        site.start(daemon_command(site, options.release, **SETTINGS))
+        site.start(daemon_command(site, last_release=options.last_release, **SETTINGS))
         megabytes = daily_memory(site, options.days)
         site.process.kill()
     half = options.days // 2
