@@ -17,6 +17,9 @@ PACKAGES = (
 )  # fmt: skip
 DNSPROXY = "/opt/dnsproxy/bin/dnsproxy"
 ROOT = "/run/machine/root"  # in the box
+_FIRST_PROCESS = "$(pid=$(cat /run/box-machine.pid); cat /proc/$pid/task/$pid/children)"
+# In the box, these words before a command run it in the machine.
+ENTER = "sh", "-c", f'exec nsenter -at {_FIRST_PROCESS} "$@"', "sh"
 PIP = "env -i /opt/dnsproxy/bin/pip -q install --no-index --find-links /wheels"
 
 
@@ -151,8 +154,7 @@ class Machine:
 
     def run(self, *command, **options):
         """Run a command as root. It stays outside of the machine's control groups."""
-        enter = 'pid=$(cat /run/box-machine.pid); exec nsenter -at $(cat /proc/$pid/task/$pid/children) "$@"'
-        return self._box.run("sh", "-c", enter, "sh", *command, **options)
+        return self._box.run(*ENTER, *command, **options)
 
     def succeeds(self, *command):
         return self.run(*command, check=False).returncode == 0

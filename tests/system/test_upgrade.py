@@ -1,0 +1,196 @@
+"""The last release's package gives way to this one on a booted machine, and nobody repeats `init`."""
+
+import re
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from system import packages
+from system.box import wait_for
+from system.sets_host import LATER, LISTED, OTHER, POLICIES, ROUTER, SITES, Host, commands_after
+from system.systemd import ENTER, ROOT
+
+from dnsproxy import __version__
+
+pytestmark = pytest.mark.packaging
+
+STEADY_CLIENT = Path(__file__).with_name("steady_client.py")
+FORBIDDEN = SITES[OTHER]
+# The box has this table. It counts the packets that arrive at the forbidden address.
+COUNTER = f"""
+table ip seen {{
+    counter forbidden {{ }}
+    chain input {{ type filter hook input priority 0; ip daddr {FORBIDDEN} counter name forbidden; }}
+}}
+"""
+KEEP_TRYING = f"while :; do echo >/dev/udp/{FORBIDDEN}/9; sleep 0.02; done 2>/dev/null"
+# This unit runs from the first moment of a boot to the last.
+TRYING_UNIT = f"[Unit]\nDefaultDependencies=no\n[Service]\nExecStart=bash -c '{KEEP_TRYING}'\n"
+# This unit fails if its only lookup does, or the connection after it.
+IMPATIENT_UNIT = f"""
+[Unit]
+Wants=network-online.target
+After=network-online.target
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=bash -c ': </dev/tcp/{LISTED}/7'
+"""
+HOST_POLICY = f"""
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {{name: host}}
+spec:
+  endpointSelector: {{matchLabels: {{"reserved:host": ""}}}}
+  set: ["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]
+  allow: [{LISTED}, {LATER}]
+"""
+TV_POLICY = f"""
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {{name: tv, labels: {{kind: tv}}}}
+spec: {{addresses: [10.1.0.20]}}
+---
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {{name: tv}}
+spec:
+  endpointSelector: {{matchLabels: {{kind: tv}}}}
+  allow: [{LISTED}, {LATER}]
+"""
+
+
+class Upgraded(Host):
+    """A machine with the last release, and a client that keeps sending to a forbidden address.
+
+    A subclass chooses that client. Its `set_up` runs `init`, which leaves the client free until `restrict`.
+    Its `start_steady_client` returns the place that has the client's /run, and the process.
+    """
+
+    def prepare(self):
+        self._box.run("nft", "--file", "-", input=COUNTER)
+        self._box.write("/run/www/index.html", "ok\n")
+        self._box.start("web", "busybox", "httpd", "-f", "-h", "/run/www")
+        self.write("/etc/dpkg/dpkg.cfg.d/quick", "force-unsafe-io\n")
+        self.add_unit("impatient", IMPATIENT_UNIT)
+
+    def add_unit(self, name, text):
+        self.write(f"/etc/systemd/system/{name}.service", text)
+        self.offline("systemctl", "add-wants", "multi-user.target", f"{name}.service")
+
+    def install(self):
+        self.install_package(packages.last_deb())
+
+    def install_package(self, package):
+        self._box.run("cp", package, f"{ROOT}/root/dnsproxy.deb")
+        return self.sh("dpkg --install /root/dnsproxy.deb")
+
+    def forbidden_packets(self):
+        return int(re.search(r"packets (\d+)", self._box.sh("nft list counter ip seen forbidden"))[1])
+
+    def start_enforcing(self):
+        self.set_up()
+        self._box.sh("nft reset counters")
+        wait_for(self.forbidden_packets, "a packet of the client that is still free", 30)
+        self.restrict()
+        wait_for(lambda: self.client_reaches(FORBIDDEN) == [False], "the restriction", 30)
+        self._box.sh("nft reset counters")
+
+    def assert_enforces(self, *allowed):
+        assert self.client_reaches(*allowed, OTHER, FORBIDDEN) == [True] * len(allowed) + [False, False]
+        assert self.forbidden_packets() == 0
+
+    def units(self):
+        return self.run("sh", "-c", "grep -r '' /etc/systemd/system/dnsproxy* | sort").stdout
+
+    @contextmanager
+    def steady_traffic(self):
+        """Expect that no query and no connection of the client fails during the block."""
+
+        def rounds():
+            assert client.poll() is None, self._box.log("client") + self.journal()
+            return int(place.run("cat", "/run/rounds", check=False).stdout or 0)
+
+        place, client = self.start_steady_client()
+        wait_for(rounds, "the first round")
+        yield
+        so_far = rounds()
+        wait_for(lambda: rounds() > so_far + 1, "further rounds")
+        place.run("touch", "/run/stop")
+        assert client.wait(60) == 0, self._box.log("client")
+        place.run("rm", "/run/stop", "/run/rounds")
+
+    def assert_booted_well(self):
+        state = self.run("systemctl", "is-system-running", "--wait", check=False).stdout
+        assert state == "running\n", self.sh("systemctl list-units --failed")
+        assert self.show("ActiveState", "impatient") == "active"
+        assert self.show("ActiveState", "dnsproxy-wait") == "active", "the network has waited for the daemon"
+        assert self.show("ExecMainStatus", "dnsproxy-wait") == "0", "124 would be its timeout"
+        assert self.show("NRestarts") == "0"
+        assert "ordering cycle" not in self.run("journalctl", "--boot").stdout
+
+
+class WithSets(Upgraded):
+    """The client is the machine itself, under the rules of `init sets`."""
+
+    def prepare(self):
+        super().prepare()
+        self.add_unit("trying", TRYING_UNIT)
+
+    def set_up(self):
+        said = self.sh("dnsproxy init sets --now")
+        self.sh(commands_after("Then point this machine at the proxy", said))
+
+    def restrict(self):
+        self.write(f"{POLICIES}/audit.yaml", HOST_POLICY)
+        self.sh("dnsproxy reload; systemctl enable --now dnsproxy-rules")
+
+    def client_reaches(self, *targets):
+        assert self.show("ActiveState", "trying") == "active"
+        return self.reaches(*targets)
+
+    def start_steady_client(self):
+        self.write("/root/client.py", STEADY_CLIENT.read_text())
+        command = "systemd-run", "--quiet", "--wait", "--pipe", "python3", "/root/client.py"
+        return self, self._box.start("client", *ENTER, *command, "127.0.0.1", LISTED)
+
+
+class Router(Upgraded):
+    """The client is a television behind the machine, under the firewall of `init router`."""
+
+    def set_up(self):
+        self._trying = self._box.start("trying", "ip", "netns", "exec", "tv", "bash", "-c", KEEP_TRYING)
+        self.init("router --inside lan")
+
+    def restrict(self):
+        self.save_policy("tv", TV_POLICY)
+
+    def client_reaches(self, *targets):
+        assert self._trying.poll() is None
+        return self.tv_reaches(*targets)
+
+    def start_steady_client(self):
+        command = "ip", "netns", "exec", "tv", "env", "--ignore-environment", sys.executable, STEADY_CLIENT
+        return self._box, self._box.start("client", *command, ROUTER, LISTED)
+
+
+@pytest.mark.parametrize("kind", [WithSets, Router])
+def test_an_upgrade_and_a_reboot_with_the_units_of_the_last_release(box, kind):
+    machine = kind(box)
+    machine.start_enforcing()
+    machine.assert_enforces(LISTED)
+    assert packages.last_version() in machine.sh("dnsproxy status")
+    units, invocation = machine.units(), machine.show("InvocationID")
+
+    with machine.steady_traffic():
+        assert "warning" not in machine.install_package(packages.deb())
+    assert machine.show("InvocationID") != invocation
+    assert __version__ in machine.sh("dnsproxy status")
+    machine.assert_enforces(LISTED, LATER)
+
+    machine.reboot()
+    machine.assert_booted_well()
+    machine.assert_enforces(SITES[LATER], LISTED)  # The client has looked that address up before the reboot.
+    assert __version__ in machine.sh("dnsproxy status")
+    assert machine.units() == units
