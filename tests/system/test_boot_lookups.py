@@ -56,11 +56,12 @@ ExecStart=sh -c 'getent ahostsv4 good.example >/run/cloud'
 [Install]
 WantedBy=multi-user.target
 """
-# No policy allows this address. The pause lets a daemon that starts early win the race.
+# No policy allows this address.
 FETCH_METADATA = f"""
 [Service]
-ExecStart=-bash -c 'sleep 5; (: </dev/tcp/{DNS}/80 && echo reached) >/run/metadata'
+ExecStart=-bash -c '( (: </dev/tcp/{DNS}/80) && echo reached || echo refused) >/run/metadata'
 """
+A_MOMENT = "sleep 2"  # The network would win the race against a daemon that is this late.
 UNTIL_TOLD = "until [ -e /run/proceed ]; do sleep 0.1; done"
 SLOW_START = "/etc/systemd/system/dnsproxy.service.d/slow.conf"
 
@@ -101,13 +102,9 @@ class Router(Machine):
             ip route add 192.168.1.0/24 via 93.184.215.2
         """)
 
-    def power_on(self, *, listen="192.168.1.1:53", defaults="0.4.0", delay=UNTIL_TOLD, **firewall):
+    def power_on(self, *, listen="192.168.1.1:53", delay=A_MOMENT, **firewall):
         """Boot without stored addresses, up to the start of the daemon. The devices are already trying."""
-        settings = {
-            "defaults": defaults,
-            "listen": [listen],
-            "firewall": {"inside": ["lan"], "host": True, **firewall},
-        }
+        settings = {"listen": [listen], "firewall": {"inside": ["lan"], "host": True, **firewall}}
         self.write("/etc/dnsproxy/dnsproxy.yaml", json.dumps(settings))
         self.write(SLOW_START, f"[Service]\nExecStartPre=sh -c '{delay}'\n")
         self.offline("rm", "-rf", "/var/lib/private/dnsproxy")
@@ -118,7 +115,7 @@ class Router(Machine):
         self.boot(target="network-online.target")
 
     def power_off(self):
-        print(self.journal("chrony"), self.journal("dnsproxy-hold"), self.journal())
+        print(self.journal("chrony"), self.journal())
         for name in DEVICES:
             self._box.stop(name)
         self.halt()
@@ -146,8 +143,13 @@ class Router(Machine):
             self._box.succeeds("ip", "netns", "exec", "tv", *connect),
         ]
 
-    def holds(self):
-        return "dnsproxy-hold" in self.run("nft", "list", "tables").stdout
+    def install_units_of(self, release):
+        """Put the units that `init host` of a release wrote in the place of today's."""
+        self.offline("sh", "-c", "rm /etc/systemd/system/dnsproxy*.service")
+        written = json.loads((TREE / "tests/releases" / release / "init.json").read_text())
+        for path, text in written["host"].items():
+            if path.endswith(".service"):
+                self.write(f"/{path}", text)
 
 
 @pytest.fixture(scope="module")
@@ -160,17 +162,6 @@ def installed(tmp_path_factory):
 def router(installed):
     yield installed
     installed.power_off()
-
-
-def test_the_daemon_sees_the_first_lookups_and_a_free_device_does_not_wait(router):
-    router.power_on()
-    router.await_lookups("laptop")
-    router.start_daemon()
-    assert not router.holds()
-    router.await_lookups("early", "impatient", "tv")
-    assert router.reach_the_address() == [True, True]
-    router.run("systemctl", "restart", "dnsproxy")
-    assert router.journal("dnsproxy-hold").count("held queries") == 1, "a restart does not wait for the unit"
 
 
 def test_a_lookup_does_not_fail_while_the_firewall_is_closed(router):
@@ -186,55 +177,33 @@ def test_a_lookup_does_not_fail_while_the_firewall_is_closed(router):
     assert router.reach_the_address() == [True, True]
 
 
-def test_without_the_setting_the_first_lookups_are_answered_and_missed(router):
-    router.power_on(hold_dns_at_boot=0)
-    router.await_lookups("early", "impatient", "tv")
-    router.start_daemon()
-    assert router.reach_the_address() == [False, False]
-
-
-def test_lookups_work_when_the_daemon_has_failed(router):
-    router.power_on(listen="203.0.113.9:53", hold_dns_at_boot=600)
-    router.start_daemon()
-    assert not router.succeeds("systemctl", "is-active", "dnsproxy")
-    router.await_lookups("early", "tv")
-    assert not router.holds()
-
-
+@pytest.mark.long
 def test_lookups_work_when_the_daemon_takes_too_long(router):
-    router.power_on(hold_dns_at_boot=2)
+    router.power_on(delay=UNTIL_TOLD)
     router.await_lookups("early", "tv")
-    wait_for(lambda: "has not started within 2 seconds" in router.journal("dnsproxy-hold"), "the message", 30)
+    assert router.show("SubState") == "start-pre"
 
 
-def test_lookups_work_when_the_holding_process_is_killed(router):
-    router.power_on(hold_dns_at_boot=600)
-    assert router.holds()
-    router.run("systemctl", "kill", "--kill-whom=main", "--signal=KILL", "dnsproxy-hold")
-    router.await_lookups("early", "tv")
-
-
-def test_with_the_latest_defaults_no_lookup_is_held_or_missed(router):
+def test_the_daemon_sees_the_first_lookups(router):
     router.offline("systemctl", "enable", "cloud")
-    router.power_on(defaults="0.5.0", delay="sleep 2")  # The network would win this race.
+    router.power_on()
     router.offline("rm", "/etc/systemd/system/multi-user.target.wants/cloud.service")
     router.start_daemon()
-    router.await_lookups("early", "impatient", "cloud", "tv")
+    router.await_lookups("early", "impatient", "cloud", "tv", "laptop")
     assert router.reach_the_address() == [True, True]
     # After a failed lookup, chrony would pause for longer than this.
     wait_for(lambda: GOOD in router.run("chronyc", "-n", "sources").stdout, "the server of chrony", 10)
-    assert router.show("ExecMainPID", "dnsproxy-hold") == "0"
     assert router.show("ExecMainStatus", "dnsproxy-wait") == "0"
 
 
 def test_the_network_does_not_wait_for_a_daemon_that_has_failed(router):
-    router.power_on(defaults="0.5.0", delay="false")
+    router.power_on(delay="false")
     router.await_lookups("early", "tv")
     assert router.show("ExecMainStatus", "dnsproxy-wait") == "0", "124 would be its timeout"
 
 
 @pytest.mark.long
-def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
+def test_the_daemon_does_not_fail_on_a_late_address(router):
     late = "/etc/systemd/system/systemd-networkd.service.d/late.conf"
     router.write(late, "[Service]\nExecStartPre=sleep 4\n")  # The daemon would win this race.
     router.power_on(listen="93.184.215.2:53", inside=[], delay="true")
@@ -247,54 +216,39 @@ def test_with_older_defaults_the_daemon_does_not_fail_on_a_late_address(router):
 
 
 @pytest.mark.long
-def test_with_older_defaults_the_programs_that_bring_up_the_network_are_not_restricted(router):
+def test_the_programs_that_bring_up_the_network_are_restricted_too(router):
     fetch = "/etc/systemd/system/cloud.service.d/fetch.conf"
     router.write(fetch, FETCH_METADATA)
     router.offline("systemctl", "enable", "cloud")
-    router.power_on(hold_dns_at_boot=0, delay="true")
+    router.power_on()
     router.offline("rm", fetch, "/etc/systemd/system/multi-user.target.wants/cloud.service")
     router.start_daemon()
-    assert router.run("cat", "/run/metadata").stdout == "reached\n"
-    assert router.program("timeout", "20", "bash", "-c", f": </dev/tcp/{DNS}/80").returncode != 0
-
-
-@pytest.mark.long
-def test_with_older_defaults_a_restart_does_not_wait_for_the_network_again(router):
-    unplugged = "/etc/systemd/system/systemd-networkd-wait-online.service.d/unplugged.conf"
-    router.write(unplugged, "[Service]\nExecStartPost=sh -c 'echo waited >>/run/waits; false'\n")
-    router.power_on(delay="true")
-    router.offline("rm", unplugged)
-    router.start_daemon()
-    waits_of_the_boot = router.run("cat", "/run/waits").stdout
-    router.run("systemctl", "restart", "dnsproxy")
-    assert router.run("cat", "/run/waits").stdout == waits_of_the_boot
+    assert router.run("cat", "/run/metadata").stdout == "refused\n"
 
 
 @pytest.mark.long
 def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
-    written = json.loads((TREE / "tests/releases/59c5214/init.json").read_text())
-    router.offline("rm", "/etc/systemd/system/dnsproxy-wait.service")
-    for path, text in written["host"].items():
-        if path.endswith(".service"):
-            router.write(f"/{path}", text)
-    router.power_on(closed_at_boot=True)
-    assert router.holds()
+    router.install_units_of("59c5214")
+    router.power_on(closed_at_boot=True, delay=UNTIL_TOLD)
     assert router.show("ActiveState", "dnsproxy-boot") == "active"
+    # These units start the network first, so a lookup may fail until the daemon runs.
     router.start_daemon()
-    router.await_lookups("early", "impatient", "tv")
+    router.await_lookups("early", "tv")
     assert router.reach_the_address() == [True, True]
     router.sh(f"ln -s {DNSPROXY} /usr/local/bin")
     assert "ENFORCING" in router.init("host")
-    assert "network-online.target" not in router.show("After")
+
+    router.power_off()
+    router.power_on(closed_at_boot=True)
+    router.start_daemon()
+    router.await_lookups("early", "impatient", "tv")
+    assert router.reach_the_address() == [True, True]
+    assert "dnsproxy" not in router.sh("systemctl list-units --failed")
 
 
 @pytest.mark.long
 def test_the_units_of_0_3_0_still_boot(router):
-    written = json.loads((TREE / "tests/releases/3185caf/init.json").read_text())
-    router.offline("rm", "/etc/systemd/system/dnsproxy-hold.service")
-    for path, text in written["host"].items():
-        if path.endswith(".service"):
-            router.write(f"/{path}", text)
+    router.install_units_of("3185caf")
     router.power_on()
     router.start_daemon()
     router.wait_until_all_is_well()
