@@ -4,6 +4,7 @@ import json
 import sys
 from pathlib import Path
 
+from dnsproxy.explain.findings import FAILURES
 from system import internet
 from system.box import wait_for
 from system.docker import Docker, Podman
@@ -51,6 +52,10 @@ class Host:
 
     def status(self):
         return json.loads(self.box.sh("curl -s --unix-socket /run/dnsproxy/admin.sock localhost/v1/status"))
+
+    def problems(self):
+        """Return the messages of the findings that are errors, or worse."""
+        return [each["message"] for each in self.status()["findings"] if each["severity"] in FAILURES]
 
     def reports(self, text):
         """Wait until the status has a text."""

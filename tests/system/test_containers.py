@@ -48,7 +48,7 @@ def test_a_label_restricts_its_container_alone_and_neighbours_and_published_port
     assert host.fetch("app", "secret.example") == ["denied"]
     assert "secret" not in host.box.log("internet-dns").lower()
     assert host.box.sh(f"ip netns exec internet curl -sm 30 {HOST}:8080") == "ok\n"
-    assert (host.status()["state"], host.status()["problems"]) == ("enforcing", [])
+    assert (host.status()["state"], host.problems()) == ("enforcing", [])
     assert "bad.example:80/TCP # add it to the label" in host.dnsproxy("why", "bad.example:80", "-e", "app")
 
     host.engine("network", "create", "second")
@@ -187,7 +187,7 @@ def test_a_pi_hole_on_the_same_bridge_gets_the_allowed_queries(host):
     # Docker 28 no longer has the kernel show packets between neighbours to the firewall.
     host.serve("app", "--network=hole", "--dns=10.7.0.53", label)
     assert host.fetch("app", "ads.example", "bad.example") == ["ok", "denied"]
-    assert host.status()["problems"] == []
+    assert host.problems() == []
     try:
         host.box.sh("sysctl net.bridge.bridge-nf-call-iptables=0")
         host.serve("unseen", "--network=hole", "--dns=10.7.0.53", label)
@@ -335,7 +335,7 @@ def test_a_container_whose_queries_come_from_the_host_is_named(host):
         host.serve("lacks", ALLOW, NET)
         assert host.fetch("right", *TARGETS, "free") == [*RESTRICTED, "ok"]
         host.reports(message := "docker/lacks has its DNS queries sent from the host by Docker")
-        assert len(host.status()["problems"]) == 1
+        assert len(host.problems()) == 1
         for command in ("status", "doctor", "why lacks", "why good.example -e lacks"):
             assert message in host.dnsproxy(*command.split())
     finally:
@@ -430,7 +430,7 @@ def test_the_last_state_stays_while_the_engine_is_away_also_over_a_restart(host)
     host.reports("keeping the last known state")
     host.engine.start()
     assert host.run(fetch(*TARGETS), ALLOW).split() == host.fetch("app", *TARGETS) == RESTRICTED
-    wait_for(lambda: not host.status()["problems"], "the end of the outage", 30)
+    wait_for(lambda: not host.problems(), "the end of the outage", 30)
 
 
 @docker_only

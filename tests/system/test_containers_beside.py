@@ -194,7 +194,7 @@ def test_with_the_setting_that_doctor_gives_a_label_is_enough_and_others_are_unt
         assert host.status()["queries"]["queries"] == before
     host.serve("app", ALLOW, "--network=own")
     assert host.fetch("app", "in-own") == ["ok"]
-    assert host.status()["problems"] == []
+    assert host.problems() == []
     assert "docker.dns" not in host.dnsproxy("doctor")
 
 
