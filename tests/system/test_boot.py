@@ -197,7 +197,7 @@ def test_podman_restarts_its_containers_after_us(site):
         site.assert_restricted()
 
 
-def test_init_updates_the_units_of_the_last_release_and_quadlet_waits(booted):
+def test_init_updates_the_units_of_0_3_0_and_quadlet_waits(booted):
     site, machine = booted, booted.machine
     machine.sh(f"podman rm --force job; ln -s {DNSPROXY} /usr/local/bin")
     machine.follow("install.md", "Remove the service")

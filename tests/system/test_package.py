@@ -7,7 +7,7 @@ import pytest
 from system import packages
 from system.box import Box, wait_for
 from system.packages import NAME, NEWER
-from system.systemd import DNSPROXY, ROOT, TREE, Machine, Server
+from system.systemd import DNSPROXY, ROOT, Machine, Server
 
 from dnsproxy import __version__
 
@@ -157,18 +157,18 @@ def test_the_apparmor_profile_compiles_and_gives_way_to_the_administrators(box):
 
 @pytest.fixture(scope="module")
 def taken_over(tmp_path_factory):
-    """Debian 12, where the package has replaced an installation of release 0.3.0 by pip."""
+    """Debian 12, where the package has replaced an installation of the last release by pip."""
     with Box(tmp_path_factory.mktemp("takeover") / "box") as box:
         host = Debian12(box, installed=True)
         box.sh(f"""
             cd {ROOT}/opt/dnsproxy/lib/python3.11/site-packages
             rm -r dnsproxy {ROOT}/etc/systemd/system/dnsproxy*
-            tar -xf {TREE}/tests/releases/3185caf/source.tar.xz
+            tar -xf {packages.LAST_SOURCE}
             ln -s {DNSPROXY} {ROOT}/usr/local/bin
         """)
         host.start()
         host.restrict()
-        assert "0.3.0" in host.sh("dnsproxy status")
+        assert packages.last_version() in host.sh("dnsproxy status")
         host.sh(f"""
             dnsproxy allow {GRANTED}:80 -e host --for 1h
             echo '# my edit' | tee -a {SETTINGS} /etc/systemd/system/dnsproxy-boot.service
@@ -187,7 +187,7 @@ def test_the_package_takes_over_from_pip_with_settings_and_state(taken_over):
     host.assert_restricted()
     assert host.reaches(GRANTED) == [True]
     host.init("host")
-    assert host.show("FileDescriptorStoreMax") != "0", "`init` still knows the unedited units of 0.3.0"
+    assert "dnsproxy-hold" not in host.show("Wants"), "`init` still knows the units that nobody has edited"
 
 
 @pytest.mark.packaging

@@ -1,11 +1,13 @@
 """Everyday changes and the ways back, each as one command. The tests are the life of one server, in order."""
 
+import json
+
 import pytest
 from system.box import Box, wait_for
 from system.containers import fetch
 from system.image import BUSYBOX
-from system.services import ADDRESSES, GATEWAY, NAMES, UNITS, WAN, Debian13
-from system.systemd import DNSPROXY, ROOT, TREE
+from system.services import ADDRESSES, GATEWAY, NAMES, WAN, Debian13
+from system.systemd import DNSPROXY, TREE
 
 SETTINGS, POLICIES = "/etc/dnsproxy/dnsproxy.yaml", "/etc/dnsproxy/policies.d"
 NAME, ADDRESS = NAMES["worker"], ADDRESSES["worker"]  # No policy allows them.
@@ -142,12 +144,11 @@ def test_a_running_daemon_opens_all_despite_a_typo(site):
     assert site.show("MainPID") == daemon
 
 
-def test_a_failed_boot_with_the_units_of_the_last_release(site):
+def test_a_failed_boot_with_the_units_of_0_4_0(site):
     assert site.reaching(ADDRESS) == []
-    site.box.sh(f"""
-        tar -xf {TREE}/tests/releases/59c5214/source.tar.xz -C {ROOT}{UNITS} --transform 's,.*/,,' \\
-            --exclude '*dyndns*' --wildcards '*/files/*.service'
-    """)
+    for path, text in json.loads((TREE / "tests/releases/59c5214/init.json").read_text())["unit"].items():
+        if path.endswith(".service"):
+            site.write(f"/{path}", text)
     site.sh(f"echo 'typo: [' >>{SETTINGS}")
     site.reboot()
     assert "need another DNS server" in site.assert_opened_by("Switch everything off")
