@@ -35,7 +35,6 @@ NETWORK = """
     mkdir -p /run/dnsproxy
 """
 SETTINGS = f"""\
-defaults: "{LATEST}"
 listen: ["10.1.0.1:53", "127.0.0.1:5300"]
 upstream: {{servers: [192.0.2.53]}}
 policy: {{directory: policies, enforcement: default, private: [{internet.SERVERS}]}}

@@ -61,7 +61,7 @@ def router(box):
     machine.network("lan", f"Address={ROUTER}/24", "IPMasquerade=ipv4")
     machine.write(
         SETTINGS,
-        f'defaults: "{LATEST}"\nlisten: [{ROUTER}, {LATE}]\nupstream: {{servers: [{SERVER}]}}\n'
+        f"listen: [{ROUTER}, {LATE}]\nupstream: {{servers: [{SERVER}]}}\n"
         "firewall: {inside: [lan], closed_at_boot: true}\n",
     )
     machine.write("/etc/dnsproxy/policies.d/tv.yaml", POLICY)

@@ -241,7 +241,7 @@ def test_the_second_name_below_a_dname_works_too(machine, internet):
     internet.write("/run/nsd.conf", NSD)
     internet.start("nsd", "nsd", "-d", "-c", "/run/nsd.conf")
     wait_for(lambda: "nsd started" in internet.log("nsd"), "the server")
-    with settings(machine, f'defaults: "0.5.0"\nupstream: {{servers: ["{FIRST}:5300"]}}'):
+    with settings(machine, f'upstream: {{servers: ["{FIRST}:5300"]}}'):
         assert connects(machine, "first.good.example")
         assert connects(machine, "second.good.example")
         assert not resolve(machine, "two.labels.new.example")

@@ -415,16 +415,6 @@ def test_a_quadlet_is_restricted_only_in_the_hosts_network(server):
     server.sh("dnsproxy init unit quadlet.service --undo")
 
 
-@on_debian13_only
-def test_older_defaults_leave_subordinate_ids_free_and_say_so(server):
-    server.sh(f"""sed -i 's/^defaults:.*/defaults: "0.4.0"/' {SETTINGS}; systemctl restart dnsproxy""")
-    assert server.visit_with_subordinate_id("alice", ADDRESSES["host"]) == ["ok"]
-    assert server.visit("alice", ADDRESSES["host"]) == ["refused"]
-    assert "/etc/subuid" in server.sh("dnsproxy status")
-    assert server.sh("grep -c skuid /var/lib/dnsproxy-boot/30-users.nft") == "1\n"
-    server.sh(f"cp /root/free-host.yaml {SETTINGS}; systemctl restart dnsproxy")
-
-
 def test_a_new_range_of_subordinate_ids_counts_without_a_reload(server):
     assert server.visit_with_subordinate_id("alice", ADDRESSES["host"]) == ["refused"]
     server.sh("usermod --add-subuids 300000-300999 alice; dnsproxy status")

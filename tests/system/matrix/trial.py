@@ -28,8 +28,6 @@ from system.matrix.cases import (
 from system.matrix.clients import CLIENTS
 from system.matrix.network import PROXY, RESOLVER, ROOT, SERVER, query
 
-from dnsproxy import __version__
-
 REMOVED = {LOOPBACK, LINK_LOCAL}
 METRICS = "127.0.0.1:9153"
 SIGN_OF_LIFE = Record(f"wide.{ZONE}", "A", "10.64.0.0", ttl=0)
@@ -76,7 +74,6 @@ def start_proxy(network, names):
     }
     policy = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "all"}, "spec": spec}
     settings = {
-        "defaults": __version__,
         "listen": [f"{PROXY}:53"],
         "upstream": {"servers": [SERVER]},
         "policy": {"private": ["10.64.0.0/10", "fd64::/64"]},
