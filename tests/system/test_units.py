@@ -131,8 +131,8 @@ def write_drop_in_of_0_4(server):
 def test_a_drop_in_of_0_4_still_restricts_and_init_renews_it(server):
     write_drop_in_of_0_4(server)
     server.assert_restricted("nginx")
-    assert "resolv.conf does not follow" in unwrapped(server.sh("dnsproxy status"))
-    assert "resolv.conf" not in server.init("unit nginx")
+    server.init("unit nginx")
+    assert "dnsproxy-resolv" in server.show("Wants", "nginx")
 
 
 def test_resolv_conf_follows_the_hosts_while_the_socket_stays_hidden(server):
