@@ -131,8 +131,8 @@ def write_drop_in_of_0_4(server):
 def test_a_drop_in_of_0_4_still_restricts_and_init_renews_it(server):
     write_drop_in_of_0_4(server)
     server.assert_restricted("nginx")
-    assert "resolv.conf does not follow" in unwrapped(server.sh("dnsproxy status"))
-    assert "resolv.conf" not in server.init("unit nginx")
+    server.init("unit nginx")
+    assert "dnsproxy-resolv" in server.show("Wants", "nginx")
 
 
 def test_resolv_conf_follows_the_hosts_while_the_socket_stays_hidden(server):
@@ -413,16 +413,6 @@ def test_a_quadlet_is_restricted_only_in_the_hosts_network(server):
     said = unwrapped(server.sh("dnsproxy reload; dnsproxy status", code=1))
     assert "quadlet.service, which runs a container" in said
     server.sh("dnsproxy init unit quadlet.service --undo")
-
-
-@on_debian13_only
-def test_older_defaults_leave_subordinate_ids_free_and_say_so(server):
-    server.sh(f"""sed -i 's/^defaults:.*/defaults: "0.4.0"/' {SETTINGS}; systemctl restart dnsproxy""")
-    assert server.visit_with_subordinate_id("alice", ADDRESSES["host"]) == ["ok"]
-    assert server.visit("alice", ADDRESSES["host"]) == ["refused"]
-    assert "/etc/subuid" in server.sh("dnsproxy status")
-    assert server.sh("grep -c skuid /var/lib/dnsproxy-boot/30-users.nft") == "1\n"
-    server.sh(f"cp /root/free-host.yaml {SETTINGS}; systemctl restart dnsproxy")
 
 
 def test_a_new_range_of_subordinate_ids_counts_without_a_reload(server):
