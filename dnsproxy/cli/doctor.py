@@ -50,7 +50,8 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
     rows = []
     for check, finding in checks.examine(case):
         # A row has the keys of a finding in `status`, and also doctor's own, such as `result` and `hint`.
-        rows.append({"check": check, **vars(finding.in_common_form(check)), **finding._asdict()})
+        own_keys = {"result": finding.result, "message": finding.message, "hint": finding.hint}
+        rows.append({"check": check, **vars(finding.in_common_form(check)), **own_keys})
         if output == "table":
             _line(check, finding)
     if output != "table":

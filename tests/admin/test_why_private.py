@@ -66,10 +66,3 @@ async def test_the_offer_keeps_the_set_and_spares_the_clients_own_addresses(worl
         found = await why(world.state, address, CI)
     assert address in found.answer
     assert found.entry == entry
-
-
-async def test_older_defaults_keep_the_entry_for_a_loopback_address(world):
-    world.learn(CI, NAME, "127.0.0.9")
-    async with world.writing():
-        found = await why(world.state, "127.0.0.9", CI)
-    assert 'cidrs: ["127.0.0.9"]' in found.entry

@@ -14,7 +14,8 @@ from dnsproxy.explain.findings import Finding, headline
 
 STATUS = plain(status(World(now=12.0).state))
 DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": "", "health": "down"}
-FINE = STATUS | {"state": "enforcing", "meaning": "it was read back"}
+HALTED = [row for row in STATUS["findings"] if row["code"] == "dyndns-failing"]
+FINE = STATUS | {"state": "enforcing", "meaning": "it was read back", "findings": HALTED}
 
 
 def finding(severity, message, code="any"):

@@ -1,6 +1,6 @@
 """When the shared chains for checked connections come and go."""
 
-from dnsproxy.firewall import checks
+from dnsproxy.firewall import checks, usage
 from dnsproxy.firewall.chains import ACCEPT
 from dnsproxy.firewall.ruleset import Firewall, changes, wanted
 from dnsproxy.firewall.settings import Settings
@@ -39,5 +39,6 @@ def test_no_endpoint_hands_over_a_packet_before_the_queue_gets_it():
 def test_what_a_rule_opens_without_a_check_never_waits_for_the_daemon():
     chain = firewall_of("a.test:443/TLS, b.test:443, c.test, 192.0.2.0/24").chains["ep.default/e0"]
     ends = [rule[-1] for rule in chain.rules]
-    first_check = ends.index(checks.THEN_LIMIT)
-    assert (ACCEPT in ends[:first_check], ACCEPT in ends[first_check:]) == (True, False)
+    first_check = ends.index(usage.THEN_CHECK)
+    for accept in ACCEPT, usage.THEN_ACCEPT:
+        assert (accept in ends[:first_check], accept in ends[first_check:]) == (True, False)

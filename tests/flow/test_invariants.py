@@ -263,6 +263,9 @@ class Chains(IntactFirewall):
         self.sets.kernel = {spec: {} for spec in specs} | self.sets.kernel
         self.named = specs
 
+    async def freeze(self, specs, prefix):
+        self.named |= {spec._replace(name=spec.name.replace("ep.", prefix, 1)) for spec in specs}
+
 
 # An endpoint left before the firewall knew it, and its sets stayed with their elements.
 @example(0, 0.001)

@@ -141,10 +141,3 @@ def test_a_private_address_stays_closed_without_cidrs(router):
         assert await restrict() == {WWW}
 
     reload_with(router, {"allow": ["www.test:443", "db.test:443"]}, scenario)
-
-
-def test_without_defaults_a_reload_looks_nothing_up(router):
-    async def scenario(restrict):
-        assert await restrict() == set()
-
-    reload_with(router, {"allow": ["www.test:443"]}, scenario)

@@ -16,7 +16,7 @@ from helpers import needs
 from helpers.netns import network_namespace
 from helpers.patience import PATIENCE
 
-from dnsproxy.linux import host, netlink
+from dnsproxy.linux import host, netlink, rtnetlink
 from dnsproxy.wire import addresses
 
 A, B = frozenset({b"\x0a\x00\x00\x01"}), frozenset({b"\x0a\x00\x00\x02"})
@@ -210,4 +210,6 @@ def test_addresses_of_other_protocols_are_not_addresses_of_this_host():
                 netlink.message(netlink.Request(20, 0, family, bytes(4) + netlink.attribute(2, packed)), 1)
             )
         kernel.send(netlink.message(netlink.Request(netlink.DONE, 0, 0, b""), 1))
-        assert [host.own(entry) for _, entry in host.entries(reader)] == [b"\x0a\0\0\1"]
+        assert [rtnetlink.local_address(entry) for _, entry in rtnetlink.address_entries(reader)] == [
+            b"\x0a\0\0\1"
+        ]

@@ -74,7 +74,7 @@ class Twin:
             documents.append(json.dumps(head | {"spec": selector | spec}))
         self.table, self.policy = load(
             [("p.yaml", "\n---\n".join(documents))],
-            read_list=lambda _, path: "\n".join(map(text_of, lists[path])),
+            read_list=lambda _, path: "".join(f"{text_of(line)}\n" for line in lists[path]),
         )
 
     def _written(self, policy, key, entries, lists):

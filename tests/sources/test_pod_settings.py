@@ -33,8 +33,8 @@ def log_level_with(tmp_path, monkeypatch):
 
 def other_revision():
     """Return the data of the ConfigMap of a later revision, which `kubectl rollout undo` leaves in place."""
-    text = of_kind("ConfigMap")["data"]["dnsproxy.yaml"] + "log: {level: error}\n"
-    return {"dnsproxy.yaml": text, f"revision-{sha256(text.encode()).hexdigest()[:12]}": ""}
+    text = of_kind("ConfigMap")["data"]["dnsproxy.yaml"] + "log: {level: error}"
+    return {"dnsproxy.yaml": f"{text}\n", f"revision-{sha256(text.encode()).hexdigest()[:12]}": ""}
 
 
 def test_the_template_wins_over_an_unedited_configmap(log_level_with):

@@ -58,7 +58,7 @@ class Store:
         self.closed = False
         return True
 
-    def load(self):
+    def load(self, earlier=None):
         self.threads.add(threading.current_thread())
         return Stored()
 

@@ -4,11 +4,12 @@ import json
 import sys
 from pathlib import Path
 
-from dnsproxy.explain.findings import FAILURES
 from system import internet
 from system.box import wait_for
 from system.docker import Docker, Podman
 from system.image import BUSYBOX, busybox_image
+
+from dnsproxy.explain.findings import FAILURES
 
 FILTER = "/run/filter.sock"
 # `firewall.host` tells the daemon from other programs by this.

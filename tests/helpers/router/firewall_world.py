@@ -252,8 +252,11 @@ class Restricting:
     def selecting(self, endpoint):
         return ()
 
+    def selection(self, endpoint):
+        return SimpleNamespace(audited=False, dns_server_names=frozenset())
+
     def terms(self, endpoint):
-        return SimpleNamespace(dns_server_names=frozenset()), ()
+        return self.selection(endpoint), ()
 
     def resolvers(self, endpoint):
         return resolvers_of(())

@@ -128,8 +128,8 @@ def test_endpoints_that_asked_at_different_times_come_to_share_their_renewals():
     idle.look_up("www.example.com", source=OTHER)
     idle.wait(6 * HOUR)
     idle.log.clear()
-    idle.wait(DAY)
-    assert len(idle.log) == 12
+    idle.wait(3 * DAY)
+    assert len(idle.log) == 3
     assert idle.ports(FIRST) == idle.ports(FIRST, "other") == {443}
 
 

@@ -4,7 +4,8 @@ from ipaddress import ip_network
 
 import dns.message
 import dns.rdatatype
-from helpers.engine.fakes import background, until
+from helpers.engine.fakes import until
+from helpers.patience import background
 from helpers.engine.resolver_world import HOUR, Resolver
 
 from dnsproxy.proxy.own_lookups.lookup import query

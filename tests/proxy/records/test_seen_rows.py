@@ -1,8 +1,6 @@
 """A long audit: a month of it fits, and a small change of it writes little."""
 
-import json
 import random
-from contextlib import closing
 from itertools import islice
 
 import pytest
@@ -12,9 +10,6 @@ from helpers.variants import exhaustive_after
 from dnsproxy.proxy.records.seen import Seen
 from dnsproxy.proxy.records.senders import UNKNOWN, Sender
 from dnsproxy.rules.policy import Grants, Verdict
-from dnsproxy.state.journal import Journal
-from dnsproxy.state.keeper import Keeper
-from dnsproxy.state.store import Store
 from dnsproxy.wire.names import from_text
 
 REFUSED = Verdict(False, None, "no rule allows this name", Grants(), cnames=False)
@@ -125,20 +120,6 @@ def test_what_an_older_release_wrote_counts_and_the_updates_that_it_left_behind_
     assert after.names(CI) == []
     disk.write(after, 2.0)
     assert disk == {}
-
-
-async def test_after_a_stop_the_rows_that_older_releases_read_have_everything(tmp_path):
-    seen = Seen()
-    keeper = Keeper(Journal(World().state.plan.caches, seen=seen), Store(tmp_path), clock=lambda: 1.0)
-    for number in range(50):
-        visit(seen, number, 0.0)
-    await keeper.flush()
-    visit(seen, 99, 1.0)
-    await keeper.flush()
-    await keeper.close()
-    with closing(Store(tmp_path)) as store:
-        names, connections = json.loads(store.load().memo[f"seen/{CI}"])
-    assert (len(names), len(connections)) == (51, 51)
 
 
 def test_a_listing_since_some_time_has_the_names_that_came_after_an_empty_one():

@@ -2,7 +2,7 @@
 
 from helpers.engine.resolver_world import FIRST, WWW, Resolver
 
-from dnsproxy.proxy.own_lookups import warmup
+from dnsproxy.proxy.own_lookups import lookup
 from dnsproxy.wire import addresses, names
 
 
@@ -30,7 +30,7 @@ def test_our_own_queries_neither_count_nor_hide_those_of_a_client():
     world.zone = {"www.example.com": f"A {FIRST}"}
     world.look_up("www.example.com")
     used(world)
-    wire, source = warmup.query(1, names.from_text("www.example.com"), 1), addresses.from_text("192.0.2.10")
+    wire, source = lookup.query(1, names.from_text("www.example.com"), 1), addresses.from_text("192.0.2.10")
     world.exchange.query(wire, source, world.client, None, world.now, stream=False)
     assert used(world) == set()
     assert world.exchange.ready([(wire, source, "peer")], world.now)[0] == []
