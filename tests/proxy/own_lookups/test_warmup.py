@@ -5,8 +5,8 @@ from ipaddress import ip_network
 import dns.message
 import dns.rdatatype
 from helpers.engine.fakes import until
-from helpers.patience import background
 from helpers.engine.resolver_world import HOUR, Resolver
+from helpers.pods.fake_cluster import background
 
 from dnsproxy.proxy.own_lookups.lookup import query
 from dnsproxy.proxy.own_lookups.warmup import WarmUp, address_of, exact_names
