@@ -177,7 +177,7 @@ def forward(rules, policy="drop"):
 RESTRICTING = forward(f"{REPLIES}; {SETS}")
 HOST = by_hand(f"{BASICS}; {QUERIES}; {SETS}")
 NO_LOOKUPS = Setup(RESTRICTING + by_hand(REPLIES, hook="input"), *CLIENTS[0])
-MISSED_BY_0_7 = [
+SUBTLE_FAULTS = [
     (NO_LOOKUPS, NO_DNS, "inet filter input refuses the DNS queries of default/client to 10.1.0.1"),
     (Setup(forward(SETS), *CLIENTS[0]), CLOSED, "inet filter forward refuses the replies"),
     (Setup(forward(f"{SETS}; ip saddr {FIRST} drop", "accept"), *CLIENTS[1]), OPEN, f"from {SECOND}:"),
@@ -191,12 +191,12 @@ MISSED_BY_0_7 = [
 ]
 
 
-@pytest.mark.parametrize(("setup", "code", "words"), MISSED_BY_0_7, ids=[row[2] for row in MISSED_BY_0_7])
-def test_with_older_defaults_a_newly_detected_fault_is_a_warning(site, setup, code, words):
+@pytest.mark.parametrize(("setup", "code", "words"), SUBTLE_FAULTS, ids=[row[2] for row in SUBTLE_FAULTS])
+def test_a_subtle_fault_is_named(site, setup, code, words):
     (finding,) = Trial(site, setup).findings().values()
-    assert (finding["code"], finding["severity"]) == (code, "warning")
+    assert (finding["code"], finding["severity"]) == (code, "critical" if code == OPEN else "error")
     assert words in finding["message"]
-    assert site.dnsproxy("status", "--config", site.config, check=False).returncode == 0
+    assert site.dnsproxy("status", "--config", site.config, check=False).returncode == int(code == OPEN)
     assert try_out(site, setup) == {}
 
 
@@ -214,11 +214,11 @@ def test_a_missing_set_is_named_first_and_a_forbidden_address_stays_refused(site
     assert send(site, trial.web | trial.forbidden, trial.patience) == (set(), set())
 
 
-def test_with_older_defaults_doctor_shows_refused_queries_and_does_not_fail(site):
+def test_doctor_fails_for_refused_queries(site):
     Trial(site, Setup(RESTRICTING + by_hand("iif client drop", "accept", "input"), *CLIENTS[0]))
     done = site.dnsproxy("doctor", "--config", site.config, check=False)
     assert "refuses the DNS queries" in " ".join(done.stdout.split())
-    assert done.returncode == 0, done.stdout
+    assert done.returncode == 1, done.stdout
 
 
 def headline(site):

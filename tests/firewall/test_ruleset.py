@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from dnsproxy.firewall import ruleset
 from dnsproxy.firewall.chains import DROP, Chain, Hook, Lookup, Verdict
 from dnsproxy.firewall.common import STRANGER
-from dnsproxy.firewall.maps import DNS_MAPS, MACS
+from dnsproxy.firewall.maps import DNS_MAPS, MACS, network_sets, owned
 from dnsproxy.firewall.ruleset import CLIENTS, Firewall, changes, differences, stages, wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.endpoints import Endpoint
@@ -80,7 +80,7 @@ networks = st.integers(0, 8).flatmap(
 
 @given(st.sets(networks, min_size=1, max_size=12))
 def test_each_address_belongs_to_the_longest_prefix_that_has_it(prefixes):
-    found = ruleset.disjoint(ruleset.owned(prefix, str(prefix)) for prefix in prefixes)
+    found = ruleset.disjoint(owned(prefix, str(prefix)) for prefix in prefixes)
     for first_octet in range(256):
         address = ip_address(first_octet << 24)
         owners = [chain for (first, after), chain in found.items()
@@ -102,7 +102,7 @@ def test_each_address_belongs_to_the_longest_prefix_that_has_it(prefixes):
     ],
 )
 def test_networks_become_ranges_that_do_not_touch(networks, without, ranges):
-    found = ruleset.network_sets(to(*networks, without=without).peers)
+    found = network_sets(to(*networks, without=without).peers)
     assert [ruleset.key_text(name, key) for name, keys in found.items() for key in keys] == ranges
 
 
@@ -206,7 +206,9 @@ def named(chain):
     """Return the chains that the rules of a chain lead to, and the maps that they look into."""
     statements = [each for rule in chain.rules for each in rule]
     maps = {each.name for each in statements if isinstance(each, Lookup) and not each.name.startswith("ep.")}
-    return maps | {each.chain for each in statements if isinstance(each, Verdict) and each.chain}
+    return maps | {
+        each.chain.format(chain.endpoint) for each in statements if isinstance(each, Verdict) and each.chain
+    }
 
 
 def applied(there, goal, change):

@@ -241,7 +241,7 @@ def test_a_subsystem_that_is_missing_is_named(tracking):
 
 
 def test_missing_rights_are_named(tracking):
-    script = "import asyncio; from dnsproxy.namemanager import conntrack; asyncio.run(conntrack.read(len))"
+    script = "import asyncio; from dnsproxy.linux import conntrack; asyncio.run(conntrack.read(len))"
     tried = subprocess.run(
         unprivileged(sys.executable, "-c", script), capture_output=True, text=True, check=False,
         env=os.environ | {"PYTHONPATH": str(Path.cwd())},

@@ -1,7 +1,6 @@
 """The formats that 0.7.0 has added, each with a writer and a reader, as in formats.py."""
 
 import asyncio
-from pathlib import Path
 from unittest.mock import patch
 
 from releases import formats, init_files
@@ -78,7 +77,7 @@ def write_own_table():
 
 def read_own_table(stored):
     """Change to the sets of our own file, which needs another drop-in."""
-    with _folder({path: text for path, text in stored.items() if Path(path).suffix != ".yaml"}) as root:
+    with _folder({path: text for path, text in stored.items() if "policies.d" not in path}) as root:
         yield f"is set up: {sets_setup.is_set_up(root)}"
         init_files.run("sets", root)
         drop_in = (root / sets_setup.SETS_DROP_IN).read_text()
