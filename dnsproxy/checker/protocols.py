@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dnsproxy.checker.tls import HANDSHAKE, TlsReader
-from dnsproxy.rules.checks import Check
+from dnsproxy.rules.fields import Check
 
 if TYPE_CHECKING:
     from collections.abc import Collection

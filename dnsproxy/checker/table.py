@@ -14,7 +14,8 @@ from dnsproxy.checker import protocols, segment
 from dnsproxy.checker.flow import HISTORY, Action, Flow, ForgottenError
 from dnsproxy.checker.reader import UnreadableError
 from dnsproxy.checker.segment import ACK, FIN, RST, SYN, URG
-from dnsproxy.rules.checks import Check, Outcome
+from dnsproxy.rules.checks import Outcome
+from dnsproxy.rules.fields import Check
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Hashable

@@ -17,7 +17,6 @@ import click
 
 from dnsproxy.util.text import printable
 from dnsproxy.util.times import relative
-from dnsproxy.util.words import counted as counted  # noqa: PLC0414 - the commands take it from here
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

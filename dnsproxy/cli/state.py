@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dnsproxy.cli import options
-from dnsproxy.cli.output import cell, counted, show, show_value, wrapped
+from dnsproxy.cli.output import cell, show, show_value, wrapped
 from dnsproxy.cli.uses import USE_COLUMNS, entry_text, print_unused
+from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -39,7 +40,7 @@ UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 ENDPOINT_COLUMNS: Columns = {
     "Endpoint": "endpoint-id",
     "Restricted": "restricted",
-    "Audited": lambda row: row.get("timed-audit") or row.get("audited"),
+    "Audited": lambda row: row["timed-audit"] or row["audited"],
     "Names": "names",
     "IPs": "ips",
     "Zombies": "zombies",
@@ -50,7 +51,7 @@ DETAILS: Columns = {
     "addresses": _addresses,
     "labels": lambda row: [f"{key}={value}" if value else key for key, value in row["labels"].items()],
     "restricted": "restricted",
-    "audited": lambda row: row.get("timed-audit") or row.get("audited"),
+    "audited": lambda row: row["timed-audit"] or row["audited"],
     **{key: key for key in ("deny", "names", "ips", "zombies", "evicted", "sets")},
 }
 SET_COLUMNS: Columns = {
@@ -240,7 +241,7 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     _print_caveat(found)
     print()
     entry_of = itemgetter("policy", "path", "text")
-    uses = {entry_of(use): use for use in found.get("uses", ())}
+    uses = {entry_of(use): use for use in found["uses"]}
     rules = [{**uses.get(entry_of(rule), {}), **rule} for rule in _joined(found["rules"])]
     show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
 

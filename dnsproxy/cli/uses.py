@@ -5,8 +5,9 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from dnsproxy.cli.output import counted, moment, show, wrapped
+from dnsproxy.cli.output import moment, show, wrapped
 from dnsproxy.util.text import printable
+from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
     from dnsproxy.cli.output import Columns, Row

@@ -75,7 +75,6 @@ ENFORCE: Final = "dnsproxy/check"
 AUDIT: Final = "dnsproxy/check-audit"
 # Its name begins like those of an endpoint's other parts, so it is loaded before the endpoint's chain.
 THEN_LIMIT: Final = Verdict("jump", "dnsproxy/part.limit.{}")
-RELAYED_SOURCE: Final = "exec"  # of the endpoint whose connections all end at a relay that checks them
 PACKET_RATE: Final = 10_000  # queued packets a second for each client address
 PACKET_BURST: Final = 1_000
 FLOOD_RATE: Final = 500  # the same for an address that floods

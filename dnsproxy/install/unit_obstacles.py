@@ -19,7 +19,7 @@ from dnsproxy.sources import unit_work
 if TYPE_CHECKING:
     from dnsproxy.install.machine import Machine
 
-# The gate, the daemon or its unit of 0.4.0 starts after each of these, so an earlier unit cannot wait for it.
+# The gate or the daemon can start after each of these, so an earlier unit cannot wait for it.
 _BEFORE_DAEMON: Final = frozenset((
     "dnsproxy.service", "sysinit.target", "basic.target", "network-pre.target", "network.target",
     "network-online.target", "nftables.service", "systemd-resolved.service",

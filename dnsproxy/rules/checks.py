@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from dnsproxy.rules.compiled import decide, passes_in_timed_audit
 from dnsproxy.rules.denials import denial_of
-from dnsproxy.rules.fields import Check as Check  # noqa: PLC0414, TC001 - offered from here
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from dnsproxy.rules.compiled import Flow
     from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.fields import Check
     from dnsproxy.rules.grants import Grant
     from dnsproxy.rules.pattern import Pattern
     from dnsproxy.rules.peers import Connections, Rule

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.checker import protocols
 from dnsproxy.checker.reader import Release, UnreadableError
-from dnsproxy.rules.checks import Check
+from dnsproxy.rules.fields import Check
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

@@ -1,8 +1,7 @@
 """The version of each kind of value in the table `memo`.
 
-The versions have a table of their own, so that releases up to 0.2.0 still read the values. Those releases
-wrote no such table, and all their values have version 1. When a layout changes, raise its number here and
-keep the reader of the old one.
+The versions have a table of their own. Releases up to 0.2.0 wrote no such table, and all their values have
+version 1. When a layout changes, raise its number here and keep the reader of the old one.
 """
 
 from __future__ import annotations

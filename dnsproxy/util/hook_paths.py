@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 def located(command: Sequence[str], folder: Path) -> list[str]:
     """Return a command with the full paths of the files that it names in the `folder` of the settings.
 
-    A file in the working directory wins. An argument can be any text, so it
-    counts as a path only if it starts with `./` or `../`.
+    A file in the working directory wins. An argument can be any text, so it counts as a path only if it
+    starts with `./` or `../`.
     """
     words = list(command)
     for position, word in enumerate(command):

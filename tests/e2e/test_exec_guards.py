@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from helpers.sandbox.exec_host import USER, Host, ask, outside, probe, shell
-from helpers.sandbox.exec_peers import OTHER
+from helpers.sandbox.exec_peers import OTHER, WWW
 
 from dnsproxy.demo.lab import Lab
 
@@ -143,3 +143,11 @@ def test_bad_options_run_nothing(host, options, message):
     done = host.exec(*options.split(), "echo", "ran")
     assert (done.returncode, done.stdout) == (125, "")
     assert message in done.stderr
+
+
+def test_learning_opens_no_dns_server_that_the_command_has_chosen(host):
+    dig = "dig", "+short", "+tries=1", f"@{OTHER}", "www.example.test"
+    assert WWW in host.must(*host.dnsproxy("--learn", "own-server.yaml", *dig))
+    learned = (host.home / "own-server.yaml").read_text()
+    assert "www.example.test" in learned
+    assert OTHER not in learned

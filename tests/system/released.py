@@ -6,13 +6,13 @@ import json
 import tarfile
 from pathlib import Path
 
-from releases.scenario import HERE, LAST_RELEASE
+from releases.scenario import HERE, LAST_RELEASE, LAST_VERSION
 from system.box import run
 from system.cache import cached
 from system.image import project_image
 
-RELEASE = HERE / LAST_RELEASE
-TAG = "0.12.0"
+RELEASE = HERE / LAST_RELEASE, LAST_VERSION
+TAG = LAST_VERSION
 
 
 def released_chart(folder):

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 import pytest
 from helpers.users import ORDINARY_USER, as_ordinary_user, give
 
+from dnsproxy.config import PolicySection
 from dnsproxy.errors import DocumentError
+from dnsproxy.sources import folder
 from dnsproxy.util.files import (
-    TextReader,
     _look,
     changes,
     check_writable,
-    policy_files,
     read_text,
     signature,
     unwritable,
 )
 
 
-def read_policies(folder, *limit):
-    return TextReader().read_all(map(str, policy_files(folder)), *limit)
+def read_policies(directory):
+    return folder.configured(PolicySection(directory=str(directory))).texts
+
+
+def policy_files(directory):
+    return [Path(file) for file, _ in read_policies(directory)]
 
 
 def test_policy_files_come_in_lexical_order_without_hidden_ones(tmp_path):
@@ -276,14 +281,13 @@ def test_a_file_without_end_is_not_read_to_its_end(tmp_path):
     assert "is larger than 1 MiB" in refusal(read_text, tmp_path / "a.yaml", 1 << 20)
 
 
-def test_files_may_be_so_large_together(tmp_path):
+def test_files_may_be_so_large_together(tmp_path, monkeypatch):
+    monkeypatch.setattr("dnsproxy.util.files.TOGETHER", 1 << 20)
     for name in ("a", "b"):
         (tmp_path / f"{name}.yaml").write_bytes(b"#" * (1 << 19))
-    assert len(read_policies(tmp_path, 1 << 20)) == 2
+    assert len(read_policies(tmp_path)) == 2
     (tmp_path / "c.yaml").write_text("#")
-    assert refusal(read_policies, tmp_path, 1 << 20).startswith(
-        f"{tmp_path}/c.yaml: exceeds the limit of 1 MiB"
-    )
+    assert refusal(read_policies, tmp_path).startswith(f"{tmp_path}/c.yaml: exceeds the limit of 1 MiB")
 
 
 def test_lines_end_as_they_end_elsewhere(tmp_path):

@@ -66,7 +66,7 @@ function openDialog({about, answer, lead = "", notes = [], advice = "", details 
 
 // A line of evidence begins with its kind, as in the output of `dnsproxy why`.
 function evidenceLine({kind, text}) {
-  const label = {grant: "for now", save: "for good", advice: ""}[kind] ?? kind;
+  const label = {grant: "for now:", save: "for good:", advice: ""}[kind] ?? kind;
   return Object.assign(document.createElement("li"), {textContent: `${label.padEnd(8)} ${text}`});
 }
 
