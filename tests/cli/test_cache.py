@@ -20,6 +20,7 @@ LOOKUP = {
     "expiration-time": LONG_AGO,
     "ips": ["192.0.2.1", "2001:db8::1"],
     "connection": None,
+    "stage": None,
 }
 
 

@@ -21,6 +21,9 @@ ENDPOINT = {
     "addresses": ["10.1.0.5/32"],
     "deny": None,
     "restricted": True,
+    "audited": False,
+    "timed-audit": False,
+    "uses": [],
     "names": 1,
     "ips": 2,
     "zombies": 0,
@@ -62,7 +65,7 @@ def test_endpoints_are_listed_and_shown_by_key_or_name(dnsproxy, daemon):
     assert dnsproxy("endpoints", "list")[1].splitlines()[1].split() == [
         "default/ci",
         "yes",
-        "-",  # This daemon is too old to say whether it is audited.
+        "no",
         "1",
         "2",
         "0",

@@ -31,7 +31,7 @@ def policy_files(directory):
 
 def test_policy_files_come_in_lexical_order_without_hidden_ones(tmp_path):
     for name in ("20-b.yaml", "10-a.yml", ".swp.yaml", "notes.txt", "30-c.yaml~"):
-        (tmp_path / name).write_text("")
+        (tmp_path / name).write_text("# a comment")
     (tmp_path / "folder.yaml").mkdir()
     assert [path.name for path in policy_files(tmp_path)] == ["10-a.yml", "20-b.yaml"]
 
