@@ -58,7 +58,7 @@ def place():
 def lasting(place):
     """Start anew with leases that outlast the test."""
     place.stop()
-    place.write(cache={"minimum_ttl": 3600})
+    place.amend(cache={"minimum_ttl": 3600})
     place.start()
 
 
@@ -128,7 +128,7 @@ def test_a_connection_outlives_the_ttl_and_its_address_goes_with_it(place):
 
 def test_a_connection_outlives_the_limit_of_addresses_per_name(place):
     place.stop()
-    place.write(cache={"minimum_ttl": 3600, "addresses_per_name": 4})
+    place.amend(cache={"minimum_ttl": 3600, "addresses_per_name": 4})
     place.start()
     with ExitStack() as stack:
         assert ask(place, "rotate.open.test") == set(POOL)
@@ -309,7 +309,7 @@ def _asked_slowly(count, rate, then):
 def test_no_query_is_lost_over_a_restart_while_somebody_holds_the_sockets(place):
     """What systemd's socket unit does: the sockets stay, and what comes meanwhile waits in them."""
     place.stop()
-    place.write(cache={"minimum_ttl": 3600})
+    place.amend(cache={"minimum_ttl": 3600})
     kinds = (socket.SOCK_DGRAM, socket.SOCK_STREAM)
     with ExitStack() as stack:
         held = [stack.enter_context(place.router.call(partial(_bound, kind))) for kind in kinds]

@@ -27,10 +27,10 @@ def gateway():
         made.write(
             firewall={"inside": ["client", "other"]},
             # The defaults of these settings prevent some of the breakages.
-            policy={"follow_cnames": False},
             cache={"minimum_ttl": 1, "renew": False},
             zombies={"grace": 0},
         )
+        made.amend(policy={"follow_cnames": False})
         made.names = made.nsd(ZONES)
         made.listener = made.serve()
         made.start()
