@@ -308,14 +308,14 @@ def test_each_line_says_why_it_is_there(job, tmp_path):
     ]
 
 
-def test_a_name_with_private_addresses_keeps_their_networks(job, tmp_path):
+def test_a_name_with_private_addresses_keeps_them(job, tmp_path):
     job.use("git.corp.example", WEB, at="10.0.0.7")
     job.use("git.corp.example", WEB, at="fd00::7")
     *_, text = job.learned(tmp_path)
-    entry = '{name: "git.corp.example", ports: [443/TCP], cidrs: ["10.0.0.0/16", "fd00::/48"]}'
+    entry = '{name: "git.corp.example", ports: [443/TCP], cidrs: ["10.0.0.7", "fd00::7"]}'
     assert f"  - {entry}  # asked 2 times, and has private addresses\n" in text
     assert all(allows(*enforced(text), need) for need in job.needs)
-    assert not any(allows(*enforced(text.replace("10.0.0.0/16", "10.1.0.0/16")), need) for need in job.needs)
+    assert not any(allows(*enforced(text.replace("10.0.0.7", "10.0.0.8")), need) for need in job.needs)
 
 
 def test_ports_are_left_open_where_nobody_sees_connections(job, tmp_path):
