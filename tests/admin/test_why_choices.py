@@ -79,6 +79,13 @@ async def test_a_private_address_is_explained_by_the_name_that_may_open_it():
     assert GIT in await answer(world, f"{private}:443")
 
 
+async def test_a_name_is_judged_by_its_permitted_address_also_if_a_private_one_comes_first(lookup):
+    lookup.return_value = Reply("NOERROR", (addresses.from_text("10.9.8.7"), PACKED))
+    async with world_with(WWW).writing() as world:
+        found = await why(world.state, f"{WWW}:443", CI)
+    assert found.answer.startswith(f"{WWW} is in the sets of {CI}")
+
+
 async def test_an_outdated_name_in_the_comment_of_an_element_does_not_count():
     async with world_with(WWW).writing() as world:
         for elements in world.plan.kernel.applied.values():
