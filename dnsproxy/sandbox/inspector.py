@@ -80,6 +80,10 @@ class Inspector:
         return self._plan.policy if self._plan else self._first_policy
 
     @property
+    def _inside(self) -> tuple[Network, ...]:
+        return self._plan.force.inside if self._plan else ()
+
+    @property
     def _rules(self) -> Connections:
         return self._policy.connections(self._endpoint)
 
@@ -164,7 +168,7 @@ class Inspector:
             self._record.lookups[name].exists = True
         found = found or [UNKNOWN_ADDRESS]
         if self._rules.audited:  # a replay needs the permission for each private address of the name
-            for address in filterfalse(addresses.is_public, found[1:]):
+            for address in filterfalse(partial(name_may_open, private=(), inside=self._inside), found[1:]):
                 self._record.add(address, IPPROTO_TCP, port, None, (name,))
         targets = [self._as_requested(name, address, port) for address in found]
         return self._begin(targets, reads_names=is_tunnel)
@@ -185,7 +189,8 @@ class Inspector:
         known = (name,) if name else self._record.names(address)
         grants = [grant for each in known for grant in self._view.grants(each).grants]
         if address != UNKNOWN_ADDRESS:
-            grants = [grant for grant in grants if name_may_open(address, tuple(private), grant.cidrs)]
+            may_open = partial(name_may_open, address, tuple(private), inside=self._inside)
+            grants = [grant for grant in grants if may_open(grant.cidrs)]
         flows = _flows(address, IPPROTO_TCP, port)
         return all(decide(self._rules, flow, lambda _: grants).allowed for flow in flows)
 

@@ -52,12 +52,14 @@ class Results:
         if self._log and self._log.error:
             say(f"lines are missing in {self._options.log}: {self._log.error}")
         if self._learned:
-            checks_tls, missing = not self._options.no_tls_check, report.missing_names()
-            say(
-                *self._learned.write(
-                    self._record, checks_tls=checks_tls, missing=missing, denial=report.denial
-                )
+            notes = self._learned.write(
+                self._record,
+                checks_tls=not self._options.no_tls_check,
+                missing=report.missing_names(),
+                denial=report.denial,
+                inside=report.inside,
             )
+            say(*notes)
         if self._report:
             document = {"exit-code": code if code >= 0 else 128 - code, **report.document(), "failed": failed}
             self._report.write(json.dumps(document, indent=2) + "\n")

@@ -10,7 +10,7 @@ from dnsproxy.linux import interfaces, rtnetlink
 from dnsproxy.wire.addresses import from_text, is_public
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from dnsproxy.config import Config
 
@@ -31,7 +31,15 @@ def read_inside_prefixes(config: Config) -> tuple[IPv6Network, ...]:
     if config.firewall.has_clients and not config.firewall.inside:
         return ()
     entries = list(rtnetlink.addresses())
-    links = _inside_links(config, entries)
+    return _public_prefixes(entries, _inside_links(config, entries))
+
+
+def prefixes_without_uplink() -> tuple[IPv6Network, ...]:
+    """Return the present prefixes of all interfaces but the uplink, for a caller without settings."""
+    return _public_prefixes(rtnetlink.addresses(), _without_uplink(dict(socket.if_nameindex())))
+
+
+def _public_prefixes(entries: Iterable[rtnetlink.Address], links: set[int]) -> tuple[IPv6Network, ...]:
     prefixes = set()
     for entry in entries:
         if entry.link in links and len(entry.address) == 16 and is_public(entry.address):
@@ -44,9 +52,13 @@ def _inside_links(config: Config, entries: Sequence[rtnetlink.Address]) -> set[i
     links = dict(socket.if_nameindex())
     if config.firewall.inside:
         return {link for link, name in links.items() if interfaces.matches(name, config.firewall.inside)}
-    served = set(links)
     if not any(listener.is_wildcard for listener in config.listen):
         listening = {from_text(listener.address) for listener in config.listen}
         served = {entry.link for entry in entries if entry.address in listening}
+        return served & _without_uplink(links)
+    return _without_uplink(links)
+
+
+def _without_uplink(links: dict[int, str]) -> set[int]:
     outside = "lo", interfaces.towards(_ANY_PUBLIC)
-    return {link for link in served if links.get(link) not in outside}
+    return {link for link, name in links.items() if name not in outside}

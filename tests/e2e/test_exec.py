@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from helpers import needs
 from helpers.policies.editor import errors_in
-from helpers.sandbox.exec_host import Host
+from helpers.sandbox.exec_host import BEHIND, Host
 from helpers.sandbox.exec_peers import OTHER, SIX, WWW
 
 from dnsproxy.demo.lab import Lab
@@ -50,6 +50,19 @@ def test_allowed_names_work_in_both_families_and_nothing_is_said(host):
             f"echo {name}": "True",
         }
     assert host.probe("--allow *.example.test", probes) == []
+
+
+def test_a_name_does_not_lead_into_the_public_ipv6_network_behind_the_host(host):
+    host.near.run("ip", "link", "add", "lan", "up", "type", "veth", "peer", "other")
+    host.near.run("ip", "address", "add", f"{BEHIND}/64", "dev", "lan", "nodad")
+    host.serve(host.near, "ready", host.python, "exec_peers.py", "serve", BEHIND)
+    probe, allowed = "tcp behind.example.test 7000", "--allow behind.example.test"
+
+    _, advice = host.probe(allowed, {probe: REFUSED})
+    assert "a private address, see --private" in advice
+    assert not host.probe(f"{allowed} --private {BEHIND}", {probe: "hello"})
+    host.probe("--learn behind.yaml", {probe: "hello"})
+    assert not host.probe("--policy behind.yaml", {probe: "hello"})
 
 
 def test_each_refusal_is_reported_once_and_its_advice_works(host):

@@ -18,6 +18,7 @@ from helpers.sandbox.exec_peers import ADDRESSES, ECH_KEY, OTHER, SIX, WWW
 PRIVATE = ("--private", "203.0.113.0/24", "--private", "2001:db8::/32")
 USER = ("setpriv", "--reuid=4321", "--regid=4321", "--clear-groups")
 PUBLIC = "93.184.216.34"  # of the sites in the README, which need no --private
+BEHIND = "2a00:1:2:3::10"  # public, in the network that a test puts behind the host
 DEAD = "2001:db8:2::10"  # the far side drops its packets
 COMMIT = "git -c user.name=test -c user.email=test@example.test commit -q"
 ACCOUNT = """
@@ -90,7 +91,7 @@ class Host:
             namespace.run("sh", "-ec", script)
         records = [f"{name}.example.test,{WWW}" for name in ("www", "git", "db", "neighbour")]
         records += [f"six.example.test,{SIX}", f"dual.example.test,{WWW},{DEAD}", f"other.test,{OTHER}"]
-        records += [f"example.com,example.org,{PUBLIC}"]
+        records += [f"example.com,example.org,{PUBLIC}", f"behind.example.test,{BEHIND}"]
         options = ("-dqRhz", "-C/dev/null", "-a127.0.0.53", "--local=/#/")
         zone = [f"--host-record={record}" for record in records]
         zone.append("--cname=alias.example.test,git.example.test")
