@@ -8,6 +8,8 @@ zone files (RFC 1035 section 5.1).
 
 from __future__ import annotations
 
+import re
+
 MAX_NAME = 255  # octets on the wire, RFC 1035 section 2.3.4
 MAX_LABEL = 63
 
@@ -61,6 +63,20 @@ def from_text(text: str) -> bytes:
     if not all(parts):
         raise ValueError(f"{text!r} has an empty label: remove the leading or repeated dot")
     check_lengths(text, [len(part) for part in parts])
+    return from_labels(parts)
+
+
+def from_escaped(text: str) -> bytes:
+    r"""Return the wire name for which `to_text` gives a text such as `my\032tv.lan.`, or raise ValueError."""
+
+    def unescaped(escape: re.Match[bytes]) -> bytes:
+        return bytes([int(escape[1])]) if escape[1] else escape[2]
+
+    written = re.findall(rb"(?:\\.|[^.\\])+", text.lower().encode())
+    parts = [re.sub(rb"\\(?:([01]\d\d|2[0-4]\d|25[0-5])|(.))", unescaped, part).lower() for part in written]
+    check_lengths(text, [len(part) for part in parts])
+    if to_text(from_labels(parts)) != text.lower():
+        raise ValueError(f"{text!r} has a wrong escape: write the name as dnsproxy shows it")
     return from_labels(parts)
 
 
