@@ -46,16 +46,22 @@ class _Sighting(NamedTuple):
 
 
 def askers(state: State, text: str) -> Steps:
-    """List the latest traces of the names that contain a text, or of a whole address."""
+    """List the latest traces of the names that contain a text, of a whole address, or of such a client."""
     text, address = text.strip().lower(), b""
     with suppress(ValueError):
         address = addresses.from_text(text)
     # Looking for one label in the wire name spares most names their conversion to text.
     label = max(text.split("."), key=len).encode(errors="replace")
+    keys = {endpoint.key for endpoint in state.endpoints().endpoints if text in endpoint.name}
+    # The traces of a whole network may be those of any of its devices.
+    if address and (owner := state.endpoints().find(address)) and not owner.is_wide:
+        keys.add(owner.key)
     found: dict[tuple[str, bytes, bytes], _Sighting] = {}
     for count, (key, sighting) in enumerate(_all_sightings(state), 1):
-        name = sighting.name
-        if address in sighting.addresses or (name and label in name and text in names.to_text(name)):
+        name = sighting.name or next(iter(sighting.addresses))
+        is_of_client = key in keys or (address and sighting.client == address)
+        has_text = sighting.name and label in name and text in names.to_text(name)
+        if is_of_client or has_text or address in sighting.addresses:
             former = found.setdefault((key, sighting.client, name), sighting)
             if _replaces(state, key, sighting, former):
                 found[key, sighting.client, name] = sighting
@@ -63,7 +69,7 @@ def askers(state: State, text: str) -> Steps:
             found = _latest(found)
             yield []
     for (key, client, name), sighting in _latest(found).items():
-        subject = names.to_text(name) if name else text
+        subject = names.to_text(name) if sighting.name else addresses.to_text(name)
         sender = addresses.to_text(client) if client else None
         yield [AskerRow(key, sender, subject, _trace(state, key, sighting), state.time(sighting.at))]
     yield []

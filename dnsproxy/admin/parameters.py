@@ -223,6 +223,9 @@ class OfClient(Parameters):
     name: Annotated[
         str, PlainValidator(_device), WithJsonSchema({"type": "string", "pattern": _DEVICE})
     ] | None = None  # fmt: skip
+    entry: Annotated[str | None, Field(description="that of the draft that was shown; another one fails")] = (
+        None
+    )
 
 
 class OfAdded(Parameters):

@@ -142,11 +142,18 @@ async def test_a_review_offers_what_was_asked_for_and_says_what_stays_allowed(tm
     assert note.startswith("b.test is still allowed by")
 
 
-async def test_without_a_folder_for_saved_rules_the_text_is_for_root_to_save(tmp_path):
+async def test_without_a_folder_for_saved_rules_the_review_goes_to_the_policies(tmp_path):
     site = Site(tmp_path)
     site.state.saved_folder = lambda: None
     result = await site.enforce_review(await site.open())
-    assert result.instruction == f"As root, save this text as {site.folder / site.file.name}."
+    assert result.files == [str(site.folder / site.file.name)]
+
+
+async def test_if_the_daemon_cannot_write_the_text_is_for_root_to_save(tmp_path):
+    site, missing = Site(tmp_path), tmp_path / "missing/saved.d"
+    site.state.saved_folder = lambda: missing
+    result = await site.enforce_review(await site.open())
+    assert result.instruction == f"As root, save this text as {missing / site.file.name}."
     assert [file.name for file in site.folder.iterdir()] == ["all.yaml"]
 
 

@@ -157,7 +157,7 @@ class Device:
         self.denial = self.text = ""
 
     def reset(self, mode):
-        for path in (*self.gateway.policies.glob("learned_*"), *self.gateway.policies.glob("allowed_*")):
+        for path in self.gateway.policies.glob("*ed_*"):  # learned, allowed and saved
             path.unlink()
         self.denial = DENIAL.replace("NAMESPACE", self.namespace) if mode == "enforce" else ""
         self.text = POLICY.replace("NAMESPACE", self.namespace).replace("MODE", mode)
@@ -424,7 +424,7 @@ def test_nothing_is_proposed_where_nothing_would_help(who, kind):
     route = who.route("policy/draft", use) + "&advised=true"
     status, body = ask_admin(who.gateway.directory / "admin.sock", "POST", route)
     assert (status, explained["answer"] in body["error"]) == (409, True)
-    assert not list(who.gateway.policies.glob("learned_*"))
+    assert not list(who.gateway.policies.glob("saved_*"))
 
 
 @pytest.mark.parametrize("kind", ["a denied address", "a name with a denied address", "a name with a star"])

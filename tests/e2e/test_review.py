@@ -218,7 +218,7 @@ def test_a_review_is_out_of_date_after_root_has_enforced_fewer_names(home, then)
 
 
 def test_an_outdated_review_offers_no_text_to_copy(home):
-    home.site.amend(policy={"saved": None})
+    home.site.amend(policy={"saved": "missing/saved.d"})
     home.site.admin("POST", "/v1/reload")
     review = home.call("GET", "review")
     home.write_policy("enforce", ["a.shut.test"])
@@ -278,12 +278,23 @@ def test_roots_files_are_shown_in_part_and_never_written(home):
 
     home.site.amend(policy={"saved": None})
     home.site.admin("POST", "/v1/reload")
-    offered, file = home.enforce("1"), home.site.policies / home.file.name
-    assert str(file) in offered["instruction"]
-    assert not file.exists()
-    file.write_text(offered["text"])
-    home.site.admin("POST", "/v1/reload")
+    home.remove_first(409)
+    assert home.enforce("1")["files"] == [str(home.site.policies / home.file.name)]
     assert home.answered("a", "b") == ["b"]
+
+
+def test_only_an_endpoint_that_has_a_saved_file_to_itself_can_be_deleted(home):
+    def delete(status, endpoint):
+        version = home.call("GET", "entries", endpoint=endpoint)["version"]
+        return home.call("DELETE", "files", status, endpoint, version=version)
+
+    home.enforce("0")
+    assert "delete it as root" in delete(409, "tv")["error"]
+    both = (home.site.policies / "endpoints.yaml").rename(home.file.with_name("device_tv.yaml"))
+    home.site.admin("POST", "/v1/reload")
+    assert "delete it as root" in delete(409, "tv")["error"]
+    assert sorted(home.file.parent.iterdir()) == [both, home.file]
+    assert home.answered("a", "b") == ["a"]
 
 
 def test_the_search_finds_who_asked(home):
