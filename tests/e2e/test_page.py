@@ -41,6 +41,8 @@ spec: {{mode: audit, endpointSelector: {{matchLabels: {{"reserved:endpoint": {}}
 WWW, OTHER = "198.51.100.1", "198.51.100.2"
 PRIVATE = "192.0.2.53"
 MARKUP = "<img/src=x/onerror=alert(1)><b>tv</b>"
+# The daemon does not know such events, so its next list of refusals must not replace them.
+MAKE_UP = "events => { rememberAll = () => {}; receive({events}); }"
 REVERSE = {"2.10.in-addr.arpa": "5.0 PTR printer.lan."}
 
 
@@ -153,8 +155,9 @@ def test_firefox_shows_a_daemon_without_any_traffic(gateway):
         ask(gateway.client, "new.shut.test")
         browser.click("#audited button", "Review")
         browser.click("#review label", "new.shut.test")
-        browser.click("#act", "Show the text")  # This daemon has no `policy.saved`.
-        browser.wait_for_text("#document", "# left out: new.shut.test")
+        browser.click("#act", "Enforce")
+        browser.wait_for_text("#lead", "Its policy allows only")
+        assert "# left out: new.shut.test" in (gateway.policies / "reviewed_default_client.yaml").read_text()
 
 
 def test_a_whole_network_is_restricted_only_after_a_second_click(gateway):
@@ -204,10 +207,10 @@ def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gate
         page = log_in(gateway, browser)
         refusal(page, "www.shut.test").wait_for()
         wait_for(lambda: page.evaluate("reloadedAt > 0 && 'rules' in lastSearch"), "the first search")
-        page.route(re.compile("allowed=true"), delay)
+        page.route(re.compile("allowed=false"), delay)
         page.evaluate("getLists()")
         page.evaluate("get('/v1/status').then(status => receive({status}))")
-        assert page.evaluate("getLists({routine: true}).then(({lists}) => lists.allowed === allowed)")
+        assert page.evaluate("getLists({routine: true}).then(news => !news.refused)")
         (gateway.policies / "policy.yaml").write_text(POLICY.replace("open.test", "shut.test"))
         gateway.admin("POST", "/v1/reload")
         refusal(page, "www.shut.test").wait_for(state="detached")
@@ -364,7 +367,7 @@ def test_a_client_of_a_wide_endpoint_gets_its_own_and_charts_have_a_past(gateway
         page.route(re.compile(r"/v1/grants\?"), lambda route: route.fulfill(**full_disk))
         page.locator("#audited li").filter(has_text="www.shut.test").wait_for()
         assert page.locator("#refused li").count() == 0
-        page.evaluate("events => receive({events})", lookup_events("ads.shut.test", 0))
+        page.evaluate(MAKE_UP, lookup_events("ads.shut.test", 0))
         refusal(page, "ads.shut.test").get_by_role("button", name="Allow").click()
         page.get_by_role("status").filter(has_text="Warning: in force, not stored").wait_for()
 
@@ -484,7 +487,7 @@ def test_one_lookup_is_one_line_and_the_totals_survive_a_take_over_and_a_restart
         events += [*lookup_events("www.shut.test", 4), *lookup_events("nas.lan", 5), *lookup_events("nas", 5)]
         events += [*lookup_events("www.open.test.lan", 6), *lookup_events("www.open.test", 6, answered=True)]
         events += lookup_events("www.shut.test.au", 60)
-        page.evaluate("events => receive({events})", events)
+        page.evaluate(MAKE_UP, events)
         live = ["www.shut.test.au", "www.open.test", "nas.lan", "www.shut.test.au", "www.shut.test"]
         assert page.locator("#passing .name").all_text_contents() == live
         refused = ["ads.shut.test", "nas.lan", "www.shut.test", "www.shut.test.au"]

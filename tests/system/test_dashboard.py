@@ -1,5 +1,6 @@
 """After `init router --now`, a new device is restricted by clicks alone, within the rights of the service."""
 
+import pytest
 from helpers.router.browser import chromium_behind, open_link
 from system.box import Box, wait_for
 from system.services import GATEWAY, UNITS, WAN
@@ -103,3 +104,60 @@ def test_a_device_is_restricted_by_clicks_alone(tmp_path):
 
         assert "still denies" not in router.sh("dnsproxy init router --undo")
         assert router.reached(VIDEO, ADS, MQTT) == [VIDEO, ADS, MQTT]
+
+
+@pytest.mark.long
+def test_a_grant_a_rule_a_timed_audit_and_a_deletion_need_no_write_to_etc(tmp_path):
+    with Box(tmp_path / "box") as box:
+        router = Router(box)
+        router.boot()
+        router.sh("dnsproxy init router --now")
+        files_of_root = router.sh("ls -lR /etc/dnsproxy")
+        assert router.reached(VIDEO) == [VIDEO]
+        with router.browser() as browser:
+            page = router.log_in(browser)
+            dialog = page.get_by_role("dialog")
+
+            def enforce_review():
+                click(page.locator("#audited"), "Review")
+                click(page, "Enforce")
+                page.get_by_text("Its policy allows only").wait_for()
+                click(page, "Close")
+                page.mouse.move(0, 0)
+
+            click(page.locator("#clients li").filter(has_text="192.168.1.20"), "Make an endpoint")
+            page.get_by_label("Name of the endpoint").fill("tv")
+            page.keyboard.press("Enter")
+            dialog.wait_for(state="hidden")
+            assert router.reached(VIDEO) == [VIDEO]
+            wait_for(lambda: ":80/TCP" in router.sh("dnsproxy learn tv"), "the kernel's report")
+            enforce_review()
+
+            other_port = "video.example.com:8883"
+            assert router.reached(VIDEO, other_port, MQTT) == [VIDEO]
+            click(page.locator("#refused li").filter(has_text=other_port), "Allow 10 min")
+            click(page.locator("#grants"), "Make a rule")
+            assert router.reached(other_port) == [other_port]
+            click(page, "Save")
+            dialog.wait_for(state="hidden")
+            click(page.locator("#grants"), "Revoke")
+            page.locator("#grants").wait_for(state="hidden")
+            assert router.reached(other_port, MQTT) == [other_port]
+            assert other_port in router.sh("cat /var/lib/dnsproxy/saved.d/saved_default_tv.yaml")
+
+            click(page.locator("#endpoints"), "tv")
+            click(page, "Audit 30 min")
+            dialog.wait_for(state="hidden")
+            assert router.reached(MQTT) == [MQTT]
+            wait_for(lambda: MQTT in router.sh("dnsproxy learn tv"), "the kernel's report")
+            enforce_review()
+            assert router.reached(MQTT, "mqtt.example.com:80", ADS) == [MQTT]
+
+            click(page.locator("#endpoints"), "tv")
+            click(page, "Delete endpoint")
+            click(page, "Delete")
+            dialog.wait_for(state="hidden")
+            assert router.reached(ADS) == [ADS]
+            assert page.context.faults == []
+        assert not router.sh("ls /var/lib/dnsproxy/saved.d").strip()
+        assert router.sh("ls -lR /etc/dnsproxy") == files_of_root

@@ -11,6 +11,7 @@ function newTurn() {
 function closeDialog() {
   newTurn();
   $("dialog").close();
+  guardAll();
 }
 
 function setBusy(isBusy) {
@@ -32,9 +33,6 @@ async function runAction(action) {
   }
 }
 
-// The second click of a double click would be for content that nobody has read.
-const onClick = action => ({detail}) => detail > 1 || runAction(action);
-
 const VIEWS = ["naming", "porting", "rules", "review"];
 
 // `act` and `done` are the label and the action of the main button, and `actions` has such pairs for further buttons.
@@ -50,16 +48,17 @@ function openDialog({about, answer, lead = "", notes = [], advice = "", details 
   $("evidence").replaceChildren(...details.map(evidenceLine));
   $("document").hidden = !text;
   $("act").hidden = !act;
-  $("act").onclick = onClick(done);
+  $("act").onclick = () => runAction(done);
   $("actions").replaceChildren(...actions.map(([textContent, action]) =>
-    Object.assign(document.createElement("button"), {textContent, onclick: onClick(action)})));
+    Object.assign(document.createElement("button"), {textContent, onclick: () => runAction(action)})));
   for (const id of VIEWS) $(id).hidden = id !== view;
   $("dialog").dataset.view = view;
   setBusy(false);
   setText($("failure"), "");
   if (!$("dialog").open) $("dialog").showModal();
   // The button that was clicked is gone, or means something else now.
-  if (!document.activeElement.matches("#name, #port")) $("close").focus();
+  if (!document.activeElement.matches(":not([hidden]) > :is(#name, #port)")) $("close").focus();
+  guard($("dialog"));
   $("dialog").scrollTop = 0;
   return true;
 }
@@ -104,12 +103,21 @@ function grantName({audit, name, port, check}) {
   return port ? `${name}:${port}${check ? `/${check}` : ""}` : name;
 }
 
+let shownGrants = new Map();  // by number
+
 function showGrants(grants) {
+  shownGrants = new Map(grants.map(each => [String(each.number), each]));
   $("grants").hidden = !grants.length;
   show("grants", grants.map(each => ({
     key: each.number, name: grantName(each), about: `made by ${each.by}`,
     who: short(each["endpoint-id"] ?? "all endpoints"), left: `${Math.ceil(each.seconds / 60)} min`,
+    data: {draftable: Boolean(each["endpoint-id"] && nameOf(each))},
   })));
+}
+
+async function draftGrant(number) {
+  const grant = shownGrants.get(number);
+  await draftFor({endpoint: grant["endpoint-id"], target: grantName({...grant, name: `${grant.name}.`})}, newTurn());
 }
 
 // A name keeps its final dot, so that the daemon never takes it for an address or a URL.
@@ -146,9 +154,9 @@ function nextStep(asked, {entry, advice}) {
 }
 
 // A file is shown first, and written only after a click.
-function offer(path, asked, {file, text, writable, instruction}, dialog) {
+function offer(path, asked, {file, text, entry, writable, instruction, caution, obstacle}, dialog) {
   const write = async isWanted => {
-    await ask("POST", path, asked);
+    await ask("POST", path, {...asked, entry});
     // Only now may the daemon ask for a name that was denied, and so learn that its address is private.
     const {endpoint, target} = asked, found = target ? await get("/v1/why", {endpoint, target}) : {fine: true};
     tell(`${file} is in effect${found.fine ? "." : ", but the connection still fails."}`);
@@ -156,9 +164,10 @@ function offer(path, asked, {file, text, writable, instruction}, dialog) {
     getLists().then(share, tell);  // not awaited: the open dialog would block the page meanwhile
     return !found.fine;
   };
-  const action = writable ? {act: "Save", done: write}
-    : {act: "Copy", done: () => copy(text, instruction || `Save it as ${file}.`), advice: instruction || "The daemon cannot write this file, so save it as root. To save from here, set policy.saved to a directory that the daemon can write, such as /var/lib/dnsproxy/saved.d."};
-  openDialog({about: file, text, ...action, ...dialog});
+  const confirm = () => openDialog({about: file, answer: "Stop restricting this device?", lead: caution, act: "Stop restricting it", done: write});
+  const action = writable ? {act: "Save", done: caution ? confirm : write}
+    : {act: "Copy", done: () => copy(text, instruction || `Save it as ${file}.`), advice: instruction || `Save this file as root.\n${obstacle}`};
+  openDialog({about: file, text, notes: caution ? [caution] : [], ...action, ...dialog});
 }
 
 const draft = async key => draftFor(question(shownRefusals.get(key)), newTurn());
@@ -179,8 +188,9 @@ async function draftFor(asked, isWanted) {
 }
 
 function offerRule(asked, made, view) {
-  const answer = `Let ${made.endpoints.map(short).join(", ")} reach ${plain(asked.target)}`;
-  offer("/v1/policy/draft", {...asked, advised: true, entry: made.entry}, made, {answer, view});
+  // The heading has the entry that is saved, which may differ from the target in its ports, check and addresses.
+  const entry = made.entry.replace(/^\{\w+: |\}$|"/g, "");
+  offer("/v1/policy/draft", {...asked, advised: true}, made, {answer: `Let ${made.endpoints.map(short).join(", ")} reach ${entry}`, view});
 }
 
 async function correctPort({endpoint, target}) {
@@ -198,7 +208,8 @@ async function draftClient(address) {
   const hostname = hostnames.get(address) ?? "";
   const update = async () => {
     const isWanted = newTurn(), name = $("name").value, asked = name ? {address, name} : {address};
-    const dialog = {answer: `Watch ${hostname ? `${hostname} (${address})` : address} in audit mode`, view: "naming"};
+    const dialog = {answer: `Watch ${hostname ? `${hostname} (${address})` : address} in audit mode`, view: "naming",
+      lead: "An enforced policy that selects the new endpoint still applies."};
     $("act").hidden = true;
     const made = $("name").validity.valid ? await get("/v1/clients/draft", asked).catch(error => error)
       : new Error("A name has lower-case letters, digits, and hyphens between them.");
@@ -211,10 +222,19 @@ async function draftClient(address) {
   await update();
 }
 
+// Enter may come before the draft for the last key, so it waits for the draft of what the field has now.
+async function submitField({key, target, repeat}) {
+  if (key !== "Enter" || repeat) return;
+  const drafted = target.oninput(), own = turn;
+  await drafted;
+  if (own === turn && !$("act").hidden) $("act").click();
+}
+
 let fading;
 function tell(text) {
   if (text instanceof LoggedOut) return showLogin();
+  if ($("notice").textContent) guardAll();  // The notice may have covered some buttons.
   setText($("notice"), text instanceof Error ? text.message : text);
   clearTimeout(fading);
-  fading = setTimeout(() => setText($("notice"), ""), 8000);
+  fading = text && setTimeout(tell, 8000, "");
 }

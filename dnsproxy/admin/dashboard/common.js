@@ -5,7 +5,7 @@
 const WINDOW = 300_000;  // milliseconds for which the page keeps samples of its own
 const PERIOD = 2_000;    // between two looks at the state
 const RATE = 50;         // events a second: nobody reads more
-const LINES = 60;        // in a list; ten times as many can be found
+const LINES = 60;        // in a list
 const AUDIT = 1800;      // seconds that "audit" lasts
 const GRANT = 600;       // seconds that "allow" lasts
 const GAP = 180_000;     // between two samples: the daemon did not run
@@ -14,6 +14,9 @@ const RETRIES = 10_000;  // a refused lookup that comes again so soon is the sam
 const TYPES = 1_000;     // the same for an answered one: A, AAAA and HTTPS
 const CALM = 60_000;     // a refusal that comes again sooner keeps its place
 const TYPING = 250;      // after the last key, before the daemon is asked
+const STEADY = 700;      // a button has to be in its place for so long, before a pointer can hit it
+const HELD = 5_000;      // a list stands still for so long after a touch
+const SILENCE = 9_000;   // without a state from the daemon: it hangs
 
 const $ = id => document.getElementById(id);
 const pause = ms => new Promise(resolve => setTimeout(resolve, ms));
@@ -27,7 +30,9 @@ class LoggedOut extends Error {}
 async function ask(method, path, parameters = {}, options = {}) {
   const query = new URLSearchParams(parameters);
   const answer = await fetch(query.size ? `${path}?${query}` : path,
-    {method, headers: {Authorization: `Bearer ${localStorage.getItem("key")}`}, ...options});
+    {method, headers: {Authorization: `Bearer ${localStorage.getItem("key")}`}, ...options}).catch(() => {
+    throw new Error(`The daemon does not answer${method === "GET" ? "" : ", so the change may not have been made"}. On its host, run: dnsproxy status`);
+  });
   if (answer.status === 401) throw new LoggedOut();
   if (!answer.ok) {
     const {error, faults = []} = await answer.json();
@@ -57,6 +62,7 @@ function show(section, rows) {
   // Rows are removed first, since the others would have to move around them, and a move loses the focus.
   const keys = new Set(rows.map(row => String(row.key)));
   for (const [key, element] of known) if (!keys.has(key)) element.remove();
+  const focused = document.activeElement;
   let next = list.firstElementChild;
   for (const row of rows) {
     const element = known.get(String(row.key)) ?? template.cloneNode(true);
@@ -64,6 +70,7 @@ function show(section, rows) {
     if (element === next) next = next.nextElementSibling;
     else list.insertBefore(element, next);
   }
+  if (focused !== document.activeElement) focused.focus({preventScroll: true});  // Its row has moved up.
   const empty = $(section).querySelector(".empty");
   if (empty) empty.hidden = rows.length > 0;
 }
@@ -73,11 +80,17 @@ function fill(element, row) {
   Object.assign(element.dataset, {key: row.key}, row.data);
   for (const part of [element, ...element.querySelectorAll("[data-of]")]) {
     if (!part.dataset.of) continue;
-    const text = String(row[part.dataset.of] ?? "");
-    if (part.textContent !== text) part.textContent = text;
+    ("prose" in part.dataset ? setProse : setText)(part, String(row[part.dataset.of] ?? ""));
   }
   for (const button of element.querySelectorAll("[data-do]")) button.title = row.about ?? "";
   if (row.tooltip !== undefined) element.title = row.tooltip;
+}
+
+// The daemon's sentences have commands and settings between backticks.
+function setProse(element, text) {
+  if (element.textContent === text.replaceAll("`", "")) return;
+  const parts = text.split("`").map((textContent, at) => at % 2 ? Object.assign(document.createElement("code"), {textContent}) : textContent);
+  element.replaceChildren(...parts);
 }
 
 function onButtons(section, actions) {
@@ -87,9 +100,27 @@ function onButtons(section, actions) {
   });
 }
 
-// A list that somebody points at does not move, so that nobody clicks on the wrong line.
+// A click that comes just after a button has appeared, moved or been uncovered was meant for something else. So such
+// a button takes no pointer for a moment. The keyboard needs no guard, since the focus moves with its row.
+const guard = element => element.animate({pointerEvents: ["none", "none"]}, STEADY);
+const places = new WeakMap();
+
+function notePlaces(onChange) {
+  for (const button of document.querySelectorAll("[data-do]")) {
+    const name = button.closest("li, tr").querySelector(".name")?.textContent;
+    const place = `${Math.round(button.getBoundingClientRect().top)} ${name}`;
+    if (places.get(button) !== place) onChange?.(button);
+    places.set(button, place);
+  }
+}
+
+const guardAll = () => document.querySelectorAll("[data-do]").forEach(guard);
+
+// A list that somebody points at or has just touched does not move, so that a busy one can be used too.
 const pointer = matchMedia("(hover: hover)").matches;
-const isPointedAt = section => pointer && $(section).matches(":hover") && $(section).querySelector("li") !== null;
+let touch = {};
+const isTouched = section => touch.section === section && performance.now() - touch.at < HELD;
+const isPointedAt = section => (isTouched(section) || pointer && $(section).matches(":hover")) && $(section).querySelector("li") !== null;
 const isStill = section => $("pause").ariaPressed === "true" || isPointedAt(section);
 
 const clock = new Intl.DateTimeFormat([], {hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23"});

@@ -3,10 +3,12 @@
 let endpoints = [], clients = [];
 let hostnames = new Map();  // by address; null for a device without a name
 let wide = new Set();       // the keys of endpoints that stand for many devices
+let ownAddresses = new Map();  // by the key of an endpoint
 
 function takeDevices(lists) {
   ({endpoints, clients} = lists);
   hostnames = new Map(clients.map(client => [client.address, client.hostname]));
+  ownAddresses = new Map(endpoints.map(each => [each["endpoint-id"], each.addresses.join(" ")]));
   const isNetwork = address => /\/\d+$/.test(address) && !address.endsWith(address.includes(":") ? "/128" : "/32");
   wide = new Set(endpoints.filter(each => each.addresses.some(isNetwork)).map(each => each["endpoint-id"]));
 }

@@ -10,6 +10,7 @@ const LOCAL_DOMAIN = /(^|\.)(lan|local|localdomain|home|corp|internal|home\.arpa
 
 // Return a Map from each lookup to its refused variants, which are no keys themselves.
 // A lookup has `asker`, `lookup` (the name, if it has one), `at` and `refused`.
+// The daemon has already judged one that `isListed`.
 function groupVariants(lookups) {
   const byName = new Map(), groups = new Map(lookups.map(each => [each, []]));
   for (const each of lookups) {
@@ -17,7 +18,7 @@ function groupVariants(lookups) {
     if (each.lookup) byName.get(key)?.push(each) ?? byName.set(key, [each]);
   }
   // A shorter name comes first, so it is known by then whether it is a variant itself.
-  const refused = lookups.filter(each => each.refused && each.lookup).sort((a, b) => a.lookup.length - b.lookup.length);
+  const refused = lookups.filter(each => each.refused && each.lookup && !each.isListed).sort((a, b) => a.lookup.length - b.lookup.length);
   for (const variant of refused) {
     const origin = originOf(variant, byName, groups);
     if (!origin) continue;
@@ -33,8 +34,9 @@ function originOf(variant, byName, groups) {
     const name = labels.slice(0, length).join("."), domain = labels.slice(length).join("."), isLocal = LOCAL_DOMAIN.test(domain);
     if (!isLocal && !domain.includes(".")) continue;  // example.com.au is a name of its own
     // Beside an answered name, only a local domain counts: example.com.cdn.example.net may be a real refusal.
+    // The same goes for a single label, with which many unrelated names begin.
     const origin = byName.get(`${variant.asker} ${name}`)?.find(each =>
-      groups.has(each) && Math.abs(each.at - variant.at) < VARIANT && (each.refused || (isLocal && length > 1)));
+      groups.has(each) && Math.abs(each.at - variant.at) < VARIANT && (each.refused ? isLocal || length > 1 : isLocal && length > 1));
     if (origin) return origin;
   }
 }
@@ -52,13 +54,14 @@ const alsoAsked = variants => variants.length ? `also as ${[...new Set(variants.
 
 const refusals = new Map();  // by endpoint and target
 
+// `row` is an event, or with a `counted` number a row of the daemon's list.
 function remember(row, endpoint, target, counted, last) {
-  const key = `${endpoint} ${target}`, former = refusals.get(key);
-  if (former && Date.parse(last) - Date.parse(former.last) > CALM) refusals.delete(key);  // it goes to the end
-  const count = counted ?? (former?.count ?? 0) + 1;
+  const key = `${endpoint} ${target}`, former = refusals.get(key), lookup = asLookup(endpoint, row.name, last);
+  const count = counted ?? (former?.count ?? 0) + 1, isListed = counted !== null;
   const senders = [...new Set([...sendersIn(row), ...former?.sentBy ?? []])].slice(0, TOP);
-  refusals.set(key, {...row, sentBy: senders, shown: shownBy(row), ...asLookup(endpoint, row.name, last), client: row.client ?? former?.client, key, endpoint, target, last, count});
-  if (refusals.size > 10 * LINES) refusals.delete(refusals.keys().next().value);
+  const rank = former && lookup.at - former.at < CALM ? former.rank : lookup.at;
+  refusals.set(key, {...row, ...lookup, sentBy: senders, shown: shownBy(row), client: row.client ?? former?.client,
+    key, endpoint, target, last, count, rank, isListed, heardAt: isListed ? 0 : Date.now()});
 }
 
 // The unit and the user of a program on the host. An event has one sender, and a list has all, the last one first.
@@ -81,32 +84,32 @@ const targetOf = row => {
 
 const subjectOf = row => row.name ? plain(row.name) : targetOf(row);
 
-// An event may have come while the daemon's list was on its way, so the newer of the two stays.
-function rememberAll(rows) {
-  const live = [...refusals.values()];
-  refusals.clear();
-  rows.sort((a, b) => a["last-time"] < b["last-time"] ? -1 : 1);
-  for (const row of rows) remember(row, row["endpoint-id"], subjectOf(row), row.count, row["last-time"]);
-  for (const row of live) {
-    const listed = refusals.get(row.key);
-    if (listed && listed.at >= row.at - 10) listed.client = row.client;
-    else remember(row, row.endpoint, row.target, (listed?.count ?? 0) + row.count, row.last);
+let refusedAt = 0;  // when the daemon's last list was asked for
+
+// Take the daemon's list, which has all that is still refused. Only events that came meanwhile are newer.
+function rememberAll({rows, askedAt}) {
+  if (askedAt < refusedAt && refusedAt <= Date.now()) return;
+  refusedAt = askedAt;
+  const isNewer = key => refusals.get(key)?.heardAt >= askedAt, outdated = new Set(refusals.keys());
+  for (const row of rows.reverse()) {
+    const endpoint = row["endpoint-id"], target = subjectOf(row), key = `${endpoint} ${target}`;
+    outdated.delete(key);
+    if (isNewer(key)) refusals.get(key).count = Math.max(refusals.get(key).count, row.count);
+    else remember(row, endpoint, target, row.count, row["last-time"]);
   }
+  // The daemon does not list the refusals of unknown clients, so the page keeps the last ones.
+  const ofStrangers = new Set([...outdated].filter(key => !refusals.get(key).endpoint).slice(-LINES));
+  for (const key of outdated) if (!isNewer(key) && !ofStrangers.has(key)) refusals.delete(key);
 }
 
-let allowed = [];               // refusals that the policy allows by now; they stay while the list stands still
 let shownRefusals = new Map();  // by key; a button works even if its refusal has been forgotten meanwhile
+let restUntil = 0;              // Thousands of refusals take long to group, and get a tenth of the time.
 
-// Return each line with its variants, the last one first. Forget what is allowed by now, and the variants of that.
+// Return each line with its variants, the last one first. Forget the variants of what was answered.
 function refusedLines() {
-  const settled = allowed.map(row => ({...asLookup(row["endpoint-id"], row.name, row["last-time"]), row}));
-  for (const {row, at} of settled) {
-    const key = `${row["endpoint-id"]} ${subjectOf(row)}`, cameAgain = refusals.get(key)?.at - at > 10;
-    if (!cameAgain) refusals.delete(key);
-  }
   const answered = passing.filter(line => !line.refused).map(line => ({...line, asker: line.endpoint}));
   const marked = new Map(), unmarked = [];
-  for (const each of [...refusals.values()].reverse()) {
+  for (const each of [...refusals.values()].reverse().sort((a, b) => b.rank - a.rank)) {
     if (!each["wanted-name"]) unmarked.push(each);
     else {
       const key = `${each.endpoint} ${plain(each["wanted-name"])}`;
@@ -114,7 +117,7 @@ function refusedLines() {
     }
   }
   const lines = [];
-  for (const [origin, variants] of groupVariants([...unmarked, ...settled, ...answered])) {
+  for (const [origin, variants] of groupVariants([...unmarked, ...answered])) {
     if (refusals.get(origin.key) === origin) lines.push(leadOf(origin, [...marked.get(origin.key) ?? [], ...variants]));
     else for (const variant of variants) refusals.delete(variant.key);
   }
@@ -123,16 +126,19 @@ function refusedLines() {
 
 function showRefusals({force} = {}) {
   setText($("refused-note"), isStill("refused") ? "frozen" : "last 7 days");
-  if (isStill("refused") && !force) return;
+  const began = performance.now();
+  if ((isStill("refused") || began < restUntil) && !force) return;
   const found = refusedLines().filter(([each, variants]) =>
-    wanted(each.endpoint, whoIs(each), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
+    wanted(each.endpoint, whoIs(each), each.client, ownAddresses.get(each.endpoint), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
+  if (refusals.size > 10 * LINES) restUntil = began + 10 * (performance.now() - began);
   setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${found.length}` : found.length || "");
   shownRefusals = new Map(found.slice(0, LINES).map(([each]) => [each.key, each]));
   show("refused", found.slice(0, LINES).map(([each, variants]) => ({
     key: each.key, target: plain(question(each).target), about: each.target,
     count: `${each.count > 1 ? `${each.count.toLocaleString()} ${each.name ? "queries" : "attempts"} · ` : ""}${ago(each.last)}`,
     reason: [askerOf(each), sentBy(each), reasonOf(each), !each.name && isDenied(each) && "a rule denies it", alsoAsked(variants)].filter(Boolean).join(" · "),
-    data: {stranger: !each.endpoint, nameless: !nameOf(each), denied: isDenied(each)},
+    // A grant is for a name, on a port of TCP and UDP. For a ping, it would have to open every port.
+    data: {stranger: !each.endpoint, grantable: Boolean(nameOf(each) && (each.name || /^(tcp|udp)$/.test(each.protocol))), denied: isDenied(each)},
   })));
 }
 

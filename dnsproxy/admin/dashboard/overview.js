@@ -7,7 +7,8 @@ const ICON = '<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circl
 function showState({word, meaning, tone = ""}, findings = []) {
   document.documentElement.dataset.tone = tone;
   setText($("word"), word);
-  setText($("meaning"), `${meaning[0].toUpperCase()}${meaning.slice(1)}`);
+  // The name of a setting keeps its spelling.
+  setProse($("meaning"), meaning.replace(/^[a-z](?!\w*\.\w)/, letter => letter.toUpperCase()));
   // The headline already tells of the firewall.
   const shown = findings.filter(({severity, subject}) => severity !== "note" && subject !== "firewall");
   show("problems", shown.map(({severity, message, fix}) => ({

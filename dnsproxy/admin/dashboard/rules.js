@@ -63,6 +63,8 @@ async function showEndpoint(key, isWanted = newTurn(), notes = []) {
   }
   const review = isWanted => showReview(key, isWanted);
   if (found.reviewable && !isAudited(endpoint)) actions.push(["Review the last audit", review]);
+  if (found["own-files"].length) actions.push(["Delete endpoint", () => confirmDeletion(key, found)]);
+  if (found.obstacle) lead.push(found.obstacle);
   $("filter").value = "";
   $("filter").hidden = found.entries.length < LINES && !found.entries.some(entry => entry.lines);
   showTable(key, found);
@@ -104,6 +106,19 @@ function confirmAuditMode(key, version) {
   });
 }
 
+function confirmDeletion(key, {version, "own-files": files}) {
+  const remove = async () => {
+    await ask("DELETE", `/v1/endpoints/${key}/files`, {version});
+    tell(`${short(key)} is deleted.`);
+    getLists().then(share, tell);
+  };
+  return openDialog({
+    about: short(key), answer: `Delete ${short(key)} and its saved rules?`, text: files.join("\n"),
+    lead: "These files are deleted. The device then has the policies of its network, which may allow it everything.",
+    actions: [["Back", isWanted => showEndpoint(key, isWanted)]], act: "Delete", done: remove,
+  });
+}
+
 // -- the review ---------------------------------------------------------------------------------------------
 
 const ticks = () => [...$("review").querySelectorAll("li input")];
@@ -128,9 +143,10 @@ async function beginReview(key) {
 async function showReview(key, isWanted) {
   const {review, entries, warnings: notes, caution, writable} = await get(`/v1/endpoints/${key}/review`);
   if (!isWanted()) return false;
-  show("review", entries.map(({subject, ports, cidrs, reason, "allowed-at": allowedAt}, number) => ({
+  show("review", entries.map(({subject, ports, cidrs, reason, "allowed-at": allowedAt, "target-of": owner}, number) => ({
     key: number, subject, ports: portsText(ports), reason: cidrs.length ? `${reason} · may lead to ${cidrs.join(", ")}` : reason,
-    still: allowedAt ? `This name is still allowed by ${allowedAt}.` : "",
+    still: allowedAt ? `This name is still allowed by ${allowedAt}.`
+      : owner ? `This does not close it while ${owner} is allowed, whose CNAME leads here.` : "",
   })));
   ticks().forEach((box, number) => box.checked = entries[number].ticked);
   countTicks();

@@ -19,7 +19,7 @@ function receive({events, status, lists, past, refused}) {
   if (refused) rememberAll(refused);
   // Lists that were asked for before a change may arrive after those with the change.
   if (lists && (lists.askedAt >= listedAt || listedAt > Date.now())) {
-    ({allowed, totals, askedAt: listedAt} = lists);
+    ({totals, askedAt: listedAt} = lists);
     takeDevices(lists);
     showTotals();
     showEndpoints();
@@ -32,6 +32,7 @@ function receive({events, status, lists, past, refused}) {
   }
   if (status || lists) showClients();
   if (status) {
+    expectState();
     // The daemon converts this time from its monotonic clock for each request, so it varies a little.
     const reported = Date.parse(status.reload.at);
     if (Math.abs(reported - reloadedAt) > 500) reloadedAt = reported;
@@ -42,6 +43,13 @@ function receive({events, status, lists, past, refused}) {
   if (events || status || lists) showPassing();
   showAudited();
   showRefusals();
+}
+
+// A daemon that hangs keeps its connections open, so no request fails.
+let watchdog;
+function expectState() {
+  clearTimeout(watchdog);
+  watchdog = setTimeout(() => document.hidden || showState({word: "not connected", meaning: "the daemon does not answer; on its host, run `dnsproxy status`"}), SILENCE);
 }
 
 async function followEvents(body) {
@@ -68,19 +76,19 @@ async function getLists({routine} = {}) {
     ["endpoints", "clients", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)));
   const rules = `${reloadedAt} ${grants.map(grant => grant.number)}`;
   const isKnown = routine && rules === lastSearch.rules && performance.now() < lastSearch.validUntil;
-  const settled = isKnown ? allowed : await findAllowedRefusals(rules);
-  return {lists: {endpoints, clients, domains, grants, totals, allowed: settled, askedAt}};
+  return {lists: {endpoints, clients, domains, grants, totals, askedAt}, ...isKnown ? {} : await getRefused(rules)};
 }
 
 let reloadedAt = 0, lastSearch = {};
 
-// For this the daemon judges each refusal again, and there can be many thousands. So the search is repeated after
-// a reload or a grant. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 % of the time.
-async function findAllowedRefusals(rules) {
-  const began = performance.now();
-  const rows = await get("/v1/seen", {verdict: "denied", allowed: true, most: 10 * LINES});
+// For this the daemon judges each refusal again, and there can be many thousands. So the search is repeated after a
+// reload, and when a grant begins or ends. A lookup or a cluster's policy can settle a refusal too; for those it gets
+// 1 % of the time.
+async function getRefused(rules) {
+  const began = performance.now(), askedAt = Date.now();
+  const rows = await get("/v1/seen", {verdict: "denied", allowed: false});
   lastSearch = {rules, validUntil: began + 100 * (performance.now() - began)};
-  return rows;
+  return {refused: {rows, askedAt}};
 }
 
 async function followHistory(signal) {
@@ -101,16 +109,15 @@ async function followLists(signal) {
   }
 }
 
-const getRefused = async () => ({refused: await get("/v1/seen", {verdict: "denied", most: LINES, allowed: false})});
-
 // The events are followed before the earlier refusals are read, so that none is missing between the two.
 async function lead(signal) {
   const {body} = await ask("GET", "/v1/events", {rate: RATE, greet: true}, {signal});
-  await Promise.all([followEvents(body), getRefused().then(share), followState(signal), followLists(signal), followHistory(signal)]);
+  lastSearch = {};
+  await Promise.all([followEvents(body), followState(signal), followLists(signal), followHistory(signal)]);
 }
 
 async function showPresent() {
-  await Promise.all([getLists(), getRefused(), get("/v1/history").then(past => ({past}))].map(async news => receive(await news)));
+  await Promise.all([getLists(), get("/v1/history").then(past => ({past}))].map(async news => receive(await news)));
 }
 
 // A hidden tab costs nothing. When it is seen again, it shows the present.
@@ -121,6 +128,7 @@ async function begin() {
   passing = [];
   before = null;
   refusals.clear();
+  expectState();
   try {
     const leading = navigator.locks.request("stream", {signal}, () => lead(signal));
     await Promise.race([leading, showPresent()]);
@@ -137,20 +145,29 @@ async function begin() {
 
 function showLogin() {
   work.abort();
+  clearTimeout(watchdog);
   closeDialog();
   showState({word: "logged out", meaning: "run `dnsproxy ui` on the host of the daemon, and open the link that it prints"});
   $("all").hidden = $("tools").hidden = true;
 }
 
 onButtons("refused", {why: explain, allow, rule: draft});
-onButtons("grants", {revoke});
+onButtons("grants", {revoke, rule: draftGrant});
 onButtons("endpoints", {show: showEndpoint});
 onButtons("audited", {review: beginReview});
 onButtons("rules", {remove: confirmRemoval});
 onButtons("clients", {draft: draftClient});
 $("ranges").onclick = chooseRange;
 $("close").onclick = closeDialog;
-$("dialog").oncancel = () => void newTurn();
+$("dialog").oncancel = closeDialog;
+$("name").onkeydown = $("port").onkeydown = submitField;
+$("notice").onclick = () => tell("");
+new MutationObserver(() => notePlaces(guard)).observe(document.body, {subtree: true, childList: true, attributes: true});
+// What the user moves is no surprise to them.
+for (const type of ["scroll", "resize"]) addEventListener(type, () => notePlaces(), true);
+addEventListener("pointerdown", ({target, pointerType}) => {
+  if (pointerType !== "mouse") touch = {section: target.closest("section")?.id, at: performance.now()};
+});
 for (const button of document.querySelectorAll(".top button")) button.onclick = toggleTop;
 $("pause").onclick = () => $("pause").ariaPressed = $("pause").ariaPressed !== "true";
 $("find").oninput = () => search().catch(tell);

@@ -93,7 +93,12 @@ class Marionette:
         return wait_for(find, f"{text!r} in {selector}")
 
     def click(self, selector, text):
-        self.call("ElementClick", id=self.wait_for_text(selector, text))
+        def takes_clicks():  # A button that has just appeared or moved does not.
+            element = self.wait_for_text(selector, text)
+            events = self.call("GetElementCSSValue", id=element, propertyName="pointer-events")["value"]
+            return events != "none" and element
+
+        self.call("ElementClick", id=wait_for(takes_clicks, f"a steady {text!r}"))
 
 
 @contextmanager
