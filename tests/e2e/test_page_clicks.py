@@ -169,7 +169,9 @@ def test_a_tap_on_the_notice_only_dismisses_it(board):
     assert not board.reaches("n4.shut.test")
 
 
-@pytest.mark.parametrize("screen", [PHONE, DESKTOP], ids=["finger", "mouse"])
+@pytest.mark.parametrize(
+    "screen", [PHONE, pytest.param(DESKTOP, marks=pytest.mark.deep)], ids=["finger", "mouse"]
+)
 def test_a_row_that_has_just_come_cannot_be_hit(board, screen):
     board.start()
     board.ask("meant.shut.test")
@@ -188,6 +190,7 @@ def test_a_row_that_has_just_come_cannot_be_hit(board, screen):
     assert (board.reaches("ads.shut.test"), board.reaches("meant.shut.test")) == (False, True)
 
 
+@pytest.mark.deep
 def test_a_ping_cannot_be_allowed_by_a_grant_for_every_port(board):
     board.start()
     board.ask("www.open.test")
@@ -301,6 +304,7 @@ def test_a_device_keeps_the_denials_of_its_network_and_returns_to_it(board):
     assert (board.reaches("www.shut.test"), board.reaches("new.open.test")) == (False, True)
 
 
+@pytest.mark.deep
 def test_a_device_gets_no_endpoint_that_would_lose_a_block_list(board):
     (board.site.policies / "ads.txt").write_text("ads.shut.test\n")
     board.start(policy(app="guests", deny=[{"file": "ads.txt"}]), GUESTS)
@@ -441,6 +445,7 @@ def test_each_refusal_has_its_row_its_count_and_its_explanation(board):
     page.locator("#answer").filter(has_text=r"my\032tv.shut.test is denied").wait_for()
 
 
+@pytest.mark.deep
 def test_the_header_keeps_the_spelling_of_settings_and_commands(board):
     board.start(firewall={}, sets={"backend": "show"})
     page = board.open()

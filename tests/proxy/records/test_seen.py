@@ -34,12 +34,19 @@ def rows(seen, now=0.0, offset=0.0, *, whole=False):
 
 
 def test_an_entry_has_its_first_and_last_time_its_count_and_the_last_verdict(seen):
-    for now, verdict in ((1.0, NO_RULE), (2.0, AUDITED), (5.0, DENIED)):
+    for now, verdict in ((1.0, NO_RULE), (2.0, NO_RULE), (5.0, DENIED)):
         seen.query(CI, A, verdict, now)
     (entry,) = seen.names(CI)
     assert (entry.name, entry.first, entry.last, entry.times) == (A, 1.0, 5.0, 3)
     assert (entry.audited, entry.verdict) == (False, DENIED)
     assert seen.names(WEB) == seen.connections(CI) == []
+
+
+def test_what_has_passed_in_an_audit_does_not_count_as_refused(seen):
+    for audited in True, True, True, False, False:
+        seen.query(CI, A, AUDITED if audited else NO_RULE, 1.0)
+        seen.connection(CI, TARGET, (), 1.0, audited=audited)
+    assert [entry.times for entry in (*seen.names(CI), *seen.connections(CI))] == [2, 2]
 
 
 def test_the_question_of_the_doctor_is_no_refusal(seen):
