@@ -138,7 +138,10 @@ def within_a_moment(page):
 def test_a_second_tap_grants_no_other_name(board):
     board.start()
     board.ask("a.shut.test", "b.shut.test")
+    # The line of the totals must not come between the taps, since it moves all rows away from the finger.
+    wait_for(lambda: board.site.admin("GET", "/v1/totals")["queries"], "the totals")
     page = board.open()
+    page.locator("#totals").wait_for()
     allow = board.button("refused", "b.shut.test", "Allow")
     allow.tap(trial=True)
     place = middle(allow)
