@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from helpers.commands.admin_world import CI, POLICY, World, rows
+from helpers.commands.admin_world import CI, POLICY, WEB, World, rows
 
-from dnsproxy.admin.seen import seen
+from dnsproxy.admin.seen import LATEST, latest_refusals, seen
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 
@@ -61,3 +61,27 @@ def test_a_short_listing_does_not_judge_all_names_of_a_long_record():
     (row,) = rows(seen(world.state, CI, most=1, allowed=False))
     assert row["wanted-name"] == "evil.example.org."
     assert world.policy.memo.count < 20
+
+
+async def test_all_refusals_are_searched_and_counted_but_only_the_latest_are_listed():
+    world = World()
+    world.exchange.seen.connection(WEB, (from_text("192.0.2.7"), 6, 8883), [], world.now, audited=False)
+    for name in "first.test", "settled.test", *(f"n{number}.test" for number in range(LATEST + 5)):
+        world.now += 1
+        world.ask(name)
+    world.swap(POLICY.replace("*.example.com", "settled.test"))
+
+    async def further(text):
+        """Return the rows beside the latest ones, and the number of the unlisted matches."""
+        found = await latest_refusals(world.state, text)
+        listed = {getattr(row, "name", None) or row.port for row in found.latest}
+        latest = {f"n{number + 5}.test." for number in range(LATEST)}
+        assert latest <= listed
+        return listed - latest, found.unlisted
+
+    assert await further("") == (set(), 7)
+    assert await further("First") == ({"first.test."}, 0)
+    assert await further("settled") == (set(), 0)
+    assert await further("10.1.0.5") == (set(), 6)
+    for text in "192.0.2.7:8883", "shop/web":
+        assert await further(text) == ({8883}, 0)

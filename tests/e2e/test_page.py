@@ -207,7 +207,7 @@ def test_a_slow_search_for_settled_refusals_is_repeated_only_after_a_change(gate
         page = log_in(gateway, browser)
         refusal(page, "www.shut.test").wait_for()
         wait_for(lambda: page.evaluate("reloadedAt > 0 && 'rules' in lastSearch"), "the first search")
-        page.route(re.compile("allowed=false"), delay)
+        page.route(re.compile("/v1/seen/latest"), delay)
         page.evaluate("getLists()")
         page.evaluate("get('/v1/status').then(status => receive({status}))")
         assert page.evaluate("getLists({routine: true}).then(news => !news.refused)")

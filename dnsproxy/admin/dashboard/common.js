@@ -137,4 +137,5 @@ function ago(time) {
   return seconds < 2 ? "now" : `${Math.floor(seconds / size)} ${unit} ago`;
 }
 
-const wanted = (...texts) => texts.join(" ").toLowerCase().includes($("find").value.trim().toLowerCase());
+const searchText = () => $("find").value.trim();
+const wanted = (...texts) => texts.join(" ").toLowerCase().includes(searchText().toLowerCase());

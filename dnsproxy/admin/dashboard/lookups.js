@@ -84,14 +84,15 @@ const targetOf = row => {
 
 const subjectOf = row => row.name ? plain(row.name) : targetOf(row);
 
-let refusedAt = 0;  // when the daemon's last list was asked for
+let lastList = {askedAt: 0};  // the daemon's last list of refusals
 
-// Take the daemon's list, which has all that is still refused. Only events that came meanwhile are newer.
-function rememberAll({rows, askedAt}) {
-  if (askedAt < refusedAt && refusedAt <= Date.now()) return;
-  refusedAt = askedAt;
+// Take the daemon's list in place of what the page knows. Only events that came meanwhile are newer.
+function rememberAll(list) {
+  const {latest, askedAt} = list;
+  if (askedAt < lastList.askedAt && lastList.askedAt <= Date.now()) return;
+  lastList = list;
   const isNewer = key => refusals.get(key)?.heardAt >= askedAt, outdated = new Set(refusals.keys());
-  for (const row of rows.reverse()) {
+  for (const row of latest.reverse()) {
     const endpoint = row["endpoint-id"], target = subjectOf(row), key = `${endpoint} ${target}`;
     outdated.delete(key);
     if (isNewer(key)) refusals.get(key).count = Math.max(refusals.get(key).count, row.count);
@@ -103,7 +104,6 @@ function rememberAll({rows, askedAt}) {
 }
 
 let shownRefusals = new Map();  // by key; a button works even if its refusal has been forgotten meanwhile
-let restUntil = 0;              // Thousands of refusals take long to group, and get a tenth of the time.
 
 // Return each line with its variants, the last one first. Forget the variants of what was answered.
 function refusedLines() {
@@ -126,12 +126,11 @@ function refusedLines() {
 
 function showRefusals({force} = {}) {
   setText($("refused-note"), isStill("refused") ? "frozen" : "last 7 days");
-  const began = performance.now();
-  if ((isStill("refused") || began < restUntil) && !force) return;
+  if (isStill("refused") && !force) return;
   const found = refusedLines().filter(([each, variants]) =>
     wanted(each.endpoint, whoIs(each), each.client, ownAddresses.get(each.endpoint), sentBy(each), each.target, each.names?.join(" "), alsoAsked(variants)));
-  if (refusals.size > 10 * LINES) restUntil = began + 10 * (performance.now() - began);
-  setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${found.length}` : found.length || "");
+  const total = found.length + (lastList.text === searchText() ? lastList.unlisted : 0);
+  setText($("refused-count"), found.length > LINES ? `the last ${LINES} of ${total.toLocaleString()}` : found.length || "");
   shownRefusals = new Map(found.slice(0, LINES).map(([each]) => [each.key, each]));
   show("refused", found.slice(0, LINES).map(([each, variants]) => ({
     key: each.key, target: plain(question(each).target), about: each.target,

@@ -12,9 +12,12 @@ const TRACES = {
 async function search() {
   // A search also changes the lists that stand still.
   for (const showList of [showRefusals, showAudited, showPassing, showEndpoints, showClients, showTotals]) showList({force: true});
-  const text = $("find").value.trim(), isCurrent = () => text === $("find").value.trim();
+  const text = searchText(), isCurrent = () => text === searchText();
   if (!text) $("askers").hidden = true;
   await pause(TYPING);
+  if (!isCurrent()) return;
+  receive(await getRefused());
+  showRefusals({force: true});
   if (!text || !isCurrent()) return;
   // The daemon's traces have the address of a device, and not its name.
   const devices = clients.filter(({hostname}) => wanted(hostname)).slice(0, TOP).map(({address}) => address);

@@ -16,7 +16,9 @@ let listedAt = 0;  // when the lists that are shown were asked for
 function receive({events, status, lists, past, refused}) {
   if (document.hidden) return;
   if (events) take(events);
-  if (refused) rememberAll(refused);
+  // Each tab has a search of its own. A list for another text only tells that the refusals may have changed.
+  if (refused?.text === searchText()) rememberAll(refused);
+  else if (refused) getRefused().then(receive, tell);
   // Lists that were asked for before a change may arrive after those with the change.
   if (lists && (lists.askedAt >= listedAt || listedAt > Date.now())) {
     ({totals, askedAt: listedAt} = lists);
@@ -75,20 +77,20 @@ async function getLists({routine} = {}) {
   const [endpoints, clients, domains, grants, totals] = await Promise.all(
     ["endpoints", "clients", "domains", "grants", "totals"].map(list => get(`/v1/${list}`)));
   const rules = `${reloadedAt} ${grants.map(grant => grant.number)}`;
-  const isKnown = routine && rules === lastSearch.rules && performance.now() < lastSearch.validUntil;
-  return {lists: {endpoints, clients, domains, grants, totals, askedAt}, ...isKnown ? {} : await getRefused(rules)};
+  const lists = {endpoints, clients, domains, grants, totals, askedAt}, began = performance.now();
+  // The daemon judges each refusal again, and there can be many thousands. So that is repeated after a reload, and when
+  // a grant begins or ends. A lookup or a cluster's policy can settle a refusal too; for those it gets 1 % of the time.
+  if (routine && rules === lastSearch.rules && began < lastSearch.validUntil) return {lists};
+  const {refused} = await getRefused();
+  lastSearch = {rules, validUntil: began + 100 * (performance.now() - began)};
+  return {lists, refused};
 }
 
 let reloadedAt = 0, lastSearch = {};
 
-// For this the daemon judges each refusal again, and there can be many thousands. So the search is repeated after a
-// reload, and when a grant begins or ends. A lookup or a cluster's policy can settle a refusal too; for those it gets
-// 1 % of the time.
-async function getRefused(rules) {
-  const began = performance.now(), askedAt = Date.now();
-  const rows = await get("/v1/seen", {verdict: "denied", allowed: false});
-  lastSearch = {rules, validUntil: began + 100 * (performance.now() - began)};
-  return {refused: {rows, askedAt}};
+async function getRefused() {
+  const askedAt = Date.now(), text = searchText();
+  return {refused: {...await get("/v1/seen/latest", {text}), text, askedAt}};
 }
 
 async function followHistory(signal) {
