@@ -7,12 +7,14 @@ import dns.message
 import dns.rcode
 import dns.rrset
 import pytest
-from helpers.engine.exchange_world import CI, WWW, Sent, World
+from helpers.engine.exchange_world import CI, DOCUMENTS, WWW, Sent, World
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.linux import libc
 from dnsproxy.linux.suspend import SleepMeter
+from dnsproxy.proxy.own_lookups.lookup import look_up
 from dnsproxy.proxy.servers import Routes, Server, wants_random_case
+from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text as packed
 
 NAME = "www.example.com."
@@ -189,3 +191,15 @@ def test_each_sleep_is_measured_once(monkeypatch):
     assert meter.take() == 0
     monkeypatch.setattr(time, "clock_gettime", lambda kind: clock(kind) + 600 * (kind == libc.CLOCK_BOOTTIME))
     assert (meter.take(), meter.take()) == (pytest.approx(600, abs=1), 0)
+
+
+@pytest.mark.parametrize("mode", ["enforce", "audit"])
+def test_our_own_lookups_are_not_logged_or_counted_as_queries(mode):
+    world = World(documents=DOCUMENTS.replace("  resolve:", f"  mode: {mode}\n  resolve:"))
+    for name in "www.example.com", "unlisted.example.com":
+        wire_name = names.from_text(name)
+        stand_in = world.exchange.clients.stand_in(world.endpoint(), b"", wire_name, CI)
+        look_up(world.exchange, stand_in, wire_name, 1, lambda: 100.0)
+    assert world.log
+    assert world.events == []
+    assert not {"queries", "denied", "audited", "misses"} & world.counted().keys()
