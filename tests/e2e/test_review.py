@@ -1,10 +1,12 @@
 """The routes behind the dashboard's review, table and search, and the commands that use their result."""
 
 import json
+from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 from helpers.patience import wait_for
+from helpers.router.home import document
 from helpers.router.sites import ask_admin, site
 from pydantic import TypeAdapter
 
@@ -295,6 +297,40 @@ def test_only_an_endpoint_that_has_a_saved_file_to_itself_can_be_deleted(home):
     assert "delete it as root" in delete(409, "tv")["error"]
     assert sorted(home.file.parent.iterdir()) == [both, home.file]
     assert home.answered("a", "b") == ["a"]
+
+
+def test_without_a_saved_folder_a_link_and_a_file_that_root_has_written_stay(home):
+    def own_files(endpoint):
+        return home.call("GET", "entries", endpoint=endpoint)["own-files"]
+
+    folder = home.site.policies
+    home.site.amend(policy={"saved": None})
+    tv, _ = TWINS.split("---")
+    (folder / "endpoints.yaml").unlink()
+    (folder / "device_tv.yaml").write_text(tv)
+    home.site.admin("POST", "/v1/reload")
+    assert own_files("tv") == []
+
+    made = Path(home.site.admin("POST", "/v1/clients/draft?address=10.2.0.5&name=pc")["file"])
+    assert own_files("pc") == [str(made)]
+    made.symlink_to(made.rename(home.site.directory / "kept.yaml"))
+    home.site.admin("POST", "/v1/reload")
+    assert own_files("pc") == []
+
+
+def test_a_deletion_tells_of_roots_rules_that_the_next_endpoint_of_that_name_would_get(home):
+    (home.site.policies / "endpoints.yaml").unlink()
+    home.site.admin("POST", "/v1/reload")
+    home.site.admin("POST", "/v1/clients/draft?address=10.1.0.5&name=tv")
+    of_root = document(
+        "EgressPolicy", "tv", endpointSelector={"matchLabels": {"device": "tv"}}, allow=["c.test"]
+    )
+    (home.site.policies / "tv.yaml").write_text(of_root)
+    home.site.admin("POST", "/v1/reload")
+    home.site.admin("POST", "/v1/grants?endpoint=tv&name=d.shut.test&seconds=600")
+    (note,) = home.call("DELETE", "files", version=home.call("GET", "entries")["version"])["notes"]
+    assert "/tv.yaml stays" in note
+    assert home.site.admin("GET", "/v1/grants") == []
 
 
 def test_the_search_finds_who_asked(home):

@@ -108,8 +108,8 @@ function confirmAuditMode(key, version) {
 
 function confirmDeletion(key, {version, "own-files": files}) {
   const remove = async () => {
-    await ask("DELETE", `/v1/endpoints/${key}/files`, {version});
-    tell(`${short(key)} is deleted.`);
+    const {notes} = await (await ask("DELETE", `/v1/endpoints/${key}/files`, {version})).json();
+    tell([`${short(key)} is deleted.`, ...notes].join("\n"));
     getLists().then(share, tell);
   };
   return openDialog({
