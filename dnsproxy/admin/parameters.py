@@ -128,6 +128,7 @@ class OfSeen(OfEndpoint):
 
 
 _Texts = Annotated[str, Field(max_length=4096)]
+_ShownEntry = Annotated[str | None, Field(description="that of the draft that was shown; another one fails")]
 
 
 class OfWhy(Parameters):
@@ -149,9 +150,7 @@ class OfDraft(Parameters):
 
     target: Annotated[str, Field(max_length=2048, description="a name or an address, with a port or without")]
     endpoint: _Client
-    entry: Annotated[str | None, Field(description="that of the draft that was shown; another one fails")] = (
-        None
-    )
+    entry: _ShownEntry = None
     advised: Annotated[
         Literal["true", "false"],
         Field(description="only the entry that /v1/why proposes, and as a label for a labelled container"),
@@ -223,9 +222,7 @@ class OfClient(Parameters):
     name: Annotated[
         str, PlainValidator(_device), WithJsonSchema({"type": "string", "pattern": _DEVICE})
     ] | None = None  # fmt: skip
-    entry: Annotated[str | None, Field(description="that of the draft that was shown; another one fails")] = (
-        None
-    )
+    entry: _ShownEntry = None
 
 
 class OfAdded(Parameters):

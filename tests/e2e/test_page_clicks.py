@@ -12,7 +12,7 @@ from helpers.engine.tls_hello import hello
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.browser import chromium, log_in
 from helpers.router.home import connects, document
-from helpers.router.sites import ENDPOINTS, POLICY, open_connection, site
+from helpers.router.sites import ENDPOINTS, POLICY, mac_of, open_connection, site
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 
@@ -256,6 +256,35 @@ def test_a_refusal_comes_back_after_its_grant_and_a_grant_becomes_a_rule(board):
     assert board.reaches("www.open.test", 8883)
 
 
+def test_a_grant_for_a_refused_datagram_becomes_a_rule_for_udp(board):
+    board.start()
+    board.ask("www.open.test")
+    board.open()
+    board.site.client.run("dig", f"@{WWW}", "-p", "123", "+tries=1", "+time=1", "a.test", check=False)
+    board.button("refused", "www.open.test:123", "Allow").tap()
+    board.button("grants", "www.open.test", "Make a rule").tap()
+    board.act_and_close("Save")
+    assert board.saved("saved") == ["www.open.test:123/UDP"]
+
+
+def test_enter_saves_nothing_that_has_changed_since_it_was_shown(board):
+    board.start(policy(app="guests", mode="audit", allow=[]), GUESTS)
+    board.ask("www.shut.test")
+    page = board.open()
+    board.button("clients", "kitchen", "Make an endpoint").tap()
+    page.locator("#document").filter(has_text=mac_of(board.site.client)).wait_for()
+    # Another device has got the address, as far as the router can tell.
+    neighbour = "ip", "neigh", "replace", "10.1.0.5", "dev", "client", "lladdr"
+    board.site.router.run(*neighbour, "02:00:00:00:00:99")
+    try:
+        wait_for(lambda: ":99" in board.site.admin("GET", "/v1/clients/draft?address=10.1.0.5")["text"], "it")
+        page.locator("#name").press("Enter")
+        page.locator("#failure:not(:empty), #notice:not(:empty)").wait_for()
+    finally:
+        board.site.router.run("ip", "neigh", "del", "10.1.0.5", "dev", "client")
+    assert not list(board.site.policies.glob("device_*"))
+
+
 @pytest.mark.deep
 def test_a_refusal_comes_back_when_its_grant_runs_out(board):
     board.start()
@@ -291,7 +320,7 @@ def test_a_device_keeps_the_denials_of_its_network_and_returns_to_it(board):
     assert not board.reaches("www.shut.test")
     page = board.open()
     board.button("clients", "kitchen", "Make an endpoint").tap()
-    board.act("Save")
+    page.locator("#name").press("Enter")
     page.locator("#lead").filter(has_text="lifts the restrictions of default/guests for").wait_for()
     assert not board.reaches("www.shut.test")
     board.act_and_close("Stop restricting it")
@@ -353,8 +382,9 @@ def test_a_review_opens_a_private_address(board, audit):
     if audit == "timed":
         board.button("endpoints", "client", "client").tap()
         board.act_and_close("Audit 30 min")
-    board.ask("nas.shut.test")
+    board.ask("nas.shut.test", "`odd`.shut.test")
     board.button("audited", "client", "Review").tap()
+    page.locator("#notes").get_by_text(r"\`odd\`.shut.test").wait_for()
     page.get_by_text("port 443 is a guess").wait_for()
     board.enforce()
     assert board.saved("reviewed") == [{"name": "nas.shut.test", "ports": [443], "cidrs": [PRIVATE]}]

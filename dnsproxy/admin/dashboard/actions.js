@@ -116,8 +116,11 @@ function showGrants(grants) {
 }
 
 async function draftGrant(number) {
-  const grant = shownGrants.get(number);
-  await draftFor({endpoint: grant["endpoint-id"], target: grantName({...grant, name: `${grant.name}.`})}, newTurn());
+  const isWanted = newTurn(), grant = shownGrants.get(number), endpoint = grant["endpoint-id"], name = `${grant.name}.`;
+  // A grant opens a port for TCP and UDP, and a rule for one of them. The refusal that the grant has settled tells which.
+  const settled = grant.port && !grant.check ? await get("/v1/seen", {endpoint, verdict: "denied", allowed: true}) : [];
+  const refusal = settled.find(each => each.port === grant.port && each.names.includes(name));
+  await draftFor({endpoint, target: refusal ? `${name}:${serviceOf(refusal)}` : grantName({...grant, name})}, isWanted);
 }
 
 // A name keeps its final dot, so that the daemon never takes it for an address or a URL.
@@ -222,10 +225,11 @@ async function draftClient(address) {
   await update();
 }
 
-// Enter may come before the draft for the last key, so it waits for the draft of what the field has now.
-async function submitField({key, target, repeat}) {
-  if (key !== "Enter" || repeat) return;
-  const drafted = target.oninput(), own = turn;
+// Enter saves the draft that is shown. If it comes before the draft for the last key, it waits for that one.
+async function submitField(event) {
+  if (event.key !== "Enter" || event.repeat) return;
+  event.preventDefault();  // Otherwise the same key would press the button that gets the focus next.
+  const drafted = $("act").hidden && event.target.oninput(), own = turn;
   await drafted;
   if (own === turn && !$("act").hidden) $("act").click();
 }

@@ -86,11 +86,10 @@ function fill(element, row) {
   if (row.tooltip !== undefined) element.title = row.tooltip;
 }
 
-// The daemon's sentences have commands and settings between backticks.
+// The daemon's sentences have commands and settings between backticks. One in a name has a backslash before it.
 function setProse(element, text) {
-  if (element.textContent === text.replaceAll("`", "")) return;
-  const parts = text.split("`").map((textContent, at) => at % 2 ? Object.assign(document.createElement("code"), {textContent}) : textContent);
-  element.replaceChildren(...parts);
+  const parts = text.split(/(?<!\\)`/), code = textContent => Object.assign(document.createElement("code"), {textContent});
+  if (element.textContent !== parts.join("")) element.replaceChildren(...parts.map((part, at) => at % 2 ? code(part) : part));
 }
 
 function onButtons(section, actions) {
