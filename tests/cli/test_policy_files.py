@@ -54,13 +54,14 @@ BROKEN_RECORD = "kind: Domain\nspec: {fqdn: [\n"
 
 
 @pytest.fixture
-def policy(tmp_path):
-    """The file to which all three writers add their entry."""
+def policy(request, tmp_path):
+    """The file to which the writer of the test adds its entry."""
     (tmp_path / "dnsproxy.yaml").write_text(SETTINGS)
     (tmp_path / "saved").mkdir()
     (tmp_path / "policies.d").mkdir()
     (tmp_path / "policies.d/ci.yaml").write_text(ENDPOINT)
-    path = tmp_path / "policies.d/learned_default_ci.yaml"
+    kind = "saved" if "[dashboard" in request.node.name else "learned"
+    path = tmp_path / f"policies.d/{kind}_default_ci.yaml"
     path.write_text(LEARNED)
     return path
 
