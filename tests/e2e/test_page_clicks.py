@@ -256,6 +256,7 @@ def test_a_refusal_comes_back_after_its_grant_and_a_grant_becomes_a_rule(board):
     assert board.reaches("www.open.test", 8883)
 
 
+@pytest.mark.deep
 def test_a_grant_for_a_refused_datagram_becomes_a_rule_for_udp(board):
     board.start()
     board.ask("www.open.test")
