@@ -321,6 +321,7 @@ def test_a_device_keeps_the_denials_of_its_network_and_returns_to_it(board):
     assert not board.reaches("www.shut.test")
     page = board.open()
     board.button("clients", "kitchen", "Make an endpoint").tap()
+    page.locator("#name").wait_for()  # A key press does not wait for the dialog.
     page.locator("#name").press("Enter")
     page.locator("#lead").filter(has_text="lifts the restrictions of default/guests for").wait_for()
     assert not board.reaches("www.shut.test")
