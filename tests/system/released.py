@@ -11,7 +11,7 @@ from system.box import run
 from system.cache import cached
 from system.image import project_image
 
-RELEASE = HERE / LAST_RELEASE, LAST_VERSION
+RELEASE = HERE / LAST_RELEASE
 TAG = LAST_VERSION
 
 
