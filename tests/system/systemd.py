@@ -240,6 +240,8 @@ class Server(Machine):
         box.sh(f"mkdir -p /var/lib/machine/{{docker,podman}}; cp {busybox_image()} {ROOT}/root/busybox.tar")
         # Debian 13 has Docker 26. The unit of Docker 28 has this line too.
         self.write("/etc/systemd/system/docker.service.d/order.conf", "[Unit]\nAfter=nss-lookup.target\n")
+        # Tests that share a machine can start Docker more often than the three times a minute of its unit.
+        self.write("/etc/systemd/system/docker.service.d/starts.conf", "[Unit]\nStartLimitIntervalSec=0\n")
         # The machine's control groups have no controllers, and it may not raise its limits.
         self.write(
             "/etc/containers/containers.conf",
