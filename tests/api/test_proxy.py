@@ -12,6 +12,7 @@ import dns.message
 import pytest
 from helpers.commands.program import free_port
 from helpers.patience import PATIENCE, soon
+from structlog.testing import capture_logs
 
 from dnsproxy import DnsproxyError, DocumentError, Endpoint, Policies, serve
 from dnsproxy._api import events as api_events
@@ -242,10 +243,11 @@ def test_the_program_keeps_its_output_its_signals_and_its_service_manager(settin
             systemd.recv(100)
 
 
-async def test_a_removed_setting_in_a_mapping_is_ignored_with_a_note(settings, caplog):
-    async with serve(settings | {"defaults": "0.12.0"}, endpoints=[JOB]) as proxy:
-        assert await allowed(proxy) == ["one"]
-    assert "defaults: this setting no longer has any effect" in caplog.text
+async def test_a_removed_setting_in_a_mapping_is_ignored_with_a_note(settings):
+    with capture_logs() as logs:
+        async with serve(settings | {"defaults": "0.12.0"}, endpoints=[JOB]) as proxy:
+            assert await allowed(proxy) == ["one"]
+    assert "defaults: this setting no longer has any effect" in logs[0]["note"]
 
 
 async def test_a_query_log_that_cannot_be_opened_is_an_error(settings):

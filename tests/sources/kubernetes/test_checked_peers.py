@@ -4,6 +4,7 @@ from helpers.pods.cluster_world import CLIENT, World
 
 from dnsproxy.rules import checks
 from dnsproxy.rules.compiled import Destination, Flow
+from dnsproxy.rules.fields import Check
 from dnsproxy.sources.kubernetes.policies import Policies
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
@@ -19,7 +20,7 @@ def passing(world, target, behind, *shown):
     policy, flow = world.force.policy, Flow(original, final)
 
     def passes(name):
-        judgement = checks.judge(policy, CLIENT, flow, checks.Check.TLS, names.from_text(name), lambda *_: ())
+        judgement = checks.judge(policy, CLIENT, flow, Check.TLS, names.from_text(name), lambda *_: ())
         return judgement.outcome is checks.Outcome.ALLOWED
 
     return list(filter(passes, shown))
