@@ -1083,8 +1083,9 @@ def test_long_jobs_on_many_elements_work_in_steps():
         plan.departed({"default/ci": [Gone(name, each, "idle") for each in many]}, {}),
         plan.wanted({}),
     ]
-    assert [len(list(job)) for job in jobs] == [3, 3, 3]
-    assert len(list(plan.review(plan.kernel.elements(), 1000))) == 4
+    # `departed` also looks for each address in each shared set.
+    assert [len(list(job)) for job in jobs] == [3, 3 * (1 + len(plan.shared_sets())), 3]
+    assert len(list(plan.review(plan.kernel.elements(), 1000))) == 3
     assert len(list(plan.additions(plan.places, 1000))) == 4
 
 

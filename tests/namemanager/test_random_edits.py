@@ -14,12 +14,14 @@ from typing import NamedTuple
 import pytest
 from helpers.engine.chains import Router
 from helpers.engine.fakes import FakeSets, until
+from helpers.engine.folder import Folder
 from helpers.engine.keys import key_of
 from helpers.router.home import document
 from helpers.variants import exhaustive_after
 
 from dnsproxy.errors import FirewallError
 from dnsproxy.namemanager import plan, reconciler
+from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual
@@ -259,3 +261,26 @@ async def test_the_sets_end_as_a_full_computation_says(seed, has_firewall, monke
                 assert await world.edit_during_take_over() == []
             assert world.cut == []
         assert len(world.answers) == world.asked
+
+
+class SharingWorld(World):
+    """Endpoints share a set, and an edit leaves those alone whose files are the same."""
+
+    def __init__(self, seed, *, has_firewall):
+        self.folder = Folder()
+        super().__init__(seed, has_firewall=has_firewall)
+        self.has_shared_set = True
+
+    def rules(self, documents):
+        endpoints, policy = self.folder.load({who: each.documents(who) for who, each in self.current.items()})
+        return InForce(policy, endpoints)
+
+
+@pytest.mark.parametrize("seed", exhaustive_after(1, range(4)))
+async def test_so_does_a_shared_set_when_only_some_endpoints_change(seed, monkeypatch):
+    monkeypatch.setattr(plan, "STEP", 4)
+    async with SharingWorld(seed, has_firewall=True).running() as world:
+        for _ in range(ROUNDS):
+            await world.play_round()
+            assert world.present() == opened(world.current, world.pairs())
+            assert world.cut == []

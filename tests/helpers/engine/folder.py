@@ -1,0 +1,18 @@
+"""Policy files that are loaded as a reload does it."""
+
+from dnsproxy.rules.loading import load
+from dnsproxy.rules.parsing import FileParser
+from dnsproxy.util.yamlparse import Budget
+
+
+class Folder:
+    """A file with the same text keeps its endpoints and statements, so these count as unchanged."""
+
+    def __init__(self):
+        self._parsed = {}
+
+    def load(self, texts):
+        parser = FileParser(self._parsed)
+        parser.parse(texts.items(), Budget())
+        self._parsed = parser.files
+        return load(texts.items(), parsed=self._parsed)
