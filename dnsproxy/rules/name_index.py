@@ -39,7 +39,7 @@ class NameIndex:
         self.ids: dict[Pattern, int] = {}  # of the written patterns, in the order of the documents
         self._dns_rules: dict[str, dict[DnsRules, Rule]] = {}
         self._grants: dict[str, dict[Statement, list[Grant]]] = {}
-        self._lists: dict[Listed, int] = {}  # each with the number of written patterns before it
+        self.lists: dict[Listed, int] = {}  # each with the number of written patterns before it
         self._listed_dns_rules: list[tuple[DnsRules, ListEntry[Rule]]] = []
         self._listed_grants: list[tuple[Statement, ListEntry[Grant]]] = []
         self._order: dict[DnsRules | Statement, int] = {}
@@ -55,7 +55,7 @@ class NameIndex:
     def _add_dns_rules(self, dns: DnsRules) -> None:
         for part in grouped(dns.names):
             if isinstance(part, ListEntry):
-                self._lists.setdefault(part.listed, len(self.ids))
+                self.lists.setdefault(part.listed, len(self.ids))
                 self._listed_dns_rules.append((dns, part))
                 continue
             pattern, rule = part
@@ -66,7 +66,7 @@ class NameIndex:
     def _add_grants(self, statement: Statement) -> None:
         for part in grouped(statement.grants):
             if isinstance(part, ListEntry):
-                self._lists.setdefault(part.listed, len(self.ids))
+                self.lists.setdefault(part.listed, len(self.ids))
                 self._listed_grants.append((statement, part))
                 continue
             pattern, grant = part
@@ -76,25 +76,29 @@ class NameIndex:
     def match(self, name: bytes) -> PatternMatches:
         """Return the patterns that match a wire name, in the order in which the documents first have them."""
         ids = self._match_written(name)
-        if not self._lists:
+        if not self.lists:
             return tuple([PatternMatch(self._texts[number]) for number in ids])
         # Put the matches of each list between the written patterns, where the list's entry stands.
         texts, waiting = [], list(ids)
-        for listed, written_before in self._lists.items():
+        for listed, written_before in self.lists.items():
             while waiting and waiting[0] < written_before:
                 texts.append(self._texts[waiting.pop(0)])
             texts += (listed.pattern(number).text for number in listed.matching(name))
         texts += map(self._texts.__getitem__, waiting)
         # Another entry may have the same pattern as a list whose `except` has this name. The text alone would
         # then find the rules of that list too.
-        excepting = tuple([listed for listed in self._lists if listed.excepted and listed.excepts(name)])
+        excepting = tuple([listed for listed in self.lists if listed.excepted and listed.excepts(name)])
         return tuple([PatternMatch(text, excepting) for text in dict.fromkeys(texts)])
+
+    def written_matches(self, name: bytes) -> list[str]:
+        """Return the texts of the patterns that match a wire name, without those of lists."""
+        return [self._texts[number] for number in self._match_written(name)]
 
     def has(self, pattern: Pattern) -> bool:
         """Tell whether this very pattern is here."""
         if pattern in self.ids:
             return True
-        return any(any(map(listed.is_in_effect, listed.with_text(pattern.text))) for listed in self._lists)
+        return any(any(map(listed.is_in_effect, listed.with_text(pattern.text))) for listed in self.lists)
 
     def dns_rules(self, match: PatternMatch) -> dict[DnsRules, Rule]:
         """Return the first entry with a pattern in each list of DNS rules. Do not change the result."""
