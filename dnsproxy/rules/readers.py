@@ -31,6 +31,7 @@ def statements(
     notes: list[Problem] = []
     found: list[Statement] = []
     for source in objects:
+        first = len(found)
         if isinstance(source.model, EgressPolicy):
             statement = native_statement(source, source.model, lists)
             if source.model.metadata.check_names:
@@ -38,4 +39,7 @@ def statements(
             found.append(statement)
         elif isinstance(source.model, CiliumNetworkPolicy):
             found += CiliumReader(source, notes, server_names=server_names).statements(source.model)
+        for number, statement in enumerate(found[first:]):
+            list_texts = lists.texts.values() if lists else ()
+            statement.origin = hash((repr(source.document.value), number, server_names, *list_texts))
     return found, notes + (lists.notes if lists else [])

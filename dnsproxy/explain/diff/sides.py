@@ -69,14 +69,30 @@ class EndpointRules:
         """Judge a query to a server, whose answer leads through the CNAME `targets`."""
         if self.endpoint is None:
             return _STRANGER
-        if server not in self._views:
-            self._views[server] = destination(self.force, self.endpoint, server, "UDP").view
-        view = self._views[server]
+        view = self._view(self.endpoint, server)
         if view.denied_names:  # A `deny` for one of the CNAME targets refuses the whole answer.
             for verdict in map(view.verdict, targets):
                 if verdict.by_deny and not verdict.audited:
                     return verdict
         return view.verdict(name)
+
+    def _view(self, endpoint: Endpoint, server: bytes) -> View:
+        if server not in self._views:
+            self._views[server] = destination(self.force, endpoint, server, "UDP").view
+        return self._views[server]
+
+    def terms(self, servers: Iterable[bytes]) -> object:
+        """Return a value that both sides share only if they judge all queries to some servers alike."""
+        endpoint, table = self.endpoint, self.force.endpoints
+        # Which rules count at another server, and who is this host, can depend on other endpoints.
+        if endpoint is None or table.host.is_wide:
+            return self
+        if any(self._view(endpoint, server) is not self._view(endpoint, b"") for server in servers):
+            return self
+        statements = [statement.origin or statement for statement in self.selection.statements]
+        _, timed_grants = self.force.policy.terms(endpoint)
+        host = table.host.claims, [self.force.is_local(address) for address in table.host_addresses]
+        return endpoint.key, statements, timed_grants, self.selection.requested_audit, self.is_filtered, host
 
     def follows_cnames(self, verdict: Verdict) -> bool:
         """Tell whether the client may ask for the CNAME targets of a name."""
