@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 import yaml
 from helpers.commands.admin_world import CI, POLICY, World
+from helpers.counting import calls_of
 
 from dnsproxy import config
 from dnsproxy.admin import drafts
@@ -20,7 +21,7 @@ from dnsproxy.doctor.settings import checked_files
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
 from dnsproxy.explain.diagnosis.causes import read_target
 from dnsproxy.explain.entries import saving
-from dnsproxy.rules import containers, documents
+from dnsproxy.rules import containers, documents, parsing
 
 SETTINGS = """
 listen: ["10.1.0.1:53"]
@@ -150,6 +151,13 @@ def test_a_reload_that_takes_too_long_tells_whether_the_entry_was_saved(
     code, _, err = run(*next(iter(WRITERS.values())))
     is_saved = slow_reload == 2
     assert (code, policy.read_text() != LEARNED, "nothing was saved" not in err) == (4, is_saved, is_saved)
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+def test_a_command_parses_each_unchanged_file_once(run, monkeypatch, writer):
+    calls = calls_of(monkeypatch, parsing, "_split")
+    assert run(*WRITERS[writer])[0] == 0
+    assert [parsed.text for parsed, _ in calls].count(ENDPOINT) == 1
 
 
 def test_a_link_stays_a_link(add_entry, policy, tmp_path):
