@@ -200,6 +200,17 @@ async def test_a_single_run_pauses_between_two_records_and_not_before_the_first(
     assert first - started < TURN <= second - first
 
 
+async def test_a_single_run_pauses_only_after_a_request():
+    world = World()
+    async with world.running(domain("a"), domain("b"), domain("c")):
+        await minutes(1)
+    await kill(world.start(domain("new"), domain("a"), domain("b"), domain("c")))  # before it has begun
+    started = world.now()
+    await world.sync.once()
+    assert len(world.times("new.example.de")) == len(world.times("c.example.de")) == 1
+    assert TURN <= world.now() - started < 3 * TURN  # The searches take time too.
+
+
 # --- restarts
 
 
