@@ -32,6 +32,7 @@ PARTS = {  # the name of the script and of its section -> its arguments
     "aged": (),
     "aged_changes": (),
     "policy_diff": (),
+    "width": (),
     "dashboard": (),
     "flood": (),
     "reload": (),
