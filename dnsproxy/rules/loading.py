@@ -64,7 +64,7 @@ def _without_superseded_sets(policy: Policy, host: Endpoint) -> dict[Statement, 
     for statement in empty:
         is_superseded = has_user_set(in_use) and statement.sets and in_use.isdisjoint(statement.sets)
         if is_superseded and policy.selected_by(statement) == [host]:
-            replacements[statement] = replace(statement, sets=(), origin=0)
+            replacements[statement] = replace(statement, sets=())
     return replacements
 
 

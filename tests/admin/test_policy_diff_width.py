@@ -16,6 +16,7 @@ from dnsproxy.explain.diff.comparison import Comparison
 from dnsproxy.explain.diff.sides import EndpointRules
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.grants import AUDIT
+from dnsproxy.sources.switched_off import Unrestricted
 
 NAMES = "a.test", "b.test", "www.a.test"
 ADDRESSES = "20.0.0.1", "20.0.0.2", "172.16.0.1", "172.16.0.2", "192.168.0.1", "2a00::1"
@@ -101,3 +102,10 @@ async def test_only_the_edited_team_is_judged_and_its_devices_share_the_work(mon
     small = await work(1, 2)
     assert await work(10, 2) == small
     assert (await work(1, 10))[1:] == small[1:]
+
+
+def test_a_changed_copy_of_a_statement_does_not_pass_for_its_document():
+    files, lists = documents([{"spec": {"allow": ["a.test"]}, "lines": []}])
+    endpoints, policy = load(files.items(), read_list=lambda _, path: lists[path])
+    _, unrestricted = Unrestricted(admits_strangers=False).rules(endpoints, policy)
+    assert unrestricted.statements[0].origin != policy.statements[0].origin
