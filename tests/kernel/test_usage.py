@@ -1,6 +1,7 @@
 """The kernel's notes of connections to learned addresses, under real traffic."""
 
 import asyncio
+import re
 import socket
 
 import pytest
@@ -157,6 +158,25 @@ def test_nft_loads_the_rules_as_they_are_shown(router):
     router.namespace.run("nft", f"add element inet dnsproxy ep.default.tenant.addr4 {{ {WWW} }}")
     assert router.reaches(WWW)
     assert list(router.namespace.call(lambda: asyncio.run(ages(WWW)))) == [WWW]
+
+
+def test_the_kernel_passes_no_set_of_an_endpoint_on_its_way_to_the_notes(router):
+    async def start():
+        sets = NftSets()
+        firewall = NftFirewall(sets, TABLE)
+        try:
+            await firewall.claim()
+            # The daemon fills the sets of its endpoints before it loads the first chains.
+            await sets.ensure([endpoint_set(TABLE, "default/tenant", 4, ports=False)])
+            rules = force(router.tenant, restricted=["tenant"])
+            await firewall.enforce(ruleset.wanted(rules, Settings(inside=("client",))))
+        finally:
+            await sets.close()
+
+    router.namespace.call(lambda: asyncio.run(start()))
+    # nft lists the sets in the order in which the kernel searches them.
+    listed = re.findall(r"set (ep\.|dnsproxy/used)", router.namespace.run("nft", "list", "ruleset").stdout)
+    assert listed[:3] == ["dnsproxy/used", "dnsproxy/used", "ep."]
 
 
 def test_a_full_set_refuses_nothing(router, monkeypatch):
