@@ -287,7 +287,7 @@ def main() -> None:
             "growth",
             "peak MB",
             "longest wait, ms",
-            "code",
+            "exit code or HTTP status",
         ]
         rows = {label: cells(label, of_sizes) for label, of_sizes in costs.items()}
         print(*table(header, list(rows.values())), sep="\n", file=sys.stderr)
