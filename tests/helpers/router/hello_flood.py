@@ -30,7 +30,7 @@ _numbers = count()
 
 
 @contextmanager
-def flooded_site():
+def flooded_site(patch=""):
     with site() as place:
         place.nsd({"open.test": f"* A {SERVER}"})
         start_nginx(place.world, place.directory / "nginx")
@@ -40,7 +40,7 @@ def flooded_site():
         place.client.run("ip", "route", "add", "local", NETWORK, "dev", "lo")
         place.router.route(NETWORK, CLIENT)
         place.world.popen(*AS_SCRIPT, "sink")
-        place.start()
+        place.start(patch=patch)
         await_queues(place)
         for machine in place.client, place.other:
             dig(machine, GOOD)
