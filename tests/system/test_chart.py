@@ -363,8 +363,11 @@ def test_an_undone_template_has_its_own_settings_until_the_configmap_is_replaced
     wait_for_agents(cluster)
 
     # After a boot, the node has no rules, and the agent's volumes are mounted anew.
-    cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1")
-    cluster.nodes["n1"].sh("nft delete table inet dnsproxy")
+    cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1", "--wait=false")
+    # The table can be deleted only between two agents, and the next one may start before kubectl has noticed.
+    cluster.nodes["n1"].sh(
+        "timeout 60 sh -c 'until nft delete table inet dnsproxy 2>&-; do sleep 0.02; done'"
+    )
     wait_for_agents(cluster)
     expect(cluster, *RESTRICTED)
 
