@@ -11,8 +11,20 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 REPORT: Final = f"limit rate 10/second burst 100 packets log group {LOG_GROUP}"
+# A connection that a set has admitted gets this conntrack label. Its later packets pass through all rules
+# again, so it ends when its name is denied. Other connections, such as an SSH login, are never judged again.
+_LABEL: Final = 53
+SET_LABEL: Final = f"ct label set {_LABEL}"
+OPEN_CONNECTIONS: Final = (
+    f"ct state established ct label != {_LABEL} accept",
+    "ct state related accept",
+    "ct direction reply accept",  # The server of a labelled connection may be a restricted client too.
+)
+# After `flush ruleset`, the sets are empty for a moment. A dropped packet is sent again; a reset is final.
+JUST_LOADED: Final = "set just_loaded { type inet_proto; timeout 20s; elements = { tcp, udp }; }"
+_AWAIT_REFILL: Final = f"ct label {_LABEL} meta l4proto @just_loaded drop"
 # Without the reset, a program of this host would notice the refusal only after a second.
-REFUSAL: Final = REPORT, "meta l4proto tcp reject with tcp reset", "reject"
+REFUSAL: Final = _AWAIT_REFILL, REPORT, "meta l4proto tcp reject with tcp reset", "reject"
 _IS_QUERY: Final = "meta l4proto { tcp, udp } th dport 53"
 REDIRECT: Final = f"{_IS_QUERY} redirect"
 KEEPS_DNS: Final = "DNS keeps working, whatever rewrites resolv.conf"
@@ -58,9 +70,9 @@ def for_table(sets: Sequence[UserSet], mark: int, *, has_zones: bool = True) -> 
     declarations, admitted = [], []
     for each in sets:
         declarations.append(f"{each.declaration}   # dnsproxy fills it")
-        admitted.append(
-            f"{_MATCH[each.version]} daddr @{each.name} accept   # the addresses of allowed names"
-        )
+        in_set = f"{_MATCH[each.version]} daddr @{each.name}"
+        admitted.append(f"{in_set} {SET_LABEL} accept   # the addresses of allowed names")
+    declarations.append(f"{JUST_LOADED}   # for the rules that you add later")
     chains = [f"{redirecting_chain(sets[0].family, mark)}   # {KEEPS_DNS}"]
     if has_zones:
         chains.append(f"{zone_chain(mark)}   # {KEEPS_APART}")
@@ -79,7 +91,6 @@ def end_of_output(family: str) -> list[str]:
     """Return the last rules of a chain that restricts this host, as docs/sets.md has them."""
     dhcp = ", ".join(f"{source} . {target}" for source, target in upkeep.DHCP_PORTS)
     admitted = [
-        "ct state established,related",
         # The kernel takes a connection for new if it is older than the rules, such as an SSH session.
         "ct state new tcp flags & (syn | ack) == ack",
         f"udp sport . udp dport {{ {dhcp} }}",
@@ -88,7 +99,13 @@ def end_of_output(family: str) -> list[str]:
         admitted += [f"icmpv6 type {{ {', '.join(each)} }}" for each in (upkeep.DISCOVERY, upkeep.LISTENERS)]
     if family != "ip6":
         admitted.append(str(upkeep.IGMP))
-    return [*(f"{match} accept" for match in admitted), *REFUSAL]
+    return [*OPEN_CONNECTIONS, *(f"{match} accept" for match in admitted), *REFUSAL]
+
+
+def without_labels(rules: str) -> str:
+    """Return a text of rules for a kernel without conntrack labels. Open connections then go on."""
+    rules = rules.replace(_AWAIT_REFILL, f"# {_AWAIT_REFILL}")
+    return rules.replace(f" {SET_LABEL}", "").replace(f" ct label != {_LABEL}", "")
 
 
 def redirecting_chain(family: str, mark: int) -> str:

@@ -275,7 +275,7 @@ def _base_chain(family: str, row: Data) -> BaseChain:
 
 def _seen_at(hook: str, packet: Packet, marked: Packet) -> Packet:
     """Return a packet as the chains of a hook see it. `marked` is the packet after the previous chain."""
-    seen = packet._replace(mark=marked.mark, connection_mark=marked.connection_mark)
+    seen = packet._replace(mark=marked.mark, connection_mark=marked.connection_mark, labels=marked.labels)
     if hook in ("prerouting", "input"):
         return seen._replace(outgoing=NO_INTERFACE)
     if seen.mark != packet.mark and hook != "output":  # Policy routing may choose another way for this mark.

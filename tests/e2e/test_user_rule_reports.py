@@ -161,7 +161,7 @@ def test_learn_still_lists_a_destination_after_the_rules_have_refused_it(host):
 
 @also_beside_router
 def test_why_explains_a_refusal_by_the_users_rules(host, inside):
-    start(host, ENFORCED, RULES.replace("@allowed4 accept", "@allowed4 tcp dport 443 accept"), inside)
+    start(host, ENFORCED, RULES.replace("@allowed4", "@allowed4 tcp dport 443"), inside)
     host.await_refusal_log()
     assert not reaches(host.router, BARE, 7)
     await_record(host, BARE)

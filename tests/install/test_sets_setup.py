@@ -280,7 +280,7 @@ def sets_in_use(root):
 def test_own_sets_get_lines_instead_of_a_file_and_a_unit(run, tmp_path):
     for command in WITH_OWN_SETS, "sets":
         said = run(command)
-        assert "ip daddr @allowed4 accept" in said
+        assert "ip daddr @allowed4 ct label set 53 accept" in said
         assert "dnsproxy-rules" not in said
         assert not any(b"allowlist" in content for content in contents(tmp_path).values())
         assert sets_in_use(tmp_path) == (OWN_SETS, OWN_SETS)
@@ -345,7 +345,7 @@ def test_the_file_of_rules_has_the_lines_that_an_own_table_gets():
     of_chain = []
     for chain in redirect, zone:
         of_chain += chain.partition("{ ")[2].partition("; }")[0].split("; ")
-    for line in *declarations, *of_chain, *rules, rule_lines.REPORT:
+    for line in *declarations, *of_chain, *rules, *rule_lines.OPEN_CONNECTIONS, *rule_lines.REFUSAL[:2]:
         assert line.partition("   #")[0] in template
 
 
@@ -376,12 +376,13 @@ def test_the_drop_in_of_0_7_0_gets_the_zone_and_the_file_of_rules_stays(run, tmp
 
 
 @pytest.mark.parametrize("command", ["sets", WITH_OWN_SETS])
-@pytest.mark.parametrize(("error", "has_zone"), [("not supported", False), ("not permitted", True)])
-def test_a_kernel_without_zones_gets_no_rule_for_them(run, tmp_path, monkeypatch, command, error, has_zone):
+@pytest.mark.parametrize(("error", "is_taken"), [("not supported", False), ("not permitted", True)])
+def test_a_kernel_without_zones_and_labels_gets_neither(run, tmp_path, monkeypatch, command, error, is_taken):
     refusal = SimpleNamespace(stdout="", stderr=f"Error: Could not process rule: Operation {error}")
     monkeypatch.setattr(sets_setup, "_run_nft", lambda *_: refusal)
     texts = [run(command), *(path.read_text() for path in tmp_path.rglob("*") if path.is_file())]
-    assert ("zone set" in re.sub("#.*", "", "\n".join(texts))) == has_zone
+    rules = re.sub("#.*", "", "\n".join(texts))
+    assert ("zone set" in rules, "ct label" in rules) == (is_taken, is_taken)
 
 
 def test_one_set_cannot_take_both_ip_versions(run, tmp_path):

@@ -122,7 +122,8 @@ def test_many_destinations_bring_a_thousand_reports_and_then_a_hundred_a_second(
 
 def in_output_chain(lines, family="inet"):
     rules = "\n".join(['oifname "lo" accept', *lines])
-    return f"table {family} mine {{ chain output {{ type filter hook output priority 0\n{rules}\n}}; }}\n"
+    chain = f"chain output {{ type filter hook output priority 0\n{rules}\n}}"
+    return f"table {family} mine {{ {rule_lines.JUST_LOADED}; {chain}; }}\n"
 
 
 RESTRICTING = {

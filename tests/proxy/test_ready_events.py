@@ -29,6 +29,7 @@ from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.linux import hosts_file
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.plan import STEP
+from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.observe.use_record import RESOLUTION
 from dnsproxy.proxy.servers import Channel
 from dnsproxy.wire import addresses, names
@@ -259,13 +260,18 @@ async def test_a_new_dname_ends_a_reply_whose_query_now_counts_for_the_old_name_
         assert not world.is_ready()
 
 
+async def no_connections(_owner):
+    raise OSError("this test has no kernel")
+
+
 @pytest.mark.virtual
 async def test_a_followed_name_that_loses_its_address_ends_the_reply():
     followed = {"name": NAME, "set": "4#inet#mine#web", "follow": True}
     async with World(documents(followed)).writing() as world:
         await world.make_ready()
         world.manager.pause_deletions()  # The reply must end even if the elements stay.
-        follower = Follower(world.exchange, world.plan, world.manager, world.clock)
+        tracker = Tracker(no_connections, world.caches, lambda: None)
+        follower = Follower(world.exchange, world.plan, world.manager, tracker, world.clock)
         list(world.exchange.answers.forget(lambda _: True))
         async with background(follower.run()):
             await until(lambda: world.forwarded)

@@ -187,7 +187,7 @@ def test_an_address_without_a_lookup_is_opened_by_the_line_that_why_prints(shop)
     assert shop.reaches("nas") == ["refused"]
     said = shop.dnsproxy("why", f"{OTHER4}:80")
     rule = re.search(rf"ip daddr {OTHER4} .*?accept", said)[0]
-    shop.edit("dnsproxy/rules.nft", "ip daddr @allowed4 accept", f"ip daddr @allowed4 accept; {rule}")
+    shop.edit("dnsproxy/rules.nft", "ip daddr @allowed4", f"{rule}; ip daddr @allowed4")
     shop.sh(f"docker compose stop; {COMPOSE_UP}")
     assert shop.reaches("nas", "example.org") == ["ok", "denied"]
 

@@ -121,7 +121,7 @@ def live_the_first_day(host):
     assert_alerts(host)
     host.step("4. List the names")
     host.save_policy("names", block(RESTRICT, "yaml"))
-    host.sh(f"sed -i '/ip daddr @allowed4 accept/a {MY_RULE}' /etc/dnsproxy-rules.nft")
+    host.sh(f"sed -i '/ip daddr @allowed4 /a {MY_RULE}' /etc/dnsproxy-rules.nft")
     host.step("5. Load your rules")
     ask_admin(host, f"POST /v1/policy/draft?endpoint=host&target={LATER}")
     assert LATER in host.sh("cat /var/lib/dnsproxy/saved.d/*")
