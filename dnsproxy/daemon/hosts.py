@@ -29,7 +29,7 @@ CHECK_PERIOD: Final = 60.0  # seconds between two looks for leases that are half
 
 
 class HostsNames:
-    """Follows the file while the firewall judges programs of this host."""
+    """Follows the file while our firewall judges programs of this host, or their policies fill sets."""
 
     def __init__(self, plan: Plan, manager: NameManager) -> None:
         self._plan = plan
@@ -58,7 +58,8 @@ class HostsNames:
         """Call this after each change of the rules, before anything awaits. The manager then writes both."""
         plan, former = self._plan, self._places
         endpoints = plan.force.endpoints.host, *plan.force.endpoints.local
-        self._places = {each.key: plan.places[each.key] for each in endpoints if plan.governs(each)}
+        readers = (each for each in endpoints if plan.governs(each) or plan.policy.selection(each).sets)
+        self._places = {each.key: plan.places[each.key] for each in readers}
         if self._places and not self._is_needed.is_set():
             self._table = hosts_file.read_table()
             self._is_needed.set()

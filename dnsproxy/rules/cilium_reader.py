@@ -18,6 +18,7 @@ from dnsproxy.rules.native_reader import PolicyReader, dns_rules
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.rules.peers import ANYONE, ENTITIES, NOBODY, UNKNOWN, Access, Peers, Rule
 from dnsproxy.rules.ports import port_set
+from dnsproxy.rules.private_addresses import default_cidrs
 from dnsproxy.rules.statements import NAMESPACE_LABEL, DnsRules, Statement
 from dnsproxy.wire.addresses import DNS_PORT
 
@@ -173,7 +174,8 @@ class CiliumReader(PolicyReader):
         ports = _ports_of_fqdns(rule)
         if rule.to_fqdns and (ports is None or ports):
             for pattern, source in self.listed((*path, "toFQDNs"), rule.to_fqdns):
-                statement.grants.append((pattern, Grant(source, ports, statement.sets, cidrs=())))
+                grant = Grant(source, ports, statement.sets, default_cidrs(pattern))
+                statement.grants.append((pattern, grant))
 
         # The steps above have left out the ports with `serverNames: [example.com]`.
         for place, entry in enumerate(rule.to_ports or ()):
@@ -201,7 +203,8 @@ class CiliumReader(PolicyReader):
         if rule.to_fqdns is not None:
             opened = port_set(tuple(each for each in ranges if each.last - each.first < MAX_RANGE))
             for pattern, source in self.listed((*path, "toFQDNs"), rule.to_fqdns) if opened else ():
-                grant = Grant(source, opened, statement.sets, (), check=Check.TLS, server_names=patterns)
+                cidrs = default_cidrs(pattern)
+                grant = Grant(source, opened, statement.sets, cidrs, check=Check.TLS, server_names=patterns)
                 statement.grants.append((pattern, grant))
             return
 

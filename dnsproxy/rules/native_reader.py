@@ -16,6 +16,7 @@ from dnsproxy.rules.listed import entries_of, has_list
 from dnsproxy.rules.lists import Lists, path_of
 from dnsproxy.rules.peers import ANYONE, Access, Peers, Rule
 from dnsproxy.rules.ports import port_set
+from dnsproxy.rules.private_addresses import default_cidrs
 from dnsproxy.rules.statements import DnsRules, Statement
 from dnsproxy.util.yamldoc import path_text
 
@@ -137,7 +138,8 @@ def _allow_ports(
     elif allow.names is not None:
         ports = None if ranges is None else port_set(ranges)
         sets = tuple(dict.fromkeys(statement.sets + allow.sets)) if allow.sets else statement.sets
-        grant = Grant(rule, ports, sets, tuple(allow.cidrs or ()), check=check, follow=allow.follow)
+        cidrs = default_cidrs(allow.names) if allow.cidrs is None else tuple(allow.cidrs)
+        grant = Grant(rule, ports, sets, cidrs, check=check, follow=allow.follow)
         statement.grants.append((allow.names, grant))
 
 

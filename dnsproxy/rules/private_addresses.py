@@ -2,12 +2,34 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, Final
 
+from dnsproxy.rules.listed import ListPattern
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
+    from dnsproxy.rules.pattern import Pattern
     from dnsproxy.wire.addresses import Network
+
+_LOCAL_ZONES: Final = (".home.arpa.", ".internal.", ".lan.")
+# Where a machine of a local network can be. That includes 2000::/3, because the public prefix of an inside
+# interface counts as private. Loopback and link-local addresses are left out on purpose.
+LOCAL_NETWORKS: Final = tuple(
+    ip_network(text)
+    for text in (
+        "10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.0.2.0/24", "192.168.0.0/16", "198.18.0.0/15",
+        "198.51.100.0/24", "203.0.113.0/24", "2000::/3", "fc00::/7",
+    )
+)  # fmt: skip
+
+
+def default_cidrs(pattern: Pattern) -> tuple[Network, ...]:
+    """Return the `cidrs` of an entry without that key: none, unless no stranger can own its names."""
+    if isinstance(pattern, ListPattern):  # A list may come from a stranger.
+        return ()
+    is_single_label = pattern.text.count(".") == 1 and "*" not in pattern.text  # as in `db.`
+    return LOCAL_NETWORKS if is_single_label or pattern.text.endswith(_LOCAL_ZONES) else ()
 
 
 def name_may_open(

@@ -14,6 +14,7 @@ MAX_NAME = 255  # octets on the wire, RFC 1035 section 2.3.4
 MAX_LABEL = 63
 
 ROOT = b"\x00"
+LOCALHOST = b"\x09localhost\x00"
 # The last labels of names that only a local network has: RFC 6761, RFC 6762 appendix G, ICANN's `internal`.
 _LOCAL_ENDS = frozenset(
     (b"localhost", b"local", b"internal", b"intranet", b"private", b"corp", b"home", b"lan", b"test")

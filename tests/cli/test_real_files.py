@@ -93,7 +93,7 @@ def site(tmp_path, dnsproxy):
         (cilium(API, "{toCIDR: [192.0.2.0/24], toPorts: [{ports: [{port: '0', protocol: GRE}]}]}"), ""),
         (cilium(API, "{toCIDR: [192.0.2.0/24], toPorts: [{ports: [{protocol: ESP}]}]}"), ""),
         (cilium(API, "toFQDNs: [{matchName: db.shop.svc.cluster.local}]"), "`policy.private`"),
-        (POLICY + "  - nas.home.arpa\n", "`policy.private`"),
+        (POLICY + "  - nas.local\n", "`policy.private`"),
         (cilium(API, "toFQDNs: [{matchPattern: 192.168.1.*}]"), "opens nothing"),
         (cilium("&web " + API.replace("api", "a"), "{<<: *web, toFQDNs: [matchName: api.example.com]}"), ""),
         (native("&web {name: a.test, ports: [443]}", "{name: api.example.com, <<: [*web]}"), ""),
@@ -112,10 +112,10 @@ def test_accepted(site, text, note):
 
 def test_the_private_names_of_a_list_share_one_note(site):
     site.write("names.txt", "nas.lan\nwww.example.org\ntv.lan\nprinter.local\n")
-    site.write("app.yaml", POLICY + "  - {file: names.txt}\n  - router.lan\n")
+    site.write("app.yaml", POLICY + "  - {file: names.txt}\n  - router.local\n")
     said = " ".join(site.run("check").split())
     assert said.count("`policy.private`") == 2
-    assert "router.lan probably has a private address" in said
+    assert "router.local probably has a private address" in said
     assert "The same goes for 2 more names in this list" in said
 
 

@@ -174,20 +174,25 @@ def test_why_explains_a_refusal_by_the_users_rules(host, inside):
     assert "inet allowlist output refuses it on port 8443" in run(host, "why", "host")
 
 
-def test_a_name_from_etc_hosts_needs_a_rule_for_its_address(host):
+def test_a_name_from_etc_hosts_is_learned_and_fills_the_sets(host):
     (host.directory / "hosts").write_text(f"127.0.0.1 localhost\n{BARE} nas.example.com\n")
     host.router.run("mount", "--bind", str(host.directory / "hosts"), "/etc/hosts")
     start(host, AUDIT)
     look_up(host)
     assert reaches(host.router, BARE)
     await_record(host, BARE)
-    rule = f"ip daddr {BARE} tcp dport 443 accept"
-    assert f"{rule}   # nas.example.com in /etc/hosts" in run(host, "learn", "host", "--apply")
+    learned = run(host, "learn", "host", "--apply")
+    assert "nas.example.com" in learned
+    assert "ip daddr" not in learned
 
     load(host, RULES)
+    wait_for(lambda: reaches(host.router, BARE), "the address in the set")
     said = run(host, "why", "nas.example.com:443", "-e", "host")
-    assert rule in said
+    assert "ip daddr" not in said
     assert f"/etc/hosts has {BARE} for nas.example.com" in said
+
+    (host.directory / "hosts").write_text("127.0.0.1 localhost\n")
+    wait_for(lambda: "/etc/hosts" not in run(host, "why", BARE, "-e", "host"), "the change of the file")
 
 
 def test_another_program_keeps_the_log_group(host):

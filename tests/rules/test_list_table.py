@@ -83,6 +83,8 @@ class Twin:
             path, options = f"spec.{key}[{index}]", dict(entry)
             file, subdomains = options.pop("file", None), options.pop("subdomains", False)
             singles = [] if file else [(options, None)]
+            if file and key == "allow":  # A line of a list does not count as a local name.
+                options.setdefault("cidrs", [])
             seen = set()
             for number, line in enumerate(lists.get(file, ()), 1):
                 form, name, port, _ = line

@@ -9,14 +9,12 @@ from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.own_rules.accepting import accepting_rule
 from dnsproxy.proxy.records.senders import UNKNOWN, Sender, in_words
 from dnsproxy.util.text import printable
-from dnsproxy.wire import names
-from dnsproxy.wire.addresses import DNS_PORT, from_text
+from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.explain.learning.senders import Row
-    from dnsproxy.linux.hosts_file import HostsTable
 
 _LISTED: Final = 100
 _HEADING: Final = (
@@ -54,8 +52,8 @@ def is_bare(row: Row) -> bool:
     return row["type"] == "connection" and not (row["names"] or row.get("denied-by"))
 
 
-def warnings(rows: Sequence[Row], hosts: HostsTable) -> Iterator[str]:
-    """Yield a rule for each of some bare connections. A name in `hosts` causes no query."""
+def warnings(rows: Sequence[Row]) -> Iterator[str]:
+    """Yield a rule for each of some bare connections."""
     passed = [row for row in rows if row["verdict"] == "audited"]
     refused = [row for row in rows if row["verdict"] == "denied"]
     if servers := sorted({row["address"] for row in passed if row["port"] == DNS_PORT}):
@@ -63,13 +61,13 @@ def warnings(rows: Sequence[Row], hosts: HostsTable) -> Iterator[str]:
             f"Some queries went directly to {', '.join(servers[:_LISTED])}, so their names were not "
             "recorded. Such a server needs no rule once the queries come to the proxy."
         )
-    lines = [*_rules(_HEADING, passed, hosts), *_rules(_REFUSED_HEADING, refused, hosts)]
+    lines = [*_rules(_HEADING, passed), *_rules(_REFUSED_HEADING, refused)]
     if lines:
         yield from lines
         yield _RESTART
 
 
-def _rules(heading: str, rows: Sequence[Row], hosts: HostsTable) -> Iterator[str]:
+def _rules(heading: str, rows: Sequence[Row]) -> Iterator[str]:
     # A rule for another DNS server would open a way around the proxy.
     rows = [row for row in rows if row["port"] != DNS_PORT]
     if not rows:
@@ -80,14 +78,7 @@ def _rules(heading: str, rows: Sequence[Row], hosts: HostsTable) -> Iterator[str
         if port and "icmp-type" in row:  # Unlike an entry, a rule can admit other messages than a ping.
             port = port[0], row["icmp-type"]
         rule = accepting_rule(row["address"], port)
-        remark = printable(", ".join(_remarks(row, hosts)))
-        yield f"  {rule}   # {remark}" if remark else f"  {rule}"
+        senders = sorted(set(map(Sender.from_json, row.get("senders", ()))) - {UNKNOWN})
+        yield f"  {rule}   # by {printable(in_words(senders))}" if senders else f"  {rule}"
     if len(rows) > _LISTED:
         yield f"  These are the last {_LISTED} of {len(rows):,} destinations."
-
-
-def _remarks(row: Row, hosts: HostsTable) -> Iterator[str]:
-    if aliases := hosts.names.get(from_text(row["address"])):
-        yield f"{names.to_text(aliases[0]).removesuffix('.')} in /etc/hosts"
-    if senders := sorted(set(map(Sender.from_json, row.get("senders", ()))) - {UNKNOWN}):
-        yield f"by {in_words(senders)}"

@@ -11,7 +11,6 @@ from dnsproxy.explain.learning.learn import Observation
 from dnsproxy.explain.learning.learned import LearnedRules, learn_rules
 from dnsproxy.explain.learning.senders import SenderRemarks
 from dnsproxy.firewall.rule_lines import UserSet
-from dnsproxy.linux import hosts_file
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.private_addresses import name_may_open
 from dnsproxy.sources.inputs import governs
@@ -90,11 +89,10 @@ def learn_from_rows(
     )
 
     # Warn of the problems that no entry of a policy can solve.
-    hosts = hosts_file.read_table() if bare and endpoint.is_host else hosts_file.HostsTable()
     # The daemon itself creates the sets in its own table, so only those of the user can be missing.
     user_sets = [text for text in learned.sets if has_user_set([text])]
     unfilled = _about_failing_sets(user_sets, failing_sets()) if user_sets else ()
-    if unsettled := [*unfilled, *watch.gaps, *bare_addresses.warnings(bare, hosts)]:
+    if unsettled := [*unfilled, *watch.gaps, *bare_addresses.warnings(bare)]:
         learned = replace(learned, warnings=[*learned.warnings, *unsettled], complete=False)
     if private := _private_in_audit(rows, learned, settings):
         warning = f"The audit kept these private addresses closed, and the new entries open them: {private}"
