@@ -123,6 +123,7 @@ spec:
         app.kubernetes.io/component: agent
       annotations:
         checksum/settings: 93f81148e1e265eb4605fd4801b2393aa840414b081b3c27daf472eaa5a0aa38
+        kubectl.kubernetes.io/default-container: agent
     spec:
       serviceAccountName: dnsproxy-agent
       hostNetwork: true
@@ -143,12 +144,19 @@ spec:
           sources:
           - configMap: {name: dnsproxy-agent}
       - {name: cni, hostPath: {path: "/var/lib/cni", type: DirectoryOrCreate}}
+      - {name: networks, hostPath: {path: "/etc"}}
+      - {name: plugins, hostPath: {path: "/opt"}}
+      - {name: gate, hostPath: {path: /run/dnsproxy-gate, type: DirectoryOrCreate}}
+      # The plugin is a shell script, so it is installed only if this folder has a shell.
+      - {name: shell, hostPath: {path: /bin}}
+      - {name: report, emptyDir: {medium: Memory}}
       containers:
       - name: agent
         args: [run, --take-over, --linger]
         env:
         - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
         - {name: DNSPROXY_DAEMON_SET, value: kube-system/dnsproxy-agent}
+        - {name: DNSPROXY_CNI_GATE, value: "true"}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - name: DNSPROXY_POD_SETTINGS
           value: |-
@@ -176,6 +184,7 @@ spec:
         - {name: run, mountPath: /run/dnsproxy}
         - {name: state, mountPath: /var/lib/dnsproxy}
         - {name: cni, mountPath: /var/lib/cni, readOnly: true}
+        - {name: report, mountPath: /run/dnsproxy-report}
         resources: {"requests":{"cpu":"100m","memory":"128Mi"}}
         startupProbe:
           # During an upgrade, the old pod answers on the node's port. This socket appears when the new one has taken over.
@@ -193,6 +202,31 @@ spec:
           periodSeconds: 30
           timeoutSeconds: 30
           failureThreshold: 10
+      # A separate container, so that the process that reads queries cannot change programs on the node.
+      - name: gate
+        args: [chart, gate, "/etc/cni/net.d", "/opt/cni/bin", "/var/lib/dnsproxy", $(NODE_NAME)]
+        env:
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        image: "localhost/dnsproxy:0.13.0"
+        imagePullPolicy: IfNotPresent
+        terminationMessagePolicy: FallbackToLogsOnError
+        securityContext:
+          # The directories on the node belong to root.
+          runAsUser: 0
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          seccompProfile: {type: RuntimeDefault}
+          capabilities: {drop: [ALL], add: []}
+        volumeMounts:
+        - {name: config, mountPath: /etc/dnsproxy-agent, readOnly: true}
+        - {name: run, mountPath: /run/dnsproxy}
+        - {name: state, mountPath: /var/lib/dnsproxy}
+        - {name: networks, mountPath: "/node/etc"}
+        - {name: plugins, mountPath: "/node/opt"}
+        - {name: gate, mountPath: /run/dnsproxy-gate}
+        - {name: shell, mountPath: /node/bin, readOnly: true}
+        - {name: report, mountPath: /run/dnsproxy-report, readOnly: true}
+        resources: {requests: {cpu: 5m, memory: 32Mi}}
 
 ---
 # Source: dnsproxy/templates/roles.yaml

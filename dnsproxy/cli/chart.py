@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import signal
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import click
 
-from dnsproxy.cli import options
 from dnsproxy.errors import DnsproxyError
+
+PATIENCE = 20.0  # seconds until a warning, because a new node gets its network plugin beside the agent
+WARNING_PERIOD = 1800.0  # seconds; the API server deletes an Event after an hour
 
 
 @click.group(hidden=True)
@@ -72,34 +75,52 @@ def taint(agents: str, key: str) -> None:
 
 @chart.command()
 @click.argument("networks", type=click.Path(path_type=Path))
+@click.argument("programs", type=click.Path(path_type=Path))
 @click.argument("state", type=click.Path(path_type=Path))
-@options.socket
-@options.config
-def gate(networks: Path, state: Path, socket: Path | None, config: Path) -> None:
-    """Keep the CNI plugin installed that holds pods back after a boot, and open it once the agent is ready.
+@click.argument("node")
+def gate(networks: Path, programs: Path, state: Path, node: str) -> None:
+    """Keep the CNI plugin installed that holds the pods of NODE back until the agent has loaded its rules.
 
-    NETWORKS and STATE are the node's names for its folder of CNI configurations and the agent's state.
+    The other arguments are the node's folders for CNI configurations, CNI plugins and the agent's state.
 
     \b
-      dnsproxy chart gate /etc/cni/net.d /var/lib/dnsproxy
+      dnsproxy chart gate /etc/cni/net.d /opt/cni/bin /var/lib/dnsproxy worker-1
     """
     import time
 
-    from dnsproxy.cli import client
-    from dnsproxy.kube.cni_gate import Gate
+    from dnsproxy.kube import cni_gate
 
+    folders = cni_gate.Gate(networks, programs, state)
+    report, next_warning = "", time.monotonic() + PATIENCE
     while True:
         try:
-            client.connect(socket, config).get("/readyz")
-            break
-        except DnsproxyError:
-            time.sleep(0.5)
-    node = Gate(Path("/etc/cni/net.d"), Path("/opt/cni/bin"), networks, state)
-    try:
-        node.open()
-        print("the agent is ready, so pods may start", flush=True)
-        while True:
-            node.follow_network()
-            time.sleep(1)
-    except OSError as error:
-        raise DnsproxyError(f"cannot install the CNI plugin: {error.filename}: {error.strerror}") from None
+            report = cni_gate.follow_agent(report)
+            if report:
+                folders.follow_network()
+            next_warning = time.monotonic() + PATIENCE
+        except (DnsproxyError, OSError, LookupError) as error:
+            # This process goes on, because its end would make the agent's pod unready.
+            folders.remove_copy()
+            if time.monotonic() >= next_warning:
+                next_warning = time.monotonic() + WARNING_PERIOD
+                _warn_of_node(node, f"Pods are not held after a boot of this node: {error}")
+        time.sleep(1)
+
+
+def _warn_of_node(node: str, message: str) -> None:
+    import asyncio
+
+    from dnsproxy.kube import credentials
+    from dnsproxy.kube.client import Client
+    from dnsproxy.kube.events import Recorder, Reference
+
+    async def send() -> None:
+        recorder = Recorder("dnsproxy", node)
+        # `kubectl describe node` finds the Events that have the node's name as their UID.
+        recorder.record(Reference("v1", "Node", "", node, node), "PodsNotHeld", message)
+        async with Client(credentials.find()) as client, asyncio.timeout(10):
+            await recorder.run(client)
+
+    print(message, flush=True)
+    with suppress(DnsproxyError, TimeoutError):  # The recorder runs until it is cancelled.
+        asyncio.run(send())

@@ -56,6 +56,8 @@ RELEASED_UNITS: Final = (
     "3eb63a52fc44883c215ce6a37015ea3134519680fbf21bf5d8c00b7ea8656cbc",  # 0.5.0, dnsproxy.service
     "102cb5b54f014a3c83aef063a22a8f8e41c80a88ce7dc96a8ab4c8175db36acd",  # 0.12.0, dnsproxy.service
     "183a1f65172cb286fa7c7df7b213c8696a0f910d9e3696967fd85720862cb3f9",  # 0.12.0, dnsproxy-fallback.service
+    "75de2ef6451ede3b2f93ebf16cd6b4f948cff28eb33280524d6d75f354965474",  # 0.12.0, dnsproxy-boot.service
+    "579f43153167aaadf7d190d962b26c286ff5383a3868c5a13bed93225450ffcd",  # 0.12.0, dnsproxy-gate@.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"

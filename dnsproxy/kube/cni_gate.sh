@@ -15,13 +15,13 @@ case $CNI_COMMAND in
     *) exit 0 ;;
 esac
 
-# The agent was removed from this node, or the option was turned off.
+# The agent was removed from this node, or no policy is enforced any more.
 [ -e "$wanted" ] || rm -f "$network"
 
 seconds=0
 while [ -e "$wanted" ] && [ ! -e "$opened" ]; do
     if [ $seconds -ge 5 ]; then
-        echo '{"cniVersion":"1.0.0","code":11,"msg":"the dnsproxy agent of this node has not been ready since the boot",'
+        echo '{"cniVersion":"1.0.0","code":11,"msg":"the dnsproxy agent of this node has not loaded its rules since the boot",'
         echo "\"details\":\"to start pods without restrictions, delete the file cni-gate in the agent's state directory\"}"
         exit 1
     fi

@@ -31,7 +31,7 @@ _MAX_UNIT_NAME: Final = 255
 _MAX_NAME: Final = 50  # leaves room for a number within the 63 characters of a label
 _SERVICE: Final = re.compile(r"[\w:.\\-]+(@[\w:.\\@-]*)?\.service", re.ASCII)
 _OTHER_TYPES: Final = ("socket", "timer", "path", "target", "slice", "scope", "mount", "automount", "swap")
-_OWN_UNITS: Final = re.compile(r"dnsproxy(-boot|-hold|-wait|-fallback|-resolv|-gate@.*)?\.service")
+_OWN_UNITS: Final = re.compile(r"dnsproxy(-boot|-hold|-wait|-fallback|-save|-resolv|-gate@.*)?\.service")
 
 
 class UnknownUserError(ValueError):

@@ -51,7 +51,6 @@ def assert_has_all_uses(root):
     text = (root / SETTINGS).read_text()
     assert "dnsproxy-dyndns" not in text
     assert text.count("After a change") == 1
-    assert "closed_at_boot: false" in text, "the manual changes these words with sed"
 
 
 @pytest.mark.parametrize("order", exhaustive_after(2, permutations(USES)), ids=lambda order: ",".join(order))

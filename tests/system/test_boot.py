@@ -150,10 +150,7 @@ def test_a_lost_state_and_an_unreachable_engine_free_nobody_and_leave_the_lan_it
 
 def test_unknown_containers_pass_at_boot_if_the_setting_says_so(site):
     site.stop_and_lose_state()
-    site.configure(
-        docker={"host": "unix:///run/missing.sock", "unknown": "allow"},
-        firewall={"inside": ["lan"], "closed_at_boot": True},
-    )
+    site.configure(docker={"host": "unix:///run/missing.sock", "unknown": "allow"})
     site.reboot()
     wait_for(lambda: site.packets("bad"), "a free container", 60)
     site.assert_lan_has_dns()
@@ -171,7 +168,7 @@ def test_a_first_start_without_the_engine_cuts_no_running_container_off(site):
 
 
 def test_docker_starts_while_the_daemon_keeps_failing_and_its_containers_can_stay_closed(site):
-    site.configure(listen=["127.0.0.53:53"], firewall={"closed_at_boot": True})  # systemd-resolved has it
+    site.configure(listen=["127.0.0.53:53"], firewall={})  # systemd-resolved has it
     site.reboot()
     assert "is already in use" in site.machine.journal()
     assert site.machine.succeeds("systemctl", "is-active", "docker")
@@ -222,7 +219,8 @@ def test_without_python_a_boot_is_closed_and_ssh_works(booted):
     request = f"curl -s --max-time 20 {BAD}"
     site.box.sh("ssh-keygen -q -t ed25519 -N '' -f /run/key")
     machine.write("/root/.ssh/authorized_keys", site.box.sh("cat /run/key.pub"))
-    machine.follow("boot.md", "Close the firewall at boot")
+    machine.sh("sed -i '/mode: audit/d' /etc/dnsproxy/policies.d/*.yaml; dnsproxy reload")
+    wait_for(lambda: machine.succeeds("test", "-e", "/var/lib/dnsproxy-boot/40-machines.nft"), "the rules")
     as_service = "nsenter", "-m", "-t", machine.show("MainPID"), "-S", machine.show("UID")
     assert machine.run(*as_service, "find", "/var/lib/dnsproxy-boot", "-writable").stdout == ""
     machine.sh(f"rm {SLOW_START}; mv /opt/dnsproxy/lib /opt/dnsproxy/old")

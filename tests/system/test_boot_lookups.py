@@ -165,7 +165,7 @@ def router(installed):
 
 
 def test_a_lookup_does_not_fail_while_the_firewall_is_closed(router):
-    router.power_on(closed_at_boot=True)
+    router.power_on()
     router.start_daemon()
     router.await_lookups("early", "impatient", "tv")
     assert router.reach_the_address() == [True, True]
@@ -178,10 +178,14 @@ def test_a_lookup_does_not_fail_while_the_firewall_is_closed(router):
 
 
 @pytest.mark.long
-def test_lookups_work_when_the_daemon_takes_too_long(router):
+def test_only_restricted_clients_wait_when_the_daemon_takes_too_long(router):
     router.power_on(delay=UNTIL_TOLD)
-    router.await_lookups("early", "tv")
+    router.await_lookups("laptop")
     assert router.show("SubState") == "start-pre"
+    assert router.reach_the_address() == [False, False]
+    router.start_daemon()
+    router.await_lookups("early", "tv")
+    assert router.reach_the_address() == [True, True]
 
 
 def test_the_daemon_sees_the_first_lookups(router):
@@ -198,7 +202,7 @@ def test_the_daemon_sees_the_first_lookups(router):
 
 def test_the_network_does_not_wait_for_a_daemon_that_has_failed(router):
     router.power_on(delay="false")
-    router.await_lookups("early", "tv")
+    router.await_lookups("laptop")
     assert router.show("ExecMainStatus", "dnsproxy-wait") == "0", "124 would be its timeout"
 
 
@@ -229,7 +233,7 @@ def test_the_programs_that_bring_up_the_network_are_restricted_too(router):
 @pytest.mark.long
 def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
     router.install_units_of("59c5214")
-    router.power_on(closed_at_boot=True, delay=UNTIL_TOLD)
+    router.power_on(delay=UNTIL_TOLD)
     assert router.show("ActiveState", "dnsproxy-boot") == "active"
     # These units start the network first, so a lookup may fail until the daemon runs.
     router.start_daemon()
@@ -239,7 +243,7 @@ def test_the_units_of_0_4_0_still_boot_and_init_updates_them(router):
     assert "ENFORCING" in router.init("host")
 
     router.power_off()
-    router.power_on(closed_at_boot=True)
+    router.power_on()
     router.start_daemon()
     router.await_lookups("early", "impatient", "tv")
     assert router.reach_the_address() == [True, True]

@@ -315,13 +315,17 @@ def test_kubectl_shows_what_became_of_a_policy(cluster):
 
 
 def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
-    for node in cluster.nodes.values():  # the runtime's folder belongs to the host, so each node gets a copy
-        node.sh("mkdir -p /opt/cni; cp -aT /usr/lib/cni /opt/cni/bin; mount --bind /opt/cni/bin /usr/lib/cni")
-    restrict(cluster, "--set=agent.closedAtBoot=true,agent.taintNodes=true")
+    # The runtime of n2 has its plugins in another folder. That folder belongs to the host, so n1 gets a copy.
     node = cluster.nodes["n1"]
+    node.sh("mkdir -p /opt/cni; cp -aT /usr/lib/cni /opt/cni/bin; mount --bind /opt/cni/bin /usr/lib/cni")
+    node.sh("rm -f /etc/containerd/config.toml")  # It is not the one in use, and names that other folder.
+    restrict(cluster, "--set=agent.taintNodes=true")
     has_gate = "test", "-e", "/etc/cni/net.d/00-z-dnsproxy.conflist"
     wait_for(lambda: node.succeeds(*has_gate), "the gate")
     wait_for(lambda: not taints(cluster, "n1") and not taints(cluster, "n2"), "nodes without taints")
+    warning = wait_for(lambda: events(cluster, "n2").get(("Warning", "PodsNotHeld")), "an Event")
+    assert "agent.cniBinDirectory" in warning
+    assert not cluster.nodes["n2"].succeeds(*has_gate)
 
     # A boot empties /run and the firewall, and the network plugin writes its file again. The agent is late,
     # because its image is missing.
@@ -336,7 +340,8 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     cluster.apply(pod("placed", None, "client", nodeSelector={"kubernetes.io/hostname": "n1"}))
     wait_for(lambda: "untolerated taint" in str(events(cluster, "placed")), "the scheduler's refusal")
     wait_for(
-        lambda: "has not been ready since the boot" in str(events(cluster, "early")), "the gate's refusal"
+        lambda: "has not loaded its rules since the boot" in str(events(cluster, "early")),
+        "the gate's refusal",
     )
     assert cluster.get("pod", "early")["status"]["phase"] == "Pending"
     assert not taints(cluster, "n2")
@@ -347,11 +352,27 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     cluster.wait_until_ready("pod/placed")
     assert not taints(cluster, "n1")
 
+    # An agent without an upstream server never gets ready, but it has loaded its rules.
+    helm(cluster, "--set=agent.settings.upstream.servers={192.168.50.99}")
+    cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1")
+    node.sh("rm /run/dnsproxy-gate/opened")
+    cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1")
+    cluster.apply(pod("offline", "n1", "free"))
+    cluster.wait_until_ready("pod/offline")
+    assert node.succeeds(*has_gate)
+
+    # Without an enforced policy, no pod waits.
     restrict(cluster)
+    cluster.kubectl("delete", "egp,cnp", "--all", "--all-namespaces")
+    wait_for(lambda: not node.succeeds(*has_gate), "the gate to go")
+    cluster.apply(ONE_SITE)
+    wait_for(lambda: node.succeeds(*has_gate), "the gate")
+
+    restrict(cluster, "--set=agent.closedAtBoot=false")
     cluster.apply(pod("late", "n1", "free"))
     cluster.wait_until_ready("pod/late")
     assert not node.succeeds(*has_gate)
-    cluster.kubectl("delete", "pods", "early", "placed", "late", "--wait=false")
+    cluster.kubectl("delete", "pods", "early", "placed", "offline", "late", "--wait=false")
 
 
 def test_an_undone_template_has_its_own_settings_until_the_configmap_is_replaced(cluster):

@@ -131,7 +131,7 @@ def test_the_roles_of_a_namespace_get_rights_unless_the_option_is_false(cluster,
 def test_the_probes_use_the_metrics_port_unless_the_values_move_what_they_need(server, values, kind):
     documents = yaml.safe_load_all(server.helm("template", CHART, f"--set={values}"))
     (agents,) = (document for document in documents if document["kind"] == "DaemonSet")
-    (container,) = agents["spec"]["template"]["spec"]["containers"]
+    container, _gate = agents["spec"]["template"]["spec"]["containers"]
     for probe in (container["readinessProbe"], container["livenessProbe"]):
         assert kind in probe
         assert kind == "exec" or probe[kind]["port"] == 9400

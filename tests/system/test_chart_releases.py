@@ -50,6 +50,7 @@ def test_each_value_keeps_its_default(tmp_path):
     # The first value is ignored, and the null of the second one means true.
     del released["agent.defaults"]
     released["aggregateRoles"] = True
+    released["agent.closedAtBoot"] = True  # The changelog has this one.
     assert {key: today.get(key) for key in released} == released
 
 
@@ -117,5 +118,5 @@ def test_the_default_cpu_request_is_at_most_the_limit(resources, expected, tmp_p
     values = tmp_path / "values.yaml"
     values.write_text(f"agent: {{resources: {resources}}}")
     (agents,) = (each for each in rendered(CHART, "--values", values) if each["kind"] == "DaemonSet")
-    (container,) = agents["spec"]["template"]["spec"]["containers"]
+    container, _gate = agents["spec"]["template"]["spec"]["containers"]
     assert container["resources"].get("requests", {}).get("cpu") == expected

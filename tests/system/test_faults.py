@@ -61,8 +61,7 @@ def router(box):
     machine.network("lan", f"Address={ROUTER}/24", "IPMasquerade=ipv4")
     machine.write(
         SETTINGS,
-        f"listen: [{ROUTER}, {LATE}]\nupstream: {{servers: [{SERVER}]}}\n"
-        "firewall: {inside: [lan], closed_at_boot: true}\n",
+        f"listen: [{ROUTER}, {LATE}]\nupstream: {{servers: [{SERVER}]}}\nfirewall: {{inside: [lan]}}\n",
     )
     machine.write("/etc/dnsproxy/policies.d/tv.yaml", POLICY)
     machine.write("/opt/bug/sitecustomize.py", FATAL_NAME)

@@ -185,9 +185,9 @@ def test_with_a_typing_error_the_router_boots_closed_and_the_service_stays_down(
         assert "removed" in home.sh("dnsproxy firewall off")
         assert home.reaches("tv", NAMES[ADS])
         # The units of 0.3.0 run this command at boot.
-        assert "closed for lan" in home.sh("dnsproxy firewall close", code=3)
+        assert "closed for all clients" in home.sh("dnsproxy firewall close", code=3)
         assert not home.reaches("tv", NAMES[ADS])
-        home.sh("nft delete table inet dnsproxy; rm /var/lib/dnsproxy/boot.json")
+        home.sh("dnsproxy firewall off; rm /var/lib/dnsproxy/boot.json")
         home.sh("dnsproxy firewall close", code=3)
         assert not home.reaches("tv", NAMES[ADS]), "also if the interfaces are unknown"
     home.sh("systemctl start dnsproxy")

@@ -119,7 +119,7 @@ def test_install_enforce_upgrade_and_purge(box, kind):
     host.assert_restricted()
 
     # The rules that close a boot are loaded without the program.
-    host.sh(f"sed -i 's/closed_at_boot: false/closed_at_boot: true/' {SETTINGS}; dnsproxy firewall save")
+    assert "a boot is closed" in host.sh("dnsproxy firewall save")
     host.sh(f"echo 'typo: [' >>{SETTINGS}; {APT} remove {NAME}")
     host.assert_free()
     assert host.show("MainPID", "worker") == worker, "neither the upgrade nor the removal has stopped it"

@@ -116,7 +116,7 @@ def test_a_running_daemon_opens_all_despite_a_typo(site):
     assert site.show("ActiveState") == "inactive"
     site.take_steps(stopped)
     site.sh("dnsproxy init host; dnsproxy init docker; dnsproxy init router --inside lan")
-    site.sh(f"sed -i 's/closed_at_boot: false/closed_at_boot: true/' {SETTINGS}; ufw allow to any port 53")
+    site.sh("ufw allow to any port 53")
     site.sh(f"rm {POLICIES}/audit-router.yaml")  # so that devices without an endpoint are blocked
     site.init("unit nginx")
     site.write(f"{POLICIES}/mine.yaml", RESTRICTIONS)

@@ -38,9 +38,9 @@ agent:
   # Directories on the node: for the agent's state, and the container runtime's CNI cache.
   stateDirectory: /var/lib/dnsproxy
   cniDirectory: /var/lib/cni
-  # After a node boots, keep its pods from starting until the agent is ready. This installs a CNI
-  # plugin in the two directories below.
-  closedAtBoot: false
+  # After a node boots, keep its pods from starting until the agent has loaded its rules. While a
+  # policy is enforced, this installs a CNI plugin in the two directories below.
+  closedAtBoot: true
   cniConfigDirectory: /etc/cni/net.d
   cniBinDirectory: /opt/cni/bin
   # Give nodes a NoSchedule taint with the key below while their agent is not ready.

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dnsproxy.config import Config
-from dnsproxy.daemon.closing import switch
+from dnsproxy.daemon.closing import boot, switch
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall import closed
 from dnsproxy.linux import cgroups, rtnetlink, subuid
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.firewall.elements import TableId
+    from dnsproxy.firewall.ruleset import Firewall
     from dnsproxy.rules.endpoints import Endpoint
 
 
@@ -35,12 +36,14 @@ def without_daemon(key: str, number: int, settings: Path) -> str:
     """Close an endpoint's slice, unless the files show that nothing is refused to it. Return the outcome."""
     if switch.is_off():
         return f"{key} is left open, because all restrictions are switched off"
-    config, must_close = Config(), True
+    config, must_close, opened = Config(), True, closed.NOTHING
     try:
         config = inputs.settings(settings)
         loaded = load_documents(config)
     except DocumentError as error:
-        outcome = f"{key} is closed until the daemon restricts it; the files have an error: {error}"
+        must_close = not boot.was_left_open(key)
+        verdict = "is closed until the daemon restricts it" if must_close else "stays open as before"
+        outcome = f"{key} {verdict}; the files have an error: {error}"
     else:
         endpoint = loaded.endpoints.claims.get(key)
         if loaded.missing:
@@ -50,15 +53,17 @@ def without_daemon(key: str, number: int, settings: Path) -> str:
         elif not closed.is_enforced(loaded.policy, endpoint):
             must_close, outcome = False, f"{key} is left open, because no policy is enforced for it"
         else:
+            opened = loaded.policy.connections(endpoint)
             outcome = f"{key} is closed until the daemon restricts it"
-    asyncio.run(_set_closed(config.sets.table, key, number, must_close=must_close))
+    firewall = closed.for_slice(config.sets.table, slice_path(key), number, opened)
+    asyncio.run(_set_closed(firewall, must_close=must_close))
     return outcome
 
 
 def open_slice(table: TableId, key: str) -> None:
     """Open an endpoint's slice, if its gate has closed it."""
     if number := cgroups.number(slice_path(key)):
-        asyncio.run(_set_closed(table, key, number, must_close=False))
+        asyncio.run(_set_closed(closed.for_slice(table, slice_path(key), number), must_close=False))
 
 
 def open_users(table: TableId, endpoints: Sequence[Endpoint]) -> None:
@@ -74,8 +79,17 @@ def open_users(table: TableId, endpoints: Sequence[Endpoint]) -> None:
     asyncio.run(run())
 
 
-async def _set_closed(table: TableId, key: str, number: int, *, must_close: bool) -> None:
-    firewall = closed.for_slice(table, slice_path(key), number)
+def close_machines(firewall: Firewall) -> None:
+    """Load the firewall for devices and this host, or remove it if it has no chains."""
+    asyncio.run(_set_closed(firewall, must_close=bool(firewall.chains)))
+
+
+async def open_machines(sets: NftSets, table: TableId) -> bool:
+    """Open the devices and this host, and tell whether a boot had closed them."""
+    return await _kept(sets, closed.gate_table(table, closed.MACHINES)).remove()
+
+
+async def _set_closed(firewall: Firewall, *, must_close: bool) -> None:
     sets = NftSets()
     try:
         kept = _kept(sets, firewall.table)
@@ -110,7 +124,7 @@ async def release(sets: NftSets, table: TableId, governed: Sequence[Endpoint], *
 
 async def _release_users(sets: NftSets, table: TableId, governed: Sequence[Endpoint]) -> None:
     kept = _kept(sets, closed.gate_table(table, closed.USERS))
-    blocked = [_user_ids(values) for values in await kept.compared_values("dnsproxy/output") if values]
+    blocked = [_user_ids(values) for values in await kept.compared_values(closed.OUTPUT) if values]
     uids = [uid for endpoint in governed for uid in endpoint.uids]
     subordinates = await asyncio.to_thread(subuid.ranges_of, uids)
     released = [*(range(uid, uid + 1) for uid in uids), *subordinates]
@@ -122,7 +136,7 @@ async def _release_users(sets: NftSets, table: TableId, governed: Sequence[Endpo
     if not remaining:
         await kept.remove()
     elif remaining != blocked:
-        await kept.enforce(closed.for_users(table, remaining))
+        await kept.enforce(closed.for_users(table, dict.fromkeys(remaining, closed.NOTHING)))
 
 
 def _user_ids(compared: Sequence[bytes]) -> range:

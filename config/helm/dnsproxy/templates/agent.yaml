@@ -80,13 +80,17 @@ spec:
       {{- include "dnsproxy.settingsVolume" (print .Release.Name "-agent") | nindent 6 }}
       - {name: cni, hostPath: {path: {{ quote .Values.agent.cniDirectory }}, type: DirectoryOrCreate}}
       {{- $networks := .Values.agent.cniConfigDirectory | default "/etc/cni/net.d" }}
+      {{- $plugins := .Values.agent.cniBinDirectory | default "/opt/cni/bin" }}
+      {{- /* The default folders may be missing on a read-only disk, so their parents are mounted. */}}
+      {{- $networksMount := ternary "/etc" $networks (eq $networks "/etc/cni/net.d") }}
+      {{- $pluginsMount := ternary "/opt" $plugins (eq $plugins "/opt/cni/bin") }}
       {{- if .Values.agent.closedAtBoot }}
-      - {name: networks, hostPath: {path: {{ quote $networks }}, type: Directory}}
-      - name: plugins
-        hostPath: {path: {{ .Values.agent.cniBinDirectory | default "/opt/cni/bin" | quote }}, type: Directory}
+      - {name: networks, hostPath: {path: {{ quote $networksMount }}}}
+      - {name: plugins, hostPath: {path: {{ quote $pluginsMount }}}}
       - {name: gate, hostPath: {path: /run/dnsproxy-gate, type: DirectoryOrCreate}}
-      # The plugin is a shell script. On a node without a shell, this pod must not start and install it.
-      - {name: shell, hostPath: {path: /bin/sh, type: File}}
+      # The plugin is a shell script, so it is installed only if this folder has a shell.
+      - {name: shell, hostPath: {path: /bin}}
+      - {name: report, emptyDir: {medium: Memory}}
       {{- end }}
       containers:
       - name: agent
@@ -101,27 +105,24 @@ spec:
         {{- include "dnsproxy.settingsVariable" $settings | nindent 8 }}
         {{- include "dnsproxy.nodeContainer" (list . "NET_ADMIN" "NET_BIND_SERVICE") | nindent 8 }}
         - {name: cni, mountPath: /var/lib/cni, readOnly: true}
+        {{- if .Values.agent.closedAtBoot }}
+        - {name: report, mountPath: /run/dnsproxy-report}
+        {{- end }}
         resources: {{ include "dnsproxy.agentResources" . }}
         {{- include "dnsproxy.agentProbes" . | nindent 8 }}
       {{- if .Values.agent.closedAtBoot }}
       # A separate container, so that the process that reads queries cannot change programs on the node.
       - name: gate
-        args: [chart, gate, {{ quote $networks }}, {{ quote .Values.agent.stateDirectory }}]
+        args: [chart, gate, {{ quote $networks }}, {{ quote $plugins }}, {{ quote .Values.agent.stateDirectory }}, $(NODE_NAME)]
         env:
-        - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
-        {{- include "dnsproxy.settingsVariable" $settings | nindent 8 }}
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         {{- include "dnsproxy.nodeContainer" (list .) | nindent 8 }}
-        - {name: networks, mountPath: /etc/cni/net.d}
-        - {name: plugins, mountPath: /opt/cni/bin}
+        - {name: networks, mountPath: {{ print "/node" $networksMount | quote }}}
+        - {name: plugins, mountPath: {{ print "/node" $pluginsMount | quote }}}
         - {name: gate, mountPath: /run/dnsproxy-gate}
-        - {name: shell, mountPath: /run/node-shell, readOnly: true}
+        - {name: shell, mountPath: /node/bin, readOnly: true}
+        - {name: report, mountPath: /run/dnsproxy-report, readOnly: true}
         resources: {requests: {cpu: 5m, memory: 32Mi}}
-        # The gate stays open until the next boot. It waits for the agent, however long that takes.
-        startupProbe:
-          exec: {command: [test, -e, /run/dnsproxy-gate/opened, -a, -e, /var/lib/dnsproxy/cni-gate]}
-          periodSeconds: 5
-          timeoutSeconds: 10
-          failureThreshold: 100000
       {{- end }}
 {{- with .Values.agent.metricsPort }}
 ---

@@ -1,0 +1,150 @@
+"""A router and restricted host whose daemon does not start, as `init` has set it up. The tests share it."""
+
+import pytest
+from system.box import Box, wait_for
+from system.systemd import DNSPROXY, Machine
+
+DNS, BY_NAME, BY_ADDRESS, FORBIDDEN = "93.184.215.53", "93.184.216.1", "93.184.216.2", "93.184.216.3"
+DEVICES = {"tv": "192.168.1.20", "laptop": "192.168.1.21"}  # The laptop is only audited.
+SETTINGS, POLICIES = "/etc/dnsproxy/dnsproxy.yaml", "/etc/dnsproxy/policies.d"
+RULES = "/var/lib/dnsproxy-boot"
+TV = """
+apiVersion: dnsproxy/v1
+kind: Endpoint
+metadata: {name: tv, labels: {restricted: "yes"}}
+spec: {addresses: [192.168.1.20]}
+"""
+POLICY = f"""
+apiVersion: dnsproxy/v1
+kind: EgressPolicy
+metadata: {{name: NAME}}
+spec: {{endpointSelector: {{matchLabels: {{LABEL}}}}, allow: ["good.example:80", "{BY_ADDRESS}:80"MORE]}}
+"""
+# The rules for so many addresses are too long for an argument of nft.
+MANY = "".join(f", 11.{number // 100}.{number % 100 * 2}.1" for number in range(11_000))
+WORKER = f"[Service]\nType=oneshot\nExecStart=timeout 5 bash -c ': </dev/tcp/{FORBIDDEN}/80'\n"
+
+
+class Router(Machine):
+    def __init__(self, box):
+        super().__init__(box, ("wan", "lan"), self._plug_in)
+        box.sh("ip route add local 93.184.216.0/24 dev lo; ip link add switch up type bridge")
+        for name, address in DEVICES.items():
+            box.sh(f"""
+                ip netns add {name}; ip link add to-{name} up master switch type veth peer eth0 netns {name}
+                ip -n {name} link set eth0 up; ip -n {name} address add {address}/24 dev eth0
+                ip -n {name} route add default via 192.168.1.1
+            """)
+        box.start("web", "busybox", "httpd", "-f", "-h", "/run")
+        zone = "--local=/#/", f"--host-record=good.example,{BY_NAME},300"
+        box.start("dns", "dnsmasq", "-kRh", "--pid-file", "--conf-file=/dev/null", *zone)
+        self.network("wan", "Address=93.184.215.2/24", f"Gateway={DNS}", f"DNS={DNS}")
+        self.network("lan", "Address=192.168.1.1/24", "IPForward=yes")
+        self.write("/etc/systemd/system/worker.service", WORKER)
+        self.offline("ln", "-s", DNSPROXY, "/usr/local/bin")
+        self.offline("useradd", "resolver")
+        self.offline("useradd", "alice")
+        self.boot()
+
+    def _plug_in(self):
+        self._box.sh(f"""
+            ip link set lan up master switch; ip link set wan up; ip address add {DNS}/24 dev wan
+            ip route add 192.168.1.0/24 via 93.184.215.2
+            for name in {" ".join(DEVICES)}; do ip -n $name neighbour flush all; done
+        """)
+
+    def reboot(self):
+        super().reboot()
+        self.run("/lib/systemd/systemd-networkd-wait-online", "--timeout=30")
+        assert self.show("ActiveState", "dnsproxy-boot") != "failed", self.journal("dnsproxy-boot")
+
+    def connects(self, client, address, port=80):
+        """The client is a device, or a user of this machine."""
+        connect = "timeout", "2", "bash", "-c", f": </dev/tcp/{address}/{port}"
+        if client in DEVICES:
+            return self._box.succeeds("ip", "netns", "exec", client, *connect)
+        return self.program(f"--uid={client}", *connect).returncode == 0
+
+    def free_clients(self):
+        return [client for client in ("root", "alice", *DEVICES) if self.connects(client, FORBIDDEN)]
+
+    def assert_closed(self):
+        assert self.show("ActiveState") != "active"
+        assert self.free_clients() == ["alice", "laptop"]
+        for client in "root", "tv":
+            assert [self.connects(client, each) for each in (BY_ADDRESS, BY_NAME)] == [True, False]
+            assert not self.connects(client, DNS, 53)
+        assert self.connects("laptop", DNS, 53)
+        assert self.connects("resolver", DNS, 53)
+        assert not self.connects("resolver", FORBIDDEN)
+        self.sh("systemctl start worker")  # It is only audited.
+
+
+@pytest.fixture(scope="module")
+def router(tmp_path_factory):
+    with Box(tmp_path_factory.mktemp("failed-boot") / "box") as box:
+        router = Router(box)
+        router.sh("dnsproxy init router --inside lan; dnsproxy init host")
+        router.sh(f"sed -i 's/^  host: true/&\\n  resolver_users: [resolver]/' {SETTINGS}")
+        router.init("user alice")
+        router.init("unit worker")
+        assert router.free_clients() == ["root", "alice", "tv", "laptop"]
+
+        # Nobody restarts the daemon or saves the rules after these edits.
+        router.write(f"{POLICIES}/tv.yaml", TV)
+        for name, label, more in ("tv", 'restricted: "yes"', MANY), ("host", '"reserved:host": ""', ""):
+            policy = POLICY.replace("NAME", f"only-{name}").replace("LABEL", label).replace("MORE", more)
+            router.write(f"{POLICIES}/only-{name}.yaml", policy)
+        wait_for(lambda: router.free_clients() == ["alice", "laptop"], "the restrictions", 30)
+        wait_for(lambda: router.succeeds("test", "-e", f"{RULES}/services.rule"), "the saved rules", 30)
+        wait_for(lambda: router.show("ActiveState", "dnsproxy-save") == "inactive", "the last edit", 30)
+        yield router
+
+
+def test_with_broken_settings_only_enforced_clients_are_closed_until_the_daemon_runs(router):
+    router.sh(f"echo 'typo: [' >>{SETTINGS}")
+    router.reboot()
+    router.assert_closed()
+
+    router.sh(f"sed -i /^typo/d {SETTINGS}; systemctl start dnsproxy")
+    assert router.connects("root", "good.example")
+    assert "machines" not in router.sh("nft list tables")
+    assert router.free_clients() == ["alice", "laptop"]
+
+
+def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
+    router.sh("mv /opt/dnsproxy/lib /opt/dnsproxy/old")
+    router.reboot()
+    router.assert_closed()
+
+    router.follow("install.md", "Switch off without Python")
+    assert router.free_clients() == ["root", "alice", "tv", "laptop"]
+    router.sh("mv /opt/dnsproxy/old /opt/dnsproxy/lib; systemctl reset-failed; dnsproxy firewall on")
+    assert router.free_clients() == ["alice", "laptop"]
+
+
+@pytest.mark.long
+def test_each_way_out_lifts_a_closed_boot(router):
+    failing = "/etc/systemd/system/dnsproxy.service.d/failing.conf"
+    router.write(failing, "[Service]\nExecStartPre=test ! -e /root/fail\nRestart=no\n")
+    everybody = ["root", "alice", "tv", "laptop"]
+
+    def fail_a_boot(free):
+        router.sh("touch /root/fail")
+        router.reboot()
+        assert router.free_clients() == free
+
+    fail_a_boot(["alice", "laptop"])
+    router.sh("dnsproxy firewall off --all")
+    assert router.free_clients() == everybody
+    fail_a_boot(everybody)
+    router.sh("rm /root/fail; dnsproxy firewall on")
+
+    fail_a_boot(["alice", "laptop"])
+    router.sh("dnsproxy init host --undo")
+    assert router.free_clients() == ["root", "alice", "laptop"]
+    fail_a_boot(["root", "alice", "laptop"])
+
+    router.sh("dnsproxy uninstall --yes")
+    assert router.free_clients() == everybody
+    assert "dnsproxy" not in router.sh("nft list tables; ls /var/lib /etc/systemd/system")
