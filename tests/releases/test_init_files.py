@@ -44,7 +44,8 @@ def test_each_settings_file_loads_and_means_what_it_would_without_the_line_defau
     for text in texts:
         settings = config.read(text, "dnsproxy.yaml")
         without_line, removed_lines = re.subn(r"(?m)^defaults:.*\n", "", text)
-        assert [note.path for note in settings.notes] == ["defaults"] * removed_lines
+        removed = ["defaults"] * removed_lines + ["firewall.closed_at_boot"] * ("closed_at_boot:" in text)
+        assert [note.path for note in settings.notes] == removed
         assert settings.model_dump() == config.read(without_line, "dnsproxy.yaml").model_dump()
 
 
