@@ -1,10 +1,26 @@
 """`dns.strict` and `dns.budget` in the settings of a running daemon, and as options of `exec`."""
 
 import json
+import socket
+from contextlib import ExitStack
 
+import dns.edns
+import dns.message
 import pytest
 import yaml
-from helpers.router.home import BLUE, BY_UPSTREAM, PROXY, UPSTREAM, ask, cilium, connects, dns_rule, home
+from helpers.patience import PATIENCE
+from helpers.router.home import (
+    BLUE,
+    BY_UPSTREAM,
+    PROXY,
+    UPSTREAM,
+    ask,
+    cilium,
+    connects,
+    dns_rule,
+    home,
+    native,
+)
 from helpers.sandbox.exec_host import Host
 
 from dnsproxy.demo.lab import Lab
@@ -58,6 +74,26 @@ def test_a_reload_of_the_settings_limits_the_queries_and_the_advice_lifts_that()
         apply(strict=True, **yaml.safe_load(explained["advice"]))
         assert ask(gateway.app, LONG_NAMES[-1], PROXY) == BY_UPSTREAM
         assert LONG_NAMES[-1] not in still_refused()
+
+
+def test_the_server_gets_the_options_of_an_audited_client_but_not_those_of_a_restricted_one():
+    def forwarded(server, machine, kind):
+        options = [dns.edns.GenericOption(65_001, b"secret")]
+        machine.sendto(dns.message.make_query("a.good.test", kind, options=options).to_wire(), (PROXY, 53))
+        return next(query for query in iter(lambda: server.recv(2_000), b"") if b"good" in query.lower())
+
+    with home() as gateway, ExitStack() as sockets:
+        server, app, guest = (
+            sockets.enter_context(machine.call(lambda: socket.socket(type=socket.SOCK_DGRAM)))
+            for machine in (gateway.world, gateway.app, gateway.guest)
+        )
+        server.bind((UPSTREAM, 5353))
+        server.settimeout(PATIENCE)
+        audited = native("guest", "a.good.test").replace("spec:", "spec:\n  mode: audit")
+        upstream = {"servers": [f"{UPSTREAM}:5353"], "attempt": 5.0, "timeout": 20.0}
+        gateway.apply(native("app", "a.good.test") + audited, upstream=upstream)
+        assert b"secret" not in forwarded(server, app, "A")
+        assert b"secret" in forwarded(server, guest, "AAAA")
 
 
 def test_exec_limits_the_queries_and_its_advice_works():

@@ -3,6 +3,7 @@
 import random
 from dataclasses import replace
 from itertools import pairwise
+from types import SimpleNamespace
 
 import dns.edns
 import dns.flags
@@ -327,6 +328,62 @@ def query_with_record():
     query = dns.message.make_query("exact.test", "A", use_edns=0)
     query.additional = [dns.rrset.from_text("x.", 0, "IN", "TXT", "secret")]
     return query
+
+
+ONE_NAME = native("app", "exact.test")
+RECORD = b"\0secret!!\0\0"  # Its name is the root, and it is as long as an empty OPT record.
+
+
+def shortest_record_query():
+    query = dns.message.make_query("exact.test", "A").to_wire()
+    wire = query[:11] + b"\1" + query[12:] + RECORD
+    return SimpleNamespace(id=int.from_bytes(wire[:2]), to_wire=lambda: wire)
+
+
+@pytest.mark.parametrize("answers", [0, 100])
+@pytest.mark.parametrize("stream", [False, True])
+def test_by_default_the_options_and_records_of_a_restricted_client_carry_nothing(stream, answers):
+    world = Limited(ONE_NAME, answers=answers)
+    for query in signed_query(), query_with_record(), shortest_record_query():
+        assert outcome(world.reply_to(query, stream=stream)) == "REFUSED"
+    assert world.log == []
+    options = [dns.edns.GenericOption(65_001, b"secret" * 50), dns.edns.ECSOption("192.0.2.0", 24)]
+    reply = world.reply_to(dns.message.make_query("exact.test", "A", options=options), stream=stream)
+    assert (outcome(reply), [sent.options for _, sent in world.log]) == (PUBLIC, [()])
+
+
+@pytest.mark.parametrize(
+    ("policy", "server"),
+    [
+        (ONE_NAME.replace("spec:", "spec:\n  mode: audit"), None),
+        (native("app", "exact.test", f"{RED}:53"), RED),
+        (USUAL, None),
+        ("", None),
+    ],
+    ids=["audited", "opened server", "every name", "no policy"],
+)
+def test_other_clients_keep_their_options_and_records(policy, server):
+    world = Limited(policy)
+    for query in loaded_query("exact.test"), query_with_record():
+        assert outcome(world.reply_to(query, server=server)) != "REFUSED"
+    assert [(len(sent.options), len(sent.additional)) for _, sent in world.log] == [(2, 0), (0, 1)]
+
+
+@pytest.mark.parametrize(("edns", "records"), [(False, 30), (0, 0)])
+def test_a_client_without_edns_gets_the_records_that_a_truncated_answer_left_out(edns, records):
+    world = Limited(strict=True)
+    world.send(dns.message.make_query("exact.test", "A", use_edns=edns))
+    found = [f"93.184.216.{number}" for number in range(100)]
+    for channel, sent in world.log:  # The log grows if the proxy asks again.
+        response = dns.message.make_response(sent)
+        if channel.stream:
+            response.answer = [dns.rrset.from_text(sent.question[0].name, 60, "IN", "A", *found)]
+        else:
+            response.flags |= dns.flags.TC
+        world.act(world.exchange.answer(channel, response.to_wire(max_size=9_000), world.now))
+    world.acknowledge()
+    (reply,) = world.replies()
+    assert (bool(reply.flags & dns.flags.TC), sum(map(len, reply.answer))) == (True, records)
 
 
 @pytest.mark.parametrize("limits", BOTH)

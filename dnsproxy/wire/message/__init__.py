@@ -24,7 +24,15 @@ from dnsproxy.wire.message.answers import (
     service_targets,
     target_addresses,
 )
-from dnsproxy.wire.message.caching import between_servers, canonical, keepable, orders, question_key, recalled
+from dnsproxy.wire.message.caching import (
+    between_servers,
+    canonical,
+    keepable,
+    orders,
+    question_key,
+    recalled,
+    without_options,
+)
 from dnsproxy.wire.message.codes import (
     BADVERS,
     BLOCKED,
@@ -95,5 +103,5 @@ __all__ = [
     "is_servfail", "is_signed", "keepable", "older_by", "orders", "qtype", "question_key", "read_answer",
     "read_query", "readdressed", "rebuilt", "recalled", "refusal", "repeats", "reply", "resembles",
     "scan_addresses", "service_targets", "shortened", "strip", "target_addresses", "truncated",
-    "with_addresses", "with_our_size", "without_ech", "without_opt", "without_trailer",
+    "with_addresses", "with_our_size", "without_ech", "without_opt", "without_options", "without_trailer",
 ]  # fmt: skip

@@ -23,8 +23,8 @@ def network(box, request):
         yield network
 
 
-def assert_no_difference(network, server, clients):
-    trial = Trial(network, server, clients)
+def assert_no_difference(network, server, clients, **settings):
+    trial = Trial(network, server, clients, **settings)
     faults = trial.run()
     assert not faults, "\n".join(faults)
     # A client that fails even without the proxy would show no difference.
@@ -45,6 +45,12 @@ def test_glibc_and_musl(network, server):
 @pytest.mark.parametrize("server", servers.SERVERS)
 def test_all_clients(network, server):
     assert_no_difference(network, server, list(CLIENTS))
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("server", ["BIND", "Unbound", "PowerDNS", "dnsmasq-TTL"])
+def test_rebuilt_queries(network, server):
+    assert_no_difference(network, server, ["glibc", "glibc edns0", "musl"], dns={"strict": True})
 
 
 @pytest.mark.parametrize(

@@ -61,7 +61,7 @@ def start_servers(network, server, records):
     _start(network, SERVER, servers.SERVERS[server].command(network, records))
 
 
-def start_proxy(network, names):
+def start_proxy(network, names, **more_settings):
     """Allow these names, and those with "wide". Return the file with the settings."""
     sets = "set allowed4 { type ipv4_addr; }; set allowed6 { type ipv6_addr; };"
     network.box.run("nft", f"table inet mine {{ {sets} }}")
@@ -78,6 +78,7 @@ def start_proxy(network, names):
         "upstream": {"servers": [SERVER]},
         "policy": {"private": ["10.64.0.0/10", "fd64::/64"]},
         "metrics": {"listen": METRICS},
+        **more_settings,
     }
     network.file(json.dumps(policy), name="policies.d/names.yaml")
     path = network.file(json.dumps(settings), name="dnsproxy.yaml")
@@ -95,12 +96,12 @@ def _start(network, address, command):
 
 
 class Trial:
-    def __init__(self, network, server, clients):
+    def __init__(self, network, server, clients, **settings):
         self.cases = list(cases_for(server, clients))
         self.asked_when_stale = []
         self._network, self._clients = network, clients
         start_servers(network, server, [record for case in self.cases for record in case.records])
-        start_proxy(network, [case.name for case in self.cases if case.path == "narrow"])
+        start_proxy(network, [case.name for case in self.cases if case.path == "narrow"], **settings)
         self._direct = {client: CLIENTS[client].start(network, SERVER) for client in clients}
         self._proxied = {client: CLIENTS[client].start(network, PROXY) for client in clients}
 
