@@ -114,12 +114,12 @@ def test_only_an_audited_client_with_its_own_server_may_send_more_than_queries(m
     assert world.exchange.clients.find(CI, stream=False, server=at).may_send_anything == may
 
 
-EVERY_NAME = DOCUMENTS.replace('"*.lookup.test"', '"*"')  # Only then do options and signatures pass.
+ASKS_ANY_NAME = DOCUMENTS.replace('"*.lookup.test"', '"*"')  # Only then do options and signatures pass.
 
 
 @pytest.mark.parametrize("qtype", ["A", "TXT"])
 def test_a_signed_query_and_its_answer_pass_unchanged_and_are_not_cached(qtype):
-    world = world_with(EVERY_NAME, options={"maximum_ttl": 100})
+    world = world_with(ASKS_ANY_NAME, options={"maximum_ttl": 100})
     query = dns.message.make_query("WWW.Example.com", qtype, options=[dns.edns.GenericOption(10, bytes(8))])
     query.use_tsig(TSIG)
     wire, sent = query.to_wire(), []
@@ -338,7 +338,7 @@ ALIAS = [record("alias.example.com", "edge.example.net.", "CNAME"), record("edge
 def test_only_the_reply_to_a_plain_query_for_an_allowed_name_is_kept_ready(
     name, qtype, data, options, is_kept
 ):
-    world = world_with(EVERY_NAME if "\\" in name or options else DOCUMENTS)
+    world = world_with(ASKS_ANY_NAME if "\\" in name or options else DOCUMENTS)
     resolve(world, "alias.example.com", ALIAS)
     resolve(world, name, [record(name, data, qtype)], qtype, **options)
     world.ask(name, qtype, now=100.2, **options)
