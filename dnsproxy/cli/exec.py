@@ -158,14 +158,12 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     metavar="PATH",
     type=_EXISTING,
     multiple=True,
-    help="Let the command change only these files and directories.",
+    help="Let the command change only these files and directories. Caches and /tmp stay writable, but "
+    "their changes end with the command.",
 )
 @click.option(
-    "--strict-write",
-    is_flag=True,
-    help="With --write, make the rest of the home directory read-only, apart from caches. "
-    "Otherwise changes there are thrown away at the end.",
-)
+    "--strict-write", is_flag=True, hidden=True
+)  # It changes nothing, but files of options have it.
 @click.option("--hide", metavar="PATH", type=_PATH, multiple=True, help="Show a file or directory as empty.")
 @click.option(
     "--share",
@@ -174,7 +172,11 @@ def _creatable(_context: click.Context, _option: click.Parameter, path: Path | N
     multiple=True,
     help="Share a path in /run, such as /run/secrets. A directory comes without its sockets.",
 )
-@click.option("--no-tls-check", is_flag=True, help="Do not check the TLS name on port 443.")
+@click.option(
+    "--no-tls-check",
+    is_flag=True,
+    help="Do not check the TLS name on port 443, nor the HTTP host on port 80.",
+)
 @click.option("--server-names", is_flag=True, help="Open the ports that have serverNames in a Cilium policy.")
 @click.option(
     "--dns-strict",

@@ -7,8 +7,8 @@ The firewall has judged address and port by then (compiled.py). What is left dep
 *`serverNames`*          The name must match one of the patterns. It needs no lookup.
 *a rule without check*   If it opens the same address and port, any name passes, and so does none.
 
-`exec` also checks port 443 by default. There, the name must be allowed on that port, with or without a check,
-but need not have led to the address.
+`exec` also checks ports 443 and 80 by default. There, the name must be allowed on that port, with or without
+a check, but need not have led to the address.
 
 docs/design/name-checks.md has the reasons.
 """

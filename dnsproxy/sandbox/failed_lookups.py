@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
+from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.namemanager import waiting
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
 from dnsproxy.sandbox.record import ENTRIES
@@ -33,6 +34,7 @@ FAILURES: Final = {
     "limit": "too many queries were waiting",
     "upstream": "the DNS server answered with an error",
     "unanswered": "it had no answer yet when the command ended",
+    "loopback": "its loopback address was removed: add --private 127.0.0.0/8 --private ::1",
 }
 
 
@@ -91,4 +93,8 @@ def _reason(response: ResponseEvent) -> str | None:
         return None
     if response.rcode not in (0, NXDOMAIN):
         return _CAUSES.get(response.cause, "upstream")
+    # The proxy removes these only for public names. Block lists answer with 0.0.0.0, and mean no address.
+    has_loopback = any(is_loopback(address) and any(address) for address in response.not_learned)
+    if has_loopback and names.is_public(response.name or names.ROOT):
+        return "loopback"
     return "firewall" if response.held >= _TOO_LATE else None

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.linux import libc, netns
+from dnsproxy.linux import libc, netns, seccomp
 from dnsproxy.sandbox import mounts
 from dnsproxy.sandbox.files.view import View
 from dnsproxy.sandbox.options import FAILED, NOT_EXECUTABLE, NOT_FOUND
@@ -117,8 +117,11 @@ def _wait_for(word: bytes, channel: socket.socket, view: View) -> bool:
 
 def _confine(options: Options) -> None:
     """Give up the capabilities over the network, the mounts and process 1, even as root."""
+    with step("make the settings of the kernel read-only"):
+        mounts.protect_kernel_settings()
     with step("create the user namespace of the command"):
         netns.unshare_user()
+    seccomp.refuse_ways_out()
     if options.strict_sockets:
         mounts.restrict_sockets(options.sockets)
 

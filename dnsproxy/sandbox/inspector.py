@@ -1,4 +1,4 @@
-"""What the relay adds to the firewall: on port 443 the TLS name counts, because sites share addresses.
+"""What the relay adds to the firewall: on ports 443 and 80 the name counts, because sites share addresses.
 
 It also makes the checks that rules ask for (`/TLS`, `/HTTP`, `serverNames`), so `exec` needs no queue.
 Requests to a company's proxy never meet the firewall, so they get all of its decision here.
@@ -26,6 +26,7 @@ from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sandbox.reading import NameCheck
 from dnsproxy.sandbox.record import HTTPS, UNKNOWN_ADDRESS, Refusal
 from dnsproxy.wire import addresses
+from dnsproxy.wire.names import labels
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from dnsproxy.wire.addresses import Network
 
 _CLIENT, _TYPE_A = addresses.from_text(COMMAND[0]), 1
+_DEFAULT_CHECKS = {IPPROTO_TCP: {HTTPS: Check.TLS, 80: Check.HTTP}, IPPROTO_UDP: {HTTPS: Check.TLS}}
 _WRONG_NAME = {Check.TLS: Refusal.TLS_NAME, Check.HTTP: Refusal.HTTP_HOST}
 _NO_NAME = {Check.TLS: Refusal.NO_TLS_NAME, Check.HTTP: Refusal.NO_HTTP_HOST}
 
@@ -94,7 +96,7 @@ class Inspector:
     def admits_udp(self, target: Address) -> bool:
         """Judge a new flow. QUIC hides its name from us; refused, its clients fall back to TCP."""
         address, port = _packed(target), target[1]
-        refused = self._needs_name(address, IPPROTO_UDP, port) and not self._rules.audited
+        refused = self._default_check(address, IPPROTO_UDP, port) and not self._rules.audited
         self._record.add(address, IPPROTO_UDP, port, Refusal.QUIC if refused else None)
         return not refused
 
@@ -203,8 +205,8 @@ class Inspector:
                 if needed := self._checks(target):
                     return NameCheck(needed, partial(self._admits_name, target, by_default=False))
             for target in targets:
-                if self._needs_name(target.address, IPPROTO_TCP, target.port):
-                    return NameCheck([Check.TLS], partial(self._admits_name, target, by_default=True))
+                if check := self._default_check(target.address, IPPROTO_TCP, target.port):
+                    return NameCheck([check], partial(self._admits_name, target, by_default=True))
         first = targets[0]
         self._record.add(first.address, IPPROTO_TCP, first.port, None, first.requested or None)
         return None
@@ -219,16 +221,18 @@ class Inspector:
                 return needed
         return frozenset()
 
-    def _needs_name(self, address: bytes, protocol: int, port: int) -> bool:
-        """Tell whether the default check applies: on port 443, unless a rule opens the address itself."""
-        if not (self._check_tls and port == HTTPS):
-            return False
+    def _default_check(self, address: bytes, protocol: int, port: int) -> Check | None:
+        """Return the check that a port has by default, unless a rule opens the address itself."""
+        if not (self._check_tls and (check := _DEFAULT_CHECKS[protocol].get(port))):
+            return None
         decisions = (decide(self._rules, flow) for flow in _flows(address, protocol, port))
-        return not all(decision.allowed and not decision.checked for decision in decisions)
+        return None if all(decision.allowed and not decision.checked for decision in decisions) else check
 
     def _admits_name(self, target: _Target, check: Check, name: bytes | None, *, by_default: bool) -> bool:
         """`name` is None if the client's first data has none, and empty if the client has sent nothing."""
         names, refusal = target.requested or self._record.names(target.address), None
+        if name and by_default:
+            name = _meant_name(name, names)
         if self._rules.audited:
             names = _names_to_learn(target.address, names, name)
         elif name != b"":
@@ -270,6 +274,15 @@ class Inspector:
         lookup = self._record.lookups.get(name) if name else None
         if lookup and lookup.verdict.cnames:
             yield from (grant for grant in lookup.verdict.grants.grants if grant.check is None)
+
+
+def _meant_name(shown: bytes, known: tuple[bytes, ...]) -> bytes | None:
+    """Return the name that a client means. `known` are those that have led to its server's address."""
+    parts = labels(shown.lower())
+    if len(parts) == 1:  # For http://wiki/, the resolver has added a search domain unknown to the client.
+        return next((name for name in known if labels(name)[:1] == parts), shown)
+    # A client that was given an IPv4 address shows that in place of a name.
+    return None if b"".join(parts).isdigit() else shown
 
 
 def _names_to_learn(address: bytes, known: tuple[bytes, ...], shown: bytes | None) -> tuple[bytes, ...]:

@@ -49,6 +49,8 @@ class Results:
         failed = self._failed.rows()
         if failed:
             say("\n".join(failed_lookups.lines(failed)))
+        if code > 0 and self._options.write:  # The kernel does not tell us of the writes that it refuses.
+            say('if a write has failed with "Read-only file system", add --write for its directory')
         if self._log and self._log.error:
             say(f"lines are missing in {self._options.log}: {self._log.error}")
         if self._learned:

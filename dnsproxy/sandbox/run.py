@@ -45,7 +45,7 @@ def run(options: Options) -> int:
         with step("build the network of the sandbox"):
             network = Network(command.network)
         say(*(f"note: {note}" for note in view.files.notes))
-        return Gateway(options, network, resolver).run(command)
+        return Gateway(options, network).run(command)
     finally:
         command.close()
         say(*command.messages)

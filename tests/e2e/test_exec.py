@@ -189,6 +189,31 @@ def test_entries_with_a_check_hold_on_any_port_and_without_the_usual_check(host)
     ]
 
 
+def test_port_80_leads_only_to_the_allowed_sites_of_an_address(host):
+    allowed = "--allow www.example.test --allow wiki.lan.test"
+    passing = dict.fromkeys(("web www.example.test WWW.example.test:80", "web wiki wiki"), "echoed")
+    passing["udp www.example.test 80"] = "hello"
+    others = "web www.example.test www.example.test neighbour.example.test", f"web www.example.test {WWW}"
+    assert host.probe(allowed, passing | dict.fromkeys(others, RESET))[1:] == [
+        "HTTP host neighbour.example.test:80/tcp --allow neighbour.example.test:80/tcp",
+        f"no HTTP host wiki.lan.test:80/tcp --allow {WWW}:80/tcp {EVERY_SITE} or --no-tls-check",
+    ]
+    everything = passing | dict.fromkeys(others, "echoed")
+    for option in "--no-tls-check", f"--allow {WWW}:80/tcp":
+        assert host.probe(f"{allowed} {option}", everything) == []
+    host.probe("--learn web.yaml", everything)
+    assert host.probe("--policy web.yaml", everything) == []
+
+
+def test_the_report_names_the_option_that_keeps_a_loopback_address(host):
+    allowed = "--allow *.example.com --host-port 7000"
+    probe, blocked = "tcp dev.example.com 7000", {"tcp blocked.example.com 7000": "gaierror"}
+    _, line = host.probe(allowed, {probe: "gaierror"} | blocked)
+    what, _, option = line.partition(": add ")
+    assert what == "dev.example.com its loopback address was removed"
+    assert host.probe(f"{allowed} {option}", {probe: "hello"} | blocked) == []
+
+
 @pytest.mark.parametrize(("option", "has_key"), [("", "False"), ("--no-tls-check", "True")])
 def test_the_command_gets_no_key_with_which_it_would_hide_the_tls_name(host, option, has_key):
     # The query goes over TCP, and the end of the run must not wait for the daemon's own connection.

@@ -118,16 +118,17 @@ def test_a_linked_work_tree_needs_its_repository(project):
     assert project.succeeded(f"--write . --write {main}/.git", attempts) == attempts[:1]
 
 
-def test_a_home_folder_with_a_mount_in_it_gets_a_layer_too(host, project):
-    disk = host.home / "media/disk"
+def test_a_cache_with_a_mount_in_it_gets_a_layer_too(host, project):
+    disk = host.home / ".cache/media/disk"
     host.must("mkdir", "-p", disk)
     host.near.run("mount", "-n", "-t", "tmpfs", "-o", "mode=777", "disk", str(disk))
     try:
-        attempts = ["touch ~/new ~/media/new ~/repo/new", "echo >>~/ca.pem", "test -s ~/repo/hello"]
+        attempts = ["touch ~/.cache/new ~/.cache/media/new"]
         assert project.succeeded("--write .", [*attempts, f"touch {disk}/new"]) == attempts
     finally:
         host.near.run("umount", "-n", str(disk))
-    assert not list(host.home.glob("new")) + list(host.home.glob("[mr]*/new"))
+    assert not list(host.home.glob(".cache/**/new"))
+    project.outside("rm -r ~/.cache/media")
 
 
 @pytest.mark.parametrize("option", ["--report", "--learn"])
@@ -194,7 +195,7 @@ def dotfiles(project):
     project.outside("rm -r ~/.ssh; mv ~/.ssh.saved ~/.ssh")
 
 
-@pytest.mark.parametrize("options", ["", "--write .", "--write . --strict-write"])
+@pytest.mark.parametrize("options", ["", "--write ."])
 def test_the_copy_of_a_linked_ssh_configuration_stays_out_of_its_repository(dotfiles, options):
     done = dotfiles.inside(options, f"ssh -TG other.test; echo '# mine' >>ssh/config; {COMMIT} -am second")
     assert "controlpath /run/user/" in done.stdout
@@ -214,7 +215,7 @@ def test_hidden_paths_are_empty(host, project, writing):
 def test_the_home_folder_can_be_hidden_around_the_project(host, project):
     done = project.inside(f"--hide {host.home}", "echo ran")
     assert (done.returncode, done.stdout, "Add --write ." in done.stderr) == (125, "", True)
-    done = project.inside(f"--hide {host.home} --write .", "ls -I 'tmux-*' ~; touch kept")
+    done = project.inside(f"--hide {host.home} --write .", "ls -I 'tmux-*' -I go ~; touch kept")
     assert done.stdout == f"{project.path.name}\n", done.stderr
     assert (project.path / "kept").exists()
 
@@ -231,67 +232,64 @@ def discarded(done):
     return [" ".join(row.split()) for row in rows.splitlines()]
 
 
-@pytest.mark.parametrize("has_mount", [False, True])
-def test_the_end_lists_what_was_thrown_away_and_its_advice_keeps_it(host, project, has_mount):
-    home, new = host.home, f"{project.path}-feature"
-    project.outside(f"git add .; {COMMIT} -m first; mkdir -p ~/.config/tool ~/disk; echo old >~/.profile")
+@pytest.mark.parametrize("flag", ["", "--strict-write"])
+def test_saving_to_the_home_folder_fails_until_write_names_the_place(host, project, flag):
+    project.outside("mkdir -p ~/.config/tool")
+    save = "echo token >~/.config/tool/login"
+    done = project.inside(f"--write . {flag}", save)
+    assert done.returncode != 0
+    error, advice = done.stderr.splitlines()
+    assert error.endswith(f"{host.home}/.config/tool/login: Read-only file system")
+    assert advice.endswith('"Read-only file system", add --write for its directory')
+    done = project.inside(f"--write . {flag} --write {host.home}/.config/tool", save)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert project.outside("cat ~/.config/tool/login; rm -r ~/.config") == "token\n"
+
+
+def test_the_end_lists_what_is_lost_beside_a_cache_and_its_advice_keeps_it(host, project):
+    folder = f"{host.home}/.cargo/bin"
+    project.outside(f"mkdir -p {folder}; touch {folder}/old")
     script = f"""set -e
-        git worktree add -q --detach {new}; echo token >~/.config/tool/login; echo new >>~/.profile
-        mkdir -p ~/.cache/pip ~/.cargo/registry ~/go/pkg/mod; : >>~/ca.pem
-        touch ~/.cache/pip/file ~/.cargo/registry/file ~/go/pkg/mod/file {project.in_tmp("leftover")}
+        echo new >{folder}/tool; rm {folder}/old
+        mkdir -p ~/.cargo/registry; touch ~/.cargo/registry/file {project.in_tmp("leftover")}
     """
-    if has_mount:
-        host.near.run("mount", "-n", "-t", "tmpfs", "disk", f"{home}/disk")
-    try:
-        lost = project.inside("--write .", f"{script} rm ~/repo/hello; touch ~/\"$(printf '\\033')\"")
-    finally:
-        host.near.run("umount", "-n", f"{home}/disk", check=False)
-    assert lost.returncode == 0, lost.stderr
+    lost = project.inside("--write .", f"{script} touch {folder}/\"$(printf '\\033')\"")
     assert [row for row in discarded(lost) if "x1b" not in row] == [
-        f"new file {home}/.config/tool/login --write {home}/.config/tool",
-        f"changed {home}/.profile --write {home}/.profile",
-        f"deleted {home}/repo/hello --write {home}/repo",
-        f"new directory {new} create it first, and add --write {new}",
+        f"deleted {folder}/old --write {folder}",
+        f"new file {folder}/tool --write {folder}",
     ]
     assert ("x1b" in lost.stderr, "\x1b" in lost.stderr) == (True, False)
-    project.outside(f"{lost.stderr.splitlines()[-1]}; mkdir {new}")
-    kept = project.inside(
-        f"--write . --write {home}/.config/tool --write {home}/.profile --write {new}", script
-    )
-    assert (kept.returncode, discarded(kept)) == (0, []), kept.stderr
-    assert (
-        project.outside(f"cat {new}/ci/allow ~/.config/tool/login; rm -r ~/.config")
-        == "www.example.test\ntoken\n"
-    )
+    kept = project.inside(f"--write . --write {folder}", script)
+    assert (kept.returncode, kept.stderr) == (0, "")
+    assert project.outside(f"cat {folder}/tool; rm -r ~/.cargo") == "new\n"
 
 
 def test_a_repository_in_tmp_and_a_file_in_a_hidden_folder_are_listed_too(host, project):
     clone = project.in_tmp("clone")
-    done = project.inside(f"--write . --hide {host.home}/.ssh", f"git init -q {clone}; touch ~/.ssh/key")
-    assert set(discarded(done)) == {
-        f"new directory {clone} create it first, and add --write {clone}",
-        f"new file {host.home}/.ssh/key (in --hide {host.home}/.ssh)",
-    }
+    done = project.inside("--write .", f"git init -q {clone}")
+    assert discarded(done) == [f"new directory {clone} create it first, and add --write {clone}"]
+    done = project.inside(f"--hide {host.home}/.ssh", "touch ~/.ssh/key")
+    assert discarded(done) == [f"new file {host.home}/.ssh/key (in --hide {host.home}/.ssh)"]
 
 
 @pytest.mark.parametrize("hidden", ["/.ssh", ""])
-def test_with_strict_write_only_caches_and_temporary_files_can_be_written(host, project, hidden):
+def test_only_caches_and_temporary_files_can_be_written(host, project, hidden):
     project.outside("mkdir -p ~/.npm")
     failing = ["mkdir ../feature", "echo >>~/.profile", "mkdir -p ~/.ssh && touch ~/.ssh/key"]
     working = ["touch kept", "mkdir ~/.cache/pip", "touch ~/.npm/file", "mktemp -p /tmp"]
-    options = f"--write . --strict-write --hide {host.home}{hidden}"
+    options = f"--write . --hide {host.home}{hidden}"
     assert project.succeeded(options, failing + working) == working
     assert project.outside("find ~/.cache ~/.npm -mindepth 1") == ""
 
 
-@pytest.mark.parametrize("options", [[], ["--strict-write"]])
-def test_a_login_that_is_renewed_outside_is_seen_inside(host, project, options):
-    project.outside("mkdir -p ~/.tool; echo old | tee ~/.tool/login >~/.login")
-    script = "cat ~/.login; while read; do echo $(cat ~/.tool/login ~/.login); done"
-    with host.started(script, f"--write={project.path}", *options, "env", "-C", project.path) as process:
+def test_a_login_that_is_renewed_outside_is_seen_inside(host, project):
+    project.outside("mkdir -p ~/.cache; echo old | tee ~/.cache/login >~/.login")
+    script = "cat ~/.login; while read; do echo $(cat ~/.cache/login ~/.login); done"
+    with host.started(script, f"--write={project.path}", "env", "-C", project.path) as process:
         assert ask(process, "") == "old old"
-        project.outside("sed -i s/old/new/ ~/.tool/login ~/.login")
+        project.outside("sed -i s/old/new/ ~/.cache/login ~/.login")
         wait_for(lambda: ask(process, "") == "new new", 30, "the new login")
+    project.outside("rm ~/.cache/login")
 
 
 def test_the_start_names_the_folder_of_a_single_file(host, project):

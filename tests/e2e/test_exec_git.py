@@ -11,7 +11,7 @@ from helpers.sandbox.exec_shared import SharedRun, shares_a_run
 from dnsproxy.demo.lab import Lab, wait_for
 
 pytestmark = pytest.mark.kernel
-OPTIONS = "--write . --strict-write"
+OPTIONS = "--write ."
 USER = """
     git config --global user.name test; git config --global user.email test@example.test
     git config --global protocol.file.allow always

@@ -13,7 +13,7 @@ from helpers.sandbox.exec_host import Host, Project
 from dnsproxy.demo.lab import Lab
 
 pytestmark = pytest.mark.kernel
-OPTIONS = "--write . --strict-write"
+OPTIONS = "--write ."
 USER = """
     git config --global user.name test; git config --global user.email test@example.test
     git -C repo config uploadpack.allowFilter true; git -C repo branch -M main
@@ -111,7 +111,8 @@ def test_what_any_file_of_configuration_names_is_protected(host, project):
 @pytest.mark.parametrize("setup", ["touch global", "true", "touch ~/linked; ln -s ~/linked global"])
 def test_a_global_configuration_in_the_project_stays_writable_with_a_note(host, project, setup):
     command = shlex.join(host.dnsproxy("--write=.", "git", "config", "--global", "user.name", "inside"))
-    said = project.outside(f"{setup}; GIT_CONFIG_GLOBAL=$PWD/global {command} 2>&1")
+    said = project.outside(f"{setup}; GIT_CONFIG_GLOBAL=$PWD/global {command} 2>&1 || echo failed")
+    assert said.endswith("failed\n") == ("linked" in setup)  # That link leads to a read-only file.
     assert f"the command can change {project.path}/global" in said
 
 

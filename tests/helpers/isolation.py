@@ -79,7 +79,8 @@ def _hide_run():
     kept = {
         folder: os.open(folder, libc.O_PATH) for folder in sorted(needed) if Path("/run") in folder.parents
     }
-    mounts.hide(sockets=[], shared=[], resolv_conf=RESOLV_CONF)
+    mounts.isolate(sockets=[], shared={})
+    mounts.set_resolver(RESOLV_CONF)
     for folder, descriptor in kept.items():
         folder.mkdir(parents=True, exist_ok=True)
         libc.call("mount", f"/proc/self/fd/{descriptor}", folder, None, MS_BIND, None)

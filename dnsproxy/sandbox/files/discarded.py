@@ -109,11 +109,9 @@ class Discarded:
             return "(run husky outside the sandbox to update its hooks)"
         if layer.original is None:
             return f"(in --hide {quoted(layer.folder)})"
-        # Naming the folder also lets programs save by renaming. But the whole home directory is too much.
-        is_at_top = path.parent == self._home or not (self._home and path.is_relative_to(self._home))
-        named = path if is_at_top or change is Change.NEW_FOLDER else path.parent
-        if is_at_top and change is Change.DELETED:
-            return "(delete it outside the sandbox)"
+        # Naming the folder also lets programs save by renaming. But all of /tmp is too much.
+        is_in_home = self._home and self._home in path.parent.parents
+        named = path.parent if is_in_home and change is not Change.NEW_FOLDER else path
         option, original = f"--write {quoted(named)}", _original(layer, named)
         return option if original and os.path.lexists(original) else f"create it first, and add {option}"
 

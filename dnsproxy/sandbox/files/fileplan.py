@@ -45,7 +45,6 @@ class FilePlan:
 
     def __init__(self, options: Options) -> None:
         self.is_read_only = bool(options.write)
-        self.is_strict = options.strict_write
         self.home = folder_in_variable("HOME")
         self.caches = Caches(self.home)
         self.access: dict[Path, Access] = {}
@@ -59,7 +58,7 @@ class FilePlan:
             self._refuse_links(filter(None, (options.report, options.learn, options.summary, options.log)))
             self._protect(_policy_files(options))
             self._protect_repositories()
-        elif self.is_strict:
+        elif options.strict_write:
             raise DnsproxyError(
                 "--strict-write needs --write: name the directories that the command may change"
             )
@@ -95,7 +94,7 @@ class FilePlan:
                 raise DnsproxyError(f"cannot use --write {path}: name the directories that the command needs")
             self._set(path, Access.WRITE)
         self._plan_layers()
-        # The project is often in the home folder. A change there has to fail, and not to be lost silently.
+        # The project may be in /tmp. A change there has to fail, and not to be thrown away.
         project = [Path.cwd()]
         if repository := repositories.around(Path.cwd()):
             project += repository.top, repository.git_folder
@@ -116,10 +115,8 @@ class FilePlan:
     def _plan_layers(self) -> None:
         temporary = [Path(text).resolve() for text in _TEMPORARY if os.access(f"{text}/", os.X_OK)]
         scratch = [*temporary, folder_in_variable("TMPDIR"), folder_in_variable("XDG_CACHE_HOME")]
-        wanted = dict.fromkeys(scratch, Access.LAYER)
-        if self.is_strict:
-            wanted |= dict.fromkeys(self.caches.create(), Access.LAYER)
-        wanted.setdefault(self.home, Access.READ if self.is_strict else Access.LAYER)
+        wanted = dict.fromkeys((*scratch, *self.caches.create()), Access.LAYER)
+        wanted.setdefault(self.home, Access.READ)
         for folder, access in wanted.items():
             if folder and not is_within(folder, (*self._writable, *_OWN_MOUNTS)):
                 self._set(folder, access)

@@ -51,7 +51,7 @@ class View:
                 self.replace(path, content)
             mounts.set_resolver(resolv_conf)
             if self._layers:
-                if self.files.is_strict:
+                if self.files.is_read_only:
                     filemounts.close_hidden_folders(self.files, self._layers)
                 self._discarded = Discarded(self._layers.mounted, self.files.home, self.files.caches)
         except OSError as error:

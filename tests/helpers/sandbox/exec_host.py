@@ -92,6 +92,7 @@ class Host:
         records = [f"{name}.example.test,{WWW}" for name in ("www", "git", "db", "neighbour")]
         records += [f"six.example.test,{SIX}", f"dual.example.test,{WWW},{DEAD}", f"other.test,{OTHER}"]
         records += [f"example.com,example.org,{PUBLIC}", f"behind.example.test,{BEHIND}"]
+        records += ["dev.example.com,127.0.0.1", "blocked.example.com,0.0.0.0", f"wiki.lan.test,{WWW}"]
         options = ("-dqRhz", "-C/dev/null", "-a127.0.0.53", "--local=/#/")
         zone = [f"--host-record={record}" for record in records]
         zone.append("--cname=alias.example.test,git.example.test")

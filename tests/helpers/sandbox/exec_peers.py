@@ -73,10 +73,10 @@ def serve():
     context.load_cert_chain("server.pem")
     serve_tcp(443, lambda peer: SimpleHTTPRequestHandler(context.wrap_socket(peer, True), ("", 0), None))
     serve_tcp(HELLO, lambda peer: peer.send(b"hello"))
-    for port, handle in (SINK, slow_sink), (RESET, reset), (ECHO, echo):
+    for port, handle in (SINK, slow_sink), (RESET, reset), (ECHO, echo), (80, echo):
         serve_tcp(port, handle)
     for address in sys.argv[2:]:
-        for port in 67, 443, 547, HELLO:
+        for port in 67, 80, 443, 547, HELLO:
             sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
             sock.bind((address, port))
             background(echo_udp, sock)
@@ -146,9 +146,12 @@ class Probes:
         assert reply[7] == 1, "it has no record"
         return ECH_KEY in reply
 
-    def http(self, host, *hosts):
+    def web(self, host, *hosts):
+        return self.http(host, *hosts, port=80)
+
+    def http(self, host, *hosts, port=ECHO):
         """Send a request for each host on one connection, to the server that echoes."""
-        sock = self.connect(host, ECHO)
+        sock = self.connect(host, port)
         with sock.makefile("rb") as echoed:
             for name in hosts:
                 sock.sendall(request := f"GET / HTTP/1.1\r\nHost: {name}\r\n\r\n".encode())

@@ -29,7 +29,7 @@ class SharedRun:
             project.outside(before)
             scripts.append(f"env -C {project.path} sh -c {shlex.quote(script)} 2>&1; printf '\\0%s\\0' $?")
         options = [f"--write={project.path}" for project in self.projects.values()]
-        done = host.exec(*options, "--strict-write", "sh", "-c", "\n".join(scripts))
+        done = host.exec(*options, "sh", "-c", "\n".join(scripts))
         assert done.returncode == 0, done.stderr
         outputs = re.findall(r"([^\0]*)\0(\d+)\0", done.stdout)
         self.results = {}

@@ -76,7 +76,7 @@ def test_twenty_runs_at_once_get_their_answers_and_save_their_settings(host):
         "curl -sS --cacert ../ca.pem https://www.example.test/repo/hello; git config branch.$0.rebase true"
     )
     host.must("git", "init", "-q", "crowded")
-    command = "env", "-C", "crowded", *host.dnsproxy(ALL, "--write=.", "--strict-write", "sh", "-ec", script)
+    command = "env", "-C", "crowded", *host.dnsproxy(ALL, "--write=.", "sh", "-ec", script)
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     runs = [subprocess.Popen(host.enter(*command, number), text=True, **pipes) for number in range(20)]
     assert [each.communicate(timeout=300)[0] for each in runs] == ["hello\n"] * 20

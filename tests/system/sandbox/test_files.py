@@ -58,11 +58,10 @@ def test_package_managers_and_git_work_and_nothing_outside_changes(host, project
         touch {project.in_tmp("new")} /dev/shm/new
     """
     # The first run creates the empty caches.
-    assert project.inside("--write . --strict-write", "true").returncode == 0
+    assert project.inside("--write .", "true").returncode == 0
     before = snapshot([host.home, venv.parent], project.path)
-    thrown_away = project.inside("--write .", "echo changed >>~/ca.pem; rm -r ~/repo; mkdir ~/repo")
-    assert (thrown_away.returncode, "thrown away" in thrown_away.stderr) == (0, True)
-    done = project.inside(f"{ALL} --write . --strict-write", job)
+    assert not project.succeeded("--write .", ["echo changed >>~/ca.pem", "rm -r ~/repo"])
+    done = project.inside(f"{ALL} --write .", job)
     assert "thrown away" not in done.stderr
     assert {"npm", "cargo"} <= set(done.stdout.splitlines()), done.stderr
     assert done.returncode == 0, done.stderr
