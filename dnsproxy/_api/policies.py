@@ -95,7 +95,7 @@ class Policies:
         read_list: ListReader | None = None,
     ) -> Self:
         parser = FileParser(server_names=server_names, read_list=read_list)
-        content = joined(parser.parse(texts, Budget()), lenient=False)
+        content = joined(parser.parse(texts, Budget()))
         endpoints = content.endpoints
         policies = cls.__new__(cls)
         host = built_in_host()

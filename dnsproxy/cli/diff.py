@@ -69,7 +69,7 @@ def _texts(directory: Path, config: Path) -> Row:
     if section.saved is not None and section.saved == settings.policy.directory:
         section = section.model_copy(update={"saved": directory})
     loaded = load_documents(settings.model_copy(update={"policy": section}))
-    errors = [*loaded.missing, *units.unusable(settings, loaded.endpoints)]
+    errors = units.unusable(settings, loaded.endpoints)
     errors += capacity.oversized(
         loaded.policy, loaded.endpoints.endpoints, firewall=settings.firewall.governs
     )

@@ -61,6 +61,8 @@ async def read_documents(
     if way is WayToRun.STANDALONE and not take_over:
         # A typo must not leave the machine without DNS. A take-over may fail: the former daemon then goes on.
         loaded, error_in_files = await asyncio.to_thread(last_rules.load_at_start, config)
+    elif way is WayToRun.STANDALONE:
+        loaded = await asyncio.to_thread(last_rules.load_files, config)
     else:
         loaded = given or await asyncio.to_thread(load_documents, config)
     if problems := units.unusable(config, loaded.endpoints, os.geteuid()):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple,
 
 from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, ValidationInfo, model_validator
 
-from dnsproxy.errors import DocumentError, Problem, distinct
+from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.rules.cilium import CiliumClusterwideNetworkPolicy, CiliumNetworkPolicy
 from dnsproxy.rules.entries import is_mistyped_address, no_name, split_entry
 from dnsproxy.rules.fields import (
@@ -478,13 +478,10 @@ def read_all(texts: Iterable[tuple[str, str]], problems: list[Problem], notes: l
     return objects
 
 
-def read(
-    document: Document, notes: list[Problem] | None = None, warnings: list[Problem] | None = None
-) -> list[Object]:
+def read(document: Document, notes: list[Problem] | None = None, *, lenient: bool = False) -> list[Object]:
     """Return the objects in a document, also those in Kubernetes lists. DocumentError has every fault.
 
-    Objects of unrelated kinds are named in `notes`. If `warnings` is given, an object that release 0.1.0
-    accepted is read as it was then, and its errors go there.
+    Objects of unrelated kinds are named in `notes`. `lenient` is for the policies that a daemon has stored.
     """
     notes = [] if notes is None else notes
     objects: list[Object] = []
@@ -495,7 +492,7 @@ def read(
             continue
         try:
             if kind is None or str(kind) in KINDS:
-                objects.append(Object(part, _checked_or_tolerated(part, warnings)))
+                objects.append(Object(part, _checked(part, lenient=lenient)))
             else:
                 notes.append(unrelated(part, ALL_KINDS))
         except DocumentError as error:
@@ -508,20 +505,6 @@ def read(
 def _head(document: Document) -> tuple[object, object]:
     value = document.value if isinstance(document.value, dict) else {}
     return value.get("kind"), value.get("apiVersion")
-
-
-def _checked_or_tolerated(document: Document, warnings: list[Problem] | None) -> PolicyObject:
-    try:
-        return _checked(document)
-    except DocumentError as error:
-        if warnings is None:
-            raise
-        try:
-            model = _checked(document, lenient=True)
-        except DocumentError as fatal:
-            raise DocumentError(distinct(error.problems + fatal.problems)) from None
-        warnings += error.problems
-        return model
 
 
 def _policy_around(value: object) -> str:
@@ -543,7 +526,7 @@ def _policy_around(value: object) -> str:
     return _WHOLE_POLICY + "\n".join(lines)
 
 
-def _checked(document: Document, *, lenient: bool = False) -> PolicyObject:
+def _checked(document: Document, *, lenient: bool) -> PolicyObject:
     kind, version = _head(document)
     known = f"supported kinds: {', '.join(KINDS)}"
     if kind is None:

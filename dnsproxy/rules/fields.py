@@ -28,7 +28,9 @@ ANNOTATIONS = {
     CHECK_ANNOTATION: ("true", "false"),
     STRICT_ANNOTATION: ("true", "false"),
 }
-LENIENT = "lenient"  # As the context of a validation: accept what release 0.1.0 accepted.
+# As the context of a validation, this accepts the errors that a daemon up to 0.12.0 only warned of. Its copy
+# of the last policies may have them, and still has to open.
+LENIENT = "lenient"
 PROTOCOLS = {"TCP": 6, "UDP": 17, "SCTP": 132}  # IANA protocol numbers
 MAX_RANGE = 256  # ports of one range for names, since each takes an element of a set
 

@@ -74,7 +74,6 @@ def load(
     enforcement: Enforcement = "default",
     inside: bool = True,
     host: bool = True,
-    lenient: bool = False,
     server_names: bool = False,
     read_list: ListReader | None = None,
     parsed: Mapping[str, ParsedFile] | None = None,
@@ -82,20 +81,19 @@ def load(
     """Return the endpoints and the policy of some (file, text); DocumentError has the faults of all files.
 
     `inside` and `host` tell whether our own firewall sees the packets of clients and of this host. Where it
-    does not, the policy has notes on the rules that sets cannot enforce. `lenient` accepts the errors that
-    release 0.1.0 did not see, as the daemon does. `server_names` opens the ports that have `serverNames`.
-    Files that an earlier load has `parsed` are not parsed again, unless they have changed.
+    does not, the policy has notes on the rules that sets cannot enforce. `server_names` opens the ports that
+    have `serverNames`. Files that an earlier load has `parsed` are not parsed again, unless they have
+    changed.
     """
     parser = FileParser(parsed, server_names=server_names, read_list=read_list)
-    content = joined(parser.parse(texts, Budget()), lenient=lenient)
+    content = joined(parser.parse(texts, Budget()))
     return assemble(content, built_in_host(), enforcement, inside=inside, host=host)
 
 
-def joined(files: Sequence[ParsedFile], *, lenient: bool) -> Content:
+def joined(files: Sequence[ParsedFile]) -> Content:
     """Return the content of files together; DocumentError has the errors in them and between them."""
     content = Content.joined(file.content for file in files)
-    errors = content.errors if lenient else content.errors + content.warnings
-    errors = [_about_list(error) if _is_in_list(error, content) else error for error in errors]
+    errors = [_about_list(error) if _is_in_list(error, content) else error for error in content.errors]
     if content.repeats_a_claim():
         errors += _repetitions(files)
     if errors:
@@ -144,7 +142,7 @@ def _repetitions(files: Sequence[ParsedFile]) -> list[Problem]:
         if file.content.repeats_a_claim() or any(counts[claim] > 1 for claim in file.content.claims()):
             for document in parse(file.text, file.name):
                 with suppress(DocumentError):  # The content has this error already.
-                    objects += read(document, warnings=[])
+                    objects += read(document)
     declared = {
         endpoint_of(source.model, source.document.file): source
         for source in objects

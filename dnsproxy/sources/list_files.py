@@ -46,7 +46,7 @@ def named_by(policy_file: str, text: str) -> Iterator[str]:
         return
     for document in parse_all([(policy_file, text)], []):
         try:
-            objects = documents.read(document, warnings=[])
+            objects = documents.read(document)
         except DocumentError:
             continue
         for _, model in objects:

@@ -362,7 +362,6 @@ async def test_a_reload_answers_with_the_faults_or_with_success(tmp_path):
 async def test_a_reload_tells_what_is_not_in_force(tmp_path):
     world = World()
     manager = world.state.manager
-    world.state.left_out = lambda: ["app.json"]
     manager.governor.closed = {CI: "the kernel refused a rule"}
 
     async def refused():
@@ -370,9 +369,7 @@ async def test_a_reload_tells_what_is_not_in_force(tmp_path):
 
     async with asking(world, tmp_path) as call:
         async with call.session.post("http://d/v1/reload") as answer:
-            assert answer.headers["Dnsproxy-Warning"] == (
-                "a policy file is left out, so it does not apply; the rules of default/ci cannot be loaded"
-            )
+            assert answer.headers["Dnsproxy-Warning"] == ("the rules of default/ci cannot be loaded")
         manager.problem, manager.in_force = "no memory", refused
         status, body = await call("POST", "/v1/reload")
     assert status == 409

@@ -303,15 +303,13 @@ def test_a_missing_default_server_is_critical_unless_routes_work(routes, severit
 def test_the_errors_of_files_differ_by_what_they_cost():
     errors = [
         Problem("backup.yaml", 0, 0, "", "is not read", SET_ASIDE),
-        Problem("policy.json", 1, 1, "", "unknown key"),
         Problem("other.json", 1, 1, "", "is no policy"),
     ]
     world = healthy(
         rulebook=SimpleNamespace(errors=lambda: errors),
         source_problems=partial(map, str, errors),
-        left_out=lambda: ["policy.json"],
     )
-    assert found(world) == ["note file-ignored", "critical policy-left-out", "error source-error"]
+    assert found(world) == ["note file-ignored", "error source-error"]
 
 
 @pytest.mark.parametrize(("settings", "step"), [("", "dnsproxy reload"), ("docker: {}", "recreated")])

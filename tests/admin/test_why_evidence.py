@@ -49,13 +49,6 @@ def test_a_name_of_etc_hosts_says_what_keeps_it_from_opening(monkeypatch, most_n
     assert [line.kind for line in describing.hosts_entry(table, PACKED)] == kinds
 
 
-async def test_a_policy_file_that_is_left_out_is_named():
-    world = World()
-    world.state.left_out = lambda: ["broken.yaml"]
-    (line,) = await lines(world, ADDRESS, "file")
-    assert line.startswith("broken.yaml is left out")
-
-
 @pytest.mark.parametrize(("failures", "count"), [(FAILURES - 1, 0), (FAILURES, 1)])
 async def test_a_server_that_is_down_is_named(failures, count):
     world = World()

@@ -16,9 +16,9 @@ from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.resolvconf import default_servers
 from dnsproxy.dyndns.documents import PasswordPlace
 from dnsproxy.dyndns.passwords import Passwords
+from dnsproxy.errors import DocumentError
 from dnsproxy.sources import inputs
 from dnsproxy.sources.files import load_documents, load_domains, watched
-from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.util.files import LARGEST, signature
 
 SETTINGS = "listen: ['10.10.0.1:53']\nupstream: {servers: [10.99.0.53]}\nfirewall: {inside: [br0]}\n"
@@ -206,9 +206,9 @@ def test_a_file_that_is_left_out_is_named(site, name, text, note):
     [
         ("a.json", JSON.replace("api.example.com", "*"), "duplicates a name"),
         ("a.YAML", CLIENT.replace("name: app", "name: old"), "duplicates a name or an address"),
-        ("a.json", JSON[:-9], "the file is not read"),
+        ("a.json", JSON[:-9], "invalid JSON"),
         ("a.json", JSON[:9], "invalid JSON"),
-        ("a.json", '[{"endpointSelector": {}, "egress": []}]', "the file is not read"),
+        ("a.json", '[{"endpointSelector": {}, "egress": []}]', "kind"),
         ("a.json", "// exported\n" + JSON, "begins with a // or /* comment"),
         ("empty.YAML", "", "is empty"),
         ("a.yaml.txt", POLICY, "does not end in .yaml"),
@@ -217,14 +217,21 @@ def test_a_file_that_is_left_out_is_named(site, name, text, note):
     ],
     ids=lambda text: text[:20],
 )
-def test_a_policy_that_is_left_out_fails_check_but_stops_no_daemon(site, name, text, error):
+def test_a_policy_that_is_cannot_be_read_is_an_error(site, name, text, error):
     site.write("app.yaml", POLICY)
     before = signature([site.folder])
     site.write(name, text)
     assert signature([site.folder]) != before
     assert error in site.run("check", code=3).partition(f"/{name}:")[2]
     assert error in site.run("check", site.folder, code=3)
-    assert [problem.file for problem in load_documents(site.settings).missing] == [str(site.folder / name)]
+    with pytest.raises(DocumentError) as raised:
+        load_documents(site.settings)
+    assert [problem.file for problem in raised.value.problems] == [str(site.folder / name)]
+
+
+def test_the_folder_of_the_dashboard_may_be_a_subdirectory(site):
+    site.write("saved/saved_default_app.yaml", POLICY)
+    site.file.write_text(SETTINGS + "policy: {saved: policies.d/saved}")
     site.assert_enforced()
 
 
@@ -271,12 +278,11 @@ def test_json_as_programs_write_it(site, name, text):
     ],
     ids=lambda text: text[-25:],
 )
-def test_an_error_that_the_first_release_accepted_only_warns_the_daemon(site, text, error):
+def test_an_error_that_fails_check_is_one_for_the_daemon(site, text, error):
     site.write("app.yaml", text)
     assert error in site.run("check", code=3)
-    (warning,) = load_documents(site.settings).warnings
-    assert error in warning.message
-    site.assert_enforced()
+    with pytest.raises(DocumentError, match=error):
+        load_documents(site.settings)
 
 
 def test_routes_beside_a_server_that_a_policy_names_get_a_note(site):
@@ -294,10 +300,8 @@ def test_a_subfolder_is_named_or_read(site, name, text):
     site.write("apps/values.yaml", "replicas: 1")
     (site.folder / "apps/loop").symlink_to("..")
     assert "apps: not read: this subdirectory has 1 file" in site.run("check", code=3)
-    loaded = load_documents(site.settings)
-    (problem,) = Rulebook(site.settings.policy, loaded, ()).problems()
-    assert "policy.recursive" in problem
-    assert problem in map(str, loaded.notes)
+    with pytest.raises(DocumentError, match=r"policy\.recursive"):
+        load_documents(site.settings)
     assert site.run("check", site.folder).endswith("1 policy: ok")
     site.file.write_text(SETTINGS + "policy: {recursive: true}")
     site.assert_enforced()

@@ -22,8 +22,8 @@ TV, CAMERA, GUEST = "127.0.0.5", "127.0.0.6", "127.0.0.128"
 ZONE = "$ORIGIN test.\n$TTL 60\n@ SOA ns me 1 60 60 60 60\nnew A 20.0.0.1\n"
 
 
-def device(name, address, label=None):
-    return document("Endpoint", name, addresses=[address]) + native(label or name, "www.test:443")
+def device(name, address):
+    return document("Endpoint", name, addresses=[address]) + native(name, "www.test:443")
 
 
 class Home:
@@ -45,8 +45,8 @@ class Home:
         self.config.write_text(json.dumps(settings))
         self.process = Program("run", "--config", str(self.config), output=folder / "out", error=self.log)
 
-    def mistype(self):
-        (self.policies / "camera.yaml").write_text(device("camera", CAMERA, label="camrea"))
+    def cut_off(self):
+        (self.policies / "camera.yaml").write_text(document("Endpoint", "camera", addresses=[CAMERA]))
 
     def resolves(self, client):
         query = dns.message.make_query("new.test", "A")
@@ -75,7 +75,7 @@ def home(tmp_path):
 
 @pytest.mark.parametrize("is_noticed", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
 def test_a_save_beside_a_held_file_changes_nothing_and_names_that_file(home, is_noticed):
-    home.mistype()
+    home.cut_off()
     if is_noticed:
         wait_for(lambda: "reload failed" in home.log.read_text(), "the watcher")
     texts, held = home.texts(), "camera.yaml: no longer restricts default/camera"
@@ -101,7 +101,7 @@ def test_a_save_beside_a_held_file_changes_nothing_and_names_that_file(home, is_
 def test_a_free_endpoint_needs_no_entry_whatever_is_wrong_with_another_file(home):
     (home.policies / "radio.yaml").write_text(document("Endpoint", "radio", addresses=["127.0.0.7"]))
     home.post("/v1/reload")
-    home.mistype()
+    home.cut_off()
     saved = home.run("allow", "new.test:443", "--save", "-e", "radio")
     assert (saved.returncode, "needs no entry" in saved.stdout, home.resolves(CAMERA)) == (0, True, False)
 
@@ -110,7 +110,7 @@ def test_a_learned_policy_does_not_take_the_place_of_a_held_one(home):
     (home.policies / "camera.yaml").write_text(device("camera", CAMERA) + "  mode: audit\n")
     home.post("/v1/reload")
     assert home.resolves(CAMERA)
-    home.mistype()
+    home.cut_off()
     texts, learned = home.texts(), home.run("learn", "camera", "--apply")
     assert "camera.yaml: no longer restricts default/camera" in learned.stderr, learned.stdout
     assert home.texts() == texts
@@ -127,7 +127,7 @@ def test_an_error_in_a_file_does_not_hide_the_error_of_a_request(home):
 
 @pytest.mark.parametrize("way", ["command", "signal", "API"])
 def test_a_reload_confirms_what_a_save_has_not(home, way):
-    home.mistype()
+    home.cut_off()
     status, _ = home.post("/v1/reload?lists=complete")
     assert (status, home.resolves(CAMERA)) == (422, False)
     if way == "command":
@@ -145,7 +145,7 @@ async def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):
     camera.write_text(device("camera", CAMERA))
     reloader = Reloader(settings, None, load_documents(settings), Mock(), Mock(), Mock())
     tv.write_text(device("tv", TV))
-    camera.write_text(device("camera", CAMERA, label="camrea"))
+    camera.write_text(document("Endpoint", "camera", addresses=[CAMERA]))
     assert "no longer restricts default/camera" in str(await reloader.now(confirms=False, written=[tv]))
     assert await reloader.now(confirms=False, written=[tv, camera]) == []
 

@@ -68,11 +68,11 @@ async def test_an_edit_comes_into_force_when_its_file_can_be_read(settings, tmp_
     is_mended = break_file(monkeypatch, tmp_path / name)
     async with following(reloader):
         reloader.tell("policies")
-        await until(lambda: reloader.faults or reloader.loaded.missing)
+        await until(lambda: reloader.faults)
         assert reloader.loaded.policy is former
         is_mended.set()
         await until(lambda: reloader.loaded.policy is not former)
-    assert (reloader.faults, reloader.loaded.missing) == ({}, ())
+    assert not reloader.faults
 
 
 async def test_a_file_is_read_again_for_as_long_as_its_error_lasts(settings, tmp_path, monkeypatch):

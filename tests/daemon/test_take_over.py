@@ -74,7 +74,10 @@ class Site:
     def choose_set(self):
         """Write a policy that fills one of the user's sets."""
         chosen = f"4#inet#own#set{self.rng.randrange(5)}"
-        policy = document("EgressPolicy", "all", endpointSelector={}, set=chosen, allow=["*.allowed.test"])
+        selector = {"matchExpressions": [{"key": "app", "operator": "Exists"}]}
+        policy = document(
+            "EgressPolicy", "all", endpointSelector=selector, set=chosen, allow=["*.allowed.test"]
+        )
         (self.folder / "policies.d/all.yaml").write_text(policy)
 
     def toggle_file(self, name):

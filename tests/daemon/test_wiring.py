@@ -22,7 +22,6 @@ from dnsproxy.daemon import ageing, app, build, tasks
 from dnsproxy.daemon.embedding import beside_block
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.daemon.reload import Reloader
-from dnsproxy.daemon.service_status import service_status
 from dnsproxy.dyndns.states import States
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import host, uplinks
@@ -194,17 +193,6 @@ async def test_another_network_ends_the_ready_replies(settings, monkeypatch):
         network = "hotel"
         await until(lambda: networks_seen.count("hotel") > 1)  # The first one has been handled by then.
         assert not is_ready(proxy)
-
-
-async def test_the_status_of_the_unit_does_not_quote_a_policy_that_is_left_out(settings):
-    broken = settings.policy.directory / "more.json"
-    policy = {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": "more"}}
-    broken.write_text(json.dumps(policy | {"spec": {"endpointSelector": {}, "confidential": []}}))
-    async with running(settings) as proxy:
-        assert "confidential" in str(proxy.rules.errors())
-        line = service_status(proxy.shown)
-    assert f"{broken} is left out" in line
-    assert "confidential" not in line
 
 
 @pytest.mark.parametrize(

@@ -94,22 +94,3 @@ def test_a_changed_row_of_version_1_opens_no_address(tmp_path):
     stored = Store(tmp_path).load()
     assert stored.tables == {}
     assert "checksum mismatch in the table lookups" in stored.notes[0]
-
-
-@pytest.mark.network
-def test_a_folder_that_a_release_started_with_still_starts_and_its_errors_are_shown(tmp_path):
-    daemon = Daemon(tmp_path)
-    policy, broken = tmp_path / "policies/policy.yaml", tmp_path / "policies/more.json"
-    policy.write_text(policy.read_text() + "  - 192.168.1.*\n")
-    broken.write_text('{"apiVersion": "dnsproxy/v1", ')
-    with daemon.running():
-        assert daemon.ask("www").answer
-        assert not daemon.ask("granted").answer
-        assert "192.168.1.0/24" in (tmp_path / "log").read_text()
-        assert daemon.get("/v1/status")["left-out"] == [str(broken)]
-        assert daemon.command("status").returncode == 1
-        broken.unlink()
-        wait_for(lambda: not daemon.get("/v1/status")["left-out"], "the reload")
-        status = daemon.command("status")
-        assert status.returncode == 0
-        assert "192.168.1.0/24" in status.stdout

@@ -1,6 +1,7 @@
 """The lists of other programs are read with their own meaning, in a policy and by `exec --allow-file`."""
 
 import json
+from contextlib import nullcontext
 
 import pytest
 
@@ -355,7 +356,7 @@ def test_the_note_is_about_the_kind_of_rows_that_the_list_has(text, has_stars):
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "has_note"),
+    ("first", "second", "is_mixed"),
     [
         ("4#inet#fw4#tunnel", "4#inet#fw4#direct", True),
         ("4#inet#t#a,6#inet#t#a6", "4#inet#t#b,6#inet#t#b6", True),
@@ -364,9 +365,12 @@ def test_the_note_is_about_the_kind_of_rows_that_the_list_has(text, has_stars):
         ("vpn,log", "vpn,log", False),
     ],
 )
-def test_a_file_that_sorts_domains_into_several_sets_gets_a_note(first, second, has_note):
-    found = notes(f"nftset=/a.test/{first}\nnftset=/b.test/{second}", "sets")
-    assert [second.split(",")[0] in note for note in found] == [True] * has_note
+def test_a_file_that_sorts_domains_into_several_sets_is_an_error_under_allow(first, second, is_mixed):
+    text = f"nftset=/a.test/{first}\nnftset=/b.test/{second}"
+    assert [second.split(",")[0] in note for note in notes(text, "deny")] == [True] * is_mixed
+    for key in "allow", "sets":
+        with pytest.raises(DocumentError, match="several sets") if is_mixed else nullcontext():
+            load(text, key)
 
 
 def test_exec_reads_the_same_names_and_may_also_take_addresses_and_the_star(tmp_path):

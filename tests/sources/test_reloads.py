@@ -129,7 +129,7 @@ def outcome(settings, former=None):
         )
         for endpoint in loaded.endpoints.endpoints
     ]
-    return loaded, (rules, loaded.notes, loaded.missing, loaded.warnings)
+    return loaded, (rules, loaded.notes)
 
 
 @pytest.mark.exhaustive

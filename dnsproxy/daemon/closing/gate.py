@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dnsproxy.config import Config
+from dnsproxy.daemon import last_rules
 from dnsproxy.daemon.closing import boot, switch
 from dnsproxy.errors import DocumentError
 from dnsproxy.firewall import closed
@@ -21,7 +22,6 @@ from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.rules.units import SOURCES, slice_path
 from dnsproxy.sources import inputs
-from dnsproxy.sources.files import load_documents
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -39,16 +39,14 @@ def without_daemon(key: str, number: int, settings: Path) -> str:
     config, must_close, opened = Config(), True, closed.NOTHING
     try:
         config = inputs.settings(settings)
-        loaded = load_documents(config)
+        loaded = last_rules.load_files(config)
     except DocumentError as error:
         must_close = not boot.was_left_open(key)
         verdict = "is closed until the daemon restricts it" if must_close else "stays open as before"
         outcome = f"{key} {verdict}; the files have an error: {error}"
     else:
         endpoint = loaded.endpoints.claims.get(key)
-        if loaded.missing:
-            outcome = f"{key} is closed until the daemon restricts it: {loaded.missing[0]}"
-        elif endpoint is None or not endpoint.units:
+        if endpoint is None or not endpoint.units:
             must_close, outcome = False, f"{key} is left open, because no endpoint of this name has units"
         elif not closed.is_enforced(loaded.policy, endpoint):
             must_close, outcome = False, f"{key} is left open, because no policy is enforced for it"
