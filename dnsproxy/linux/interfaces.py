@@ -30,7 +30,7 @@ class Neighbour(NamedTuple):
 
 def neighbours(inside: Sequence[str]) -> dict[bytes, Neighbour]:
     """Read the kernel's neighbour table once, by packed address."""
-    links = {number for number, name in socket.if_nameindex() if matches(name, inside)}
+    links = matching(inside)
     return {
         entry.address: Neighbour(entry.mac, entry.age, entry.link in links)
         for entry in rtnetlink.neighbours()
@@ -95,6 +95,11 @@ async def watch(inside: Sequence[str], changed: Callable[[], Awaitable[None]]) -
 def matches(name: str, inside: Iterable[str]) -> bool:
     """Tell whether an interface is one of `firewall.inside`."""
     return any(fnmatchcase(name, pattern) for pattern in inside)
+
+
+def matching(inside: Sequence[str]) -> set[int]:
+    """Return the numbers of the present interfaces of `firewall.inside`."""
+    return {number for number, name in socket.if_nameindex() if matches(name, inside)}
 
 
 def towards(address: bytes, *, source: bytes = b"", incoming: str = "", mark: int = 0) -> str:

@@ -30,6 +30,12 @@ def default_gateway() -> Gateway | None:
     return None
 
 
+def takes_default_route(address: bytes) -> bool:
+    """Tell whether packets for a packed address go the same way as those for the internet."""
+    (anywhere,) = (each for each in _PUBLIC_ADDRESSES if len(each) == len(address))
+    return rtnetlink.route_to(address) == rtnetlink.route_to(anywhere)
+
+
 def has_left(former: Gateway) -> bool:
     """Tell whether this host is now in another network than that of a gateway. Being offline is no move."""
     present = default_gateway()

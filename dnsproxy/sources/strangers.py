@@ -1,4 +1,4 @@
-"""Queries of pods and containers that their source has not told of yet. They wait for it."""
+"""Senders without an endpoint. The queries of pods and containers wait until their source knows them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import socket
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.linux import host, veths
+from dnsproxy.linux import host, uplinks, veths
+from dnsproxy.linux.interfaces import is_inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -63,6 +64,12 @@ class HeldQueries:
                 judge(asyncio.get_running_loop().time())
         finally:
             self._releasing = False
+
+
+def is_on_internet(inside: Sequence[str], sender: bytes) -> bool:
+    """Tell whether a sender with a public address is outside our networks. `inside` is `firewall.inside`."""
+    # Other customers of the provider can be on the uplink's own network.
+    return uplinks.takes_default_route(sender) or (bool(inside) and not is_inside(sender, inside))
 
 
 def is_newcomer(sender: bytes, endpoints: EndpointTable, interfaces: Sequence[ManagedInterface]) -> bool:

@@ -12,15 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.policy import Policy
-from dnsproxy.rules.snapshot import OTHER_CLIENTS
 
 if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.statements import Statement
 
-_NAMESPACE, _NAME = OTHER_CLIENTS.split("/")
+# This endpoint has the clients that have no other.
 _STRANGERS: Final = Endpoint(
-    _NAMESPACE, _NAME, {}, (ip_network("0.0.0.0/0"), ip_network("::/0")), declared=False
+    "dnsproxy", "other-clients", {}, (ip_network("0.0.0.0/0"), ip_network("::/0")), declared=False
 )
 
 

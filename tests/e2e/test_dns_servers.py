@@ -370,6 +370,7 @@ def test_a_routed_link_that_comes_later_with_a_loopback_listener_and_a_taken_por
         assert home.await_log("a port for redirected DNS is in use")["port"] == 335
         home.router.batch(["link set app down nomaster", "link set app name veth1 up"])
         home.router.batch([f"address add {PROXY}/32 dev veth1", "route add 10.10.0.11 dev veth1"])
+        home.app.batch(["neighbour flush dev router"])  # It may know the router by the bridge's MAC address.
         for tcp, (server, answer) in product(BOTH, ((RED, BY_RED), (BLUE, BY_UPSTREAM))):
             assert ask(home.app, "late.good.test", server, tcp=tcp) == answer
             assert ask(home.app, "denied.test", server, tcp=tcp) == "NXDOMAIN"

@@ -26,8 +26,9 @@ def test_a_policy_only_records_and_the_others_are_free():
     force = switched_off()
     assert force.policy.selection(force.endpoints.claims["default/tv"]).only_records
     assert not force.policy.restricts(force.endpoints.host)
-    assert not force.policy.restricts(force.asker(ip_address("192.168.1.99").packed))
+    assert not force.policy.restricts(force.endpoints.find(ip_address("192.168.1.99").packed))
 
 
-def test_the_proxy_does_not_become_an_open_resolver():
-    assert switched_off().asker(ip_address("93.184.216.1").packed) is None
+def test_the_proxy_still_checks_whether_a_public_sender_is_on_the_internet():
+    stranger = ip_address("93.184.216.1").packed
+    assert switched_off().endpoints.find(stranger).includes_by_default(stranger)
