@@ -3,6 +3,8 @@
 services:
   app:
     image: busybox    # Name your own image here.
+    # Keep this entrypoint. If you need that of your image, put it at the start of `command`.
+    entrypoint: [sh, /run/gate/check-rights.sh]
     command: [sleep, infinity]
     init: true    # Without it, `sleep` ignores the signal to stop.
     working_dir: /workspace

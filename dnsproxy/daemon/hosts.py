@@ -7,6 +7,7 @@ and the rule for private addresses apply as they do after a query.
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.namemanager.manager import NameManager
     from dnsproxy.namemanager.plan import Place, Plan
+    from dnsproxy.rules.endpoints import Endpoint
 
 LEASE: Final = 7_200  # seconds
 CHECK_PERIOD: Final = 60.0  # seconds between two looks for leases that are half over, or were evicted
@@ -58,7 +60,7 @@ class HostsNames:
         """Call this after each change of the rules, before anything awaits. The manager then writes both."""
         plan, former = self._plan, self._places
         endpoints = plan.force.endpoints.host, *plan.force.endpoints.local
-        readers = (each for each in endpoints if plan.governs(each) or plan.policy.selection(each).sets)
+        readers = filter(self._is_reader, endpoints)
         self._places = {each.key: plan.places[each.key] for each in readers}
         if self._places and not self._is_needed.is_set():
             self._table = hosts_file.read_table()
@@ -68,6 +70,12 @@ class HostsNames:
         for key, place in self._places.items():
             if place is not former.get(key):
                 self._lease_all(place)
+
+    def _is_reader(self, endpoint: Endpoint) -> bool:
+        if self._plan.governs(endpoint):
+            return True
+        # A sidecar shares the file with the container that it restricts, whose root could write any address.
+        return bool(self._plan.policy.selection(endpoint).sets) and not os.environ.get("DNSPROXY_IMAGE")
 
     async def run(self) -> None:
         """Follow the file and keep the leases, until cancelled."""

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-from functools import partial
 
 import pytest
 from helpers.guides.guide_end import assert_ends_well
@@ -22,7 +21,8 @@ from system.devcontainer import (
 from system.image import TREE
 
 GUIDE = (TREE / "docs" / "devcontainer.md").read_text()
-COPY, START, ALLOW = (block.splitlines() for block in re.findall(r"(?s)```sh\n(.*?)```", GUIDE))
+(BUILD, *COPY), START, ALLOW = (block.splitlines() for block in re.findall(r"(?s)```sh\n(.*?)```", GUIDE))
+NOTICE = "refused for the first time"
 DEVCONTAINER_UP, COMPOSE_UP = START[0].split("# or: ")
 POLICY = "dnsproxy/policies.d/names.yaml"
 
@@ -45,11 +45,16 @@ class Project:
 
     def __init__(self, docker, name="shop"):
         self.docker, self.box, self.name = docker, docker.box, name
-        build, copy, enter, name_it = (line.replace("shop", name) for line in COPY)
-        assert build == "docker build -t dnsproxy ."  # The machine has the result, from image.py.
-        self.box.sh(f"mkdir ~/{name}; cd ~/clone; {copy}")
-        self._enter = f"PATH={devcontainer_cli()}:$PATH", enter
-        self.sh(name_it)  # Each later command runs in a new shell, as in a new terminal.
+        assert BUILD == "docker build -t dnsproxy ."  # The machine has the result, from image.py.
+        self.box.sh(f"mkdir ~/{name}")
+        self.copy_sample()
+        # Each later command runs in a new shell, as in a new terminal.
+        self._enter = f"PATH={devcontainer_cli()}:$PATH", f"cd ~/{name}/.devcontainer"
+
+    def copy_sample(self, **options):
+        """Paste the guide's lines into a shell, which goes on after an error."""
+        lines = "\n".join(("cd ~/clone", *COPY)).replace("shop", self.name)
+        return self.box.run("bash", "-c", lines, **options)
 
     def run(self, command, **options):
         return self.box.run("bash", "-ec", "\n".join((*self._enter, "exec 2>&1", command)), **options)
@@ -96,6 +101,13 @@ class Project:
         self.sh(self.in_app(f"nslookup -type=a -timeout=1 {name} {server}"), check=False)
         return name in self.box.log("dns")
 
+    def assert_ends_well(self):
+        assert_ends_well("devcontainer.md", self.dnsproxy, self.sh("docker compose logs dnsproxy"), [NOTICE])
+
+    def allow(self, entry):
+        self.sh(f"echo '    - {entry}' >>{POLICY}")
+        self.dnsproxy("reload")
+
     def remove(self):
         self.sh(f"docker compose down --volumes --timeout 1; rm -r ~/{self.name}")
 
@@ -114,10 +126,6 @@ def shop(docker):
     project.remove()
 
 
-def major_version(docker):
-    return int(docker("version", "--format={{.Server.Version}}").partition(".")[0])
-
-
 @pytest.mark.parametrize("up", [DEVCONTAINER_UP, COMPOSE_UP], ids=["devcontainer", "compose"])
 def test_the_guide(shop, up):
     _, passes, is_refused = START
@@ -127,7 +135,7 @@ def test_the_guide(shop, up):
     assert shop.sh(passes) == "ok"
     assert "bad address" in shop.fails(is_refused)
     assert "example.org" in shop.dnsproxy("why")
-    assert '- "example.org"' in shop.fails(why)
+    assert '- "example.org:443"' in shop.fails(why)
     shop.sh(for_now)
     assert shop.sh(is_refused) == "ok"
     shop.sh("docker compose stop")
@@ -135,18 +143,129 @@ def test_the_guide(shop, up):
     shop.assert_restricted()
     shop.sh(for_good)
     wait_for(lambda: shop.reaches("example.org") == ["ok"], "the new entry", 30)
-    assert_ends_well("devcontainer.md", shop.dnsproxy, shop.sh("docker compose logs dnsproxy"))
+    shop.assert_ends_well()
 
 
-def test_the_commands_of_why_work_or_say_why_not(shop):
-    shop.sh(COMPOSE_UP)
-    advice = dict(re.findall(r"for (now|good): +(.*)", shop.dnsproxy("why", "example.org")))
-    in_sidecar = partial("docker compose exec dnsproxy {}".format)
-    refusal = shop.fails(in_sidecar(advice["good"]))
-    assert "Read-only file system; copy the text there yourself" in refusal
-    shop.assert_restricted()
-    shop.sh(in_sidecar(advice["now"]))
+def test_the_log_has_the_entry_for_a_refusal_and_the_commands_of_why_work(shop):
+    shop.sh(DEVCONTAINER_UP)
+    shop.allow("example.org:443")
+    assert shop.reaches("example.org", "example.net") == ["refused", "denied"]
+    for entry in '- "example.org:80/TCP"', '- "example.net:443"':
+        wait_for(lambda: entry in shop.sh("docker compose logs dnsproxy"), entry, 30)  # noqa: B023
+    said = shop.dnsproxy("why", "example.org:80")
+    assert "--save" not in said
+    shop.sh(f"docker compose exec dnsproxy {re.search('for now: (.*)', said)[1]}")
     assert shop.reaches("example.org") == ["ok"]
+
+
+def test_ports_hold_and_a_check_of_names_is_an_error(shop):
+    shop.sh(DEVCONTAINER_UP)
+    shop.dnsproxy("allow", "example.org:443", "--for", "1h")
+    assert shop.reaches("example.org") == ["refused"]
+    shop.allow("example.org:8080")
+    assert shop.reaches("example.org") == ["refused"]
+    shop.allow("example.org:80")
+    assert shop.reaches("example.org") == ["ok"]
+
+    shop.allow("example.net:443/TLS")
+    assert re.search(r"(?s)names.yaml:\d+.*cannot\s+check", shop.dnsproxy("status"))
+    assert shop.reaches("example.org", "example.net") == ["ok", "denied"]
+
+
+def test_a_connection_is_reset_when_its_name_is_removed(shop):
+    shop.sh(DEVCONTAINER_UP)
+    shop.allow("example.org")
+    # The server answers once the request is complete.
+    request = r"echo GET / HTTP/1.0; until [ -e go ]; do sleep 0.1; done; printf '\r\n'; sleep 5"
+    for name in SITES:
+        client = shop.in_app(f"cd /workspace; ({request}) | {{ nc {name} 80; echo ended; }}")
+        shop.box.start(name, "sh", "-c", client)
+    wait_for(lambda: shop.sh(shop.in_app("netstat -tn")).count("ESTABLISHED") == 2, "the connections", 30)
+    shop.edit(POLICY, "    - example.org\n", "")
+    shop.dnsproxy("reload")
+    shop.sh("touch ../go")
+    wait_for(lambda: all("ended" in shop.box.log(name) for name in SITES), "their end", 15)
+    assert ["200 OK" in shop.box.log(name) for name in SITES] == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("metadata", "right"),
+    [
+        ({"capAdd": ["NET_ADMIN"], "overrideCommand": True}, "NET_ADMIN"),
+        ({"privileged": True}, "NET_ADMIN"),
+        ({"capAdd": ["SYS_PTRACE"]}, None),  # The images for Go, Rust and C++ have this.
+    ],
+    ids=["capability", "privileged", "harmless"],
+)
+def test_the_app_does_not_run_with_a_right_from_the_label_of_its_image(shop, metadata, right):
+    label = f"LABEL devcontainer.metadata='{json.dumps([metadata])}'"
+    shop.docker("commit", "--change", label, "base", "labelled")
+    shop.edit("compose.yaml", "image: busybox", "image: labelled")
+    shop.edit("compose.yaml", "[sleep, infinity]", "[sh, -c, 'touch ran; exec sleep infinity']")
+    shop.run(DEVCONTAINER_UP, check=not right)
+    if right:
+        wait_for(lambda: not shop.is_running("app"), "the end of the container", 30)
+        assert f"cannot start: app has the capability {right}" in shop.sh("docker compose logs app")
+    else:
+        shop.assert_restricted()
+    assert ("ran" in shop.sh("ls ..")) == (not right)
+
+
+def test_without_a_network_it_starts_restricted(shop):
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    # Without any server, Docker before 28 would choose public ones. So it gets a dead one in our network.
+    is_old = int(shop.docker("version", "--format={{.Server.Version}}").partition(".")[0]) < 28
+    try:
+        shop.box.write("/etc/resolv.conf", "nameserver 198.51.100.54\n" if is_old else "")
+        shop.sh(DEVCONTAINER_UP)
+    finally:
+        shop.box.write("/etc/resolv.conf", f"nameserver {internet.DNS}\n")
+    assert is_old or "NO EXTERNAL NAMESERVERS" in shop.sh("docker compose exec dnsproxy cat /etc/resolv.conf")
+    assert shop.reaches("db", "example.org", OTHER4) == ["ok", "denied", "refused"]
+    shop.sh(f"docker compose stop; {DEVCONTAINER_UP}")
+    shop.assert_restricted()
+
+
+def test_the_guide_leaves_an_existing_dev_container_alone_and_fails(shop):
+    shop.sh("echo '# mine' | tee -a .env >>compose.yaml")
+    checksums = "find . ~/clone -type f | sort | xargs sha256sum"
+    before = shop.sh(checksums)
+    done = shop.copy_sample(check=False)
+    assert (done.returncode, "File exists" in done.stderr) == (1, True)
+    assert shop.sh(checksums) == before
+    assert "\n### {}\n".format(re.search('see "(.*)"', COPY[0])[1]) in GUIDE
+
+
+def test_a_new_service_needs_only_the_entry_that_why_prints(shop):
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    shop.sh(DEVCONTAINER_UP)
+    assert shop.reaches("web") == ["denied"]
+    shop.sh(f"echo {shlex.quote('    ' + shop.dnsproxy('why', 'web:80').splitlines()[1])} >>{POLICY}")
+    wait_for(lambda: shop.reaches("web") == ["ok"], "the new entry", 30)
+
+    shop.sh("docker compose down --timeout 1")
+    shop.edit(
+        "compose.yaml",
+        "services:\n",
+        "networks: {default: {ipam: {config: [subnet: 10.77.0.0/24]}}}\nservices:\n",
+    )
+    shop.sh(DEVCONTAINER_UP)
+    assert shop.sh("docker compose exec web hostname -i").startswith("10.77.")
+    assert shop.reaches("web") == ["ok"]
+
+
+def test_the_folder_of_the_last_release_works_with_this_image(shop):
+    shop.sh(f"rm -r *; cp -r {TREE}/tests/system/devcontainer-0.12.0/. .")
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    shop.sh(DEVCONTAINER_UP)
+    shop.assert_restricted()
+    assert shop.reaches("db", "web") == ["ok", "denied"]
+
+    # The sidecar has the same file, and must not believe it.
+    shop.sh(shop.in_app(f"echo {OTHER4} www.wikipedia.org >>/etc/hosts"))
+    shop.sh("docker compose exec dnsproxy grep wikipedia /etc/hosts")
+    shop.allow("example.net")
+    assert shop.reaches("www.wikipedia.org") == ["refused"]
 
 
 def test_only_allowed_names_and_services_are_reached_also_over_ipv6(shop):
@@ -166,7 +285,7 @@ def test_only_allowed_names_and_services_are_reached_also_over_ipv6(shop):
     assert shop.reaches(*others) == ["refused"] * len(others)
     assert shop.reaches("example.org", "web") == ["denied", "denied"]
     assert not shop.leaks_query(DNS6)
-    assert_ends_well("devcontainer.md", shop.dnsproxy, shop.sh("docker compose logs dnsproxy"))
+    shop.assert_ends_well()
 
 
 def test_a_service_is_reached_at_once_at_its_new_address(shop):
@@ -187,7 +306,7 @@ def test_an_address_without_a_lookup_is_opened_by_the_line_that_why_prints(shop)
     assert shop.reaches("nas") == ["refused"]
     said = shop.dnsproxy("why", f"{OTHER4}:80")
     rule = re.search(rf"ip daddr {OTHER4} .*?accept", said)[0]
-    shop.edit("dnsproxy/rules.nft", "ip daddr @allowed4", f"{rule}; ip daddr @allowed4")
+    shop.edit("dnsproxy/rules.nft", "    limit rate", f"    {rule}\n    limit rate")
     shop.sh(f"docker compose stop; {COMPOSE_UP}")
     assert shop.reaches("nas", "example.org") == ["ok", "denied"]
 
@@ -252,7 +371,7 @@ def test_root_cannot_change_what_restricts_it(shop):
 
 def test_an_image_with_glibc_and_nft_is_restricted_too(shop):
     # Our own image is a Debian with these programs.
-    shop.edit("compose.yaml", "image: busybox", "image: dnsproxy\n    user: root\n    entrypoint: []")
+    shop.edit("compose.yaml", "image: busybox", "image: dnsproxy\n    user: root")
     shop.edit("compose.yaml", "services:\n", SERVICES)
     shop.sh(DEVCONTAINER_UP)
 
@@ -296,13 +415,11 @@ def test_no_query_for_a_denied_name_leaves(shop):
     shop.sh(DEVCONTAINER_UP)
     sockets = shop.sh(shop.in_app("netstat -ltun"))
     high_ports = dict(re.findall(r"(?m)^(tcp|udp) +\d+ +\d+ (127\.0\.0\.11:\d+)", sockets))
-    for server in "127.0.0.1", "127.0.0.11", high_ports["udp"], OTHER4:
+    for server in "127.0.0.1", "127.0.0.11", high_ports["udp"], OTHER4, internet.DNS:
         assert not shop.leaks_query(server)
     assert shop.reaches(high_ports["tcp"]) == ["refused"]
     assert ALLOWED4 in shop.sh(shop.in_app("nslookup -type=a example.com 127.0.0.11"))
 
-    # The guide names this exception.
-    assert shop.leaks_query(internet.DNS) == (major_version(shop.docker) < 28)
     shop.assert_restricted()
 
     # busybox cannot choose the address that it sends from.
@@ -317,9 +434,12 @@ def test_no_query_for_a_denied_name_leaves(shop):
 def test_it_works_with_dockers_setting_dns(shop, server):
     shop.edit("compose.yaml", "services:\n", IPV6 + "services:\n")
     shop.edit("compose.yaml", "    user: root", f'    dns: ["{server}"]\n    user: root')
-    shop.sh(COMPOSE_UP)
+    shop.edit("compose.yaml", "services:\n", SERVICES)
+    shop.sh(DEVCONTAINER_UP)
     shop.assert_restricted()
-    assert shop.leaks_query(server)  # The guide names this exception.
+    assert shop.reaches("db") == ["ok"]
+    assert not shop.leaks_query(server)
+    shop.assert_ends_well()
 
 
 def test_a_port_of_the_app_is_published_on_the_sidecar(shop):
@@ -439,7 +559,7 @@ def test_two_projects_run_side_by_side(shop):
         shop.assert_restricted()
         assert blog.reaches(ALLOWED4) == ["refused"]
         for project in shop, blog:
-            assert_ends_well("devcontainer.md", project.dnsproxy, project.sh("docker compose logs dnsproxy"))
+            project.assert_ends_well()
     finally:
         blog.remove()
     shop.assert_restricted()

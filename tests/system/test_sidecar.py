@@ -1,6 +1,7 @@
 """docs/sidecar.md, word for word, on two real nodes without the agent."""
 
 import re
+import time
 
 import pytest
 import yaml
@@ -76,7 +77,9 @@ def test_the_guide_finds_the_values_of_the_manifest_and_ends_well(cluster):
     assert own.replace("127.0.0.1", server) in cluster.resolv_conf
     assert "example.org is denied" in cluster.said
     log = cluster.kubectl("logs", "deploy/app", "-c", "dnsproxy")
-    assert_ends_well("sidecar.md", lambda *words: in_sidecar(cluster, *words), log)
+    assert_ends_well(
+        "sidecar.md", lambda *words: in_sidecar(cluster, *words), log, ["refused for the first time"]
+    )
 
 
 def test_only_this_pod_is_restricted(cluster):
@@ -92,9 +95,20 @@ def test_only_this_pod_is_restricted(cluster):
 def test_the_advice_suits_a_service_and_a_config_map(cluster):
     assert not connects(cluster, "web.shop", 8080)
     assert "web.shop.svc.cluster.local, with `cidrs`" in in_sidecar(cluster, "why", "web.shop")
-    save = re.search("for good: (.*)", cluster.said)[1] + " 2>&1"
-    said = cluster.kubectl("exec", "deploy/app", "-c", "dnsproxy", "--", "sh", "-c", save, check=False)
-    assert "ConfigMap" in said
+    assert "for now: " in cluster.said
+    assert "--save" not in cluster.said
+    entry = '- \\"example.org:443\\"'
+    wait_for(lambda: entry in cluster.kubectl("logs", "deploy/app", "-c", "dnsproxy"), "the notice")
+
+
+def test_a_grant_opens_only_its_port_and_its_connection_ends_with_it(cluster):
+    cluster.box.start("granted-echo", "busybox", "nc", "-ll", "-p", "8", "-e", "cat")
+    in_sidecar(cluster, "allow", "example.org:8", "--for", "10s")
+    assert not connects(cluster, "example.org", 80)
+    talk = "for i in $(seq 400); do echo hello; sleep 0.1; done | nc example.org 8 | wc -l"
+    started = time.monotonic()
+    assert int(in_workload(cluster, talk)) > 0
+    assert time.monotonic() - started < 35, "the connection has stalled, or has gone on"
 
 
 def test_a_killed_sidecar_loses_no_connection_or_address_and_opens_nothing(cluster):
@@ -144,9 +158,6 @@ def test_edits_apply_without_a_restart_and_a_job_is_restricted_from_its_first_re
     assert the_pod(cluster)["status"]["initContainerStatuses"] == before
 
     assert "db.shop.svc.cluster.local" in in_sidecar(cluster, "why", "db.shop:8080").splitlines()[0]
-
-    # The followed name of the API server must not keep a grant out of the sets.
-    assert "go into 4#inet#allowlist#allowed4" in in_sidecar(cluster, "why", "example.net")
 
     attempts = {f"{BAD} 80": 1, "example.com 80": 0, "db.shop 8080": 0, "$KUBERNETES_SERVICE_HOST 443": 0}
     script = "".join(

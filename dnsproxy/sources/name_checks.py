@@ -1,0 +1,33 @@
+"""Finds the entries with `/TLS` or `/HTTP` that a sidecar can neither check nor open."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Final
+
+from dnsproxy.errors import Problem
+from dnsproxy.rules.grants import has_user_set
+from dnsproxy.rules.listed import parts
+
+if TYPE_CHECKING:
+    from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy
+
+_MESSAGE: Final = (
+    "a sidecar cannot check server names, so this entry would open nothing: write /TCP in place of /TLS "
+    "or /HTTP, which also opens the other sites on these addresses"
+)
+
+
+def uncheckable(config: Config, host: Endpoint, policy: Policy) -> list[Problem]:
+    """Return an error for each such entry of the host, if we run in our image without our own firewall.
+
+    Elsewhere these entries get only a note, since a daemon that just filters names can use them.
+    """
+    if config.firewall.governs or not os.environ.get("DNSPROXY_IMAGE"):
+        return []
+    grants = (grant for statement in policy.selecting(host) for _, grant in parts(statement.grants))
+    # An entry that names a set of the user's fills that set, and their rules decide.
+    rules = dict.fromkeys(grant.rule for grant in grants if grant.check and not has_user_set(grant.sets))
+    return [Problem(rule.file, rule.line, rule.column, rule.path, _MESSAGE) for rule in rules]

@@ -1,0 +1,54 @@
+"""The rules of both sidecars, without a container. tests/system has them in Docker and in a pod."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+from e2e.test_ending_connections import DENIED, DENIED6, KEPT, Rules, carries_data, restricted
+from helpers.patience import wait_for
+
+pytestmark = pytest.mark.kernel
+
+CONFIG = Path(__file__).parents[2] / "config"
+RULES = {
+    "pod": next(yaml.safe_load_all((CONFIG / "sidecar.yaml").read_text()))["data"]["rules.nft"],
+    "dev container": (CONFIG / "devcontainer/dnsproxy/rules.nft").read_text(),
+}
+
+
+@pytest.fixture(params=RULES)
+def sidecar(request):
+    with restricted(Rules(RULES[request.param], "dnsproxy")) as sidecar:
+        yield sidecar
+
+
+def test_a_connection_is_reset_when_its_name_is_removed_or_its_grant_ends(sidecar):
+    with (
+        sidecar.connection("kept", KEPT) as kept,
+        sidecar.connection("denied", DENIED) as denied,
+        sidecar.connection("denied", DENIED6) as denied6,
+    ):
+        sidecar.allow_only("kept.example.com")
+        assert [carries_data(*each) for each in (kept, denied, denied6)] == [True, False, False]
+
+    sidecar.dnsproxy("allow", "denied.example.com", "--for", "4s", "-e", "host")
+    with sidecar.connection("denied", DENIED) as granted:
+        wait_for(lambda: DENIED not in sidecar.sets(), "the end of the grant")
+        assert not carries_data(*granted)
+
+
+def test_an_idle_connection_to_an_allowed_port_outlasts_its_lease_and_a_restart(sidecar):
+    site = sidecar.site
+    sidecar.allow_only("kept.example.com:443")
+    with sidecar.connection("kept", KEPT) as connection:
+        site.wait_for_collected(lambda: KEPT in site.zombies(), "the end of the lease")
+        site.look(passes=2)
+        site.collect()
+        assert carries_data(*connection)
+
+        site.stop()
+        assert carries_data(*connection)
+        site.start()
+        site.look(passes=2)
+        site.collect()
+        assert carries_data(*connection)
