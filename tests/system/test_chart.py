@@ -95,7 +95,7 @@ def columns(cluster, kind, name):
 
 def events(cluster, name):
     found = cluster.get("events", "--field-selector", f"involvedObject.name={name}")["items"]
-    return {(event["type"], event["reason"]): event["message"] for event in found}
+    return {(event["type"], event["reason"]): event.get("message") for event in found}
 
 
 def taints(cluster, name):

@@ -2,7 +2,7 @@
 
 import pytest
 from system.box import Box, wait_for
-from system.systemd import DNSPROXY, Machine
+from system.systemd import DNSPROXY, ROOT, Machine
 
 DNS, BY_NAME, BY_ADDRESS, FORBIDDEN = "93.184.215.53", "93.184.216.1", "93.184.216.2", "93.184.216.3"
 DEVICES = {"tv": "192.168.1.20", "laptop": "192.168.1.21"}  # The laptop is only audited.
@@ -18,7 +18,7 @@ POLICY = f"""
 apiVersion: dnsproxy/v1
 kind: EgressPolicy
 metadata: {{name: NAME}}
-spec: {{endpointSelector: {{matchLabels: {{LABEL}}}}, allow: ["good.example:80", "{BY_ADDRESS}:80"MORE]}}
+spec: {{endpointSelector: {{matchLabels: {{LABEL}}}}, allow: ["good.example:80", "{BY_ADDRESS}"MORE]}}
 """
 # The rules for so many addresses are too long for an argument of nft.
 MANY = "".join(f", 11.{number // 100}.{number % 100 * 2}.1" for number in range(11_000))
@@ -26,6 +26,8 @@ WORKER = f"[Service]\nType=oneshot\nExecStart=timeout 5 bash -c ': </dev/tcp/{FO
 
 
 class Router(Machine):
+    more_packages = "wireguard-go", "wireguard-tools", "openssh-server"
+
     def __init__(self, box):
         super().__init__(box, ("wan", "lan"), self._plug_in)
         box.sh("ip route add local 93.184.216.0/24 dev lo; ip link add switch up type bridge")
@@ -68,6 +70,25 @@ class Router(Machine):
     def free_clients(self):
         return [client for client in ("root", "alice", *DEVICES) if self.connects(client, FORBIDDEN)]
 
+    def ssh_answers_through_a_vpn(self):
+        """The machine calls the VPN's server, which is in the box."""
+        self.sh(f"""
+            cd /etc/wireguard; umask 077; wg genkey >own.key; wg genkey >peer.key
+            printf '%s\\n' [Interface] PrivateKey=$(cat own.key) Address=10.9.0.2/24 [Peer] \\
+                PublicKey=$(wg pubkey <peer.key) Endpoint={BY_ADDRESS}:51820 AllowedIPs=10.9.0.1/32 \\
+                PersistentKeepalive=1 >wg0.conf
+            printf '%s\\n' [Interface] PrivateKey=$(cat peer.key) ListenPort=51820 [Peer] \\
+                PublicKey=$(wg pubkey <own.key) AllowedIPs=10.9.0.2/32 >peer.conf
+        """)
+        box = self._box
+        box.start("peer", f"{ROOT}/usr/bin/wireguard-go", "--foreground", "peer")
+        configure = f"{ROOT}/usr/bin/wg", "setconf", "peer", f"{ROOT}/etc/wireguard/peer.conf"
+        wait_for(lambda: box.succeeds(*configure), "the peer", 30)
+        box.sh("ip address add 10.9.0.1/24 dev peer; ip link set peer up")
+        self.sh("systemctl start wg-quick@wg0")
+        greeting = "timeout", "2", "bash", "-c", "head -c 3 </dev/tcp/10.9.0.2/22"
+        return wait_for(lambda: box.run(*greeting, check=False).stdout, "the tunnel", 30) == "SSH"
+
     def assert_closed(self):
         assert self.show("ActiveState") != "active"
         assert self.free_clients() == ["alice", "laptop"]
@@ -105,6 +126,7 @@ def test_with_broken_settings_only_enforced_clients_are_closed_until_the_daemon_
     router.sh(f"echo 'typo: [' >>{SETTINGS}")
     router.reboot()
     router.assert_closed()
+    assert router.ssh_answers_through_a_vpn()
 
     router.sh(f"sed -i /^typo/d {SETTINGS}; systemctl start dnsproxy")
     assert router.connects("root", "good.example")

@@ -194,3 +194,17 @@ def test_an_upgrade_and_a_reboot_with_the_units_of_the_last_release(box, kind):
     machine.assert_enforces(SITES[LATER], LISTED)  # The client has looked that address up before the reboot.
     assert __version__ in machine.sh("dnsproxy status")
     assert machine.units() == units
+
+    # The upgrade alone has closed a boot at which the daemon fails.
+    machine.sh("cp /etc/dnsproxy/dnsproxy.yaml /root; echo 'typo: [' >>/etc/dnsproxy/dnsproxy.yaml")
+    machine.reboot()
+    assert machine.show("ActiveState") == "failed"
+    assert machine.show("ActiveState", "dnsproxy-boot") != "failed"
+    machine.assert_enforces()
+
+    machine.sh("cp /root/dnsproxy.yaml /etc/dnsproxy; systemctl start dnsproxy")
+    if kind is Router:
+        machine.init("router")
+        assert machine.show("ActiveState", "dnsproxy-save.path") == "active"
+        assert "up to date" in machine.sh("dnsproxy doctor || true")
+    machine.assert_enforces(LISTED)
