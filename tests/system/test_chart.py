@@ -352,7 +352,7 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     cluster.wait_until_ready("pod/placed")
     assert not taints(cluster, "n1")
 
-    # An agent without an upstream server never gets ready, but it has loaded its rules.
+    # The gate also opens while no upstream server answers.
     helm(cluster, "--set=agent.settings.upstream.servers={192.168.50.99}")
     cluster.kubectl("delete", "pods", *AGENTS, "--field-selector=spec.nodeName=n1")
     node.sh("rm /run/dnsproxy-gate/opened")

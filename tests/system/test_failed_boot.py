@@ -145,6 +145,22 @@ def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
     assert router.free_clients() == ["alice", "laptop"]
 
 
+def test_the_service_cannot_write_what_root_loads(router):
+    as_service = "nsenter", "-m", "-t", router.show("MainPID"), "-S", router.show("UID")
+    assert router.run(*as_service, "find", RULES, "-writable").stdout == ""
+    assert router.run(*as_service, "find", "/var/lib/dnsproxy/", "-writable").stdout
+    assert "only-tv" not in router.run("grep", "-r", "", RULES).stdout, "no name of a document is in a rule"
+
+
+@pytest.mark.long
+def test_a_typo_in_a_selector_does_not_reach_the_saved_rules(router):
+    router.sh(f"systemctl stop dnsproxy; sed -i s/restricted:/restrcted:/ {POLICIES}/only-tv.yaml")
+    router.sh("systemctl disable dnsproxy; systemctl enable dnsproxy-boot")
+    router.reboot()
+    assert router.free_clients() == ["alice", "laptop"]
+    router.sh(f"sed -i s/restrcted:/restricted:/ {POLICIES}/only-tv.yaml; systemctl enable --now dnsproxy")
+
+
 @pytest.mark.long
 def test_each_way_out_lifts_a_closed_boot(router):
     failing = "/etc/systemd/system/dnsproxy.service.d/failing.conf"

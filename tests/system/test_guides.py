@@ -119,7 +119,6 @@ def test_the_router_guide(home):
     home.assert_restricted("tv")
     paste_proposal(home, "tv")
     home.assert_ends_well("router.md")
-    home.follow("boot.md", "Close the firewall at boot")
     home.reboot()
     home.assert_restricted("tv")
     home.wait_until_all_is_well()
@@ -233,9 +232,8 @@ def test_the_host_guide(home):
     home.assert_restricted("host")
     paste_proposal(home, "host")
     home.assert_ends_well("host.md")
-    home.follow("boot.md", "Close the firewall at boot")
     home.reboot()
-    assert "closed for this host" in home.journal("dnsproxy-boot")
+    assert "closed for enforced machines" in home.journal("dnsproxy-boot")
     home.assert_restricted("host")
     home.assert_ends_well("boot.md", *BEFORE_THE_NETWORK)
 
