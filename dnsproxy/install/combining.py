@@ -58,6 +58,7 @@ RELEASED_UNITS: Final = (
     "183a1f65172cb286fa7c7df7b213c8696a0f910d9e3696967fd85720862cb3f9",  # 0.12.0, dnsproxy-fallback.service
     "75de2ef6451ede3b2f93ebf16cd6b4f948cff28eb33280524d6d75f354965474",  # 0.12.0, dnsproxy-boot.service
     "579f43153167aaadf7d190d962b26c286ff5383a3868c5a13bed93225450ffcd",  # 0.12.0, dnsproxy-gate@.service
+    "49a1919c15b3e025bbd2f100622997db1335ab0bcb79961257bb8652e1fa8308",  # 0.12.0, dnsproxy-rules.service
 )
 # The sections of a proxy's settings that belong to no single use.
 SHARED_SECTIONS: Final = "listen", "upstream", "dns", "policy", "log"

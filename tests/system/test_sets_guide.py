@@ -67,6 +67,12 @@ def test_the_guide_from_the_package_to_its_removal(box):
         host.assert_restricted(LISTED, MATCHED, USUAL, name)
         host.sh("systemctl enable nftables")  # The second boot has `flush ruleset`.
 
+    host.sh("echo typo >>/etc/dnsproxy-rules.nft")
+    host.reboot()
+    host.assert_restricted(LISTED)
+    assert "last good copy" in host.journal("dnsproxy-rules")
+    host.sh("sed -i /^typo/d /etc/dnsproxy-rules.nft; systemctl restart nftables")
+
     host.sh("systemctl stop dnsproxy-rules")
     assert host.reaches(SITES[OTHER], OTHER, LISTED) == [True, False, True]
     host.sh("systemctl start dnsproxy-rules")
