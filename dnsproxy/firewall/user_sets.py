@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from dnsproxy.firewall.elements import MAX_COMMENT, comment
 from dnsproxy.wire.addresses import to_text
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterator
 
 _MARK: Final = re.compile(r" \(dnsproxy [0-9a-f]{8}\)$")
 
@@ -57,6 +60,7 @@ class UserContent(dict[bytes, str]):
         self.owner = owner
         self.marked: dict[bytes, str] = {}
         self.listed = 0  # all elements that the kernel has listed, also those that are not kept here
+        self.merges = False  # With `auto-merge`, nft joins neighbouring addresses into a range.
         self._starts: list[bytes] = []
         self._ends: list[bytes | None] = []
 
@@ -82,6 +86,17 @@ class UserContent(dict[bytes, str]):
     def _note_mark(self, address: bytes, text: str) -> None:
         if self.owner and has_mark(text, self.owner, address):
             self.marked[address] = without_mark(text)
+
+    def ranges_within(self, known: Container[bytes]) -> Iterator[list[bytes]]:
+        """Yield the addresses of each range that has only `known` ones."""
+        for start, end in zip(self._starts, self._ends, strict=True):
+            addresses = []
+            address: bytes | None = start
+            while address is not None and address != end and address in known:
+                addresses.append(address)
+                address = successor(address)
+            if address == end:
+                yield addresses
 
     def range_around(self, address: bytes) -> str:
         """Return the range that has an address, as `FIRST-LAST`, or "" if there is none."""

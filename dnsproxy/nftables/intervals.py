@@ -60,10 +60,9 @@ def changes(
     coming: list[Element] = []
     in_ranges: set[bytes] = set()
     for address in sorted(unwanted | wanted.keys()):
-        # The answer is the start of the interval that has the address.
-        found = connection.find([packing.get_element(spec, address)], messages.read_boundaries)
+        found = _start_of(connection, spec, address)
         if found:
-            if address not in found or not _ends_behind(connection, spec, address):
+            if address not in found or not _ends_behind(connection, spec, address, address):
                 in_ranges.add(address)
                 continue
             # A wanted address stays as it is, unless it would expire. Then it is deleted and added again.
@@ -75,10 +74,25 @@ def changes(
     return packing.delete_intervals(spec, leaving) + packing.add_intervals(spec, coming, timeout), in_ranges
 
 
-def _ends_behind(connection: Connection, spec: SetSpec, address: bytes) -> bool:
-    """Tell whether the interval that starts at an address has no other address."""
-    end = successor(address)
+def split(
+    connection: Connection, spec: SetSpec, elements: Sequence[Element], timeout: int | None
+) -> list[Request]:
+    """Return the requests that replace a range by its addresses, or none if that range has changed."""
+    first, last = elements[0].key, elements[-1].key
+    if first not in _start_of(connection, spec, last) or not _ends_behind(connection, spec, first, last):
+        return []
+    return packing.delete_range(spec, first, last) + packing.add_intervals(spec, elements, timeout)
+
+
+def _start_of(connection: Connection, spec: SetSpec, address: bytes) -> dict[bytes, Boundary]:
+    """Return the start of the interval that has an address, if there is one."""
+    return connection.find([packing.get_element(spec, address)], messages.read_boundaries)
+
+
+def _ends_behind(connection: Connection, spec: SetSpec, first: bytes, last: bytes) -> bool:
+    """Tell whether the interval that starts at `first` has no address behind `last`."""
+    end = successor(last)
     if end is None:  # It is the highest address.
         return True
     # Kernels differ in how they answer a request for an end, so this asks where the next address belongs.
-    return address not in connection.find([packing.get_element(spec, end)], messages.read_boundaries)
+    return first not in _start_of(connection, spec, end)

@@ -210,6 +210,11 @@ def delete_intervals(spec: SetSpec, addresses: Iterable[bytes]) -> list[Request]
     return _lists(DELETE_ELEMENTS, 0, spec, packed)
 
 
+def delete_range(spec: SetSpec, first: bytes, last: bytes) -> list[Request]:
+    """Return the requests that delete one existing interval."""
+    return _lists(DELETE_ELEMENTS, 0, spec, [_stencil(len(first))[0] + first + _end_behind(last)])
+
+
 def _end_behind(address: bytes) -> bytes:
     end = successor(address)
     if end is None:

@@ -58,6 +58,9 @@ class ShowSets:
                 self._write(add_elements(spec, new.values()))
             elements.update((key, comment(element.name)) for key, element in new.items())
 
+    async def split(self, elements: Sequence[Element]) -> None:
+        """Do nothing: these sets have no ranges."""
+
     async def share(self, folder: Path | None) -> None:
         """Do nothing: everybody may print."""
 
