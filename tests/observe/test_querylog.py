@@ -296,7 +296,7 @@ def test_a_rotation_needs_no_signal(tmp_path, monkeypatch):
     ring.append(response())
     writer.stop()
     run(writer)
-    assert (len(lines_of(old)), len(lines_of(path))) == (1, 1)
+    assert (len(lines_of(old)), len(lines_of(path))) == (0, 2)
 
 
 @pytest.mark.parametrize("reader_is_late", [False, True])

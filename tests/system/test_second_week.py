@@ -137,7 +137,7 @@ def rotate_the_log(host):
         host.assert_logs(f"{day}.example.com")
     assert "monday" in host.sh(f"cat {LOG}.1")
     assert LISTED in host.sh(f"zcat {LOG}.2.gz")
-    host.sh(f"mv {LOG} {LOG}.by-hand")  # During a start, the manual's file sends no signal either.
+    host.sh(f"mv {LOG} {LOG}.by-hand")
     wait_for(lambda: host.succeeds("test", "-e", LOG), "the new file", 30)
     host.assert_logs("tuesday-night.example.com")
     assert host.findings() == set()
