@@ -12,11 +12,11 @@ spec:
   families: [ipv4, ipv6]          # default: those of the fixed addresses, or only ipv4
   username: example.de            # default: the fqdn
   password:
-    file: /etc/dnsproxy/strato.password
+    credential: dyndns-password   # a systemd credential; see "Passwords" in docs/install.md
     # or one of:
     # name: strato-dyndns-password      a Secret, in `namespace` or in that of the Domain
     # env: STRATO_PASSWORD              an environment variable
-    # credential: strato                a systemd credential (LoadCredential=strato:/etc/...)
+    # file: /run/secrets/strato         a file that only the daemon's user can read
   sources:                        # default: built-in services of different operators
     ipv4: [fritzbox, dns:opendns, "https://api4.ipify.org"]
     ipv6: ["interface:eth0"]

@@ -1,5 +1,5 @@
 # A host whose address record at STRATO follows the public IPv4 address of this machine.
-# The documents have the format of the original controller. Copy them into policy.directory.
+# The documents have the format of the original controller. They are for `kubectl apply`.
 # The Secret comes first, since kubectl applies documents in their order.
 apiVersion: v1
 kind: Secret

@@ -140,7 +140,7 @@ def _unreadable(unit: Unit, files: list[Path]) -> Iterator[Problem]:
         elif file in denied and denied.isdisjoint(file.parents):
             message = (
                 f"the user of {unit['Id']} cannot read it: make it and its parent directories readable "
-                "(chmod a+rX), or pass a password with LoadCredential="
+                '(chmod a+rX), but for a password or a token, follow "Passwords" in docs/install.md'
             )
             yield Problem(str(file), 0, 0, "", message)
 

@@ -69,6 +69,16 @@ def test_all_uses_end_in_one_service_in_any_order(run, tmp_path, order):
     assert contents(tmp_path) == before
 
 
+@pytest.mark.parametrize(("path", "is_private"), [("dns-query", False), ("a1b2c3", True)])
+def test_a_token_in_the_url_of_a_server_is_kept_from_other_users(run, tmp_path, path, is_private):
+    steps = run(f"host --upstream https://9.9.9.9/{path}#dns.test").partition("\nNext")[2]
+    assert ("chmod 750 /etc/dnsproxy" in steps.splitlines()[1]) == is_private
+    run("dyndns --fqdn home.example.org")
+    assert [file.parent.name for file in tmp_path.rglob("private.conf")] == [
+        "dnsproxy.service.d"
+    ] * is_private
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("first", RELEASED)
 @pytest.mark.parametrize("release", ["c437d6b", "3185caf"])

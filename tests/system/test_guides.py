@@ -144,7 +144,7 @@ def test_check_judges_as_the_user_of_the_service(home):
         home.appended(SETTINGS, "events: {file: /var/log/queries}\n"),
     ):
         said = home.sh(f"chmod 600 {POLICIES}/secret.yaml /etc/dnsproxy/password; dnsproxy check", code=3)
-    assert re.findall(r"([\w.]+): the user of .*LoadCredential=", said) == ["password", "secret.yaml"]
+    assert re.findall(r"([\w.]+): the user of .*a password", said) == ["password", "secret.yaml"]
     assert "cannot write /var/log/queries" in said
 
 
@@ -155,6 +155,36 @@ def test_a_password_arrives_as_a_credential(home):
         home.sh("dnsproxy check")
         # The provider speaks no TLS, but without its password the record would not even connect.
         wait_for(lambda: '"lastCode": "' in home.sh("dnsproxy domains list -o json"), "an attempt", 60)
+
+
+def test_other_users_cannot_read_a_token_that_the_service_can(home):
+    def can_read():
+        return (
+            home.run(
+                "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "cat", SETTINGS, check=False
+            ).returncode
+            == 0
+        )
+
+    home.sh("mkdir /root/groups; cp -a /etc/group* /etc/gshadow* /root/groups")
+    with home.appended(SETTINGS, "notices: {hook_url: 'https://video.example.com/hooks/TOKEN'}\n"):
+        assert can_read()
+        home.follow("install.md", "Tokens and Secrets")
+        assert not can_read()
+        home.sh("dnsproxy check && systemctl reload dnsproxy")
+        home.assert_restricted("tv")
+
+        home.sh("chmod 755 /etc/dnsproxy; rm /etc/systemd/system/dnsproxy.service.d/private.conf")
+        home.init("router")
+        assert not can_read()
+        home.sh("dnsproxy check && systemctl restart dnsproxy && systemctl reload dnsproxy")
+        home.assert_restricted("tv")
+    home.sh("""
+        rm /etc/systemd/system/dnsproxy.service.d/private.conf
+        chmod 755 /etc/dnsproxy; chgrp root /etc/dnsproxy
+        systemctl daemon-reload; systemctl restart dnsproxy
+        mv /root/groups/* /etc
+    """)
 
 
 def test_the_start_says_that_the_kernel_refused_the_rules(home):
