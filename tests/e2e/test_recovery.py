@@ -122,8 +122,8 @@ def disk_is_full(site):
     filler = str(site.directory / "state/filler")
     site.router.run("dd", "if=/dev/zero", f"of={filler}", "bs=4k", "count=300", check=False)
     look_up(site, 2)
-    granted = site.dnsproxy("allow", "more.test", "-e", "other", "--for", "1h", "--config", site.config)
-    assert "not stored" in granted.stderr
+    site.dnsproxy("allow", "more.test", "-e", "other", "--for", "1h", "--config", site.config)
+    assert status(site)["store"]["problem"]
     site.router.run("rm", filler)
 
 

@@ -56,10 +56,9 @@ def test_what_is_revoked_on_a_full_disk_is_stored_when_there_is_room(disk, tmp_p
         with full(disk):
             for line in ("grants revoke 1", "endpoints remove added"):
                 done = daemon.command(line)
-                assert done.returncode == 0
-                assert "in force, not stored" in done.stderr
+                assert (done.returncode, done.stderr) == (0, "")
             assert not daemon.ask("granted").answer
-            assert "in force, not stored" in " ".join(daemon.command("status").stdout.split())
+            assert "the state is not saved" in " ".join(daemon.command("status").stdout.split())
         wait_for(lambda: daemon.get("/v1/status")["store"]["problem"] is None, "the next write")
         process.kill()
     with daemon.running():

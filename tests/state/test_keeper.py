@@ -43,6 +43,7 @@ class Store:
         self.full = False
         self.closed = False
         self.whole_due = True
+        self.lacks_values = False
         self.allowed = threading.Event()
         self.allowed.set()
 

@@ -1,0 +1,62 @@
+"""Room on the disk that is taken in advance, for the values that must outlive a process on a full disk.
+
+Without it, a restart would bring back a revoked grant, and forget an added endpoint. The file has JSON up to
+its first NUL, or nothing. It is overwritten in place, which needs no free block.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+FILE: Final = "reserve"
+SIZE: Final = 256 * 1024  # octets, which hold about a thousand grants or endpoints
+
+
+class Reserve:
+    """The file in one folder. `values` are those that state.db lacks, and None stands for a deletion."""
+
+    def __init__(self, directory: Path) -> None:
+        self.values: dict[str, bytes | None] = {}
+        self.is_behind = False  # The file lacks some of `values`, as on a read-only disk.
+        self._path = directory / FILE
+
+    def allocate(self) -> None:
+        """Take the room. On a disk that is full already, the next process tries again."""
+        with suppress(OSError), open(self._path, "r+b", opener=_open_or_create) as file:
+            os.posix_fallocate(file.fileno(), 0, SIZE)
+
+    def read(self) -> None:
+        """Take over the values of the last process. A power cut during a write may have spoilt them."""
+        if self.is_behind:  # Our own values are newer.
+            return
+        self.values = {}
+        with suppress(OSError, ValueError, AttributeError):
+            stored = json.loads(self._path.read_bytes().partition(b"\0")[0])
+            self.values = {
+                key: None if text is None else text.encode("latin-1") for key, text in stored.items()
+            }
+
+    def replace(self, values: dict[str, bytes | None]) -> None:
+        """Store other values instead of the present ones."""
+        if values == self.values and not self.is_behind:
+            return
+        self.values, self.is_behind = values, bool(values)
+        texts = {key: None if value is None else value.decode("latin-1") for key, value in values.items()}
+        content = json.dumps(texts).encode() + b"\0"
+        if len(content) > SIZE:  # A write that fails halfway would also destroy the former values.
+            return
+        with suppress(OSError), open(self._path, "r+b", opener=_open_or_create) as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+            self.is_behind = False
+
+
+def _open_or_create(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_CREAT | os.O_NOFOLLOW, 0o600)
