@@ -11,6 +11,7 @@ so `_once` prevents it.
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -18,10 +19,11 @@ from socket import AF_UNSPEC, AddressFamily
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import aiohttp
+from aiohttp.abc import ResolveResult
 from yarl import URL
 
 from dnsproxy import __version__
-from dnsproxy.util import tls
+from dnsproxy.util import own_traffic, tls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -93,7 +95,7 @@ async def fetch(question: Question, limits: Limits, cafile: str | None = None) -
 async def _fetch(question: Question, limits: Limits, cafile: str | None, gate: _SendGate) -> Response:
     context = await asyncio.to_thread(tls.new_context, cafile)
     connector = aiohttp.TCPConnector(
-        family=question.family, ssl=context, force_close=True, resolver=aiohttp.ThreadedResolver()
+        family=question.family, ssl=context, force_close=True, resolver=_Resolver(), socket_factory=_socket
     )
     session = aiohttp.ClientSession(
         connector=connector,
@@ -116,6 +118,28 @@ async def _fetch(question: Question, limits: Limits, cafile: str | None, gate: _
         ) as response,
     ):
         return Response(response.status, response.headers, await _body(response.content))
+
+
+class _Resolver(aiohttp.ThreadedResolver):
+    """Asks the daemon before the system, if the request is the daemon's own."""
+
+    async def resolve(
+        self, host: str, port: int = 0, family: AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        results = []
+        for address in await own_traffic.addresses_of(host, family):
+            version = socket.AF_INET6 if ":" in address else socket.AF_INET
+            results.append(
+                ResolveResult(hostname=host, host=address, port=port, family=version, proto=0, flags=0)
+            )
+        return results or await super().resolve(host, port, family)
+
+
+def _socket(address: aiohttp.AddrInfoType) -> socket.socket:
+    family, kind, protocol, *_ = address
+    sock = socket.socket(family, kind, protocol)
+    own_traffic.mark(sock)
+    return sock
 
 
 class _SendGate:

@@ -7,18 +7,3 @@ spec:
   fqdn: home.example.de
   enabled: false
   password: {file: /etc/dyndns-password}
----
-# Your rules restrict the daemon too, so the names that it needs for DynDNS have to be allowed.
-apiVersion: dnsproxy/v1
-kind: EgressPolicy
-metadata: {name: dyndns}
-spec:
-  endpointSelector: {matchLabels: {"reserved:host": ""}}
-  set: ["4#inet#allowlist#allowed4", "6#inet#allowlist#allowed6"]
-  allow:
-    - matchName: dyndns.strato.com
-    # These services tell the public address.
-    - matchName: api4.ipify.org
-    - matchName: checkip.amazonaws.com
-    - matchName: v4.ident.me
-    - matchName: ip4.nnev.de

@@ -6,12 +6,15 @@ place; then it does not know the name, or has an address that the other sources 
 
 from __future__ import annotations
 
+import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+import dns.asyncbackend
 import dns.asyncquery
 import dns.exception
 import dns.flags
+import dns.inet
 import dns.message
 import dns.rcode
 import dns.rdataclass
@@ -19,6 +22,7 @@ import dns.rdatatype
 from dns.rdtypes.ANY.TXT import TXT
 
 from dnsproxy.dyndns.sources import SourceError, UnreachableError, read_address
+from dnsproxy.util import own_traffic
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -64,20 +68,30 @@ async def ask(service: Service, length: int, patience: float) -> bytes:
     servers = service.servers[length]
     for server in servers:
         try:
-            reply = await dns.asyncquery.udp(
-                query,
-                server,
-                patience / len(servers),
-                service.port,
-                ignore_unexpected=True,  # a forged answer must not end the wait for the real one
-                ignore_errors=True,
-            )
+            async with await _socket_for(server) as sock:
+                reply = await dns.asyncquery.udp(
+                    query,
+                    server,
+                    patience / len(servers),
+                    service.port,
+                    sock=sock,
+                    ignore_unexpected=True,  # a forged answer must not end the wait for the real one
+                    ignore_errors=True,
+                )
         except dns.exception.Timeout:
             continue
         except dns.exception.DNSException as error:
             raise SourceError(f"{server} returned an invalid response ({type(error).__name__})") from None
         return _address(reply, query)
     raise UnreachableError(f"no response from {' and '.join(servers)} within {patience:g} s")
+
+
+async def _socket_for(server: str) -> dns.asyncbackend.DatagramSocket:
+    """Return a socket with the daemon's mark, so that the firewall does not redirect it to the proxy."""
+    family = dns.inet.af_for_address(server)
+    sock = await dns.asyncbackend.get_backend("asyncio").make_socket(family, socket.SOCK_DGRAM)
+    own_traffic.mark(sock.transport.get_extra_info("socket"))
+    return sock
 
 
 def _address(reply: dns.message.Message, query: dns.message.Message) -> bytes:

@@ -19,6 +19,7 @@ from xml.etree import ElementTree as ET
 from dnsproxy.dyndns.agreement import Prefix
 from dnsproxy.dyndns.outcomes import printable
 from dnsproxy.dyndns.sources import NoAddressError, SourceError, read_address
+from dnsproxy.util import own_traffic
 from dnsproxy.util.http_client import Failure, Limits, Question, Response, fetch
 from dnsproxy.wire.addresses import from_text, is_public
 
@@ -74,7 +75,10 @@ async def _resolve_router(where: str, port: int) -> tuple[str, int]:
     try:
         port = _port(given) if given else port
         loop = asyncio.get_running_loop()
-        found = await loop.getaddrinfo(name, port, family=socket.AF_INET, type=socket.SOCK_STREAM)
+        own = await own_traffic.addresses_of(name, socket.AF_INET)
+        found = await loop.getaddrinfo(
+            own[0] if own else name, port, family=socket.AF_INET, type=socket.SOCK_STREAM
+        )
     except socket.gaierror:
         raise SourceError(
             f"cannot resolve {name}: add the router's address to the source, as in fritzbox:192.168.178.1"
@@ -229,6 +233,7 @@ async def _description_url(target: tuple[str, int], patience: float) -> str:
     )
     loop = asyncio.get_running_loop()
     transport, listener = await loop.create_datagram_endpoint(_Listener, family=socket.AF_INET)
+    own_traffic.mark(transport.get_extra_info("socket"))
     try:
         for _ in range(2):
             transport.sendto(message.encode(), target)

@@ -63,6 +63,7 @@ class Report:
 
     endpoints: dict[str, Judgement] = field(default_factory=dict)
     upstream: list[Fault] = field(default_factory=list)
+    refuses_daemon: bool = False  # Our own HTTPS connections do not pass by their mark alone.
 
     @property
     def faults(self) -> list[Fault]:
