@@ -52,6 +52,8 @@ def workload_key(endpoint: Endpoint) -> str:
 
 def lasting_labels(endpoint: Endpoint) -> dict[str, str]:
     """Return the labels for a selector of an endpoint: of a container, those that its successor has too."""
+    if endpoint.is_listed:  # Its first label is its own, and outlasts most edits of the other clients.
+        return dict([next(iter(endpoint.labels.items()))])
     if endpoint.source != SOURCE:
         return dict(endpoint.labels)
     keys = SERVICE if endpoint.labels.keys() >= set(SERVICE) else (NAME,)

@@ -1,14 +1,17 @@
 """The documents of users: `read` takes every kind, and the models of our own kinds are here.
 
 An `Endpoint` (dnsproxy/v1) gives a client its name and labels, an `EgressPolicy` lists the names that
-endpoints may resolve and connect to. The models of Cilium's documents are in `cilium.py`.
+endpoints may resolve and connect to. Its *short form* is only a `spec`, with `clients` in place of the
+selector. The models of Cilium's documents are in `cilium.py`.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import replace
 from itertools import islice
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, Self
 
 from pydantic import AfterValidator, AliasChoices, Field, PlainValidator, ValidationInfo, model_validator
@@ -21,6 +24,7 @@ from dnsproxy.rules.fields import (
     MAX_RANGE,
     SET_ANNOTATION,
     CheckedPorts,
+    Client,
     Mac,
     Name,
     NamePattern,
@@ -33,7 +37,7 @@ from dnsproxy.rules.fields import (
 from dnsproxy.rules.manifests import placeholders, unrelated
 from dnsproxy.rules.units import UnknownUserError, User, checked_unit, user_id
 from dnsproxy.util.yamldoc import CamelModel, Document, FaultError, check, empty, flat, parse_all
-from dnsproxy.util.yamlparse import MAX_PROBLEMS
+from dnsproxy.util.yamlparse import MAX_PROBLEMS, Branch
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -374,7 +378,7 @@ class EgressPolicySpec(CamelModel):
 
 
 class EgressPolicy(PolicyObject):
-    """A policy in short form: one line allows the query and the connection."""
+    """A policy of our own kind: one line allows the query and the connection."""
 
     spec: EgressPolicySpec
 
@@ -421,17 +425,27 @@ class EgressPolicy(PolicyObject):
         return tuple(dict.fromkeys(self.spec.sets + self.metadata.sets))
 
 
+class ShortSpec(EgressPolicySpec):
+    """A whole policy in short form."""
+
+    endpoint_selector: ClassVar[Selector] = Selector.model_construct()  # type: ignore[misc]
+    clients: list[Client] = Field(min_length=1, examples=["[host]"])
+
+
+class ShortPolicy(EgressPolicy):
+    """The EgressPolicy that a policy in short form stands for."""
+
+    spec: ShortSpec
+
+
 # --- texts to objects
 
 NO_KIND = "expected an object with apiVersion and kind, such as dnsproxy/v1 and EgressPolicy"
 _ENTRIES_SHOWN = 20
+_LONGEST_SHORT_NAME = MAX_ENDPOINT_NAME - 10  # Its endpoints may need a number behind it.
 _WHOLE_POLICY = """to allow this host only these names, write:
-apiVersion: dnsproxy/v1
-kind: EgressPolicy
-metadata: {name: allowed-names}
-spec:
-  endpointSelector: {matchLabels: {"reserved:host": ""}}
-  allow:
+clients: [host]
+allow:
 """
 KINDS: dict[str, tuple[str, type[PolicyObject]]] = {
     "Endpoint": ("dnsproxy/v1", EndpointDocument),
@@ -451,6 +465,11 @@ class Object(NamedTuple):
 
     document: Document
     model: PolicyObject
+
+    @property
+    def spec_path(self) -> tuple[str, ...]:
+        """The place of a policy's `spec` in its document. In short form, that is the whole document."""
+        return () if isinstance(self.model, ShortPolicy) else ("spec",)
 
     @property
     def title(self) -> str:
@@ -507,6 +526,36 @@ def _head(document: Document) -> tuple[object, object]:
     return value.get("kind"), value.get("apiVersion")
 
 
+def is_short_form(value: object) -> bool:
+    """Tell whether a document is meant as a policy in short form, also if `clients` is misspelt."""
+    if not isinstance(value, dict) or not value.keys().isdisjoint(("apiVersion", "kind", "metadata")):
+        return False
+    return "clients" in value or (
+        len(value) > 1 and not value.keys().isdisjoint(("allow", "resolve", "deny"))
+    )
+
+
+def _expanded(short: Document) -> ShortPolicy:
+    """Return the EgressPolicy for a document in short form. It has the name of its file."""
+    words = re.findall("[a-z0-9]+", PurePath(short.file).stem.lower())
+    name = "-".join(words)[:_LONGEST_SHORT_NAME].rstrip("-") or "policy"
+    value = {
+        "apiVersion": "dnsproxy/v1",
+        "kind": "EgressPolicy",
+        "metadata": {"name": name},
+        "spec": short.value,
+    }
+    # The places in the file become those below `spec`, so that errors have the file's own lines and keys.
+    node = short.node
+    if isinstance(node, Branch):
+        node = Branch(node.place, is_mapping=True, children=("spec", node.place, node))
+    try:
+        return check(Document(short.file, value, node), ShortPolicy)
+    except DocumentError as error:
+        problems = [replace(each, path=each.path.removeprefix("spec").lstrip(".")) for each in error.problems]
+        raise DocumentError(problems) from None
+
+
 def _policy_around(value: object) -> str:
     """Return advice with a whole policy if a document has only entries, or else ""."""
     entries = value
@@ -529,6 +578,8 @@ def _policy_around(value: object) -> str:
 def _checked(document: Document, *, lenient: bool) -> PolicyObject:
     kind, version = _head(document)
     known = f"supported kinds: {', '.join(KINDS)}"
+    if is_short_form(document.value):
+        return _expanded(document)
     if kind is None:
         advice = _policy_around(document.value) or known
         raise DocumentError([replace(document.problem((), f"{NO_KIND}; {advice}"), code="no-kind")])

@@ -107,6 +107,20 @@ def _prefix(value: object) -> Network:
     return addresses.network(_text(value))
 
 
+def _client(value: object) -> Network | bytes | Literal["host"]:
+    text = _text(value)
+    if text == "host":
+        return "host"
+    if _MAC(text):
+        return _mac(text)
+    if text.replace("-", "").replace("_", "").isalpha():
+        raise ValueError(f"unknown client {text!r}: write host, an address, a network or a MAC address")
+    network = addresses.network(text)
+    if network.is_loopback:
+        raise ValueError(f"{text} is this machine: write host")
+    return network
+
+
 def _loose_prefix(value: object) -> Network:
     return addresses.network(_text(value), strict=False)
 
@@ -240,6 +254,7 @@ Name: TypeAlias = Annotated[Pattern, PlainValidator(_name)]
 NamePattern: TypeAlias = Annotated[Pattern, PlainValidator(_pattern)]
 Mac: TypeAlias = Annotated[bytes, PlainValidator(_mac)]
 Prefix: TypeAlias = Annotated[Network, PlainValidator(_prefix)]
+Client: TypeAlias = Annotated[Network | bytes | Literal["host"], PlainValidator(_client)]
 LoosePrefix: TypeAlias = Annotated[Network, PlainValidator(_loose_prefix)]
 NativePorts: TypeAlias = Annotated[tuple[PortRange, ...], PlainValidator(_native_ports)]
 SetNames: TypeAlias = Annotated[tuple[str, ...], PlainValidator(_sets)]

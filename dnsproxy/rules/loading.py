@@ -9,6 +9,7 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
+from dnsproxy.rules.clients import added_endpoints
 from dnsproxy.rules.documents import EndpointDocument, Object, read
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
@@ -98,6 +99,7 @@ def joined(files: Sequence[ParsedFile]) -> Content:
         errors += _repetitions(files)
     if errors:
         raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
+    content.endpoints += added_endpoints(content.endpoints, content.statements)
     return content
 
 
@@ -186,7 +188,11 @@ def _named_twice(objects: Iterable[Object]) -> list[Problem]:
             message = (
                 f"duplicate {each.title}, first defined at {_place(known)}: rename or remove one of them"
             )
-            problems.append(each.document.problem(("metadata", "name"), message))
+            if each.spec_path:
+                problems.append(each.document.problem(("metadata", "name"), message))
+            else:
+                message += ". A policy in short form has the name of its file, so each needs its own file"
+                problems.append(each.document.problem((), message))
     return problems
 
 

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from dnsproxy.rules.documents import Allow, Deny, EgressPolicy
+from dnsproxy.rules.clients import Clients
+from dnsproxy.rules.documents import Allow, Deny, EgressPolicy, ShortSpec
 from dnsproxy.rules.fields import EVERY_PORT, Check, CheckedPorts, PortRange
 from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.listed import entries_of, has_list
@@ -64,20 +65,23 @@ class PolicyReader:
 def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None = None) -> Statement:
     """Return the statement of an EgressPolicy, without the checks that its annotation adds."""
     spec, reader = policy.spec, PolicyReader(source, [])
-    document = reader.source.document
-    place, (line, _) = document.problem(("spec",), ""), document.where(("spec", "allow"), key=True)
+    document, at = source.document, source.spec_path
+    place, (line, _) = document.problem(at, ""), document.where((*at, "allow"), key=True)
     requirements = tuple(spec.endpoint_selector.requirements())
     audit = spec.mode == "audit" or policy.metadata.audit
     statement = Statement(
         place, policy.namespace, node=False, requirements=requirements, audit=audit, allow_line=line
     )
+    if isinstance(spec, ShortSpec):  # Its clients can be in any namespace, as containers are.
+        listed = tuple(client for client in spec.clients if client != "host")
+        statement.clients, statement.namespace = Clients("host" in spec.clients, listed), None
     statement.query_limits = policy.metadata.query_limits
     statement.title = source.title
     statement.lists = tuple(path_of(document.file, name) for name in spec.list_files)
     lists, checks_names = lists or Lists(), policy.metadata.check_names
 
     if spec.deny:
-        rules = reader.rules(("spec", "deny"), ((denied.text, None) for denied in spec.deny))
+        rules = reader.rules((*at, "deny"), ((denied.text, None) for denied in spec.deny))
         for denied, rule in lists.expand(spec.deny, rules, statement.named_lists):
             _add_deny_entry(statement, denied, rule)
         statement.denied_names = entries_of(statement.denied_names)
@@ -92,7 +96,7 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
     for key, entries in (("allow", spec.allow), ("resolve", spec.resolve)):
         if not entries:
             continue
-        rules = reader.rules(("spec", key), ((each.text, each.explicit_cnames) for each in entries))
+        rules = reader.rules((*at, key), ((each.text, each.explicit_cnames) for each in entries))
         for entry, rule in lists.expand(entries, rules, statement.named_lists, checks_names=checks_names):
             if isinstance(entry, Allow):
                 _add_allow_entry(statement, entry, rule)

@@ -173,7 +173,8 @@ def _read(
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])
     policies, notes = statements(objects, server_names=server_names, lists=Lists(ListFiles(list_files.read)))
-    policies = [policy for policy in policies if not policy.only_sets]  # No rules use sets in a sandbox.
+    # No rules use sets in a sandbox, and its only client is the command.
+    policies = [replace(policy, clients=None) for policy in policies if not policy.only_sets]
     missing = {name for _, text in selection.texts for name in missing_names(text)}
     return policies, distinct([*selection.unread, *selection.notes, *notes]), missing
 

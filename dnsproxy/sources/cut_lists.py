@@ -39,7 +39,7 @@ class ListGuard:
         self._former: dict[str, dict[bool, ListTable]] = {}
         for statement in in_force:
             for rule, listed in statement.named_lists.items():
-                denies = rule.path.startswith("spec.deny")
+                denies = rule.key == "deny"
                 self._former.setdefault(listed.path, {})[denies] = listed.table
         self._new_tables: list[ListTable] = []  # While we keep them, the parser need not read them again.
 

@@ -17,6 +17,7 @@ from dnsproxy.rules.documents import (
     EgressPolicy,
     EndpointDocument,
     Resolve,
+    ShortSpec,
 )
 from dnsproxy.rules.fields import ANNOTATION_READERS, ANNOTATIONS, PolicyMetadata
 from dnsproxy.util.yamldoc import KubernetesObject
@@ -39,6 +40,12 @@ def schema() -> Schema:
         definitions[kind]["properties"]["apiVersion"]["enum"] = versions
         cases.append({"if": _has("kind", {"const": kind}), "then": {"$ref": f"#/definitions/{kind}"}})
         our_versions.update(versions)
+    definitions["ShortForm"] = structure(ShortSpec)
+    _describe(definitions["ShortForm"], ShortSpec)
+    has_head = {"anyOf": [{"required": ["apiVersion"]}, {"required": ["kind"]}]}
+    cases.append(
+        {"if": has_head, "then": {"required": ["kind"]}, "else": {"$ref": "#/definitions/ShortForm"}}
+    )
     known_kind = {
         "if": _has("apiVersion", {"enum": sorted(our_versions)}),
         "then": {"properties": {"kind": {"enum": list(KINDS)}}},
@@ -54,7 +61,6 @@ def schema() -> Schema:
         **HEADER,
         "title": "dnsproxy documents",
         "type": ["object", "null"],  # A file may end with `---`.
-        "required": ["kind"],
         "properties": head,
         "allOf": cases,
         "definitions": definitions,

@@ -48,6 +48,10 @@ EgressPolicySpec:
   mode: >-
     With `audit`, the policy refuses nothing, and the daemon records what it would refuse for `dnsproxy learn`. With
     `sets`, the names under `allow` only fill their sets, and the policy neither restricts nor allows anything.
+ShortSpec:
+  clients: >-
+    The policy applies to these clients: `host` for this machine, addresses, networks and MAC addresses. A file with
+    this key is a whole policy in short form, without `apiVersion`, `kind`, `metadata` and `spec`.
 Selector:
   matchLabels: An endpoint must have all of these labels, with these values.
   matchExpressions: The labels of an endpoint must meet all of these conditions.
@@ -73,7 +77,7 @@ Allow:
   ports: >-
     Only these ports are allowed: `443` for TCP and UDP, `443/TCP`, `8000-8010/TCP` or `ping`. `443/TLS` and `80/HTTP`
     also check the server name. Without this key, every port is allowed.
-  cidrs: The names may also open addresses in these private networks.
+  cidrs: The names may also open addresses in these private networks. Local names, such as `db` or `nas.lan`, need none.
   set: >-
     The daemon also adds the addresses to this nftables set, or to a list of sets. `files` creates the sets `files4` and
     `files6`, and `4#inet#fw4#mine` names a set of yours.

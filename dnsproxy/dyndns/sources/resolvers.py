@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import dns.asyncbackend
 import dns.asyncquery
@@ -86,10 +86,11 @@ async def ask(service: Service, length: int, patience: float) -> bytes:
     raise UnreachableError(f"no response from {' and '.join(servers)} within {patience:g} s")
 
 
-async def _socket_for(server: str) -> dns.asyncbackend.DatagramSocket:
+async def _socket_for(server: str) -> Any:  # noqa: ANN401 - dnspython does not export its type
     """Return a socket with the daemon's mark, so that the firewall does not redirect it to the proxy."""
     family = dns.inet.af_for_address(server)
-    sock = await dns.asyncbackend.get_backend("asyncio").make_socket(family, socket.SOCK_DGRAM)
+    backend: Any = dns.asyncbackend.get_backend("asyncio")
+    sock = await backend.make_socket(family, socket.SOCK_DGRAM)
     own_traffic.mark(sock.transport.get_extra_info("socket"))
     return sock
 

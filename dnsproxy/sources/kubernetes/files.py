@@ -44,6 +44,9 @@ def read(texts: Iterable[tuple[str, str]], policies: Policies) -> tuple[list[Pol
 
 def _is_policy(manifest: Document) -> bool:
     """Tell whether the agent reads an object. DocumentError if it is meant for us, but no cluster has it."""
+    if documents.is_short_form(manifest.value):
+        message = "a cluster has no short form: write an EgressPolicy that selects pods by their labels"
+        raise DocumentError([manifest.problem((), message)])
     if not isinstance(manifest.value, dict) or "kind" not in manifest.value:
         raise DocumentError([manifest.problem((), documents.NO_KIND)])
     kind, version = str(manifest.value["kind"]), str(manifest.value.get("apiVersion"))

@@ -1,0 +1,169 @@
+"""A policy in short form means what its long form means, and frees nobody."""
+
+import json
+import random
+
+import pytest
+import yaml
+from helpers.engine.core import Core
+from helpers.router.home import document, native
+
+from dnsproxy import Policies
+from dnsproxy.config import PolicySection
+from dnsproxy.errors import DocumentError
+from dnsproxy.rules.loading import load
+from dnsproxy.sandbox.policy import read_policies, selected_by
+from dnsproxy.sources import folder
+from dnsproxy.wire import names
+from dnsproxy.wire.addresses import from_text
+
+NAMES = ["a.test", "www.a.test", "b.test", "db", "nas.lan"]
+ENTRIES = [
+    *NAMES,
+    "*.a.test:443",
+    "**.test:22/TCP",
+    {"name": "b.test", "set": "more", "cidrs": ["10.0.0.0/8"]},
+]
+CLIENTS = ["10.1.0.5", "10.2.0.0/24", "fd00::/64"]
+SENDERS = ["127.0.0.1", "10.1.0.5", "10.1.0.6", "10.2.0.9", "fd00::7"]
+FILE = "clients: [host, 10.1.0.0/24]\nallow:\n  - a.test\n"
+NETWORK = document("Endpoint", "lan", addresses=["10.1.0.0/16"])
+MAC = "52:54:00:12:34:56"
+
+
+def selecting(labels, name="policy", **spec):
+    return document("EgressPolicy", name, endpointSelector={"matchLabels": labels}, **spec)
+
+
+def allowed(files, sender, host_addresses=()):
+    table, policy = load(files.items())
+    endpoint = table.with_host_addresses(map(from_text, host_addresses)).find(from_text(sender))
+    return [name for name in NAMES if policy.view(endpoint).verdict(names.from_text(name)).allowed]
+
+
+def behaviour(text):
+    core, found = Core(text), []
+    for sender in SENDERS:
+        if endpoint := core.endpoints.find(from_text(sender)):
+            for number, name in enumerate(NAMES):
+                verdict = core.view(endpoint.key).verdict(names.from_text(name))
+                found.append((sender, name, verdict.allowed, verdict.audited))
+                core.observe(name, bytes([21, 0, 0, number]), bytes([10, 9, 0, number]), who=endpoint.key)
+    return found, core.wanted()
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_short_file_equals_its_long_form(seed):
+    rolls = random.Random(seed)
+    spec = {"allow": rolls.sample(ENTRIES, rolls.randint(0, 4)), "mode": rolls.choice(["enforce", "audit"])}
+    optional = {"deny": rolls.sample(NAMES, 1), "resolve": ["*"], "set": "4#inet#mine#allowed"}
+    spec |= {key: value for key, value in optional.items() if rolls.random() < 0.4}
+    listed, has_host = rolls.sample(CLIENTS, rolls.randint(1, 3)), rolls.random() < 0.5
+    long = document("Endpoint", "policies", addresses=listed) + selecting({"app": "policies"}, **spec)
+    if has_host:
+        long += selecting({"reserved:host": ""}, "host", **spec)
+    short = yaml.safe_dump({"clients": [*listed, *["host"] * has_host], **spec})
+    assert behaviour(short) == behaviour(long)
+
+
+def test_rules_and_errors_cite_the_lines_and_keys_of_the_file():
+    _, policy = load([("My_Names.yaml", FILE)])
+    ((_, grant),) = policy.statements[0].grants
+    assert (grant.rule.policy, grant.rule.path) == ("EgressPolicy default/my-names", "allow[0]")
+    assert grant.rule.place == "My_Names.yaml:3"
+    with pytest.raises(DocumentError, match=r"a\.yaml:4:5: allow\[1\]"):
+        load([("a.yaml", f"{FILE}  - b..test\n")])
+
+
+def test_existing_endpoints_get_the_policy_in_addition():
+    inside = document("Endpoint", "tv", addresses=["10.1.0.5"]) + native("tv", "b.test")
+    outside = document("Endpoint", "pc", addresses=["10.1.1.5"]) + native("pc", "b.test")
+    files = {"a.yaml": FILE, "long.yaml": inside + outside, "db.yaml": "clients: [10.1.0.0/24]\nallow: [db]"}
+    assert allowed(files, "10.1.0.5") == ["a.test", "b.test", "db"]
+    assert allowed(files, "10.1.0.6") == ["a.test", "db"]
+    assert allowed(files, "10.1.1.5") == ["b.test"]
+
+
+def test_a_client_gets_nothing_from_a_file_that_lists_only_its_neighbour():
+    files = {
+        "a.yaml": "clients: [10.1.0.5, 10.1.0.6]\nallow: []",
+        "b.yaml": "clients: [10.1.0.6]\nallow: [db]",
+    }
+    assert (allowed(files, "10.1.0.5"), allowed(files, "10.1.0.6")) == ([], ["db"])
+
+
+@pytest.mark.parametrize("former", [NETWORK + native("lan", "db"), "clients: [10.1.0.0/16]\nallow: [db]"])
+@pytest.mark.parametrize("own", ["deny: [b.test]", "mode: audit\nallow: []"])
+def test_a_listed_client_keeps_the_restrictions_of_its_network(former, own):
+    assert allowed({"lan.yaml": former, "tv.yaml": f"clients: [10.1.0.5]\n{own}"}, "10.1.0.5") == ["db"]
+
+
+def test_a_listed_address_of_this_host_keeps_the_policy_of_the_host():
+    files = {"host.yaml": "clients: [host]\nallow: [db]", "b.yaml": "clients: [10.1.0.1]\ndeny: [b.test]"}
+    assert allowed(files, "10.1.0.1", ["10.1.0.1"]) == ["db"]
+
+
+@pytest.mark.parametrize(
+    ("former", "own"),
+    [
+        (selecting({"reserved:endpoint": "lan"}, deny=["db"]), "clients: [10.1.0.5]\nallow: [db]"),
+        (selecting({"reserved:endpoint": "lan"}, allow=[]), "clients: [10.1.0.5]\ndeny: [db]"),
+        (selecting({"app": "lan"}, deny=["db"]), f"clients: ['{MAC}']\nallow: [db]"),
+        (native("lan"), f"clients: ['{MAC}']\nmode: audit\nallow: []"),
+    ],
+)
+def test_a_file_that_would_free_a_client_is_an_error_that_shows_the_long_form(former, own):
+    with pytest.raises(DocumentError, match="would lose the restrictions of lan") as caught:
+        load([("lan.yaml", NETWORK + former), ("tv.yaml", own)])
+    _, _, long = caught.value.problems[0].message.partition("long form:\n")
+    table, policy = load([("tv.yaml", long)])
+    assert policy.restricts(table.named("tv"))
+
+
+def test_a_machine_is_listed_beside_a_list_of_denials_for_everybody():
+    table, policy = load(
+        [("lan.yaml", NETWORK + selecting({}, deny=["db"])), ("tv.yaml", f"clients: ['{MAC}']\nallow: ['*']")]
+    )
+    assert not policy.view(table.named("tv")).verdict(names.from_text("db")).allowed
+
+
+def loaded_folder(path):
+    selection = folder.configured(PolicySection(directory=str(path), recursive=True))
+    if selection.missing:
+        raise DocumentError(selection.missing)
+    return load(selection.texts)
+
+
+@pytest.mark.parametrize("name", ["a.yaml", "below/a.yaml", "a.json"])
+def test_a_file_that_is_cut_off_or_misspelt_is_an_error_or_still_restricts(tmp_path, name):
+    (tmp_path / "below").mkdir()
+    (tmp_path / "other.yaml").write_text(NETWORK)
+    whole = json.dumps(yaml.safe_load(FILE)) if name.endswith(".json") else FILE
+    misspelt = [whole.replace(*pair) for pair in (("clients", "client"), ("allow", "alow"), ("host", "hots"))]
+    for text in (*misspelt, *(whole[:end] for end in range(whole.index("host") + 4, len(whole) + 1))):
+        (tmp_path / name).write_text(text)
+        try:
+            table, policy = loaded_folder(tmp_path)
+        except DocumentError:
+            assert text != whole
+        else:
+            assert policy.restricts(table.host), text
+
+
+def test_the_clients_of_other_programs_are_skipped(tmp_path):
+    (tmp_path / "below").mkdir()
+    (tmp_path / "a.yaml").write_text(FILE)
+    (tmp_path / "below/logs.yaml").write_text("clients:\n  - url: http://logs.test\n")
+    (tmp_path / "below/values.yaml").write_text("nfs:\n  clients: [10.0.0.0/8]\n")
+    assert len(loaded_folder(tmp_path)[1].statements) == 1
+
+
+def test_an_unchanged_endpoint_stays_the_same_object():
+    assert load([("a.yaml", FILE)])[0].named("a") is load([("a.yaml", f"{FILE}  - db\n")])[0].named("a")
+
+
+def test_the_python_api_and_exec_read_it(tmp_path):
+    assert Policies.from_text(FILE).verdict("a.test", 443, endpoint="10.1.0.5").allowed
+    assert not Policies.from_text(FILE).verdict("b.test", 443, endpoint="host").allowed
+    (tmp_path / "a.yaml").write_text(FILE)
+    assert selected_by(read_policies([tmp_path / "a.yaml"])[0]).is_command
