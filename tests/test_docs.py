@@ -98,7 +98,7 @@ def refusal(block: Block) -> str | None:
 
 def check(block: Block, file: str) -> None:
     """Check a YAML block as what it is: documents if it has kinds, else settings."""
-    if "\nkind:" in block.text:
+    if "\nkind:" in block.text or block.text.startswith("clients:"):
         load([(file, block.text)])
         assert errors_in(block.text, "documents.json") == []
     elif block.text.startswith(("services:", "- hosts:", "groups:")) or "\njobs:" in block.text:  # not ours

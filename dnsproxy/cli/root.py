@@ -211,12 +211,8 @@ Without root, add these lines. Sets are then only printed:
 
 \b
 Beside the settings, put a policy, such as policies.d/host.yaml:
-  apiVersion: dnsproxy/v1
-  kind: EgressPolicy
-  metadata: {name: host}
-  spec:
-    endpointSelector: {matchLabels: {"reserved:host": ""}}
-    allow: [example.com]
+  clients: [host]       # this machine; or addresses and networks
+  allow: [example.com]
 """
 
 

@@ -9,7 +9,6 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
-from dnsproxy.rules.clients import added_endpoints
 from dnsproxy.rules.documents import EndpointDocument, Object, read
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
@@ -22,6 +21,7 @@ from dnsproxy.rules.endpoints import (
 )
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
+from dnsproxy.rules.listed_endpoints import added_endpoints
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.util.yamldoc import parse

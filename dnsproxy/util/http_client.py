@@ -19,7 +19,7 @@ from socket import AF_UNSPEC, AddressFamily
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import aiohttp
-from aiohttp.abc import ResolveResult
+from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from dnsproxy import __version__
@@ -120,7 +120,7 @@ async def _fetch(question: Question, limits: Limits, cafile: str | None, gate: _
         return Response(response.status, response.headers, await _body(response.content))
 
 
-class _Resolver(aiohttp.ThreadedResolver):
+class _Resolver(AbstractResolver):
     """Asks the daemon before the system, if the request is the daemon's own."""
 
     async def resolve(
@@ -132,7 +132,10 @@ class _Resolver(aiohttp.ThreadedResolver):
             results.append(
                 ResolveResult(hostname=host, host=address, port=port, family=version, proto=0, flags=0)
             )
-        return results or await super().resolve(host, port, family)
+        return results or await aiohttp.ThreadedResolver().resolve(host, port, family)
+
+    async def close(self) -> None:
+        """Do nothing, since it keeps no socket."""
 
 
 def _socket(address: aiohttp.AddrInfoType) -> socket.socket:
