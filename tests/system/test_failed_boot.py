@@ -152,6 +152,15 @@ def test_the_service_cannot_write_what_root_loads(router):
     assert "only-tv" not in router.run("grep", "-r", "", RULES).stdout, "no name of a document is in a rule"
 
 
+def test_root_does_not_wait_for_a_pipe_in_the_place_of_the_last_policies(router):
+    copy = "/var/lib/dnsproxy/last-rules.jsonl"
+    unused = POLICY.replace("NAME", "unused").replace("LABEL", "app: none").replace("MORE", "")
+    router.sh(f"systemctl stop dnsproxy; mv {copy} /root; mkfifo {copy}")
+    router.write(f"{POLICIES}/unused.yaml", unused)  # Only such a policy makes root look at the copy.
+    assert "enforced machines" in router.sh("timeout 20 dnsproxy firewall save")
+    router.sh(f"rm {POLICIES}/unused.yaml; mv /root/last-rules.jsonl {copy}; systemctl start dnsproxy")
+
+
 @pytest.mark.long
 def test_a_typo_in_a_selector_does_not_reach_the_saved_rules(router):
     router.sh(f"systemctl stop dnsproxy; sed -i s/restricted:/restrcted:/ {POLICIES}/only-tv.yaml")
