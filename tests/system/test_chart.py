@@ -368,7 +368,7 @@ def test_after_a_boot_no_pod_starts_or_is_scheduled_before_the_agent(cluster):
     cluster.apply(ONE_SITE)
     wait_for(lambda: node.succeeds(*has_gate), "the gate")
 
-    restrict(cluster, "--set=agent.closedAtBoot=false")
+    restrict(cluster, "--set=agent.bootGate=false")
     cluster.apply(pod("late", "n1", "free"))
     cluster.wait_until_ready("pod/late")
     assert not node.succeeds(*has_gate)

@@ -47,10 +47,9 @@ def patched_names(chart, *options):
 
 def test_each_value_keeps_its_default(tmp_path):
     released, today = default_values(released_chart(tmp_path)), default_values(CHART)
-    # The first value is ignored, and the null of the second one means true.
-    del released["agent.defaults"]
+    # The first two values are ignored, and the null of the third one means true.
+    del released["agent.defaults"], released["agent.closedAtBoot"]
     released["aggregateRoles"] = True
-    released["agent.closedAtBoot"] = True  # The changelog has this one.
     assert {key: today.get(key) for key in released} == released
 
 

@@ -40,7 +40,7 @@ agent:
   cniDirectory: /var/lib/cni
   # After a node boots, keep its pods from starting until the agent has loaded its rules. While a
   # policy is enforced, this installs a CNI plugin in the two directories below.
-  closedAtBoot: true
+  bootGate: true
   cniConfigDirectory: /etc/cni/net.d
   cniBinDirectory: /opt/cni/bin
   # Give nodes a NoSchedule taint with the key below while their agent is not ready.

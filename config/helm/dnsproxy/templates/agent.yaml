@@ -1,5 +1,7 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := list . "agent" }}
+{{- /* `--reuse-values` passes on no value from an earlier chart, which means true. */}}
+{{- $hasGate := ne (toString .Values.agent.bootGate) "false" }}
 {{- $settings := include "dnsproxy.agentSettings" . }}
 apiVersion: v1
 kind: ServiceAccount
@@ -68,7 +70,7 @@ spec:
         {{- include "dnsproxy.labels" $agent | nindent 8 }}
       annotations:
         checksum/settings: {{ $settings | sha256sum }}
-        {{- if .Values.agent.closedAtBoot }}
+        {{- if $hasGate }}
         kubectl.kubernetes.io/default-container: agent
         {{- end }}
         {{- with .Values.agent.podAnnotations }}
@@ -84,7 +86,7 @@ spec:
       {{- /* The default folders may be missing on a read-only disk, so their parents are mounted. */}}
       {{- $networksMount := ternary "/etc" $networks (eq $networks "/etc/cni/net.d") }}
       {{- $pluginsMount := ternary "/opt" $plugins (eq $plugins "/opt/cni/bin") }}
-      {{- if .Values.agent.closedAtBoot }}
+      {{- if $hasGate }}
       - {name: networks, hostPath: {path: {{ quote $networksMount }}}}
       - {name: plugins, hostPath: {path: {{ quote $pluginsMount }}}}
       - {name: gate, hostPath: {path: /run/dnsproxy-gate, type: DirectoryOrCreate}}
@@ -98,19 +100,19 @@ spec:
         env:
         - {name: DNSPROXY_CONFIG, value: /etc/dnsproxy-agent/dnsproxy.yaml}
         - {name: DNSPROXY_DAEMON_SET, value: {{ .Release.Namespace }}/{{ .Release.Name }}-agent}
-        {{- if .Values.agent.closedAtBoot }}
+        {{- if $hasGate }}
         - {name: DNSPROXY_CNI_GATE, value: "true"}
         {{- end }}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         {{- include "dnsproxy.settingsVariable" $settings | nindent 8 }}
         {{- include "dnsproxy.nodeContainer" (list . "NET_ADMIN" "NET_BIND_SERVICE") | nindent 8 }}
         - {name: cni, mountPath: /var/lib/cni, readOnly: true}
-        {{- if .Values.agent.closedAtBoot }}
+        {{- if $hasGate }}
         - {name: report, mountPath: /run/dnsproxy-report}
         {{- end }}
         resources: {{ include "dnsproxy.agentResources" . }}
         {{- include "dnsproxy.agentProbes" . | nindent 8 }}
-      {{- if .Values.agent.closedAtBoot }}
+      {{- if $hasGate }}
       # A separate container, so that the process that reads queries cannot change programs on the node.
       - name: gate
         args: [chart, gate, {{ quote $networks }}, {{ quote $plugins }}, {{ quote .Values.agent.stateDirectory }}, $(NODE_NAME)]
