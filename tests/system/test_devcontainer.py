@@ -105,7 +105,7 @@ class Project:
         assert_ends_well("devcontainer.md", self.dnsproxy, self.sh("docker compose logs dnsproxy"), [NOTICE])
 
     def allow(self, entry):
-        self.sh(f"echo '    - {entry}' >>{POLICY}")
+        self.sh(f"echo '  - {entry}' >>{POLICY}")
         self.dnsproxy("reload")
 
     def remove(self):
@@ -181,7 +181,7 @@ def test_a_connection_is_reset_when_its_name_is_removed(shop):
         client = shop.in_app(f"cd /workspace; ({request}) | {{ nc {name} 80; echo ended; }}")
         shop.box.start(name, "sh", "-c", client)
     wait_for(lambda: shop.sh(shop.in_app("netstat -tn")).count("ESTABLISHED") == 2, "the connections", 30)
-    shop.edit(POLICY, "    - example.org\n", "")
+    shop.edit(POLICY, "  - example.org\n", "")
     shop.dnsproxy("reload")
     shop.sh("touch ../go")
     wait_for(lambda: all("ended" in shop.box.log(name) for name in SITES), "their end", 15)
@@ -240,7 +240,7 @@ def test_a_new_service_needs_only_the_entry_that_why_prints(shop):
     shop.edit("compose.yaml", "services:\n", SERVICES)
     shop.sh(DEVCONTAINER_UP)
     assert shop.reaches("web") == ["denied"]
-    shop.sh(f"echo {shlex.quote('    ' + shop.dnsproxy('why', 'web:80').splitlines()[1])} >>{POLICY}")
+    shop.sh(f"echo {shlex.quote('  ' + shop.dnsproxy('why', 'web:80').splitlines()[1])} >>{POLICY}")
     wait_for(lambda: shop.reaches("web") == ["ok"], "the new entry", 30)
 
     shop.sh("docker compose down --timeout 1")
@@ -264,7 +264,8 @@ def test_the_folder_of_the_last_release_works_with_this_image(shop):
     # The sidecar has the same file, and must not believe it.
     shop.sh(shop.in_app(f"echo {OTHER4} www.wikipedia.org >>/etc/hosts"))
     shop.sh("docker compose exec dnsproxy grep wikipedia /etc/hosts")
-    shop.allow("example.net")
+    shop.sh(f"echo '    - example.net' >>{POLICY}")
+    wait_for(lambda: "is denied" not in shop.dnsproxy("why", "example.net"), "the new entry", 30)
     assert shop.reaches("www.wikipedia.org") == ["refused"]
 
 
@@ -501,7 +502,7 @@ def test_a_restart_leaves_the_app_in_the_sidecars_new_network(shop):
 
 def test_an_error_in_the_policy_frees_nothing(shop):
     shop.sh(COMPOSE_UP)
-    shop.sh(f"echo '    - matchNam: example.org' >>{POLICY}")
+    shop.sh(f"echo '  - matchNam: example.org' >>{POLICY}")
     wait_for(lambda: "matchNam" in shop.dnsproxy("status"), "the error", 30)
     shop.assert_restricted()
 
@@ -516,7 +517,7 @@ def test_an_error_in_the_policy_frees_nothing(shop):
 
 
 def test_a_policy_that_selects_nothing_lets_no_query_out(shop):
-    shop.edit(POLICY, "reserved:host", "app")
+    shop.edit(POLICY, "[host]", "[192.0.2.1]")
     shop.sh(COMPOSE_UP)
     assert not shop.leaks_query("127.0.0.1")
     assert shop.reaches(OTHER4) == ["refused"]

@@ -1,10 +1,6 @@
 # The names that `app` may reach. A change applies when you save this file on the host.
-apiVersion: dnsproxy/v1
-kind: EgressPolicy
-metadata: {name: names}
-spec:
-  endpointSelector: {matchLabels: {"reserved:host": ""}}    # all programs that share the sidecar's network
-  allow:
-    - matchName: example.com
-    - matchPattern: "*.wikipedia.org"
-    - matchName: db    # another service of compose.yaml
+clients: [host]    # all programs that share the sidecar's network
+allow:
+  - matchName: example.com
+  - matchPattern: "*.wikipedia.org"
+  - matchName: db    # another service of compose.yaml
