@@ -16,6 +16,7 @@ from pydantic import (
     model_validator,
 )
 
+from dnsproxy.explain.own_rules.accepting import accepting_rule
 from dnsproxy.rules.entries import no_name, split_address, split_entry
 from dnsproxy.rules.pattern import match_pattern
 
@@ -50,7 +51,11 @@ Pattern = Annotated[
 
 def _named(text: object) -> object:
     if split_address(str(text)):
-        raise ValueError(f"{text!r} is an address, and a grant is for names: add it to `allow` in a policy")
+        raise ValueError(
+            f"{text!r} is an address, and a grant is for names. Under firewall rules of your own, put "
+            f"`{accepting_rule(str(text), None)}` before their refusal. Under the firewall of dnsproxy, add "
+            "it to `allow` in a policy"
+        )
     if message := no_name(str(text)):
         raise ValueError(message)
     return text

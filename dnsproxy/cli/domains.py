@@ -15,7 +15,7 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.sources import inputs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from dnsproxy.cli.client import Admin
     from dnsproxy.cli.output import Columns, Row
@@ -182,6 +182,9 @@ def domains_resume(admin: Admin, fqdn: str) -> None:
 
 
 @click.command()
+@click.argument(
+    "paths", metavar="[FILE|DIRECTORY]...", nargs=-1, type=click.Path(exists=True, path_type=Path)
+)
 @click.option("--once", is_flag=True, help="Check each record once, print the result, and exit.")
 @click.option("--fqdn", metavar="NAME", help="With --once: update this host name, without a Domain document.")
 @click.option("--username", metavar="NAME", help="With --fqdn: the user name, if it is not the host name.")
@@ -201,6 +204,7 @@ def dyndns(
     once: bool,
     dry_run: bool,
     username: str | None = None,
+    paths: Sequence[Path] = (),
 ) -> int:
     """Run only the DynDNS updater, without the proxy.
 
@@ -208,12 +212,16 @@ def dyndns(
       dnsproxy dyndns
       dnsproxy dyndns --once --fqdn www.example.de --password-file FILE
       dnsproxy dyndns --once --dry-run
+      dnsproxy dyndns --once domain.yaml
 
     It updates the records of all Domain documents. `dnsproxy run` does that too, so you need only one of the
-    two. With --once, it exits with 0 if every enabled record is up to date.
+    two. With --once, it exits with 0 if every enabled record is up to date. It also takes files and
+    directories with Domains and their Secrets, and then needs neither settings nor root.
     """
-    if not once and (fqdn or password_file or dry_run):
-        raise click.UsageError("--fqdn, --password-file and --dry-run require --once")
+    if not once and (fqdn or password_file or dry_run or paths):
+        raise click.UsageError("files, --fqdn, --password-file and --dry-run require --once")
+    if fqdn and paths:
+        raise click.UsageError("--fqdn cannot be used with files: pass one or the other")
     if username is not None and not fqdn:
         raise click.UsageError("--username requires --once and --fqdn")
     if fqdn and password_file is None and "DYNDNS_PASSWORD" not in os.environ:
@@ -222,8 +230,13 @@ def dyndns(
         from dnsproxy.config import read
         from dnsproxy.daemon import dyndns_once as single
 
-        settings = read("", str(config)) if fqdn and not config.exists() else inputs.settings(config)
-        return single.run(settings, fqdn, password_file, dry_run=dry_run, username=username)
+        # The installed settings may be for root's eyes only, so files use them only on request.
+        source = click.get_current_context().get_parameter_source("config")
+        needs_no_settings = (
+            source is click.core.ParameterSource.DEFAULT if paths else fqdn and not config.exists()
+        )
+        settings = read("", str(config)) if needs_no_settings else inputs.settings(config)
+        return single.run(settings, fqdn, password_file, dry_run=dry_run, username=username, paths=paths)
     from dnsproxy.daemon import dyndns as alone
 
     queue_log()

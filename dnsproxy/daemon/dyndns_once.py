@@ -20,12 +20,13 @@ from dnsproxy.dyndns.outcomes import Code, Known, Reply, Unavailable
 from dnsproxy.dyndns.plan import Phase
 from dnsproxy.dyndns.service import make_sync
 from dnsproxy.errors import DocumentError, RightsError
+from dnsproxy.sources import inputs
 from dnsproxy.sources.files import load_domains
 from dnsproxy.state.storage import open_storage
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from dnsproxy.config import Config
     from dnsproxy.dyndns.documents import Documents
@@ -61,13 +62,19 @@ def run(
     *,
     dry_run: bool,
     username: str | None = None,
+    paths: Sequence[Path] = (),
 ) -> int:
-    """Update one host, or all documents without `fqdn`. Return 0 only if all enabled records are right."""
+    """Update one host, or the records in `paths` or the policy directory. Return 0 only if all are right."""
     logs.configure("error", config.log.format)
-    found = load_domains(config) if fqdn is None else described(fqdn, password_file, username)
+    if fqdn is not None:
+        found = described(fqdn, password_file, username)
+    else:
+        found = load(inputs.texts(paths)) if paths else load_domains(config)
     for fault in found.faults:
         print(f"skipped: {fault}")
     if not found.domains and not found.faults:
+        if paths:
+            raise DocumentError.of(", ".join(map(str, paths)), "contains no Domain document")
         raise DocumentError(
             [config.problem(("policy", "directory"), "contains no Domain document: add one, or pass --fqdn")]
         )

@@ -38,7 +38,7 @@ def awaited_addresses(config: Config, *, from_systemd: bool = True) -> list[Sock
     """Return the addresses of `listen` that this host lacks, and that the daemon waits for."""
     if from_systemd and systemd.has_passed_sockets():
         return []
-    return [listener for listener in config.listen if is_missing(listener.address)]
+    return [listener for listener in config.listen if listener.port and is_missing(listener.address)]
 
 
 class Listening:

@@ -130,10 +130,16 @@ def _loose_prefix(value: object) -> Network:
 _MAC = re.compile(r"[0-9A-Fa-f]{2}([:-][0-9A-Fa-f]{2}){5}").fullmatch
 _SET_NAME = re.compile(r"[A-Za-z][-A-Za-z0-9_.]{0,99}").fullmatch
 _USER_SET = re.compile(r"([46])#(inet|ip|ip6)(?:#[A-Za-z_][-A-Za-z0-9_.]{0,199}){2}").fullmatch
+_AS_IN_NFT = re.compile(r"(?:set +)?(inet|ip6?(?= ))[ #]+([-\w.]+)[ #]+@?([-\w.]+)").fullmatch
 _VERSION_OF_FAMILY = {"ip": 4, "ip6": 6}
 
 
 def _set(text: str) -> str:
+    if written := _AS_IN_NFT(text):
+        family, table, name = written.groups()
+        likely = _VERSION_OF_FAMILY.get(family, 6 if name.endswith("6") else 4)
+        message = f'invalid set {text!r}: write `set: "{likely}#{family}#{table}#{name}"`'
+        raise ValueError(f"{message}; the number in front is its IP version")
     if "#" not in text:
         if not _SET_NAME(text) or text.startswith("ep."):
             raise ValueError(

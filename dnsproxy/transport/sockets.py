@@ -64,6 +64,18 @@ def bound(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
     return sock
 
 
+def bound_to_free_port(host: str, attempts: int = 20) -> tuple[socket.socket, socket.socket]:
+    """Return a datagram and a stream socket on one port, which the system chooses. Raises like `bound`."""
+    streams = bound(host, 0, socket.SOCK_STREAM)
+    try:
+        return bound(host, streams.getsockname()[1], socket.SOCK_DGRAM), streams
+    except NetworkError:  # The port is free only for TCP.
+        streams.close()
+        if attempts <= 1:
+            raise
+    return bound_to_free_port(host, attempts - 1)
+
+
 def is_missing(host: str) -> bool:
     """Tell whether an address cannot be bound because this host lacks it, or the interface of its zone."""
     try:
