@@ -173,19 +173,20 @@ def test_a_typo_in_a_selector_does_not_reach_the_saved_rules(router):
 @pytest.mark.long
 def test_each_way_out_lifts_a_closed_boot(router):
     failing = "/etc/systemd/system/dnsproxy.service.d/failing.conf"
-    router.write(failing, "[Service]\nExecStartPre=test ! -e /root/fail\nRestart=no\n")
+    router.write(failing, "[Service]\nExecStartPre=test ! -e /etc/fail\nRestart=no\n")
     everybody = ["root", "alice", "tv", "laptop"]
 
     def fail_a_boot(free):
-        router.sh("touch /root/fail")
+        router.sh("touch /etc/fail")
         router.reboot()
+        assert router.show("ActiveState") == "failed"
         assert router.free_clients() == free
 
     fail_a_boot(["alice", "laptop"])
     router.sh("dnsproxy firewall off --all")
     assert router.free_clients() == everybody
     fail_a_boot(everybody)
-    router.sh("rm /root/fail; dnsproxy firewall on")
+    router.sh("rm /etc/fail; dnsproxy firewall on")
 
     fail_a_boot(["alice", "laptop"])
     router.sh("dnsproxy init host --undo")
