@@ -181,7 +181,7 @@ def test_an_empty_record_gets_a_warning_with_the_working_units(place):
 )
 def test_a_name_from_the_hosts_file_opens_as_an_answer_would(place, owner, endpoint):
     program = getattr(place, owner, place.router)
-    change(place, **{owner: {"allow": ["*.test:443", "nas:443"], "deny": ["unwanted.test"]}})
+    change(place, **{owner: {"allow": ["*.test:443", "na*:443"], "deny": ["unwanted.test"]}})
     assert [reaches(program, name) for name in ("listed.test", "unwanted.test", "nas")] == [
         True,
         False,
@@ -191,6 +191,8 @@ def test_a_name_from_the_hosts_file_opens_as_an_answer_would(place, owner, endpo
     assert "may connect" in said
     assert f"/etc/hosts has {LISTED} for listed.test" in said
     assert f'cidrs: ["{NAS}"]' in why(place, "nas:443", "-e", endpoint)
+    change(place, **{owner: {"allow": ["nas:443"]}})  # An exact name without a dot needs no `cidrs`.
+    assert reaches(program, "nas")
 
 
 def test_a_name_from_the_hosts_file_is_learned_and_followed(place):

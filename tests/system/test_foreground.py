@@ -160,7 +160,7 @@ def test_a_container_without_ipv6_gets_no_error(host):
 
 @pytest.mark.parametrize("mode", ["enforce", "audit"])
 def test_doctor_without_root_does_not_take_the_redirect_for_the_upstream_server(host, mode):
-    follow(host, f"echo '  mode: {mode}' >>config/host/policies.d/names.yaml; rm config/host/*/dyndns.yaml")
+    follow(host, f"echo 'mode: {mode}' >>config/host/policies.d/names.yaml; rm config/host/*/dyndns.yaml")
     start_daemon(host)
     follow(host, "nft -f config/host/rules.nft")
     doctor = ".venv/bin/dnsproxy doctor --config config/host/dnsproxy.yaml"
@@ -187,7 +187,7 @@ def test_the_section_beside_systemd_resolved(box):
     # The reader has overlooked the sentence on local resolvers, and follows the advice of `status`.
     wait_for(lambda: "127.0.0.53 is a local resolver" in host.sh("dnsproxy status || true"), "the advice", 30)
     host.sh(f"sed -i 's/servers: ../servers: [{GATEWAY}]/' /config/host/dnsproxy.yaml")
-    host.sh(f"echo '    - {LATER}' >>/config/host/policies.d/names.yaml; dnsproxy reload")
+    host.sh(f"echo '  - {LATER}' >>/config/host/policies.d/names.yaml; dnsproxy reload")
     assert host.reaches(LATER) == [True]  # Now systemd-resolved has an address that is in no set.
 
     host.sh(REFUSE)
@@ -243,7 +243,7 @@ def test_the_readmes_first_example_denies_a_name_after_a_week_and_fails_no_looku
         return set(re.findall(r"\d+(?:\.\d+){3}", host.sh("nft list set inet allowlist allowed4")))
 
     def deny_and_reload():
-        follow(host, f"echo '  deny: [{', '.join(denied)}]' >>config/host/policies.d/names.yaml")
+        follow(host, f"echo 'deny: [{', '.join(denied)}]' >>config/host/policies.d/names.yaml")
         follow(host, ".venv/bin/dnsproxy reload --config config/host/dnsproxy.yaml")
         return addresses_in_the_set()
 
