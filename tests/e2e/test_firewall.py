@@ -90,7 +90,7 @@ def test_it_is_removed_by_one_command_but_not_under_a_running_daemon(gateway):
 
 
 def test_an_endpoint_without_a_policy_reaches_everything_and_a_policy_ends_that(gateway):
-    (gateway.policies / "policy.yaml").write_text(POLICY.replace("app: test", "app: nobody"))
+    (gateway.policies / "policy.yaml").write_text("# no policy")
     command(gateway, "reload")
     wait_for(lambda: reaches(gateway.client, OTHER), "the open firewall")
     (gateway.policies / "policy.yaml").write_text(POLICY)

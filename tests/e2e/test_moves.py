@@ -154,7 +154,10 @@ class Version(NamedTuple):
                 spec = {"macs": [mac_of(place.other)]}
             text += document("Endpoint", name, **spec)
         for name, spec in self.specs.items():
-            text += document("EgressPolicy", name, endpointSelector={"matchLabels": {"app": name}}, **spec)
+            if name in ("lan", *self.owners.values()):  # A policy that loses its endpoint looks like a typo.
+                text += document(
+                    "EgressPolicy", name, endpointSelector={"matchLabels": {"app": name}}, **spec
+                )
         return text
 
 

@@ -140,7 +140,7 @@ def test_a_shared_policy_stays_and_simultaneous_commands_lose_nothing(gateway, h
     assert [name for name, _ in files(gateway).items() - before.items()] == ["allowed_default_client.yaml"]
 
 
-@pytest.mark.parametrize("policy", [POLICY + "  mode: audit\n", POLICY.replace("app: test", "app: none")])
+@pytest.mark.parametrize("policy", [POLICY + "  mode: audit\n", "# no policy"])
 def test_an_endpoint_that_was_refused_nothing_stays_so(gateway, policy):
     put(gateway, policy=policy)
     assert save(gateway, "new.test:443").returncode == 0

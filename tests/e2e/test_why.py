@@ -169,7 +169,7 @@ def an_unknown_client(gateway):
 
 @contextmanager
 def no_policy_at_all(gateway):
-    with policy(gateway, POLICY.replace("app: test", "app: nobody")):
+    with policy(gateway, "# no policy"):
         yield "nothing here blocks www.open.test for default/client: no policy restricts its connections"
 
 
