@@ -2,6 +2,7 @@
 
 import json
 import random
+from ipaddress import ip_network
 
 import pytest
 import yaml
@@ -11,9 +12,12 @@ from helpers.router.home import document, native
 from dnsproxy import Policies
 from dnsproxy.config import PolicySection
 from dnsproxy.errors import DocumentError
+from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.loading import load
 from dnsproxy.sandbox.policy import read_policies, selected_by
 from dnsproxy.sources import folder
+from dnsproxy.sources.rulebook import _combined
+from dnsproxy.sources.source import Contribution
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 
@@ -167,3 +171,12 @@ def test_the_python_api_and_exec_read_it(tmp_path):
     assert not Policies.from_text(FILE).verdict("b.test", 443, endpoint="host").allowed
     (tmp_path / "a.yaml").write_text(FILE)
     assert selected_by(read_policies([tmp_path / "a.yaml"])[0]).is_command
+
+
+def test_a_listed_container_keeps_its_own_endpoint_and_gets_the_policy():
+    table, policy = load([("a.yaml", "clients: [10.88.0.2]\ndeny: [b.test]")])
+    container = Endpoint("docker", "web", {}, (ip_network("10.88.0.2"),), source="docker", managed=True)
+    sources = [Contribution(table.endpoints, policy.statements), Contribution((container,))]
+    table, policy = _combined(sources, policy, None)
+    assert table.find(from_text("10.88.0.2")) is container
+    assert not policy.view(container).verdict(names.from_text("b.test")).allowed
