@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 _LONG_FORM: Final = """\
 {name} would lose the restrictions of {place}, if it is now a part of {former}.
-Give it an Endpoint with labels that both policies select, and write this policy in long form:
+If that policy has `clients`, list it there too. Otherwise give it an Endpoint with labels that both
+policies select, and write this policy in long form:
 apiVersion: dnsproxy/v1
 kind: Endpoint
 metadata: {{name: {name}, labels: {{app: {name}}}}}

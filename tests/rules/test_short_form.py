@@ -124,6 +124,15 @@ def test_a_file_that_would_free_a_client_is_an_error_that_shows_the_long_form(fo
     assert policy.restricts(table.named("tv"))
 
 
+def test_a_machine_keeps_the_denials_of_a_file_that_lists_it_too():
+    own = "tv.yaml", f"clients: ['{MAC}']\nallow: ['*']"
+    with pytest.raises(DocumentError, match="list it there too"):
+        load([("lan.yaml", "clients: [10.1.0.0/16]\ndeny: [db]"), own])
+    table, policy = load([("lan.yaml", f"clients: [10.1.0.0/16, '{MAC}']\ndeny: [db]"), own])
+    view = policy.view(table.claims[bytes.fromhex(MAC.replace(":", ""))])
+    assert [view.verdict(names.from_text(name)).allowed for name in ("a.test", "db")] == [True, False]
+
+
 def test_a_machine_is_listed_beside_a_list_of_denials_for_everybody():
     table, policy = load(
         [("lan.yaml", NETWORK + selecting({}, deny=["db"])), ("tv.yaml", f"clients: ['{MAC}']\nallow: ['*']")]
