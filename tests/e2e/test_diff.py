@@ -57,14 +57,16 @@ def random_spec(chance, former=None):
         ("resolve", ["**.test"]),
         ("deny", [chance.choice(PATTERNS + NETWORKS)]),
         ("mode", "audit"),
-        ("endpointSelector", {"matchLabels": {"app": "nobody"}}),
+        ("absent", True),
     )
     return {"allow": allow} | {key: value for key, value in extras if chance.random() < 0.2}
 
 
 def write_policies(directory, specs):
-    text = ""
+    text = "# There may be no policy.\n"
     for who, spec in specs.items():
+        if "absent" in spec:
+            continue
         text += document("EgressPolicy", who, **{"endpointSelector": {"matchLabels": {"app": who}}} | spec)
     (directory / "policy.yaml").write_text(text)
 
@@ -114,7 +116,7 @@ def test_all_that_newly_fails_was_listed_and_nothing_lost_still_passes(place, se
     place.await_refusal_log()
     before = {who: passing(place, who, used[who]) for who in PROXIES}
     for who in PROXIES:
-        if "endpointSelector" not in old[who]:  # Otherwise it is free, and nothing is reported.
+        if "absent" not in old[who]:  # Otherwise it is free, and nothing is reported.
             await_reports(place, who)
 
     report = {row["endpoint-id"]: row for row in json.loads(diff(place, "-o", "json").stdout)["endpoints"]}
