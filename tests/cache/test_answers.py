@@ -150,7 +150,8 @@ def test_udp_and_tcp_share_answers_and_the_size_of_the_client_decides():
     ],
 )
 def test_each_bit_and_option_that_can_change_an_answer_has_its_own(options):
-    world = Cached().known()
+    # Only the options of a client that may ask for every name are forwarded.
+    world = Cached(documents=DOCUMENTS.replace('"*.lookup.test"', '"*"')).known()
     world.ask(NAME, **options)
     assert len(world.log) == 1
     world.answer(WWW)

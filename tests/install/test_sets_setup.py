@@ -289,7 +289,7 @@ def test_own_sets_get_lines_instead_of_a_file_and_a_unit(run, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "remedy"), [("allowed4", "4#inet#filter#allowed4"), ("inet#filter#a", "4#inet#TABLE#SET")]
+    ("text", "remedy"), [("allowed4", "4#inet#filter#allowed4"), ("inet#filter#a", '--set "4#inet#filter#a"')]
 )
 def test_an_invalid_set_writes_nothing(run, tmp_path, text, remedy):
     assert remedy in run(f"sets --set {text}")

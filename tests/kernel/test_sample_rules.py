@@ -59,10 +59,12 @@ def test_dns_of_the_client_comes_to_the_proxy(net, version, kind):
 
 
 @families
-def test_loading_again_keeps_the_addresses_and_a_closed_address_keeps_its_connections(net, version):
+def test_loading_again_keeps_the_addresses_and_a_closed_address_ends_its_connections(net, version):
     change(net, "add", f"addr{version}", SERVER[version])
     load(net)
     with connected(net.ci, SERVER[version]) as stream:
+        assert again(stream) == "web"
+        net.router.run("nft", "flush set inet dnsproxy just_loaded")
         change(net, "delete", f"addr{version}", SERVER[version])
         assert ask(net.ci, SERVER[version]) == "refused"
-        assert again(stream) == "web"
+        assert again(stream) == "refused"

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock
 
 import dns.message
 import dns.rrset
@@ -131,8 +132,7 @@ async def the_endpoint_leaves_and_returns(world):
 
 
 async def the_operator_clears_the_name(world):
-    # While another daemon shares the sets, the element stays although its lease ends.
-    world.manager.pause_deletions()
+    world.manager.collect = AsyncMock()  # The reply must end before the element does.
     await api._clean(SimpleNamespace(state=world.state, endpoint=None, query=OfClean(matchpattern=NAME)))
 
 

@@ -19,7 +19,7 @@ def of_kind(kind):
 @pytest.fixture
 def log_level_with(tmp_path, monkeypatch):
     """Return the log level of a pod with the manifest's template, for the data of a ConfigMap."""
-    (container,) = of_kind("DaemonSet")["spec"]["template"]["spec"]["containers"]
+    container, _gate = of_kind("DaemonSet")["spec"]["template"]["spec"]["containers"]
     for variable in container["env"]:
         monkeypatch.setenv(variable["name"], variable.get("value", ""))
 
