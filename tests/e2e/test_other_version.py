@@ -58,9 +58,13 @@ def test_a_device_that_has_sent_nothing_over_ipv4_is_restricted_over_ipv6(networ
     network.admin("POST", "/v1/reload")
     assert not connects(network.app, RED6)
 
+    # After a boot, the device may be silent over IPv4.
+    network.app.batch(["address del 10.10.0.11/24 dev router"])
     network.stop()
+    network.router.run("ip", "-4", "neighbour", "flush", "all")
     network.start()
-    await_restriction(network)
+    assert not connects(network.app, RED6)
+    assert connects(network.app, UPSTREAM6)
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from system.box import Box, wait_for
 from system.systemd import DNSPROXY, ROOT, Machine
 
 DNS, BY_NAME, BY_ADDRESS, FORBIDDEN = "93.184.215.53", "93.184.216.1", "93.184.216.2", "93.184.216.3"
+FORBIDDEN6 = "2a02:1::3"
 DEVICES = {"tv": "192.168.1.20", "laptop": "192.168.1.21"}  # The laptop is only audited.
 SETTINGS, POLICIES = "/etc/dnsproxy/dnsproxy.yaml", "/etc/dnsproxy/policies.d"
 RULES = "/var/lib/dnsproxy-boot"
@@ -31,17 +32,21 @@ class Router(Machine):
     def __init__(self, box):
         super().__init__(box, ("wan", "lan"), self._plug_in)
         box.sh("ip route add local 93.184.216.0/24 dev lo; ip link add switch up type bridge")
+        box.sh(f"ip address add {FORBIDDEN6} dev lo")
         for name, address in DEVICES.items():
             box.sh(f"""
                 ip netns add {name}; ip link add to-{name} up master switch type veth peer eth0 netns {name}
                 ip -n {name} link set eth0 up; ip -n {name} address add {address}/24 dev eth0
                 ip -n {name} route add default via 192.168.1.1
+                ip -n {name} address add fd01::{address[-2:]}/64 dev eth0 nodad
+                ip -n {name} route add default via fd01::1
             """)
         box.start("web", "busybox", "httpd", "-f", "-h", "/run")
         zone = "--local=/#/", f"--host-record=good.example,{BY_NAME},300"
         box.start("dns", "dnsmasq", "-kRh", "--pid-file", "--conf-file=/dev/null", *zone)
-        self.network("wan", "Address=93.184.215.2/24", f"Gateway={DNS}", f"DNS={DNS}")
-        self.network("lan", "Address=192.168.1.1/24", "IPForward=yes")
+        ipv6 = "Address=fd00::2/64", "Gateway=fd00::1"
+        self.network("wan", "Address=93.184.215.2/24", f"Gateway={DNS}", f"DNS={DNS}", *ipv6)
+        self.network("lan", "Address=192.168.1.1/24", "Address=fd01::1/64", "IPForward=yes")
         self.write("/etc/systemd/system/worker.service", WORKER)
         self.offline("ln", "-s", DNSPROXY, "/usr/local/bin")
         self.offline("useradd", "resolver")
@@ -52,6 +57,7 @@ class Router(Machine):
         self._box.sh(f"""
             ip link set lan up master switch; ip link set wan up; ip address add {DNS}/24 dev wan
             ip route add 192.168.1.0/24 via 93.184.215.2
+            ip address add fd00::1/64 dev wan nodad; ip route add fd01::/64 via fd00::2
             for name in {" ".join(DEVICES)}; do ip -n $name neighbour flush all; done
         """)
 
@@ -96,6 +102,9 @@ class Router(Machine):
             assert [self.connects(client, each) for each in (BY_ADDRESS, BY_NAME)] == [True, False]
             assert not self.connects(client, DNS, 53)
         assert self.connects("laptop", DNS, 53)
+        # The Endpoint of the television has only its IPv4 address.
+        wait_for(lambda: self.connects("laptop", FORBIDDEN6), "IPv6", 30)
+        assert not self.connects("tv", FORBIDDEN6)
         assert self.connects("resolver", DNS, 53)
         assert not self.connects("resolver", FORBIDDEN)
         self.sh("systemctl start worker")  # It is only audited.
@@ -139,6 +148,12 @@ def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
     router.reboot()
     router.assert_closed()
 
+    # A kernel without the family `bridge` refuses that file, which comes before the one for machines.
+    router.sh("systemctl stop dnsproxy; nft flush ruleset")
+    router.sh(f"echo 'add table unknown dnsproxy' >{RULES}/20-bridges.nft")
+    router.sh("systemctl restart dnsproxy-boot", code=1)
+    assert router.free_clients() == ["alice", "laptop"]
+
     router.follow("install.md", "Switch off without Python")
     assert router.free_clients() == ["root", "alice", "tv", "laptop"]
     router.sh("mv /opt/dnsproxy/old /opt/dnsproxy/lib; systemctl reset-failed; dnsproxy firewall on")
@@ -159,6 +174,19 @@ def test_root_does_not_wait_for_a_pipe_in_the_place_of_the_last_policies(router)
     router.write(f"{POLICIES}/unused.yaml", unused)  # Only such a policy makes root look at the copy.
     assert "enforced machines" in router.sh("timeout 20 dnsproxy firewall save")
     router.sh(f"rm {POLICIES}/unused.yaml; mv /root/last-rules.jsonl {copy}; systemctl start dnsproxy")
+
+
+@pytest.mark.long
+def test_the_daemon_remembers_a_mac_address_although_it_starts_before_the_network(router):
+    def at_the_television(script):
+        router._box.run("ip", "netns", "exec", "tv", "sh", "-ec", script)
+
+    at_the_television(f"ip address del {DEVICES['tv']}/24 dev eth0")  # Nobody can find it anew.
+    router.reboot()
+    wait_for(lambda: router.connects("laptop", FORBIDDEN6), "IPv6", 30)
+    assert router.show("ActiveState") == "active"
+    assert not router.connects("tv", FORBIDDEN6)
+    at_the_television(f"ip address add {DEVICES['tv']}/24 dev eth0; ip route add default via 192.168.1.1")
 
 
 @pytest.mark.long
