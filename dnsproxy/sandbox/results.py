@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.sandbox import failed_lookups
 from dnsproxy.sandbox.messages import say
-from dnsproxy.sandbox.options import REFUSED
+from dnsproxy.sandbox.options import NOT_EXECUTABLE, REFUSED
 from dnsproxy.sandbox.outputs import Output
 from dnsproxy.sandbox.refusal_log import RefusalLog
 from dnsproxy.sandbox.summary import markdown
@@ -49,8 +49,10 @@ class Results:
         failed = self._failed.rows()
         if failed:
             say("\n".join(failed_lookups.lines(failed)))
-        if code > 0 and self._options.write:  # The kernel does not tell us of the writes that it refuses.
-            say('if a write has failed with "Read-only file system", add --write for its directory')
+        # The kernel does not tell us of the writes that it refuses, and programs word that error freely.
+        # Higher codes mean that a program could not start, or has got a signal.
+        if self._options.write and 0 < code < NOT_EXECUTABLE:
+            say("if the command could not write a file, create its directory and name that with --write")
         if self._log and self._log.error:
             say(f"lines are missing in {self._options.log}: {self._log.error}")
         if self._learned:

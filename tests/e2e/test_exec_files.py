@@ -240,10 +240,15 @@ def test_saving_to_the_home_folder_fails_until_write_names_the_place(host, proje
     assert done.returncode != 0
     error, advice = done.stderr.splitlines()
     assert error.endswith(f"{host.home}/.config/tool/login: Read-only file system")
-    assert advice.endswith('"Read-only file system", add --write for its directory')
+    assert advice.endswith("create its directory and name that with --write")
     done = project.inside(f"--write . {flag} --write {host.home}/.config/tool", save)
     assert (done.returncode, done.stderr) == (0, "")
     assert project.outside("cat ~/.config/tool/login; rm -r ~/.config") == "token\n"
+
+
+@pytest.mark.parametrize(("script", "has_advice"), [("exit 1", True), ("nosuch", False), ("exit 130", False)])
+def test_write_is_advised_only_after_a_failure_that_it_could_cure(project, script, has_advice):
+    assert ("--write" in project.inside("--write .", script).stderr) == has_advice
 
 
 def test_the_end_lists_what_is_lost_beside_a_cache_and_its_advice_keeps_it(host, project):
