@@ -100,7 +100,7 @@ class Inspector:
         self._record.add(address, IPPROTO_UDP, port, Refusal.QUIC if refused else None)
         return not refused
 
-    def connected(self, target: Address) -> Callable[[bytes | None], bool] | None:
+    def connected(self, target: Address) -> NameCheck | None:
         """Return the judge of a new TCP connection's names, or None if they do not count."""
         return self._begin([_Target(_packed(target), target[1], self._learned)])
 
@@ -164,7 +164,7 @@ class Inspector:
 
     def requested(
         self, name: bytes, found: Sequence[bytes], port: int, *, is_tunnel: bool
-    ) -> Callable[[bytes | None], bool] | None:
+    ) -> NameCheck | None:
         """Do as `connected` does, for a request that goes on to a proxy."""
         if name in self._record.lookups:
             self._record.lookups[name].exists = True

@@ -25,14 +25,13 @@ from dnsproxy.sandbox.sockets import bound
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from dnsproxy.linux.netns import Namespace
     from dnsproxy.sandbox.inspector import Inspector
     from dnsproxy.sandbox.network import Network
     from dnsproxy.sandbox.options import Options
     from dnsproxy.sandbox.proxy_http import Target
     from dnsproxy.sandbox.proxy_variables import CompanyProxy
+    from dnsproxy.sandbox.reading import NameCheck
     from dnsproxy.sandbox.tcp import TcpRelay
 
 _REMEMBERED: Final = 30.0  # seconds that a lookup is used
@@ -177,7 +176,7 @@ class Proxies:
         finally:
             self._tcp.unreserve()
 
-    async def admit(self, target: Target) -> Callable[[bytes | None], bool] | None:
+    async def admit(self, target: Target) -> NameCheck | None:
         """Judge a request as `Route.admit` does."""
         where = addresses.with_port(target.host, target.port)
         name, found = await self._addresses_if_allowed(target.host)

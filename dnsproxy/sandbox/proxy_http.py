@@ -18,7 +18,7 @@ import h11
 from dnsproxy.sandbox.stream import reset_on_close
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from dnsproxy.sandbox.reading import NameCheck
 
 _AUTHORITY: Final = (
     rb"(?P<authority>(?:(?P<name>[-\w.]+)|\[(?P<address>[0-9a-f:.]+)\])(?::(?P<port>\d{1,5}))?)"
@@ -54,7 +54,7 @@ class Route(Protocol):
     def authorization(self) -> bytes:
         """The value for Proxy-Authorization, or nothing."""
 
-    async def admit(self, target: Target) -> Callable[[bytes | None], bool] | None:
+    async def admit(self, target: Target) -> NameCheck | None:
         """Return the judge of a tunnel's TLS name, if that counts. RequestError if the target is refused."""
 
     async def connect(self) -> socket.socket:
@@ -69,7 +69,7 @@ class Tunnel(NamedTuple):
 
     inner: socket.socket
     outer: socket.socket
-    check: Callable[[bytes | None], bool] | None
+    check: NameCheck | None
 
 
 class _Peer:

@@ -30,12 +30,10 @@ class NameCheck:
 
 
 class Reading:
-    """Follows both streams of a connection. A plain function as `check` judges TLS names."""
+    """Follows both streams of a connection."""
 
-    def __init__(self, check: Callable[[bytes | None], bool]) -> None:
-        self._check = (
-            check if isinstance(check, NameCheck) else NameCheck((Check.TLS,), lambda _, name: check(name))
-        )
+    def __init__(self, check: NameCheck) -> None:
+        self._check = check
         self._reader: Reader | None = None
         self._heard = b""  # the first octet of a server that speaks before its client
         self._name: bytes | None = None  # the last one that was admitted

@@ -24,6 +24,7 @@ from dnsproxy.sandbox.sockets import BATCH
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from dnsproxy.sandbox.reading import NameCheck
     from dnsproxy.sandbox.sockets import Poller
 
 _LINGER = 5.0  # seconds that a reset waits for a receiver that takes nothing
@@ -37,10 +38,8 @@ _PEEK, _DISCARD = int(socket.MSG_PEEK), int(socket.MSG_TRUNC)
 class Direction:
     """One half of a connection. With `check`, nothing passes until that has accepted the first name."""
 
-    def __init__(
-        self, source: socket.socket, sink: socket.socket, check: Callable[[bytes | None], bool] | None = None
-    ) -> None:
-        self.source, self.sink, self.check = source, sink, check
+    def __init__(self, source: socket.socket, sink: socket.socket, check: NameCheck | None = None) -> None:
+        self.source, self.sink = source, sink
         self.reading = Reading(check) if check else None  # until no further name can come
         self.answers: Reading | None = None  # the reading of the other half, if this one is the server's
         self._read = 0  # octets that are still in the source, and that `reading` has seen
@@ -64,7 +63,7 @@ class Direction:
     def move(self) -> None:
         """Move one piece of data, or the end of it. OSError if the connection is broken or refused."""
         if self.reading is not None and self.reading.is_over:
-            self.reading = self.check = None
+            self.reading = None
         if self.reading is not None or not (self._bulk and self._splice()):
             self._copy()
 
@@ -138,7 +137,7 @@ class Stream:
         poller: Poller,
         inner: socket.socket,
         outer: socket.socket,
-        check: Callable[[bytes | None], bool] | None,
+        check: NameCheck | None,
         closed: Callable[[Stream], None],
     ) -> None:
         self._poller, self._closed = poller, closed

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.sandbox.inspector import Inspector
     from dnsproxy.sandbox.network import Network
+    from dnsproxy.sandbox.reading import NameCheck
     from dnsproxy.sandbox.sockets import Address, Poller
 
 _UNCLAIMED = 5.0  # seconds that a connection outside waits for its client, which may have given up
@@ -127,7 +128,7 @@ class TcpRelay:
         self,
         inner: socket.socket,
         outer: socket.socket | None,
-        check: Callable[[bytes | None], bool] | None = None,
+        check: NameCheck | None = None,
     ) -> None:
         """Carry the data between two sockets; without `outer`, reset `inner`."""
         if outer is None:

@@ -7,10 +7,13 @@ from termios import TIOCOUTQ
 import pytest
 from helpers.engine.tls_hello import RETRY, hello, server_hello
 
+from dnsproxy.rules.fields import Check
+from dnsproxy.sandbox.reading import NameCheck
 from dnsproxy.sandbox.sockets import Poller
 from dnsproxy.sandbox.stream import Stream, _queued, reset_on_close
 
 pytestmark = pytest.mark.network
+ONLY_GOOD = NameCheck([Check.TLS], lambda _, name: name == b"\4good\0")
 
 
 @pytest.fixture
@@ -39,7 +42,7 @@ async def read_all(sock):
 async def test_no_octet_reaches_the_server_before_the_name_is_accepted(ends, name, missing):
     client, inner, outer, server = ends
     data, poller = hello(name), Poller()
-    Stream(poller, inner, outer, lambda found: found == b"\4good\0", lambda _: None)
+    Stream(poller, inner, outer, ONLY_GOOD, lambda _: None)
     for piece in data[:3], data[3:150], data[150 : len(data) - missing]:
         poller.dispatch()
         client.send(piece)
@@ -57,7 +60,7 @@ async def exactly(sock, size):
 @pytest.mark.parametrize("name", ["good", "bad"])
 async def test_a_second_hello_is_judged_too(ends, name):
     client, inner, outer, server = ends
-    Stream(Poller(), inner, outer, lambda found: found == b"\4good\0", lambda _: None)
+    Stream(Poller(), inner, outer, ONLY_GOOD, lambda _: None)
     for sender, receiver, data in (client, server, hello("good")), (server, client, server_hello(RETRY)):
         sender.sendall(data)
         assert await exactly(receiver, len(data)) == data
