@@ -33,6 +33,7 @@ def test_a_check_is_an_error_in_a_sidecar_and_nowhere_else(load, monkeypatch, en
     with pytest.raises(DocumentError, match=r"names.yaml:7:.*cannot check server names"):
         load(entry)
     load(entry, "firewall: {host: true}")
+    load(entry, "listen: ['192.0.2.1:53']")  # The image filters names for a network.
     monkeypatch.delenv("DNSPROXY_IMAGE")
     load(entry)
 
