@@ -52,3 +52,18 @@ def test_an_idle_connection_to_an_allowed_port_outlasts_its_lease_and_a_restart(
         site.look(passes=2)
         site.collect()
         assert carries_data(*connection)
+
+
+def test_a_grant_asks_for_no_rule_and_no_setting_that_the_sidecar_does_not_need(sidecar):
+    def allow(entry):
+        site = sidecar.site
+        done = site.dnsproxy(
+            "allow", entry, "--for", "1h", "-e", "host", "--config", site.config, check=False
+        )
+        return " ".join((done.stdout + done.stderr).split())
+
+    sidecar.allow_only("kept.example.com")
+    assert "allow the name without /TLS" in allow("denied.example.com:443/TLS")
+    for entry in "denied.example.com:443", "denied.example.com":
+        said = allow(entry)
+        assert ("stay in your sets" in said, "have to accept" in said) == (True, False), said
