@@ -10,7 +10,7 @@ import structlog
 
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.explain.diagnosis.notices import Notice, next_notice
-from dnsproxy.observe.news import BURST, News
+from dnsproxy.observe.news import BURST, WAITING, News
 
 if TYPE_CHECKING:
     from dnsproxy.admin.state import State
@@ -40,7 +40,8 @@ class Notices:
                 folder=state.settings.folder,
                 failures=state.failed_hooks,
             )
-        self._news = News(state.exchange.seen.key_of)
+        # A line in the log disturbs nobody, and the start of an editor alone can bring dozens of refusals.
+        self._news = News(state.exchange.seen.key_of, burst=BURST if self._hook else WAITING)
         state.exchange.seen.on_new = self._news.add
         self._unsent: dict[str, deque[Notice]] = {}  # by the key of a record, in the order of their turns
         self._has_unsent = asyncio.Event()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 Refusal: TypeAlias = SeenName | SeenConnection
 
-BURST: Final = 10  # turns that an endpoint can have at once
+BURST: Final = 10  # turns that an endpoint can have at once, if each of them calls a hook
 PERIOD: Final = 60.0  # seconds in which it earns another turn
 WAITING: Final = 100  # refusals of one endpoint; further ones are only counted
 ENDPOINTS: Final = 10_000  # with a queue
@@ -36,10 +36,11 @@ class Queue:
 
 
 class News:
-    """The queues. `key_of` returns the key of an endpoint's record."""
+    """The queues. `key_of` returns the key of an endpoint's record, which has `burst` turns at once."""
 
-    def __init__(self, key_of: Callable[[str], str]) -> None:
+    def __init__(self, key_of: Callable[[str], str], burst: int = BURST) -> None:
         self._key_of = key_of
+        self._burst = burst
         self._queues: dict[str, Queue] = {}  # in the order of their turns
         self._connections: dict[tuple[object, ...], None] = {}  # the oldest first
 
@@ -75,7 +76,7 @@ class News:
                 if queue.rested_at <= now:
                     del self._queues[key]
                 continue
-            has_turn = queue.rested_at - now <= (BURST - 1) * PERIOD
+            has_turn = queue.rested_at - now <= (self._burst - 1) * PERIOD
             if has_turn and has_settled(queue.waiting[0][1], now):
                 queue.rested_at = max(queue.rested_at, now) + PERIOD
                 self._queues[key] = self._queues.pop(key)

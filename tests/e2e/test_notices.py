@@ -81,6 +81,15 @@ def test_neither_a_flood_nor_a_hook_that_hangs_silences_another_endpoint():
         assert any(notice.get("skipped") for notice in (first, *others))
 
 
+def test_without_a_hook_the_log_has_more_refusals_at_once():
+    with make_home() as home:
+        home.apply(APP, notices={"log": True})
+        refused = [f"api.site{number}.test" for number in range(BURST + 5)]
+        for name in refused:
+            assert ask(home.app, name, PROXY) == "NXDOMAIN"
+        wait_for(lambda: [notice["target"] for notice in logged(home)] == refused, "all notices")
+
+
 def test_status_and_doctor_name_a_hook_until_it_works_again():
     with make_home() as home:
         home.apply(APP, notices={"hook_command": ["./notify.sh"]})
