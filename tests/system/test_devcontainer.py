@@ -211,6 +211,35 @@ def test_the_app_does_not_run_with_a_right_from_the_label_of_its_image(shop, met
     assert ("ran" in shop.sh("ls ..")) == (not right)
 
 
+@pytest.mark.parametrize(
+    ("mount", "socket"),
+    [
+        ("../mock/docker.sock:/engine", "/engine"),
+        ("../mock:/engine", "/engine/docker.sock"),
+        ("../mock/other.sock:/var/run/docker-host.sock", "/var/run/docker-host.sock"),
+        ("../mock/other.sock:/agent", None),
+    ],
+)
+def test_the_app_does_not_run_with_the_socket_of_an_engine(shop, mount, socket):
+    # No server is behind these sockets.
+    bind = "IO::Socket::UNIX->new(Local => $_) or die for @ARGV"
+    shop.sh(f"mkdir ../mock; perl -MIO::Socket -e '{bind}' ../mock/docker.sock ../mock/other.sock")
+    shop.edit("compose.yaml", "      - ..:/workspace\n", f"      - ..:/workspace\n      - {mount}\n")
+    shop.sh(COMPOSE_UP)
+    if socket:
+        wait_for(lambda: not shop.is_running("app"), "the end of the container", 30)
+        assert f"cannot start: app has the socket {socket}," in shop.sh("docker compose logs app")
+    else:
+        shop.assert_restricted()
+
+
+def test_without_a_command_the_log_asks_for_one(shop):
+    shop.edit("compose.yaml", "    command: [sleep, infinity]\n", "")
+    shop.sh(COMPOSE_UP)
+    wait_for(lambda: not shop.is_running("app"), "the end of the container", 30)
+    assert "app has no `command`" in shop.sh("docker compose logs app")
+
+
 def test_without_a_network_it_starts_restricted(shop):
     shop.edit("compose.yaml", "services:\n", SERVICES)
     # Without any server, Docker before 28 would choose public ones. So it gets a dead one in our network.

@@ -17,7 +17,20 @@ done </proc/self/status
 for capability in NET_ADMIN=12 NET_RAW=13 SYS_ADMIN=21 SYS_MODULE=16 SYS_RAWIO=17 DAC_READ_SEARCH=2 BPF=39; do
     if [ $((bounding_set >> ${capability#*=} & 1)) = 1 ]; then refuse "the capability ${capability%=*}"; fi
 done
-for socket in /run/docker*.sock /var/run/docker*.sock; do
+
+# An engine starts unrestricted containers. Its socket can be mounted under any name, or with its directory.
+while read -r _ _ _ source target _; do
+    case ${source##*/} in docker*.sock | podman.sock | containerd.sock) refuse "the socket $target" ;; esac
+    for socket in "$target"/docker*.sock "$target/podman.sock" "$target/containerd.sock"; do
+        if [ -S "$socket" ]; then refuse "the socket $socket"; fi
+    done
+done </proc/self/mountinfo
+for socket in /var/run/docker*.sock; do    # On the host, it may have any name.
     if [ -S "$socket" ]; then refuse "the socket $socket"; fi
 done
+
+if [ $# = 0 ]; then
+    echo "cannot start: app has no \`command\` in compose.yaml. Under this entrypoint, Docker ignores that of the image." >&2
+    exit 1
+fi
 exec "$@"
