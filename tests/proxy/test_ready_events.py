@@ -9,7 +9,6 @@ from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
-from unittest.mock import AsyncMock
 
 import dns.message
 import dns.rrset
