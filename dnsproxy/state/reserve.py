@@ -47,15 +47,25 @@ class Reserve:
         if values == self.values and not self.is_behind:
             return
         self.values, self.is_behind = values, bool(values)
-        texts = {key: None if value is None else value.decode("latin-1") for key, value in values.items()}
-        content = json.dumps(texts).encode() + b"\0"
-        if len(content) > SIZE:  # A write that fails halfway would also destroy the former values.
-            return
+        texts = _fitting_texts(values)
         with suppress(OSError), open(self._path, "r+b", opener=_open_or_create) as file:
-            file.write(content)
+            file.write(json.dumps(texts).encode() + b"\0")
             file.flush()
             os.fsync(file.fileno())
-            self.is_behind = False
+            self.is_behind = len(texts) < len(values)
+
+
+def _fitting_texts(values: dict[str, bytes | None]) -> dict[str, str | None]:
+    """Return the values that fit. The small ones go first, so that a snapshot displaces no order."""
+    texts: dict[str, str | None] = {}
+    room = SIZE - len("{}\0")
+    for key, value in sorted(values.items(), key=lambda item: len(item[1] or b"")):
+        text = None if value is None else value.decode("latin-1")
+        room -= len(json.dumps({key: text}))  # The braces are as long as the separator in the file.
+        if room < 0:
+            break
+        texts[key] = text
+    return texts
 
 
 def _open_or_create(path: str, flags: int) -> int:
