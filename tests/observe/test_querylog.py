@@ -10,10 +10,12 @@ import sys
 import threading
 import tracemalloc
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 
 import pytest
 from helpers.patience import PATIENCE, wait_for
+from helpers.users import as_ordinary_user
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.observe.querylog import READER, Drain, EventWriter, Fan, Ring, render, render_lost
@@ -297,6 +299,23 @@ def test_a_rotation_needs_no_signal(tmp_path, monkeypatch):
     writer.stop()
     run(writer)
     assert (len(lines_of(old)), len(lines_of(path))) == (0, 2)
+
+
+@pytest.mark.parametrize(("content", "lines"), [("", [0, 1]), ("{}\n{}\n", [1, 2])])
+def test_an_unwritable_file_of_a_rotation_is_replaced_only_if_it_is_empty(content, lines):
+    def rotate():
+        with TemporaryDirectory() as folder:
+            ring, path, old = Ring(), Path(folder, "events.jsonl"), Path(folder, "events.jsonl.1")
+            writer = EventWriter(ring, path, rate=100, say=lambda _: None)
+            path.rename(old)
+            path.write_text(content)
+            path.chmod(0o440)
+            writer.reopen()
+            ring.append(response())
+            writer.stop()
+            return [len(lines_of(old)), len(lines_of(path))]
+
+    assert as_ordinary_user(rotate) == lines
 
 
 @pytest.mark.parametrize("reader_is_late", [False, True])

@@ -143,6 +143,10 @@ def rotate_the_log(host):
     assert host.findings() == set()
 
     host.sh(f"sed -i 's/nocreate/create 0640 root adm/' /etc/logrotate.d/dnsproxy; {ROTATE}")
+    host.assert_logs("tuesday-late.example.com")
+    assert host.findings() == set()
+
+    host.sh(f"echo >{LOG}.of-root; ln -f {LOG} {LOG}.1; mv -f {LOG}.of-root {LOG}")
     host.await_findings("query-log-kept")
     host.assert_logs("wednesday.example.com", f"{LOG}.1")
     host.sh("dnsproxy status; dnsproxy doctor")
