@@ -253,6 +253,16 @@ def test_the_former_settings_are_kept(run, tmp_path):
     assert settings in files(tmp_path / "etc/dnsproxy/undone").values()
 
 
+@pytest.mark.parametrize(
+    ("use", "settings"), [("host", "# mine\nfirewall:\n  host: true\n"), ("docker", "docker: {}")]
+)
+def test_settings_still_load_after_their_only_key_is_undone(run, tmp_path, use, settings):
+    run("host")
+    (tmp_path / SETTINGS).write_text(settings)
+    assert "changed" in run(f"{use} --undo")
+    assert not inputs.settings(tmp_path / SETTINGS).firewall.governs
+
+
 @pytest.mark.parametrize("file", [SETTINGS, f"{POLICIES}/mine.yaml"])
 def test_the_daemon_is_not_restarted_into_an_error(run, tmp_path, file):
     run("host")
