@@ -89,6 +89,22 @@ async def test_the_folder_is_in_force_and_can_be_read_again(settings, tmp_path, 
         await proxy.set_endpoints([])
 
 
+async def test_an_empty_selector_selects_the_endpoints_of_the_program(settings, tmp_path):
+    for_all = allowing("two").replace("{matchLabels: {role: ci}}", "{}")
+    (tmp_path / "policies.d" / "ci.yaml").write_text(for_all)
+    async with serve(settings, endpoints=[JOB]) as proxy:
+        assert await allowed(proxy) == ["two"]
+        write_whole(tmp_path / "policies.d" / "ci.yaml", for_all.replace("ci", "all").replace("two", "one"))
+        await proxy.reload()
+        assert await allowed(proxy) == ["one"]
+
+
+async def test_a_file_that_has_lost_its_settings_is_an_error(settings, tmp_path):
+    (tmp_path / "dnsproxy.yaml").touch()
+    with pytest.raises(DocumentError, match="may have been truncated"):
+        await serve("dnsproxy.yaml").__aenter__()
+
+
 async def test_the_program_replaces_policies_and_endpoints(settings):
     async with serve(settings, policies=Policies.from_text(allowing("two"))) as proxy:
         await proxy.set_endpoints([JOB])

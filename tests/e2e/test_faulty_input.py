@@ -15,6 +15,7 @@ pytestmark = pytest.mark.kernel
 PROXY, ALLOWED, FORBIDDEN = "10.1.0.1", "198.51.100.0", "198.51.100.1"
 ENDPOINT = document("Endpoint", "tv", addresses=["10.1.0.5"])
 EVERYBODY = document("Endpoint", "everybody", addresses=["0.0.0.0/0"])
+FOR_ALL = document("EgressPolicy", "all", endpointSelector={}, allow=["n0.open.test"])
 TWO_SETS = "nftset=/n0.open.test/4#inet#own#direct\nnftset=/n1.open.test/4#inet#own#tunnel\n"
 
 
@@ -109,20 +110,62 @@ def test_a_deletion_frees_a_client(site, files):
 
 def test_an_empty_selector_is_an_error_where_the_host_is_the_only_client(site):
     site.amend(firewall={"inside": []})
-    for_all = document("EgressPolicy", "all", endpointSelector={}, allow=["n0.open.test"])
-    write(site, {"endpoints.yaml": None, "policy.yaml": for_all})
+    write(site, {"endpoints.yaml": None, "policy.yaml": FOR_ALL})
     assert command(site, "check").returncode == 0
     site.amend(listen=["127.0.0.1:53"])
     refusals = [command(site, word) for word in ("check", "run")]
     assert [refused.returncode for refused in refusals] == [3, 3]
 
     printed = " ".join(refusals[0].stderr.split()).split("`")[1]
-    write(site, {"policy.yaml": for_all.replace("endpointSelector: {}", printed)})
+    write(site, {"policy.yaml": FOR_ALL.replace("endpointSelector: {}", printed)})
     site.start()
     assert [ask(site.router, f"n{number}.open.test", "127.0.0.1") for number in (0, 1)] == [
         ALLOWED,
         "NXDOMAIN",
     ]
+
+
+@pytest.mark.parametrize("is_running", exhaustive_after(1, [True, False]))
+def test_the_last_endpoint_can_be_deleted_beside_an_empty_selector(site, is_running):
+    site.amend(listen=["127.0.0.1:53"], firewall={"inside": []})
+    write(site, {"endpoints.yaml": document("Endpoint", "host"), "policy.yaml": FOR_ALL})
+    start(site)
+    assert ask(site.router, "n1.open.test", "127.0.0.1") == "NXDOMAIN"
+    if not is_running:
+        site.stop()
+    write(site, {"endpoints.yaml": None})
+    if not is_running:
+        site.start()
+    assert [command(site, word).returncode for word in ("reload", "check")] == [0, 3]
+    assert ask(site.router, "n1.open.test", "127.0.0.1") == FORBIDDEN
+
+    write(site, {"more.yaml": FOR_ALL.replace("name: all", "name: more")})
+    assert "an empty selector" in command(site, "reload").stderr
+
+
+@pytest.mark.parametrize("change", exhaustive_after(1, ["restart", "take-over"]))
+def test_a_typo_does_not_free_an_added_endpoint_in_the_next_daemon(site, change):
+    write(site, {"endpoints.yaml": EVERYBODY})
+    start(site)
+    assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
+    assert is_restricted(site)
+    write(site, {"policy.yaml": policy(label="vt")})
+    assert NOBODY in " ".join(command(site, "reload").stderr.split())
+    if change == "restart":
+        site.stop()
+        site.start()
+    else:
+        site.successor()
+        site.await_log("took over")
+    assert connects(site.client, ALLOWED), "the learned address is still open"
+    assert is_restricted(site)
+    assert NOBODY in " ".join(command(site, "status").stdout.split())
+
+    site.stop()
+    write(site, {"policy.yaml": policy()})
+    site.start()
+    assert is_restricted(site)
+    assert command(site, "status").returncode == 0
 
 
 @pytest.mark.parametrize("rest", exhaustive_after(1, ["", "# After a change: dnsproxy ch"]))
@@ -148,6 +191,13 @@ def test_the_copy_of_the_last_release_opens_with_all_that_is_now_an_error(site, 
         + policy({"file": "sets.conf"}, label="${DEVICE}", name="template")
         + document("CiliumNetworkPolicy", "ping", endpointSelector=selector, egress=icmps)
     )
+    (site.policies / "team").mkdir()
+    left_out = {
+        "twice.json": as_json(policy()),
+        "team/more.yaml": policy(name="nested"),
+        "more.yaml.txt": policy(name="text"),
+    }
+    write(site, left_out)
     write(site, {"policy.yaml": tolerated, "sets.conf": TWO_SETS, "more.json": as_json(policy())[:-9]})
     start(site, patch=with_last_code(site, tmp_path))
     assert is_restricted(site)
@@ -158,13 +208,12 @@ def test_the_copy_of_the_last_release_opens_with_all_that_is_now_an_error(site, 
     assert is_restricted(site)
 
 
-def test_the_copy_of_the_last_release_opens_with_an_empty_selector_on_a_host(site, tmp_path):
+def test_an_empty_selector_of_the_last_release_costs_a_host_no_dns(site, tmp_path):
     site.amend(listen=["127.0.0.1:53"], firewall={"inside": []})
-    for_all = document("EgressPolicy", "all", endpointSelector={}, allow=["n0.open.test"])
-    write(site, {"endpoints.yaml": None, "policy.yaml": for_all})
+    write(site, {"endpoints.yaml": None, "policy.yaml": FOR_ALL})
     start(site, patch=with_last_code(site, tmp_path))
     site.stop()
 
     site.start()
-    site.await_log("starting with the policies that loaded last")
     assert ask(site.router, "n0.open.test", "127.0.0.1") == ALLOWED
+    assert command(site, "check").returncode == 3
