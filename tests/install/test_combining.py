@@ -79,6 +79,15 @@ def test_a_token_in_the_url_of_a_server_is_kept_from_other_users(run, tmp_path, 
     ] * is_private
 
 
+def test_the_proxy_can_read_a_folder_that_was_closed_for_dyndns_alone(run, tmp_path):
+    run("dyndns --fqdn home.example.org")
+    units = tmp_path / "etc/systemd/system"
+    (units / "dnsproxy-dyndns.service.d").mkdir(exist_ok=True)
+    (units / "dnsproxy-dyndns.service.d/private.conf").write_text("[Service]\n")
+    run("host")
+    assert "SupplementaryGroups=dnsproxy-files" in (units / "dnsproxy.service.d/private.conf").read_text()
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("first", RELEASED)
 @pytest.mark.parametrize("release", ["c437d6b", "3185caf"])
