@@ -363,6 +363,9 @@ def test_the_note_is_about_the_kind_of_rows_that_the_list_has(text, has_stars):
         ("4#inet#fw4#tunnel", "6#inet#fw4#other", False),
         ("vpn,vpn6", "vpn", False),
         ("vpn,log", "vpn,log", False),
+        ("vpn,log", "log,vpn", False),
+        ("4#inet#fw4#vpn", "inet#fw4#vpn", False),
+        ("inet#fw4#vlan60", "inet#fw4#vpn", True),
     ],
 )
 def test_a_file_that_sorts_domains_into_several_sets_is_an_error_under_allow(first, second, is_mixed):
