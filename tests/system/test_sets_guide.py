@@ -71,7 +71,10 @@ def test_the_guide_from_the_package_to_its_removal(box):
     host.reboot()
     host.assert_restricted(LISTED)
     assert "last good copy" in host.journal("dnsproxy-rules")
+    assert "has an error" in host.program("dnsproxy", "doctor").stdout
     host.sh("sed -i /^typo/d /etc/dnsproxy-rules.nft; systemctl restart nftables")
+    for user in "root", "nobody":
+        assert "has an error" not in host.program(f"--uid={user}", "dnsproxy", "doctor").stdout
 
     host.sh("systemctl stop dnsproxy-rules")
     assert host.reaches(SITES[OTHER], OTHER, LISTED) == [True, False, True]
