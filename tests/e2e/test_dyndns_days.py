@@ -210,7 +210,7 @@ async def test_on_a_full_disk_nothing_is_sent(tmp_path, ca):
         "--mount",
         "sh",
         "-c",
-        f'mount -t tmpfs -o size=256k none {tmp_path}/state; exec "$@"',
+        f'mount -t tmpfs -o size=512k none {tmp_path}/state; exec "$@"',
         "sh",
     )
     async with provider(tmp_path, ca) as (line, requests):

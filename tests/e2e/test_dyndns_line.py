@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 import threading
 import time
 from http.server import BaseHTTPRequestHandler
@@ -74,22 +73,18 @@ def test_a_late_line_with_a_later_prefix_makes_one_update(place):
     print(f"the update came {time.monotonic() - began:.1f} s after the prefix")
 
 
-def follow_advice(place, message):
-    """Run the one command in a message."""
-    (command,) = re.findall("`(.+?)`", message)
-    place.dnsproxy(*shlex.split(command)[1:], "--config", place.config)
-
-
-def test_the_status_gives_the_command_that_allows_the_names(place):
+def test_the_policy_of_the_host_needs_no_entry(place):
     start(place, ["other.test:443"], sources="{ipv4: ['https://echo.test']}")
-    message = await_message(place, "dnsproxy allow echo.test:443/TCP provider.test:443/TCP -e host --save")
-    assert message.count("echo.test") == 1
+    assert wait_for(lambda: place.updates, "the update") == [V4]
+
+
+def test_status_and_doctor_name_a_failing_record(place):
+    start(place, ["other.test:443"], sources="{ipv4: ['https://missing.test']}")
+    await_message(place, "missing.test")
     status = place.dnsproxy("status", "--config", place.config, check=False).stdout
     doctor = place.dnsproxy("doctor", "--config", place.config, check=False).stdout
     error = re.search("ERROR +(DynDNS: .*)", status)[1]
     assert re.search(f"(?i)fail +daemon +{re.escape(error)}", doctor)
-    follow_advice(place, message)
-    assert wait_for(lambda: place.updates, "the update") == [V4]
 
 
 OWN_POLICY = """
@@ -114,13 +109,13 @@ table inet mine {
 """
 
 
-def test_the_proposed_command_works_under_the_users_own_rules(place):
+def test_the_proposed_rule_works_under_the_users_own_rules(place):
     place.write(OWN_POLICY, listen=["127.0.0.1:53"])
     domain = document(endpoint="https://provider.test/update", sources="{ipv4: ['https://echo.test']}")
     (place.policies / "domain.yaml").write_text(domain)
     place.router.run("nft", "-f", "-", stdin=OWN_RULES)
+    place.router.route("default", "192.0.2.53")
     place.start(patch="pass")
-    message = await_message(place, "this host's policy does not allow")
-    assert "provider.test" in message, "it resolves, but is in no set"
-    follow_advice(place, message)
+    (rule,) = re.findall("`(meta mark .+?)`", await_message(place, "meta mark"))
+    place.router.run("nft", f"insert rule inet mine output {rule}")
     assert wait_for(lambda: place.updates, "the update") == [V4]

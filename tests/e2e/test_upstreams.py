@@ -45,7 +45,7 @@ kind: EgressPolicy
 metadata: {name: test}
 spec:
   endpointSelector: {matchLabels: {app: test}}
-  resolve: ["**.test"]
+  resolve: ["*"]  # The EDNS options of a client with fewer names would be removed.
 """
 ROUTES = {
     "corp.test": [FIRST],
