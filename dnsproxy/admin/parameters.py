@@ -16,8 +16,9 @@ from pydantic import (
     model_validator,
 )
 
-from dnsproxy.explain.own_rules.accepting import accepting_rule
-from dnsproxy.rules.entries import no_name, split_address, split_entry
+from dnsproxy.explain.own_rules.accepting import rules_for_entry
+from dnsproxy.rules.documents import Allow
+from dnsproxy.rules.entries import no_name, split_entry
 from dnsproxy.rules.pattern import match_pattern
 
 if TYPE_CHECKING:
@@ -50,12 +51,6 @@ Pattern = Annotated[
 
 
 def _named(text: object) -> object:
-    if split_address(str(text)):
-        raise ValueError(
-            f"{text!r} is an address, and a grant is for names. Under firewall rules of your own, put "
-            f"`{accepting_rule(str(text), None)}` before their refusal. Under the firewall of dnsproxy, add "
-            "it to `allow` in a policy"
-        )
     if message := no_name(str(text)):
         raise ValueError(message)
     return text
@@ -305,7 +300,16 @@ class OfGrant(OfEndpoint):
         if not isinstance(name, str):
             return given
         joined = str(port).isdecimal() and ":" not in name  # so that advice keeps the port
-        subject, ports, _ = split_entry(f"{name}:{port}" if joined else name)
+        subject, ports, is_address = split_entry(f"{name}:{port}" if joined else name)
+        if is_address:
+            entry = Allow.model_validate(
+                {"address": subject, "ports": [ports or port] if ports or port else None}
+            )
+            raise ValueError(
+                f"{subject!r} is an address, and a grant is for names. Under firewall rules of your own, put "
+                f"`{rules_for_entry(entry)}` before their refusal. Under the firewall of dnsproxy, add it to "
+                "`allow` in a policy"
+            )
         number, _, check = ports.upper().partition("/")
         if check in ("TLS", "HTTP") and given.get("check", check) == check:
             ports, given = number, given | {"check": check}

@@ -80,7 +80,9 @@ def test_a_followed_name_leaves_the_sets_of_its_policy_to_new_names():
 @pytest.mark.parametrize(
     ("entry", "rule"),
     [
-        ("192.0.2.7:22", "ip daddr 192.0.2.7"),
+        ("192.0.2.7:22", "ip daddr 192.0.2.7 tcp dport 22 accept; ip daddr 192.0.2.7 udp dport 22"),
+        ("[fd00::7]:80-89/TCP", "ip6 daddr fd00::7 tcp dport 80-89"),
+        ("192.0.2.7:ping", "ip daddr 192.0.2.7 icmp type echo-request"),
         ("10.0.0.0/8", "ip daddr 10.0.0.0/8"),
         ("fd00::7", "ip6 daddr fd00::7"),
     ],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.firewall.elements import PROTOCOLS
@@ -9,6 +10,7 @@ from dnsproxy.rules import icmp
 
 if TYPE_CHECKING:
     from dnsproxy.rules.compiled import Port
+    from dnsproxy.rules.documents import Allow
 
 _IPV6_EXTENSIONS: Final = 0, 43, 44, 60  # hop-by-hop options, routing, fragment and destination options
 
@@ -28,3 +30,19 @@ def accepting_rule(address: str, port: Port | None) -> str:
     elif port:
         words.append(f"meta l4proto {port[0]}")
     return " ".join([*words, "accept"])
+
+
+def rules_for_entry(entry: Allow) -> str:
+    """Return the rules that accept the address of an entry, on its ports alone."""
+    is_ipv6 = ":" in entry.text
+    address = entry.text.removesuffix("/128" if is_ipv6 else "/32")
+    if entry.ports is None:
+        return accepting_rule(address, None)
+    rules = []
+    for protocol, first, last in chain.from_iterable(entry.ports):
+        rule = accepting_rule(address, (protocol, first))
+        if protocol in PROTOCOLS:
+            rules.append(rule if first == last else rule.replace(" accept", f"-{last} accept"))
+        elif protocol == icmp.BY_VERSION[6 if is_ipv6 else 4]:  # A ping has a protocol for each IP version.
+            rules.append(rule)
+    return "; ".join(rules)
