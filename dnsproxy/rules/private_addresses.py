@@ -22,6 +22,16 @@ LOCAL_NETWORKS: Final = tuple(
         "198.51.100.0/24", "203.0.113.0/24", "2000::/3", "fc00::/7",
     )
 )  # fmt: skip
+# Cloud metadata that is not link-local: AWS, Google, Azure, Alibaba, Oracle.
+METADATA: Final = (
+    "fd00:ec2::/32",
+    "fd20:ce::254",
+    "168.63.129.16",
+    "100.100.100.200",
+    "192.0.0.192",
+    "fd00:c1::a9fe:a9fe",
+)
+_METADATA_NETWORKS: Final = tuple(map(ip_network, METADATA))
 
 
 def default_cidrs(pattern: Pattern) -> tuple[Network, ...]:
@@ -45,5 +55,8 @@ def name_may_open(
     """
     if addresses.is_public(address) and not (inside and addresses.inside(address, inside)):
         return True
+    # A cloud has local names for its metadata, which `**.internal` must not open. Only written ranges do.
+    if cidrs is LOCAL_NETWORKS and addresses.inside(addresses.judged(address), _METADATA_NETWORKS):
+        cidrs = ()
     permitted = private + cidrs
     return addresses.inside(address, permitted) or addresses.inside(addresses.judged(address), permitted)

@@ -1,5 +1,6 @@
 """Names that no stranger can own open their private addresses, and `localhost` always resolves."""
 
+from ipaddress import ip_network
 from itertools import pairwise
 
 import dns.rcode
@@ -8,8 +9,13 @@ from helpers.engine.exchange_world import World
 from helpers.router.home import cilium, document, native, outcome
 
 from dnsproxy.cache.answers import Answers
+from dnsproxy.rules import documents
 from dnsproxy.rules.loading import load
+from dnsproxy.rules.private_addresses import LOCAL_NETWORKS, name_may_open
 from dnsproxy.sources.grants import TimedGrant
+from dnsproxy.sources.kubernetes import reader
+from dnsproxy.sources.kubernetes.peers import Groups
+from dnsproxy.util.yamldoc import parse
 from dnsproxy.wire.addresses import from_text
 
 CLIENT = document("Endpoint", "ci", addresses=["192.0.2.10"])
@@ -49,6 +55,20 @@ def opens(world, name, address, *aliases):
 )
 def test_which_entries_open_a_private_address(entry, name, address, is_open):
     assert opens(World(1, CLIENT + native("ci", entry)), name, address) == is_open
+
+
+@pytest.mark.parametrize("text", ["fd00:ec2::254", "fd20:ce::254", "100.100.100.200"])
+def test_only_a_written_range_covers_cloud_metadata(text):
+    assert not name_may_open(from_text(text), (), LOCAL_NETWORKS)
+    assert name_may_open(from_text(text), (), (ip_network(text),))
+    assert name_may_open(from_text(text), (ip_network(text),), LOCAL_NETWORKS)
+
+
+def test_a_policy_from_the_api_server_gives_a_local_name_no_more_than_any_other():
+    (source,) = documents.read(*parse(native("ci", "db.internal", "example.com"), "policy"))
+    (statement,), _ = reader.read(source, Groups(), "cluster.local")
+    local, public = (grant.cidrs for _, grant in statement.grants)
+    assert local == public
 
 
 def test_a_public_alias_of_a_local_name_opens_nothing():
