@@ -14,7 +14,7 @@ from dnsproxy.rules.endpoints import Endpoint, built_in_host
 from dnsproxy.rules.entries import split_entry
 from dnsproxy.rules.fields import PING
 from dnsproxy.rules.list_reader import read_table
-from dnsproxy.rules.listed import Listed
+from dnsproxy.rules.listed import Listed, entries_of, parts
 from dnsproxy.rules.lists import MAX_SIZE, ListFiles, Lists
 from dnsproxy.rules.readers import statements
 from dnsproxy.rules.statements import labels_of
@@ -173,10 +173,15 @@ def _read(
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])
     policies, notes = statements(objects, server_names=server_names, lists=Lists(ListFiles(list_files.read)))
-    # No rules use sets in a sandbox, and its only client is the command.
-    policies = [replace(policy, clients=None) for policy in policies if not policy.only_sets]
+    policies = [_for_command(policy) for policy in policies if not policy.only_sets]
     missing = {name for _, text in selection.texts for name in missing_names(text)}
     return policies, distinct([*selection.unread, *selection.notes, *notes]), missing
+
+
+def _for_command(policy: Statement) -> Statement:
+    """Return a policy without `clients` and sets: a sandbox has one client, and no sets of the user."""
+    grants = [(names, replace(grant, sets=(), follow=False)) for names, grant in parts(policy.grants)]
+    return replace(policy, clients=None, sets=(), grants=entries_of(grants))
 
 
 def _with_hint(problem: Problem) -> Problem:
