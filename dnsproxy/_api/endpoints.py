@@ -63,7 +63,8 @@ def convert_all(
 
 def refuse_conflicts(endpoints: Iterable[internal.Endpoint], others: Iterable[internal.Endpoint]) -> None:
     """Raise DocumentError if an endpoint has the name or an address of an earlier one, or of `others`."""
-    claims = {claim: other for other in others for claim in other.claims}
+    # An endpoint for `clients` of a policy gives way, and that policy selects the new one.
+    claims = {claim: other for other in others if not other.is_listed for claim in other.claims}
     if conflict := next(conflicts(endpoints, claims), None):
         raise DocumentError.of(f"endpoint {conflict.second.name!r}", str(conflict))
 

@@ -7,6 +7,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.wire.addresses import Network
 
@@ -26,19 +28,25 @@ class Clients:
             return self.has_host
         if endpoint.is_local:  # The addresses of units and users are only internal.
             return False
-        return any(map(self.cover, (*endpoint.prefixes, *endpoint.macs)))
-
-    def cover(self, client: Client) -> bool:
-        """Tell whether a client is listed, or inside a listed network."""
-        if isinstance(client, bytes):
-            return client in self._as_set
-        lengths = (length for length in self._prefix_lengths if length <= client.prefixlen)
-        return any(client.supernet(new_prefix=length) in self._as_set for length in lengths)
+        return not self._as_set.isdisjoint(enclosing((*endpoint.prefixes, *endpoint.macs), self._lengths))
 
     @cached_property
     def _as_set(self) -> frozenset[Client]:
         return frozenset(self.listed)
 
     @cached_property
-    def _prefix_lengths(self) -> set[int]:
-        return {client.prefixlen for client in self.listed if not isinstance(client, bytes)}
+    def _lengths(self) -> list[int]:
+        return prefix_lengths(self.listed)
+
+
+def prefix_lengths(clients: Iterable[Client]) -> list[int]:
+    """Return the prefix lengths of the networks among some clients, the longest first."""
+    return sorted({client.prefixlen for client in clients if not isinstance(client, bytes)}, reverse=True)
+
+
+def enclosing(clients: Iterable[Client], lengths: Sequence[int]) -> Iterator[Client]:
+    """Yield each client, and then the wider networks around it that have one of some `prefix_lengths`."""
+    for client in clients:
+        yield client
+        if not isinstance(client, bytes):
+            yield from (client.supernet(new_prefix=length) for length in lengths if length < client.prefixlen)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.rules.endpoints import CLIENT_LABEL
 from dnsproxy.rules.fields import CHECK_ANNOTATION
 
 if TYPE_CHECKING:
@@ -52,8 +53,8 @@ def workload_key(endpoint: Endpoint) -> str:
 
 def lasting_labels(endpoint: Endpoint) -> dict[str, str]:
     """Return the labels for a selector of an endpoint: of a container, those that its successor has too."""
-    if endpoint.is_listed:  # Its first label is its own, and outlasts most edits of the other clients.
-        return dict([next(iter(endpoint.labels.items()))])
+    if endpoint.is_listed:  # Its other labels are those of the network around it.
+        return {CLIENT_LABEL: endpoint.labels[CLIENT_LABEL]}
     if endpoint.source != SOURCE:
         return dict(endpoint.labels)
     keys = SERVICE if endpoint.labels.keys() >= set(SERVICE) else (NAME,)

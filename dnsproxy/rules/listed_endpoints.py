@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import json
-import re
 from dataclasses import replace
-from itertools import count
+from functools import cache
+from itertools import count, islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules.endpoints import HOST_KEY, Endpoint
-from dnsproxy.rules.statements import labels_of
+from dnsproxy.rules.clients import enclosing, prefix_lengths
+from dnsproxy.rules.endpoints import CLIENT_LABEL, HOST_KEY, Endpoint, built_in_host
+from dnsproxy.rules.selection import Outline, StatementFinder
+from dnsproxy.rules.statements import ENDPOINT_LABEL
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.statements import Statement
@@ -40,49 +43,51 @@ spec:
 _added: WeakValueDictionary[str, Endpoint] = WeakValueDictionary()
 
 
-def added_endpoints(declared: Sequence[Endpoint], stated: Sequence[Statement]) -> list[Endpoint]:
-    """Return endpoints for the listed clients that have none of their own. DocumentError if one is freed.
+def added_endpoints(declared: Sequence[Endpoint], stated: Iterable[Statement]) -> dict[Endpoint, Statement]:
+    """Return endpoints for the listed clients that have none of their own, each with its first policy.
 
     The clients of a file share an endpoint, so that a lookup over IPv4 also opens an address for IPv6. They
     get separate ones only if they come from different endpoints, or if another file lists only some of them.
     """
-    lists = {statement: statement.clients for statement in stated if statement.clients}
-    if not lists:
-        return []
-    owners: dict[object, Endpoint] = {claim: endpoint for endpoint in declared for claim in endpoint.claims}
-    first_listed_by: dict[Client, Statement] = {}
-    for statement, clients in lists.items():
-        for client in clients.listed:
-            if client not in owners:
-                first_listed_by.setdefault(client, statement)
+    listed_by: dict[Client, list[Statement]] = {}
+    for statement in stated:
+        for client in statement.clients.listed if statement.clients else ():
+            listed_by.setdefault(client, []).append(statement)
+    if not listed_by:
+        return {}
+    owners = _owners(declared)
+    lengths = prefix_lengths((*owners, *listed_by))
 
     groups: dict[tuple[Statement, Endpoint | None, frozenset[Statement]], list[Client]] = {}
-    for client, statement in first_listed_by.items():
-        covering = frozenset(other for other, clients in lists.items() if clients.cover(client))
-        groups.setdefault((statement, _owner_around(client, owners), covering), []).append(client)
+    for client, (first, *_) in listed_by.items():
+        if client not in owners:
+            around = list(enclosing([client], lengths))
+            former = next((owners[network] for network in around if network in owners), None)
+            covering = frozenset(statement for network in around for statement in listed_by.get(network, ()))
+            groups.setdefault((first, former, covering), []).append(client)
 
-    added, names = [], {HOST_KEY.partition("/")[2], *(endpoint.name for endpoint in declared)}
-    for (statement, former, _), members in groups.items():
-        added.append(_endpoint(_unused_name(statement, names), members, former, statement.place.file))
-        names.add(added[-1].name)
-
-    owners |= {prefix: endpoint for endpoint in added for prefix in endpoint.prefixes}
-    by_address = [each for each in (*declared, *added) if each.prefixes and not each.is_local]
-    restricting = [statement for statement in stated if statement.refuses or statement.query_limits]
-    for endpoint, (statement, _, _) in zip(added, groups, strict=True):
-        # The files do not tell which address a machine has, so it may come from any of these endpoints.
-        formers = by_address if endpoint.macs else [_owner_around(net, owners) for net in endpoint.prefixes]
-        _refuse_if_freed(endpoint, filter(None, formers), restricting, statement)
+    added, names = {}, {HOST_KEY.partition("/")[2], *(endpoint.name for endpoint in declared)}
+    for (first, former, _), members in groups.items():
+        endpoint = _endpoint(_unused_name(first, names), members, former, first.place.file)
+        added[endpoint] = first
+        names.add(endpoint.name)
     return added
 
 
-def _owner_around(client: Client, owners: Mapping[object, Endpoint]) -> Endpoint | None:
-    """Return the endpoint with the narrowest network around a client."""
-    while not isinstance(client, bytes) and client.prefixlen:
-        client = client.supernet()
-        if client in owners:
-            return owners[client]
-    return None
+def with_all_sources(endpoints: Sequence[Endpoint], stated: Iterable[Statement]) -> list[Endpoint]:
+    """Return the endpoints of all sources, with the listed ones last, so that they take nobody's address."""
+    listed = [endpoint for endpoint in endpoints if endpoint.is_listed]
+    others = [endpoint for endpoint in endpoints if not endpoint.is_listed]
+    # The files know nothing of the endpoints of the API, which may have a listed client or a file's name.
+    declared = [endpoint for endpoint in others if not endpoint.managed]
+    if listed and any(endpoint.source != "files" for endpoint in declared):
+        listed = list(added_endpoints(declared, stated))
+    return others + listed
+
+
+def _owners(endpoints: Sequence[Endpoint]) -> dict[Client, Endpoint]:
+    """Return the first endpoint of each network and MAC address."""
+    return {client: each for each in reversed(endpoints) for client in (*each.prefixes, *each.macs)}
 
 
 def _unused_name(statement: Statement, taken: set[str]) -> str:
@@ -94,12 +99,15 @@ def _unused_name(statement: Statement, taken: set[str]) -> str:
 
 def _endpoint(name: str, members: Sequence[Client], former: Endpoint | None, file: str) -> Endpoint:
     """Return the endpoint of some clients. With the labels of their `former` one, they keep its policies."""
-    # These labels are for learned and saved policies, which so outlast a renaming of the file.
-    labels = {"client-" + re.sub(r"\W", "-", _text(client)): "" for client in members}
+    labels = dict(former.labels if former else {})
+    # Learned and saved policies select by this label, and so outlast a renaming of the file.
+    labels[CLIENT_LABEL] = ",".join(map(_text, members))
+    if former and former.source == "api":  # No error in a file could protect the policies for its name.
+        labels[ENDPOINT_LABEL] = former.name
     endpoint = Endpoint(
         former.namespace if former else "default",
         name,
-        labels | dict(former.labels if former else {}),
+        labels,
         prefixes=tuple(client for client in members if not isinstance(client, bytes)),
         macs=tuple(client for client in members if isinstance(client, bytes)),
         deny=former.deny if former else None,
@@ -110,30 +118,51 @@ def _endpoint(name: str, members: Sequence[Client], former: Endpoint | None, fil
 
 
 def _text(client: Client) -> str:
-    return client.hex(":") if isinstance(client, bytes) else str(client)
+    if isinstance(client, bytes):
+        return client.hex(":")
+    return str(client.network_address if client.num_addresses == 1 else client)
 
 
-def _refuse_if_freed(
-    endpoint: Endpoint, formers: Iterable[Endpoint], restricting: Sequence[Statement], listing: Statement
+def refuse_if_freed(
+    added: Mapping[Endpoint, Statement], endpoints: Sequence[Endpoint], stated: Iterable[Statement]
 ) -> None:
-    """Raise DocumentError if a new endpoint lacks a restriction of an endpoint that had its clients."""
-    for former in dict.fromkeys(formers):
-        kept = _selecting(endpoint, restricting)
-        is_enforced = any(statement.enforces for statement in kept)
-        for lost in _selecting(former, restricting) - kept:
-            # Allowed names only add up, so a list of them is no loss while another one is enforced.
-            if lost.denials or lost.denied_names or lost.query_limits or not is_enforced:
-                members = {"addresses": endpoint.prefixes, "macs": endpoint.macs}
-                spec = {key: list(map(_text, clients)) for key, clients in members.items() if clients}
-                message = _LONG_FORM.format(
-                    name=endpoint.name,
-                    place=f"{lost.place.file}:{lost.place.line}",
-                    former=former.key,
-                    spec=json.dumps(spec),
-                )
-                raise DocumentError([replace(listing.place, message=message)])
+    """Raise DocumentError if an added endpoint lacks a restriction of an endpoint that had its clients."""
+    restricting = {each: Outline.of(each) for each in stated if each.refuses or each.query_limits}
+    restrictions_of = cache(StatementFinder(restricting, built_in_host()).selecting)
+    owners = _owners([endpoint for endpoint in endpoints if not endpoint.is_local])
+    lengths = prefix_lengths(owners)
+
+    @cache
+    def needed(formers: frozenset[Endpoint], *, is_enforced: bool) -> dict[Statement, Endpoint]:
+        # Allowed names only add up, so a list of them is no loss while another one is enforced.
+        return {
+            statement: former
+            for former in sorted(formers, key=attrgetter("key"))
+            for statement in restrictions_of(former)
+            if statement.denials or statement.denied_names or statement.query_limits or not is_enforced
+        }
+
+    by_address = frozenset(endpoint for endpoint in owners.values() if endpoint.prefixes)
+    for endpoint, listing in added.items():
+        # The files do not tell which address a machine has, so it may come from any endpoint with one.
+        formers = by_address if endpoint.macs else frozenset(_owners_around(endpoint, owners, lengths))
+        kept = restrictions_of(endpoint)
+        for statement, former in needed(formers, is_enforced=any(each.enforces for each in kept)).items():
+            if statement not in kept:
+                raise DocumentError([replace(listing.place, message=_advice(endpoint, statement, former))])
 
 
-def _selecting(endpoint: Endpoint, stated: Iterable[Statement]) -> set[Statement]:
-    labels = labels_of(endpoint)
-    return {each for each in stated if not each.node and each.selects(endpoint, labels, endpoint)}
+def _owners_around(
+    endpoint: Endpoint, owners: Mapping[Client, Endpoint], lengths: Sequence[int]
+) -> Iterator[Endpoint]:
+    """Yield for each network of an endpoint the owner of the narrowest network around it."""
+    for prefix in endpoint.prefixes:
+        _, *wider = enclosing([prefix], lengths)
+        yield from islice((owners[network] for network in wider if network in owners), 1)
+
+
+def _advice(endpoint: Endpoint, lost: Statement, former: Endpoint) -> str:
+    members = {"addresses": endpoint.prefixes, "macs": endpoint.macs}
+    spec = {key: list(map(_text, clients)) for key, clients in members.items() if clients}
+    place = f"{lost.place.file}:{lost.place.line}"
+    return _LONG_FORM.format(name=endpoint.name, place=place, former=former.key, spec=json.dumps(spec))

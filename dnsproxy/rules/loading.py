@@ -21,7 +21,7 @@ from dnsproxy.rules.endpoints import (
 )
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
-from dnsproxy.rules.listed_endpoints import added_endpoints
+from dnsproxy.rules.listed_endpoints import added_endpoints, refuse_if_freed
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.util.yamldoc import parse
@@ -99,7 +99,9 @@ def joined(files: Sequence[ParsedFile]) -> Content:
         errors += _repetitions(files)
     if errors:
         raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
-    content.endpoints += added_endpoints(content.endpoints, content.statements)
+    if added := added_endpoints(content.endpoints, content.statements):
+        content.endpoints += added
+        refuse_if_freed(added, content.endpoints, content.statements)
     return content
 
 

@@ -10,10 +10,14 @@ from helpers.engine.core import Core
 from helpers.router.home import document, native
 
 from dnsproxy import Policies
+from dnsproxy._api.endpoints import refuse_conflicts
 from dnsproxy.config import PolicySection
 from dnsproxy.errors import DocumentError
-from dnsproxy.rules.endpoints import Endpoint
+from dnsproxy.explain.entries import homes
+from dnsproxy.rules.clients import Clients
+from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.loading import load
+from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox.policy import read_policies, selected_by
 from dnsproxy.sources import folder
 from dnsproxy.sources.rulebook import _combined
@@ -189,3 +193,70 @@ def test_a_listed_container_keeps_its_own_endpoint_and_gets_the_policy():
     table, policy = _combined(sources, policy, None)
     assert table.find(from_text("10.88.0.2")) is container
     assert not policy.view(container).verdict(names.from_text("b.test")).allowed
+
+
+def with_endpoint_of_api(files, name, network):
+    table, policy = load(files.items())
+    added = Endpoint("default", name, {"app": name}, (ip_network(network),), source="api")
+    return _combined([Contribution(table.endpoints, policy.statements), Contribution((added,))], policy, None)
+
+
+@pytest.mark.parametrize("label", ["app", "reserved:endpoint"])
+@pytest.mark.parametrize("network", ["10.1.0.0/16", "10.1.0.5"])
+def test_a_listed_client_keeps_the_restrictions_of_an_endpoint_of_the_api(label, network):
+    files = {
+        "lan.yaml": selecting({label: "lan"}, allow=["db"]),
+        "tv.yaml": "clients: [10.1.0.5]\ndeny: [db]",
+    }
+    table, policy = with_endpoint_of_api(files, "lan", network)
+    client = table.find(from_text("10.1.0.5"))
+    assert policy.restricts(client)
+    assert not policy.view(client).verdict(names.from_text("db")).allowed
+
+
+def test_an_endpoint_of_the_api_gets_nothing_from_a_file_with_its_name():
+    table, policy = with_endpoint_of_api({"tv.yaml": "clients: [10.1.0.5]\nallow: [db]"}, "tv", "10.2.0.7")
+    assert policy.selecting(table.find(from_text("10.1.0.5")))
+    assert not policy.selecting(table.find(from_text("10.2.0.7")))
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"phone.yaml": "clients: [10.1.0.6]\ndeny: [b.test]"},
+        {"home.yaml": "clients: [10.1.0.6]\nmode: audit\nallow: []"},
+    ],
+)
+def test_a_client_keeps_its_learned_policy_when_it_parts_from_the_others(edit):
+    files = {"home.yaml": "clients: [10.1.0.5, 10.1.0.6]\nmode: audit\nallow: []"}
+    files["learned.yaml"] = homes.learned_head(load(files.items())[0].named("home")) + "  - db\n"
+    table, policy = load((files | edit).items())
+    assert not policy.selection(table.find(from_text("10.1.0.6"))).audited
+    assert allowed(files | edit, "10.1.0.6") == ["db"]
+
+
+def test_a_file_for_each_device_is_not_compared_with_every_other(monkeypatch):
+    compared, select = [], Clients.select
+    monkeypatch.setattr(Clients, "select", lambda *pair: compared.append(pair) or select(*pair))
+    device = "clients: [10.1.0.{0}, '52:54:00:00:00:{0}']\nallow: [db]"
+    table, policy = load((f"{number}.yaml", device.format(number)) for number in range(10, 60))
+    assert all(map(policy.restricts, table.endpoints[1:]))
+    assert len(compared) <= 4 * 50
+
+
+def test_exec_fills_none_of_the_sets_of_a_file(tmp_path):
+    (tmp_path / "names.txt").write_text("b.test\n")
+    entries = "  - {name: db, set: more, follow: true}\n  - file: names.txt\n"
+    (tmp_path / "a.yaml").write_text(f"set: 4#inet#mine#allowed\n{FILE}{entries}")
+    policies, _ = read_policies([tmp_path / "a.yaml"])
+    command = selected_by(policies)
+    policy = Policy(policies, EndpointTable([command], built_in_host()), "default")
+    assert all(
+        policy.view(command).grants(names.from_text(name)).grants for name in ("a.test", "b.test", "db")
+    )
+    assert not policy.sets
+
+
+def test_an_endpoint_of_a_program_may_have_a_listed_address():
+    own = Endpoint("default", "job", {}, (ip_network("10.1.0.0/24"),), source="program")
+    refuse_conflicts([own], load([("a.yaml", FILE)])[0].endpoints)
