@@ -1,5 +1,7 @@
 """The commands and the real daemon with a policy in short form."""
 
+from urllib.parse import urlencode
+
 import pytest
 from e2e.test_firewall import reaches
 from helpers.patience import wait_for
@@ -87,3 +89,31 @@ def test_diff_shows_a_lost_name_and_a_start_with_a_cut_file_keeps_the_rules(site
     site.start()
     assert works(site, "a")
     assert not works(site, "b")
+
+
+def test_the_dashboard_edits_it(site):
+    site.write("clients: [10.2.0.5]\nallow: []", firewall={"inside": ["client", "other"]})
+    site.amend(policy={"saved": "saved.d"})
+    (site.policies / "endpoints.yaml").unlink()
+    file = site.directory / "saved.d/laptop.yaml"
+    file.parent.mkdir()
+    file.write_text(f"{FILE}  - b.example.com:443\n")
+    site.start()
+    path = "/v1/endpoints/default/laptop"
+
+    def edit(method, route, **query):
+        version = site.admin("GET", f"{path}/entries")["version"]
+        site.admin(method, f"{path}/{route}?{urlencode({'version': version, **query})}")
+
+    edit("DELETE", "entries", policy="EgressPolicy default/laptop", path="allow[1]")
+    assert works(site, "a")
+    assert not works(site, "b")
+    edit("POST", "audit-mode")
+    assert works(site, "c")
+
+    wait_for(lambda: "443" in str(site.admin("GET", f"{path}/review")["entries"]), "the audited connection")
+    review = site.admin("GET", f"{path}/review")
+    ticked = ",".join(str(number) for number, entry in enumerate(review["entries"]) if entry["ticked"])
+    site.admin("POST", f"{path}/review?{urlencode({'review': review['review'], 'ticked': ticked})}")
+    assert works(site, "c")
+    assert not works(site, "d")
