@@ -22,6 +22,7 @@ def test_doctor_warns_of_a_flush_that_would_delete_them(tmp_path, monkeypatch):
     case = checks.Case(tmp_path, None)
     monkeypatch.setattr(checks, "ROOT", tmp_path)
     assert not findings_with(SETS_DROP_IN)
+    assert not findings_with(sets_setup.RULES, "table inet allowlist {}\n")
     assert not findings_with("etc/nftables.conf", "flush ruleset\n")
     (finding,) = findings_with("etc/systemd/system/multi-user.target.wants/dnsproxy-rules.service")
     assert finding.result == "warn"
