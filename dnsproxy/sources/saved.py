@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.rules.documents import is_short_form
 from dnsproxy.sources import list_files
 from dnsproxy.util import files
 from dnsproxy.util.yamldoc import parse
@@ -52,7 +53,8 @@ def read(folder: Path, texts: files.TextReader, known: Container[str]) -> list[t
 @lru_cache(1_024)  # a reload parses only the files that have changed
 def _check_kinds(file: str, text: str) -> None:
     for document in parse(text, file):
-        if not (isinstance(document.value, dict) and document.value.get("kind") in KINDS):
+        has_kind = isinstance(document.value, dict) and document.value.get("kind") in KINDS
+        if not (has_kind or is_short_form(document.value)):
             message = "policy.saved may hold only Endpoint and EgressPolicy: move this to policy.directory"
             raise DocumentError([document.problem((), message)])
 

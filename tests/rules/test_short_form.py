@@ -19,7 +19,7 @@ from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox.policy import read_policies, selected_by
-from dnsproxy.sources import folder
+from dnsproxy.sources import folder, saved
 from dnsproxy.sources.rulebook import _combined
 from dnsproxy.sources.source import Contribution
 from dnsproxy.wire import names
@@ -260,3 +260,8 @@ def test_exec_fills_none_of_the_sets_of_a_file(tmp_path):
 def test_an_endpoint_of_a_program_may_have_a_listed_address():
     own = Endpoint("default", "job", {}, (ip_network("10.1.0.0/24"),), source="program")
     refuse_conflicts([own], load([("a.yaml", FILE)])[0].endpoints)
+
+
+def test_a_saved_file_cannot_name_a_list():
+    with pytest.raises(DocumentError, match="cannot name a list"):
+        saved.refuse_lists("saved.d/a.yaml", f"{FILE}  - file: names.txt\n")
