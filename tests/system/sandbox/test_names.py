@@ -47,11 +47,15 @@ def test_an_allowed_name_from_the_hosts_file_opens_its_ports(listed):
     assert not listed.probe("--allow build", {"tcp build 7000": "hello"})
 
 
-def test_its_private_address_needs_permission(listed):
-    probe = listed.python, "exec_peers.py", "tcp build 7000"
-    done = listed.run(listed.python, "-m", "dnsproxy", "exec", "--allow=build", *probe)
+def test_its_private_address_needs_permission_unless_the_name_is_local(listed):
+    def connect(name):
+        probe = listed.python, "exec_peers.py", f"tcp {name} 7000"
+        return listed.run(listed.python, "-m", "dnsproxy", "exec", f"--allow={name}", *probe)
+
+    done = connect("build.example.test")
     assert done.stdout == f"{REFUSED}\n"
     assert "see --private" in done.stderr
+    assert connect("build").stdout == "hello\n"
 
 
 def test_it_is_learned_by_name(listed):
