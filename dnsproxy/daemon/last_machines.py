@@ -10,6 +10,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.linux.systemd import request_saving_boot_rules
 from dnsproxy.util.files import open_untrusted
 from dnsproxy.util.replacing import replace_file
 
@@ -40,3 +41,4 @@ def store(directory: Path | None, macs: Mapping[bytes, bytes]) -> None:
     if directory is not None and macs != load(directory):
         rows = [(str(ip_address(address)), mac.hex()) for address, mac in macs.items()]
         replace_file(directory / FILE, json.dumps({"version": VERSION, "macs": rows}).encode(), 0o600)
+        request_saving_boot_rules()

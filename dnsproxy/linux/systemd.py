@@ -12,6 +12,7 @@ import socket
 import subprocess
 from array import array
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
@@ -76,6 +77,12 @@ def _adopt(descriptor: int) -> socket.socket:
 def notify(*states: str, environment: MutableMapping[str, str] = os.environ) -> None:
     """Send states such as `READY=1` to systemd."""
     _send("\n".join(states), (), environment)
+
+
+def request_saving_boot_rules(environment: Mapping[str, str] = os.environ) -> None:
+    """Create the file for which dnsproxy-save.path waits. Outside the service, nothing happens."""
+    if directory := environment.get("RUNTIME_DIRECTORY"):
+        Path(directory, "boot-rules-outdated").touch()
 
 
 def _send(message: str, descriptors: Sequence[int], environment: Mapping[str, str]) -> None:
