@@ -15,7 +15,7 @@ from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
-    from dnsproxy.nftables.nflog import Refused
+    from dnsproxy.wire.refused import Refused
 
 _RAW_SOCKETS: Final = Path("/proc/net/raw"), Path("/proc/net/raw6")
 

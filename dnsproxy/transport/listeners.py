@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Iterable
 
-    from dnsproxy.nftables.nflog import Refused
     from dnsproxy.proxy.exchange import Exchange
     from dnsproxy.transport.tcp import Streams
+    from dnsproxy.wire.refused import Refused
 
 
 class Listeners:

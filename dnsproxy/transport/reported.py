@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.wire.addresses import from_text, to_text, unmapped
 
 if TYPE_CHECKING:
-    from dnsproxy.nftables.nflog import Refused
+    from dnsproxy.wire.refused import Refused
 
 _IP_PKTINFO: Final = 8  # linux/in.h
 _MAPPED: Final = bytes(10) + b"\xff\xff"  # goes before an IPv4 address on a dual-stack socket

@@ -16,13 +16,13 @@ from dnsproxy.explain.findings import CLOSED, OPEN
 from dnsproxy.explain.outsiders import Outsider
 from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
 from dnsproxy.firewall.elements import SetSpec
-from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.losses import Loss
 from dnsproxy.proxy.floods import Flood
 from dnsproxy.proxy.servers import FAILURES, Routes, Server
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.folder import SET_ASIDE
 from dnsproxy.sources.unit_work import Remark
+from dnsproxy.wire.refused import Refused
 
 ENDPOINT = document("Endpoint", "ci", addresses=["10.1.0.5"])
 OTHER = document("Endpoint", "tv", addresses=["10.1.0.6"])

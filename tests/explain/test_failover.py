@@ -8,8 +8,8 @@ from helpers.commands.admin_world import World
 
 from dnsproxy import config
 from dnsproxy.explain import failover
-from dnsproxy.nftables.nflog import Refused
 from dnsproxy.rules.loading import load
+from dnsproxy.wire.refused import Refused
 
 
 def finding(world, source, group="224.0.0.18"):

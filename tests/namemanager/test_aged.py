@@ -11,8 +11,7 @@ from helpers.router.home import document
 
 from dnsproxy.cache.renewals import LIFE
 from dnsproxy.cache.stages import stay_of
-from dnsproxy.firewall.elements import address_of
-from dnsproxy.firewall.maps import USED_SECONDS
+from dnsproxy.firewall.elements import USED_SECONDS, address_of
 from dnsproxy.linux.conntrack import Reading
 from dnsproxy.namemanager import sweep
 from dnsproxy.namemanager.tracker import Tracker

@@ -8,8 +8,8 @@ import pytest
 from dnsproxy.linux import netlink
 from dnsproxy.linux.netlink import DONE, Request, attribute
 from dnsproxy.nftables import nflog
-from dnsproxy.nftables.nflog import Refused
 from dnsproxy.wire import addresses
+from dnsproxy.wire.refused import Refused
 
 # That the kernel sends such messages is tested in tests/kernel/test_firewall_kernel.py.
 

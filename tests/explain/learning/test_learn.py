@@ -26,11 +26,11 @@ from dnsproxy.explain.learning.learn import (
     lines_for,
     needs,
 )
-from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.rules.loading import load
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
+from dnsproxy.wire.refused import Refused
 
 CI = "default/ci"
 NOWHERE = Path("missing.yaml")

@@ -10,7 +10,6 @@ import pytest
 from helpers.engine.exchange_world import CI
 from helpers.engine.resolver_world import DOCUMENTS, Resolver
 
-from dnsproxy.nftables.nflog import Refused
 from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.proxy.named import MOST, OBSERVED, PER_ENDPOINT, REPLACEABLE, NamedServers
 from dnsproxy.proxy.own_lookups import lookup, warmup
@@ -24,6 +23,7 @@ from dnsproxy.sources.grants import TimedGrant
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text as packed
 from dnsproxy.wire.addresses import to_text
+from dnsproxy.wire.refused import Refused
 
 KEY, SITE = "default/ci", "93.184.216.34"
 CHOSEN, UPSTREAM, NAMED = packed("8.8.8.8"), packed("198.51.100.1"), packed("1.1.1.1")
