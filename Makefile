@@ -45,10 +45,10 @@ test-kernel: parts $(VENV)/.dev ## the tests with real nftables that test and te
 	$(PYTEST) -m "kernel and not smoke"
 
 # The code that these folders test uses no file, socket or process, so it is the same for every user.
-PURE := cache checker firewall flow namemanager proxy rules wire
+PURE := $(addprefix tests/,cache firewall flow namemanager rules wire) $(filter-out %/transport,$(wildcard tests/proxy/*))
 test-user: $(VENV)/.dev ## as root: the main tests as an ordinary user, in a private copy of the checkout
 	@tools/parts test
-	tools/beside-resolver tools/as-nobody $(PYTEST) $(MAIN_TESTS) $(PURE:%=--ignore=tests/%)
+	tools/beside-resolver tools/as-nobody $(PYTEST) $(MAIN_TESTS) $(PURE:%=--ignore=%)
 
 SYSTEM_TESTS ?= tests/system
 SYSTEM_PYTEST = $(BIN)/python -m pytest -q --numprocesses=2 --dist=loadgroup --no-loadscope-reorder $(SYSTEM_TESTS)

@@ -17,8 +17,8 @@ import sys
 from typing import TYPE_CHECKING
 
 from dnsproxy.daemon import eventloop
-from dnsproxy.transport.mmsg import CONNECTED, LARGEST_DATAGRAM, Receiver, Sender, layout_of
-from dnsproxy.transport.udp import Datagrams
+from dnsproxy.proxy.transport.mmsg import CONNECTED, LARGEST_DATAGRAM, Receiver, Sender, layout_of
+from dnsproxy.proxy.transport.udp import Datagrams
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 import dns.message
 import dns.query
 
-from dnsproxy.kube import credentials
-from dnsproxy.kube.client import Client, Json, Resource
-from dnsproxy.sources.kubernetes.cluster import PODS, POLICIES
+from dnsproxy.kubernetes.agent.cluster import PODS, POLICIES
+from dnsproxy.kubernetes.api import credentials
+from dnsproxy.kubernetes.api.client import Client, Json, Resource
 
 TREE = Path(__file__).parent.parent
 sys.path.insert(0, str(TREE / "tests"))

@@ -16,9 +16,9 @@ from statistics import median
 from page import print_if_missed
 
 from dnsproxy.demo.lab import Lab
-from dnsproxy.firewall.elements import Element, endpoint_set, key_suffix
 from dnsproxy.firewall.ruleset import wanted
 from dnsproxy.firewall.settings import Settings
+from dnsproxy.namemanager.elements import Element, endpoint_set, key_suffix
 from dnsproxy.namemanager.tracker import NOTES
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets

@@ -22,7 +22,7 @@ from dnsproxy.state.store import Store
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
-    from dnsproxy.proxy.servers import Channel, Server
+    from dnsproxy.proxy.upstream.servers import Channel, Server
     from dnsproxy.rules.snapshot import InForce
 
 MODEL = Model(30)

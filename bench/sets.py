@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import uvloop
 from pyroute2.nftables.main import NFTables, NFTSet, NFTSetElem
 
-from dnsproxy.firewall.elements import Element, SetSpec, key_text
+from dnsproxy.namemanager.elements import Element, SetSpec, key_text
 from dnsproxy.nftables import messages, packing
 from dnsproxy.nftables.sets import NftSets
 

@@ -24,10 +24,10 @@ from measure import process_time
 from node import client
 
 from dnsproxy.demo.lab import Lab
+from dnsproxy.proxy.transport.tcp import framed
 from dnsproxy.sources.grants import TimedGrants
 from dnsproxy.state.journal import Batch
 from dnsproxy.state.store import Store
-from dnsproxy.transport.tcp import framed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

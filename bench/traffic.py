@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from load import Demand
 from world import DOMAIN, SHORT_LIVED
 
-from dnsproxy.transport.tcp import framed
+from dnsproxy.proxy.transport.tcp import framed
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:

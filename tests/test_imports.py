@@ -21,11 +21,11 @@ NOT_NEEDED = (
     "dnsproxy.dyndns.models",
     "dnsproxy.dyndns.outcomes",
     "dnsproxy.dyndns.sync",
-    "dnsproxy.explain.diagnosis.causes",
+    "dnsproxy.explain.why.causes",
     "dnsproxy.explain.entries",
-    "dnsproxy.explain.learning",
+    "dnsproxy.explain.learn",
     "dnsproxy.sources.docker",
-    "dnsproxy.sources.kubernetes",
+    "dnsproxy.kubernetes.agent",
     "prometheus_client",
 )
 

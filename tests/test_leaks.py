@@ -10,7 +10,7 @@ import pytest
 from helpers.engine.core import Sent
 from helpers.engine.exchange_world import CI, DOCUMENTS, World
 
-from dnsproxy.sources.kubernetes import objects
+from dnsproxy.kubernetes.agent import objects
 from dnsproxy.util.sharing import RECENT, share
 from dnsproxy.wire.names import from_text
 

@@ -9,7 +9,7 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
 from dnsproxy.rules.parsing import endpoint_of
-from dnsproxy.util.yamldoc import Document, check
+from dnsproxy.util.yaml.yamldoc import Document, check
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

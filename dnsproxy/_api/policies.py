@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal, Self, get_args
 
 from dnsproxy._api.endpoints import Endpoint, convert
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.explain import judge
+from dnsproxy.explain.why import judge
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.entries import no_name, to_ascii
@@ -20,7 +20,7 @@ from dnsproxy.rules.parsing import FileParser
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.sources import folder, list_files
 from dnsproxy.util import files
-from dnsproxy.util.yamlparse import Budget
+from dnsproxy.util.yaml.yamlparse import Budget
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:

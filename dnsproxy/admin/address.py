@@ -10,13 +10,13 @@ from dnsproxy.admin.lookups import ZombieRow, zombie
 from dnsproxy.admin.rules import Opening, granted
 from dnsproxy.admin.sets import sets_with_owner
 from dnsproxy.admin.state import SHORT, Row, State, Steps, Time, names_as_text
-from dnsproxy.firewall.elements import key_text
+from dnsproxy.namemanager.elements import key_text
 from dnsproxy.wire import addresses, names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from dnsproxy.firewall.elements import SetSpec
+    from dnsproxy.namemanager.elements import SetSpec
     from dnsproxy.namemanager.plan import Place
 
 

@@ -12,7 +12,7 @@ from dnsproxy.util.tls import ClockReason
 
 if TYPE_CHECKING:
     from dnsproxy.admin.state import State
-    from dnsproxy.proxy.servers import Server
+    from dnsproxy.proxy.upstream.servers import Server
 
 _WAITS: Final = (1.0, 4.0)  # seconds after each attempt; the last is enough for a slow handshake
 _TICK: Final = 0.02

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from dnsproxy.admin.list_uses import Samples, own_records
 from dnsproxy.admin.state import Row, State, Time
 from dnsproxy.errors import KernelError
-from dnsproxy.explain.enforcement import is_filtered
+from dnsproxy.explain.status.enforcement import is_filtered
 from dnsproxy.explain.unused import UnobservedEntries, entries_of_daemon, entries_to_keep, has_open_dns_port
 from dnsproxy.rules.allowing import allowing_lists, entry_key, name_entries, other_entries, policy_key
 from dnsproxy.rules.endpoints import HOST_KEY

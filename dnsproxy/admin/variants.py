@@ -1,4 +1,4 @@
-"""The answer of `/v1/seen/variants`. The search is in `explain/diagnosis/variants.py`."""
+"""The answer of `/v1/seen/variants`. The search is in `explain/why/variants.py`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dnsproxy.admin.state import Row, State
-from dnsproxy.explain.diagnosis import variants
+from dnsproxy.explain.why import variants
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:

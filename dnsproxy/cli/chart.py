@@ -31,10 +31,10 @@ def crds(names: tuple[str, ...]) -> None:
     """
     import asyncio
 
-    from dnsproxy.dyndns import crd as domains
-    from dnsproxy.kube import credentials
-    from dnsproxy.kube.client import Client, Resource
-    from dnsproxy.sources.kubernetes import crds as policies
+    from dnsproxy.kubernetes.agent import crds as policies
+    from dnsproxy.kubernetes.api import credentials
+    from dnsproxy.kubernetes.api.client import Client, Resource
+    from dnsproxy.kubernetes.dyndns import crd as domains
 
     definitions = domains.definition(), *policies.definitions()
     specs = {definition["metadata"]["name"]: definition["spec"] for definition in definitions}
@@ -62,9 +62,9 @@ def taint(agents: str, key: str) -> None:
     """
     import asyncio
 
-    from dnsproxy.kube import credentials
-    from dnsproxy.kube.client import Client
-    from dnsproxy.kube.taints import Tainter
+    from dnsproxy.kubernetes.api import credentials
+    from dnsproxy.kubernetes.api.client import Client
+    from dnsproxy.kubernetes.chart.taints import Tainter
 
     async def follow() -> None:
         async with Client(credentials.find()) as client:
@@ -88,7 +88,7 @@ def gate(networks: Path, programs: Path, state: Path, node: str) -> None:
     """
     import time
 
-    from dnsproxy.kube import cni_gate
+    from dnsproxy.kubernetes.chart import cni_gate
 
     folders = cni_gate.Gate(networks, programs, state)
     report, next_warning = "", time.monotonic() + PATIENCE
@@ -110,9 +110,9 @@ def gate(networks: Path, programs: Path, state: Path, node: str) -> None:
 def _warn_of_node(node: str, message: str) -> None:
     import asyncio
 
-    from dnsproxy.kube import credentials
-    from dnsproxy.kube.client import Client
-    from dnsproxy.kube.events import Recorder, Reference
+    from dnsproxy.kubernetes.api import credentials
+    from dnsproxy.kubernetes.api.client import Client
+    from dnsproxy.kubernetes.api.events import Recorder, Reference
 
     async def send() -> None:
         recorder = Recorder("dnsproxy", node)

@@ -57,9 +57,9 @@ def controller(
     from dnsproxy.config import read
     from dnsproxy.daemon import controller as replica
     from dnsproxy.dyndns.detect import BUILT_IN
-    from dnsproxy.dyndns.kubernetes.objects import Allowed
     from dnsproxy.dyndns.models import ENDPOINT, Endpoint, Source
-    from dnsproxy.kube import credentials
+    from dnsproxy.kubernetes.api import credentials
+    from dnsproxy.kubernetes.dyndns.objects import Allowed
 
     endpoints = [
         *_checked("--endpoint", [endpoint or ENDPOINT], Endpoint),

@@ -15,7 +15,7 @@ from dnsproxy.util.text import printable
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from dnsproxy.doctor.checks import Finding
+    from dnsproxy.install.doctor.checks import Finding
 
 LABELS = {"ok": "ok", "warn": "warn", "fail": "FAIL"}
 COLOURS = {"warn": "yellow", "fail": "red"}
@@ -39,7 +39,7 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
     itself and through the daemon, and changes nothing. Exits with 1 if a check fails.
     """
     from dnsproxy.cli import client
-    from dnsproxy.doctor import checks, probes
+    from dnsproxy.install.doctor import checks, probes
 
     if netns is not None and pid is not None:
         raise click.UsageError("--netns and --pid cannot be used together")

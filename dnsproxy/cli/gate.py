@@ -37,6 +37,6 @@ def gate(name: str, config: Path) -> None:
         if taken["cgroup"] == number:
             print(f"the daemon's rules have the slice of {key}")
             return
-    from dnsproxy.daemon.closing.gate import without_daemon
+    from dnsproxy.daemon.firewall.gate import without_daemon
 
     print(without_daemon(key, number, config))

@@ -15,18 +15,18 @@ import structlog
 from dnsproxy.daemon import eventloop, logs
 from dnsproxy.daemon.dyndns import administer
 from dnsproxy.daemon.tasks import Companions
-from dnsproxy.dyndns.kubernetes.controller import Controller
-from dnsproxy.dyndns.kubernetes.objects import DOMAINS, Allowed
 from dnsproxy.dyndns.status import EVENT_SOURCE
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.kube.client import ApiError, Client
-from dnsproxy.kube.events import Recorder
-from dnsproxy.kube.lease import Lease
+from dnsproxy.kubernetes.api.client import ApiError, Client
+from dnsproxy.kubernetes.api.events import Recorder
+from dnsproxy.kubernetes.api.lease import Lease
+from dnsproxy.kubernetes.dyndns.controller import Controller
+from dnsproxy.kubernetes.dyndns.objects import DOMAINS, Allowed
 
 if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.dyndns.sync import Sync
-    from dnsproxy.kube.credentials import Credentials
+    from dnsproxy.kubernetes.api.credentials import Credentials
 
 LEASE: Final = "dnsproxy-controller"
 

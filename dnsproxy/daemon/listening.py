@@ -17,7 +17,7 @@ import structlog
 from dnsproxy.daemon.build import addresses_of
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import systemd
-from dnsproxy.transport.sockets import bound, is_missing, resolve
+from dnsproxy.proxy.transport.sockets import bound, is_missing, resolve
 from dnsproxy.util.waiting import first
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from dnsproxy.config import Config, SocketAddress
-    from dnsproxy.transport.listeners import Listeners
+    from dnsproxy.proxy.transport.listeners import Listeners
 
 # Seconds between two looks. The host's addresses stay the same when a port is freed, or when IPv6 has found
 # that an address is no duplicate.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain.diagnosis.notices import Notice, next_notice
+from dnsproxy.explain.why.notices import Notice, next_notice
 from dnsproxy.observe.news import BURST, WAITING, News
 
 if TYPE_CHECKING:

@@ -10,11 +10,11 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.daemon.build import addresses_of
-from dnsproxy.daemon.interception import transparent_ports
+from dnsproxy.daemon.firewall.interception import transparent_ports
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall.settings import SERVER_PORT, SPARE_PORT
 from dnsproxy.linux import systemd
-from dnsproxy.transport.sockets import bound
+from dnsproxy.proxy.transport.sockets import bound
 
 if TYPE_CHECKING:
     import socket

@@ -13,8 +13,8 @@ def configured(config: Config) -> list[Source]:
     """Return the sources beside files and the admin API, in the order in which their claims count."""
     sources: list[Source] = []
     if config.kubernetes is not None:
-        from dnsproxy.kube import credentials  # noqa: PLC0415
-        from dnsproxy.sources.kubernetes.agent import NodeAgent  # noqa: PLC0415
+        from dnsproxy.kubernetes.agent.agent import NodeAgent  # noqa: PLC0415
+        from dnsproxy.kubernetes.api import credentials  # noqa: PLC0415
 
         login, server_names = credentials.find(config.kubernetes.kubeconfig), config.policy.server_names
         sources.append(NodeAgent(config.kubernetes, login, server_names=server_names == "check"))

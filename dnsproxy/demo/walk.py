@@ -194,8 +194,8 @@ def _walk(walk: Walk) -> None:
 
 def _start_servers(walk: Walk) -> None:
     """Start a name server and a web server, and wait until they answer."""
-    zone = ["-m", "dnsproxy.demo.zone", str(walk.directory / "demo.zone"), "--listen", "192.0.2.53:53"]
-    walk.internet.popen(sys.executable, *zone, log=walk.directory / "queries.log")
+    name_server = sys.executable, "-m", "dnsproxy.proxy.transport.zone", str(walk.directory / "demo.zone")
+    walk.internet.popen(*name_server, "--listen", "192.0.2.53:53", log=walk.directory / "queries.log")
     pages = str(walk.directory / "web")
     walk.internet.popen(sys.executable, "-m", "http.server", "--bind", "::", "--directory", pages, "80")
     for line in (f"curl -s {VIDEO}", f"curl -s [{ADS6}]", "dig @192.0.2.53 video.demo.test"):

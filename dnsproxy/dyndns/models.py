@@ -21,7 +21,7 @@ from pydantic import AfterValidator, Field, PlainValidator, model_validator
 from dnsproxy.dyndns.agreement import is_publishable
 from dnsproxy.dyndns.outcomes import SOURCE, Password
 from dnsproxy.util.text import decode
-from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName, Unit
+from dnsproxy.util.yaml.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName, Unit
 from dnsproxy.wire.addresses import Network, from_text
 
 ENDPOINT: Final = "https://dyndns.strato.com/nic/update"

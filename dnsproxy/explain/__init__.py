@@ -1,1 +1,1 @@
-"""Why something is refused, and which rule would allow it. Read `diagnosis/causes.py` first."""
+"""Why something is refused, and which rule would allow it. Read `why/causes.py` first."""

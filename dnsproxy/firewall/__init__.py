@@ -1,6 +1,7 @@
 """Sets, chains and the ruleset as plain values, without a kernel. Read `ruleset.py` first.
 
-- The vocabulary: `chains.py`, `elements.py`, `maps.py`, `marks.py` and `settings.py`.
+- The vocabulary: `chains.py`, `maps.py`, `marks.py` and `settings.py`. Sets and their elements are in
+  `namemanager/elements.py`, since they exist without our firewall too.
 - The whole: `ruleset.py` joins the chains of `common.py` with each endpoint's part from `shares.py`.
 - One endpoint: `endpoint.py` and `checks.py`; `compaction.py` and `capacity.py` deal with large policies.
 - Bringing DNS to the proxy: `intercept.py`, `transparent.py`, `disguise.py`, `arrivals.py` and `floods.py`.
@@ -8,5 +9,6 @@
   `upkeep.py` has the packets that every host needs.
 - Reporting traffic: `audit.py`, `usage.py` and `senders.py`.
 - During a boot: `closed.py`.
-- Beside the user's own rules: `user_sets.py`, `rule_lines.py` and `watch.py`.
+- Beside the user's own rules: `rule_lines.py` and `watch.py`.
+- Reading the names in TLS and HTTP connections: `name_checks/`.
 """

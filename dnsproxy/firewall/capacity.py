@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import Problem, TooLargeError
-from dnsproxy.firewall.elements import SET_SIZE
 from dnsproxy.firewall.endpoint import Program
+from dnsproxy.namemanager.elements import SET_SIZE
 from dnsproxy.rules.ports import all_ports
 from dnsproxy.rules.selection import Selection
 

@@ -54,9 +54,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from dnsproxy.firewall.chains import Rule, Statement
-    from dnsproxy.firewall.elements import TableId
     from dnsproxy.firewall.maps import NamedSets
     from dnsproxy.firewall.settings import Settings
+    from dnsproxy.namemanager.elements import TableId
 
 # Bits of a connection's mark. If another table copies them to its packets, `_cleaning_chains` removes them.
 ASKING: Final = 0x01000000

@@ -13,8 +13,8 @@ from ipaddress import ip_address
 from itertools import product
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from dnsproxy.firewall.elements import PROTOCOLS, VERSIONS
 from dnsproxy.firewall.maps import service_set
+from dnsproxy.namemanager.elements import PROTOCOLS, VERSIONS
 from dnsproxy.rules.compiled import Anyone, Clause, Networks
 from dnsproxy.rules.fields import PortRange
 from dnsproxy.rules.peers import LONG_LIST, Peers

@@ -33,7 +33,6 @@ from dnsproxy.firewall.audit import THEN_RECORD, recording_rules
 from dnsproxy.firewall.chains import ACCEPT, TAG, Chain, Limit, Log, Lookup, Match, Verdict
 from dnsproxy.firewall.checks import THEN_LIMIT, hand_over, limiting_rules
 from dnsproxy.firewall.compaction import Compact, compact
-from dnsproxy.firewall.elements import PROTOCOLS, kind_text
 from dnsproxy.firewall.maps import (
     AUDITED_FLOWS,
     HAIRPIN,
@@ -45,6 +44,7 @@ from dnsproxy.firewall.maps import (
     span_text,
 )
 from dnsproxy.firewall.settings import EVENTS
+from dnsproxy.namemanager.elements import PROTOCOLS, kind_text
 from dnsproxy.rules import icmp
 from dnsproxy.rules.compiled import Anyone, Clause, Entity, Learned, Networks, Side, clauses
 from dnsproxy.rules.fields import WEB_PORTS

@@ -1,8 +1,8 @@
 """The rules that drop most queries of an address while it floods the proxy.
 
-The daemon decides who floods (proxy/floods.py), and adds the address to a set. The element ends by itself, so
-the limit lasts only while the daemon renews it. The rules come before conntrack, whose table a flood from
-ever new ports would fill.
+The daemon decides who floods (proxy/overload/floods.py), and adds the address to a set. The element ends
+by itself, so the limit lasts only while the daemon renews it. The rules come before conntrack, whose table a
+flood from ever new ports would fill.
 """
 
 from __future__ import annotations

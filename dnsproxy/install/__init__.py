@@ -1,1 +1,4 @@
-"""dnsproxy as a system service. Start at setups.py: what `dnsproxy init` writes, from the files in files/."""
+"""Sets dnsproxy up as a system service, examines that installation, and removes it.
+
+Read `setups.py` first: it has what `dnsproxy init` writes, from the files in `files/`.
+"""

@@ -31,7 +31,7 @@ from dnsproxy.install.setups import (
     UNITS,
     Setup,
 )
-from dnsproxy.util import yamledit
+from dnsproxy.util.yaml import yamledit
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.install.installed import Installation
     from dnsproxy.install.machine import Machine
-    from dnsproxy.util.yamledit import KeyPath
+    from dnsproxy.util.yaml.yamledit import KeyPath
 
 # SHA-256 of the units of earlier releases. Such a file has no edits, so it is brought up to date.
 RELEASED_UNITS: Final = (

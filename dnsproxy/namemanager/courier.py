@@ -23,8 +23,8 @@ if TYPE_CHECKING:
         Sequence,
     )
 
-    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.applied import Kernel
+    from dnsproxy.namemanager.elements import SetSpec
     from dnsproxy.namemanager.governor import Governor
     from dnsproxy.namemanager.waiting import Hold, Waiting
     from dnsproxy.namemanager.writer import SetWriter

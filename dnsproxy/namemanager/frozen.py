@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from dnsproxy.firewall.elements import Element, split_end
 from dnsproxy.namemanager.courier import pieces
+from dnsproxy.namemanager.elements import Element, split_end
 from dnsproxy.namemanager.patience import unless_stuck
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.applied import Kernel
     from dnsproxy.namemanager.courier import Courier
+    from dnsproxy.namemanager.elements import SetSpec
 
 
 class FrozenCopies:

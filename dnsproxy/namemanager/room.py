@@ -9,10 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.cache.zombies import Shortage
-from dnsproxy.firewall.elements import SET_SIZE
+from dnsproxy.namemanager.elements import SET_SIZE
 
 if TYPE_CHECKING:
-    from dnsproxy.firewall.elements import SetSpec
+    from dnsproxy.namemanager.elements import SetSpec
     from dnsproxy.namemanager.plan import Plan
 
 ROOMY: Final = SET_SIZE * 40 // 100  # Below this, a set is no reason to limit its endpoint.

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall.elements import END_SIZE, Element, split_end
+from dnsproxy.namemanager.elements import END_SIZE, Element, split_end
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dnsproxy.firewall.elements import SetSpec
     from dnsproxy.namemanager.applied import Kernel
+    from dnsproxy.namemanager.elements import SetSpec
 
 TOLERANCE: Final = 1  # seconds by which the kernel's end may differ; a timeout starts only at the commit
 

@@ -39,9 +39,9 @@ from dnsproxy.firewall.chains import (
     Zone,
     tag,
 )
-from dnsproxy.firewall.elements import comment
 from dnsproxy.linux import cgroups, labels
 from dnsproxy.linux.netlink import attributes, nested
+from dnsproxy.namemanager.elements import comment
 from dnsproxy.nftables import declarations, nfta
 from dnsproxy.nftables.declarations import expression
 from dnsproxy.wire import addresses

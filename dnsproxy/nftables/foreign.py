@@ -35,7 +35,7 @@ from dnsproxy.nftables.xtables import INVALID, NEW
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from dnsproxy.firewall.elements import TableId
+    from dnsproxy.namemanager.elements import TableId
     from dnsproxy.nftables.foreign_table import Expression
 
 _CONNTRACK_PRIORITY, _DNAT_PRIORITY = -200, -100

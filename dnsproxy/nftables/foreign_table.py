@@ -13,8 +13,8 @@ from collections import defaultdict
 from functools import cached_property
 from typing import TYPE_CHECKING, TypeAlias
 
-from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.linux.netlink import Request, attribute, attributes, nested, text_of
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.nftables import nfta, packing
 from dnsproxy.nftables.connection import Refusal
 from dnsproxy.nftables.messages import (
@@ -30,7 +30,7 @@ from dnsproxy.nftables.messages import (
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from dnsproxy.firewall.elements import TableId
+    from dnsproxy.namemanager.elements import TableId
     from dnsproxy.nftables.connection import Connection
 
 Data: TypeAlias = dict[int, bytes]

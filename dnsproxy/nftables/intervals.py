@@ -11,15 +11,15 @@ import asyncio
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall.user_sets import successor
+from dnsproxy.namemanager.user_sets import successor
 from dnsproxy.nftables import messages, packing
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from dnsproxy.firewall.elements import Element, SetSpec
-    from dnsproxy.firewall.user_sets import UserContent
     from dnsproxy.linux.netlink import Request
+    from dnsproxy.namemanager.elements import Element, SetSpec
+    from dnsproxy.namemanager.user_sets import UserContent
     from dnsproxy.nftables.connection import Connection
     from dnsproxy.nftables.messages import Boundary
 

@@ -20,10 +20,10 @@ from functools import lru_cache
 from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.firewall.elements import comment
 from dnsproxy.firewall.maps import Key, Shape, dynamic_size, shape
-from dnsproxy.firewall.user_sets import successor
 from dnsproxy.linux.netlink import CREATE, DUMP, Request, attribute
+from dnsproxy.namemanager.elements import comment
+from dnsproxy.namemanager.user_sets import successor
 from dnsproxy.nftables import declarations, expressions
 from dnsproxy.nftables.messages import (
     DELETE_CHAIN,
@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from dnsproxy.firewall.chains import Chain, Hook
-    from dnsproxy.firewall.elements import Element, SetSpec, TableId
     from dnsproxy.firewall.ruleset import Firewall
+    from dnsproxy.namemanager.elements import Element, SetSpec, TableId
 
 _LIST_LIMIT = 60_000  # octets of elements in one request; the attribute ends at 65,535
 _ORDER = Struct("=I")

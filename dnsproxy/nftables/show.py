@@ -9,13 +9,13 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.firewall.elements import add_elements, add_set, add_table, comment, delete_elements
+from dnsproxy.namemanager.elements import add_elements, add_set, add_table, comment, delete_elements
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
     from pathlib import Path
 
-    from dnsproxy.firewall.elements import Element, SetSpec
+    from dnsproxy.namemanager.elements import Element, SetSpec
 
 
 class ShowSets:

@@ -25,13 +25,13 @@ from dnsproxy.rules.fields import (
     Selector,
     decimal,
 )
-from dnsproxy.util.yamldoc import CamelModel, FaultError
+from dnsproxy.util.yaml.yamldoc import CamelModel, FaultError
 
 if TYPE_CHECKING:
     from pydantic import ModelWrapValidatorHandler
 
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.util.yamldoc import Path
+    from dnsproxy.util.yaml.yamldoc import Path
     from dnsproxy.wire.addresses import Network
 
 MAX_PORTS = 40  # ports of one toPorts entry, Cilium's limit

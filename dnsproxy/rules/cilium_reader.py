@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     )
     from dnsproxy.rules.fields import Requirement
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.util.yamldoc import Path
+    from dnsproxy.util.yaml.yamldoc import Path
 
 
 SERVER_NAMES = "serverNames"
@@ -45,7 +45,7 @@ SERVER_NAMES = "serverNames"
 class CiliumReader(PolicyReader):
     """Reads one Cilium document. docs/cilium.md says what each part means.
 
-    This class knows no pods or Services. Its subclass in sources/kubernetes/reader.py adds them.
+    This class knows no pods or Services. Its subclass in kubernetes/agent/reader.py adds them.
     """
 
     __slots__ = ()

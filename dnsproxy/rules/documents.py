@@ -36,8 +36,8 @@ from dnsproxy.rules.fields import (
 )
 from dnsproxy.rules.manifests import placeholders, unrelated
 from dnsproxy.rules.units import UnknownUserError, User, checked_unit, user_id
-from dnsproxy.util.yamldoc import CamelModel, Document, FaultError, check, empty, flat, parse_all
-from dnsproxy.util.yamlparse import MAX_PROBLEMS, Branch
+from dnsproxy.util.yaml.yamldoc import CamelModel, Document, FaultError, check, empty, flat, parse_all
+from dnsproxy.util.yaml.yamlparse import MAX_PROBLEMS, Branch
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

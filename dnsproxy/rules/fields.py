@@ -15,7 +15,7 @@ from pydantic import PlainValidator, model_validator
 from dnsproxy.rules import icmp
 from dnsproxy.rules.pattern import Pattern, match_name, match_pattern
 from dnsproxy.rules.query_limits import BUDGET_ANNOTATION, STRICT_ANNOTATION, QueryLimits, read_budget
-from dnsproxy.util.yamldoc import CamelModel, FaultError, KubernetesObject, Metadata
+from dnsproxy.util.yaml.yamldoc import CamelModel, FaultError, KubernetesObject, Metadata
 from dnsproxy.wire import addresses
 from dnsproxy.wire.addresses import Network
 

@@ -24,8 +24,8 @@ from dnsproxy.rules.list_reader import LIST_ERROR
 from dnsproxy.rules.listed_endpoints import added_endpoints, refuse_if_freed
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
-from dnsproxy.util.yamldoc import parse
-from dnsproxy.util.yamlparse import Budget
+from dnsproxy.util.yaml.yamldoc import parse
+from dnsproxy.util.yaml.yamlparse import Budget
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
     from dnsproxy.errors import Problem
-    from dnsproxy.util.yamldoc import Document, Path
+    from dnsproxy.util.yaml.yamldoc import Document, Path
 
 # Free text, and parts that have no effect here.
 _UNUSED: Final = {"annotations", "description", "managedFields", "status", "ingress", "ingressDeny", "http"}

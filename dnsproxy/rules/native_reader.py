@@ -19,7 +19,7 @@ from dnsproxy.rules.peers import ANYONE, Access, Peers, Rule
 from dnsproxy.rules.ports import port_set
 from dnsproxy.rules.private_addresses import default_cidrs
 from dnsproxy.rules.statements import DnsRules, Statement
-from dnsproxy.util.yamldoc import path_text
+from dnsproxy.util.yaml.yamldoc import path_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from dnsproxy.errors import Problem
     from dnsproxy.rules.documents import Object
     from dnsproxy.rules.pattern import Pattern
-    from dnsproxy.util.yamldoc import Path
+    from dnsproxy.util.yaml.yamldoc import Path
 
 
 @dataclass(frozen=True, slots=True)

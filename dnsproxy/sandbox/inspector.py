@@ -12,7 +12,7 @@ from itertools import filterfalse
 from socket import IPPROTO_TCP, IPPROTO_UDP, inet_pton
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.explain.judge import ANY_PUBLIC
+from dnsproxy.explain.why.judge import ANY_PUBLIC
 from dnsproxy.linux.hosts_file import is_loopback
 from dnsproxy.linux.links import family_of
 from dnsproxy.proxy.denied_targets import as_alias

@@ -7,7 +7,7 @@ from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
-from dnsproxy.explain.judge import DENY_OPTION
+from dnsproxy.explain.why.judge import DENY_OPTION
 from dnsproxy.linux import hosts_file
 from dnsproxy.rules import documents
 from dnsproxy.rules.endpoints import Endpoint, built_in_host
@@ -22,8 +22,8 @@ from dnsproxy.sandbox.addresses import COMMAND
 from dnsproxy.sources import folder, list_files
 from dnsproxy.sources.source import Contribution
 from dnsproxy.util import files
-from dnsproxy.util.yamldoc import Document, check
-from dnsproxy.util.yamlparse import MAX_PROBLEMS
+from dnsproxy.util.yaml.yamldoc import Document, check
+from dnsproxy.util.yaml.yamlparse import MAX_PROBLEMS
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dnsproxy.checker import protocols
-from dnsproxy.checker.reader import Release, UnreadableError
+from dnsproxy.firewall.name_checks import protocols
+from dnsproxy.firewall.name_checks.reader import Release, UnreadableError
 from dnsproxy.rules.fields import Check
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from dnsproxy.checker.reader import Reader
+    from dnsproxy.firewall.name_checks.reader import Reader
 
 
 class NameCheck:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules import documents, lists
 from dnsproxy.util import files
-from dnsproxy.util.yamldoc import parse_all
+from dnsproxy.util.yaml.yamldoc import parse_all
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

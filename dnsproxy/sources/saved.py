@@ -13,7 +13,7 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import is_short_form
 from dnsproxy.sources import list_files
 from dnsproxy.util import files
-from dnsproxy.util.yamldoc import parse
+from dnsproxy.util.yaml.yamldoc import parse
 
 if TYPE_CHECKING:
     from collections.abc import Container

@@ -23,7 +23,8 @@ from pydantic import (
 
 from dnsproxy.cache.leases import Lookup, Record
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.util import files, yamldoc
+from dnsproxy.util import files
+from dnsproxy.util.yaml import yamldoc
 from dnsproxy.wire import names
 
 if TYPE_CHECKING:

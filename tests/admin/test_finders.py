@@ -11,14 +11,14 @@ from helpers.router.home import document, native
 from dnsproxy import config
 from dnsproxy.admin.finders import findings
 from dnsproxy.errors import Cause, Problem, SetError
-from dnsproxy.explain.diagnosis.surroundings import Obstacle
-from dnsproxy.explain.findings import CLOSED, OPEN
-from dnsproxy.explain.outsiders import Outsider
 from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.explain.status.findings import CLOSED, OPEN
+from dnsproxy.explain.status.outsiders import Outsider
+from dnsproxy.explain.why.surroundings import Obstacle
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.observe.losses import Loss
-from dnsproxy.proxy.floods import Flood
-from dnsproxy.proxy.servers import FAILURES, Routes, Server
+from dnsproxy.proxy.overload.floods import Flood
+from dnsproxy.proxy.upstream.servers import FAILURES, Routes, Server
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.folder import SET_ASIDE
 from dnsproxy.sources.unit_work import Remark

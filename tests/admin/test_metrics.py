@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from dnsproxy import __version__
 from dnsproxy.admin.metrics import QUERIES, exposed, registry_of
-from dnsproxy.firewall.elements import endpoint_set
+from dnsproxy.namemanager.elements import endpoint_set
 from dnsproxy.proxy.exchange import COUNTS
 from dnsproxy.wire import addresses
 

@@ -9,8 +9,8 @@ from helpers.router.home import document, native
 from dnsproxy import config
 from dnsproxy.admin import reviews
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain.learning.learn import Observation
-from dnsproxy.explain.learning.learned import learn_rules
+from dnsproxy.explain.learn.learn import Observation
+from dnsproxy.explain.learn.learned import learn_rules
 from dnsproxy.rules import containers
 from dnsproxy.rules.endpoints import Caveat, Endpoint
 from dnsproxy.rules.loading import load

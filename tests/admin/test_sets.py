@@ -7,7 +7,7 @@ from helpers.commands.admin_world import CI, WEB, World, plain, rows
 from helpers.engine.keys import key_of
 
 from dnsproxy.admin.sets import EXAMPLES, Difference, sets, sets_with_owner, verified
-from dnsproxy.firewall.elements import endpoint_set
+from dnsproxy.namemanager.elements import endpoint_set
 from dnsproxy.wire import addresses
 
 TABLE = ("inet", "dnsproxy")

@@ -12,8 +12,8 @@ from helpers.router.home import document
 from dnsproxy.admin.sets import sets
 from dnsproxy.admin.status import MEANINGS, PartRow, ready, status
 from dnsproxy.daemon.service_status import service_status
-from dnsproxy.firewall.elements import endpoint_set
-from dnsproxy.proxy.servers import FAILURES
+from dnsproxy.namemanager.elements import endpoint_set
+from dnsproxy.proxy.upstream.servers import FAILURES
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from helpers.commands.admin_world import World
 from helpers.router.home import document
 
 from dnsproxy import config
-from dnsproxy.explain.diagnosis import surroundings
-from dnsproxy.explain.diagnosis.surroundings import Obstacle
+from dnsproxy.explain.why import surroundings
+from dnsproxy.explain.why.surroundings import Obstacle
 
 ENDPOINT = document("Endpoint", "ci", addresses=["10.1.0.5"])
 USER_SET = "4#inet#mine#web"

@@ -9,7 +9,7 @@ from helpers.commands.admin_world import World
 from helpers.engine.fakes import CallSink
 
 from dnsproxy.admin.upstreams import probe_all
-from dnsproxy.proxy.servers import Channel
+from dnsproxy.proxy.upstream.servers import Channel
 
 pytestmark = pytest.mark.virtual
 

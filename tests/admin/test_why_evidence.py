@@ -6,12 +6,12 @@ from helpers.commands.answers import evidence_lines
 from helpers.router.home import document
 
 from dnsproxy.admin.why import why
-from dnsproxy.explain.diagnosis import describing
-from dnsproxy.explain.diagnosis.facts import Facts, Reply
-from dnsproxy.explain.diagnosis.refusals import SHOWN
-from dnsproxy.explain.diagnosis.surroundings import Obstacle
+from dnsproxy.explain.why import describing
+from dnsproxy.explain.why.facts import Facts, Reply
+from dnsproxy.explain.why.refusals import SHOWN
+from dnsproxy.explain.why.surroundings import Obstacle
 from dnsproxy.linux import hosts_file
-from dnsproxy.proxy.servers import FAILURES
+from dnsproxy.proxy.upstream.servers import FAILURES
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.wire import addresses, names
 

@@ -9,8 +9,8 @@ from helpers.router.home import document
 
 from dnsproxy import config
 from dnsproxy.admin.why import why
-from dnsproxy.explain.diagnosis import probe
-from dnsproxy.explain.diagnosis.facts import Reply
+from dnsproxy.explain.why import probe
+from dnsproxy.explain.why.facts import Reply
 
 HOST = "default/host"
 POLICY = document(

@@ -5,14 +5,14 @@ from unittest.mock import AsyncMock
 import pytest
 from helpers.commands.admin_world import CI, HOST, POLICY, World
 
-from dnsproxy.explain.diagnosis import probe
-from dnsproxy.explain.diagnosis.case import Case
-from dnsproxy.explain.diagnosis.causes import read_target
-from dnsproxy.explain.diagnosis.facts import Reply
-from dnsproxy.explain.diagnosis.surroundings import CONNECTION, Obstacle
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import NO_DNS, Answer, Fault
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.explain.why import probe
+from dnsproxy.explain.why.case import Case
+from dnsproxy.explain.why.causes import read_target
+from dnsproxy.explain.why.facts import Reply
+from dnsproxy.explain.why.surroundings import CONNECTION, Obstacle
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.rules.compiled import Destination
 from dnsproxy.wire import addresses
 

@@ -5,7 +5,7 @@ from helpers.commands.admin_world import CI, POLICY, World
 from structlog.testing import capture_logs
 
 from dnsproxy.admin.why import why
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.namemanager.elements import SetSpec
 
 NAME = "video.example.com"
 RECIPE = """---

@@ -7,11 +7,11 @@ from helpers.commands.admin_world import CI, World
 from helpers.commands.answers import evidence_lines
 
 from dnsproxy.admin.why import why
-from dnsproxy.explain.diagnosis import case
-from dnsproxy.explain.diagnosis.facts import Reply
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import Fault
-from dnsproxy.proxy.servers import FAILURES, Routes, Server
+from dnsproxy.explain.why import case
+from dnsproxy.explain.why.facts import Reply
+from dnsproxy.proxy.upstream.servers import FAILURES, Routes, Server
 from dnsproxy.wire import addresses, names
 
 USUAL, ROUTED = "192.0.2.53", "192.0.2.54"

@@ -8,7 +8,7 @@ from helpers.commands.admin_world import CI, POLICY, World
 from dnsproxy.admin.why import why
 from dnsproxy.explain.own_rules import questions
 from dnsproxy.explain.own_rules.report import Answer
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.namemanager.elements import SetSpec
 
 ADDRESS = "93.184.216.34"
 RECIPE = """---

@@ -14,7 +14,7 @@ from helpers.users import as_another_user
 
 from dnsproxy.config import StateSection
 from dnsproxy.config import read as read_settings
-from dnsproxy.doctor.settings import checked_settings
+from dnsproxy.install.doctor.settings import checked_settings
 
 
 @pytest.fixture

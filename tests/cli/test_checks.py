@@ -12,9 +12,9 @@ from helpers.netns import network_namespace
 
 from dnsproxy.cli import client
 from dnsproxy.config import DockerSection, KubernetesSection
-from dnsproxy.doctor import checks, probes
-from dnsproxy.doctor.checks import FAIL, OK, WARN, Case
-from dnsproxy.explain.findings import FIREWALL
+from dnsproxy.explain.status.findings import FIREWALL
+from dnsproxy.install.doctor import checks, probes
+from dnsproxy.install.doctor.checks import FAIL, OK, WARN, Case
 from dnsproxy.sources import inputs
 
 STATUS = {

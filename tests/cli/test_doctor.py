@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from dnsproxy.doctor import checks
-from dnsproxy.doctor.checks import FAIL, OK, WARN, Finding
+from dnsproxy.install.doctor import checks
+from dnsproxy.install.doctor.checks import FAIL, OK, WARN, Finding
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_a_client_is_named_once_and_has_to_be_there(dnsproxy, finds):
 
 def test_exec_is_tried_only_without_an_installation_or_for_programs(dnsproxy, monkeypatch, tmp_path):
     monkeypatch.setattr(checks, "CHECKS", {"exec": checks.sandbox})
-    monkeypatch.setattr("dnsproxy.doctor.probes.sandbox_error", lambda: "no user namespaces")
+    monkeypatch.setattr("dnsproxy.install.doctor.probes.sandbox_error", lambda: "no user namespaces")
     doctor = "doctor", "--config", tmp_path / "dnsproxy.yaml"
     assert "no user namespaces" in dnsproxy(*doctor)[1]
     (tmp_path / "dnsproxy.yaml").touch()

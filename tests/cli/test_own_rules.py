@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from dnsproxy.cli import client
-from dnsproxy.daemon.closing.boot import SETS_DROP_IN
-from dnsproxy.daemon.plane import firewall
-from dnsproxy.doctor import checks
+from dnsproxy.daemon.firewall import firewall
+from dnsproxy.daemon.firewall.boot import SETS_DROP_IN
 from dnsproxy.errors import DnsproxyError, NetworkError
 from dnsproxy.install import service, sets_setup, switching
+from dnsproxy.install.doctor import checks
 
 
 def test_doctor_warns_of_a_flush_that_would_delete_them(tmp_path, monkeypatch):

@@ -42,7 +42,7 @@ def test_json_stays_as_it_is(printed):
 
 def test_a_printed_file_stays_as_it_is(dnsproxy, monkeypatch, tmp_path):
     rules = 'accept comment "see `dnsproxy status`"\n'
-    monkeypatch.setattr("dnsproxy.daemon.plane.firewall.text", lambda _: rules)
+    monkeypatch.setattr("dnsproxy.daemon.firewall.firewall.text", lambda _: rules)
     settings = tmp_path / "dnsproxy.yaml"
     settings.write_text("{}")
     assert dnsproxy("firewall", "show", "-c", settings) == (0, rules, "")

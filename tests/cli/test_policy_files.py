@@ -16,11 +16,11 @@ from dnsproxy.admin import drafts
 from dnsproxy.cli import policy_files
 from dnsproxy.cli.client import Admin
 from dnsproxy.cli.learn import ALL_ALLOWED
-from dnsproxy.doctor import checks
-from dnsproxy.doctor.settings import checked_files
 from dnsproxy.errors import DnsproxyError, DocumentError, NetworkError
-from dnsproxy.explain.diagnosis.causes import read_target
 from dnsproxy.explain.entries import saving
+from dnsproxy.explain.why.causes import read_target
+from dnsproxy.install.doctor import checks
+from dnsproxy.install.doctor.settings import checked_files
 from dnsproxy.rules import containers, documents, parsing
 
 SETTINGS = """

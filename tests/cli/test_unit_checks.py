@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from dnsproxy.doctor import checks
 from dnsproxy.install import service
+from dnsproxy.install.doctor import checks
 from dnsproxy.linux import cgroups, nss, systemd, version
 from dnsproxy.sources import units
 

@@ -17,7 +17,7 @@ from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.daemon import app, build
-from dnsproxy.proxy import backpressure
+from dnsproxy.proxy.overload import backpressure
 
 pytestmark = pytest.mark.network
 

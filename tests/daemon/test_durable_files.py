@@ -5,7 +5,7 @@ import os
 import pytest
 
 from dnsproxy import config
-from dnsproxy.daemon.closing import boot
+from dnsproxy.daemon.firewall import boot
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from helpers.pods.fake_cluster import background
 from helpers.router.local_programs import documents
 
 from dnsproxy.daemon import hosts
-from dnsproxy.firewall.elements import address_of
 from dnsproxy.linux import hosts_file
+from dnsproxy.namemanager.elements import address_of
 
 pytestmark = pytest.mark.virtual
 

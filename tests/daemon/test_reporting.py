@@ -8,7 +8,7 @@ from helpers.pods.fake_cluster import background
 from structlog.testing import capture_logs
 
 from dnsproxy.daemon.reporting import watch_servers
-from dnsproxy.proxy.servers import FAILURES, Routes, Server
+from dnsproxy.proxy.upstream.servers import FAILURES, Routes, Server
 
 pytestmark = pytest.mark.virtual
 

@@ -9,8 +9,8 @@ from helpers.patience import PATIENCE
 
 from dnsproxy.admin import survey
 from dnsproxy.daemon import service_status
-from dnsproxy.explain.outsiders import Outsider
-from dnsproxy.proxy.servers import Routes
+from dnsproxy.explain.status.outsiders import Outsider
+from dnsproxy.proxy.upstream.servers import Routes
 
 
 @pytest.fixture

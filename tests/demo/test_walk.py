@@ -5,9 +5,10 @@ from ipaddress import ip_address
 import pytest
 
 from dnsproxy import config
-from dnsproxy.demo import walk, zone
+from dnsproxy.demo import walk
 from dnsproxy.demo.lab import Lab
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.proxy.transport import zone
 from dnsproxy.rules.loading import load
 
 

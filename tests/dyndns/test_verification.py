@@ -16,11 +16,11 @@ from dnsproxy import config
 from dnsproxy.admin.metrics import of_records
 from dnsproxy.dyndns import lookup, plan, record
 from dnsproxy.dyndns.documents import Documents
-from dnsproxy.dyndns.kubernetes import controller, objects, reports
 from dnsproxy.dyndns.outcomes import Code
 from dnsproxy.dyndns.service import make_sync
 from dnsproxy.dyndns.states import Clocks
 from dnsproxy.dyndns.verification import DnsCheck, RepairStage
+from dnsproxy.kubernetes.dyndns import controller, objects, reports
 
 pytestmark = pytest.mark.virtual
 

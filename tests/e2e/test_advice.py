@@ -26,15 +26,15 @@ from helpers.router.firewall_world import control_group
 from helpers.router.sites import ask_admin, open_connection, site
 
 from dnsproxy.daemon import app
+from dnsproxy.kubernetes.agent import reader
+from dnsproxy.kubernetes.agent.peers import NEVER, Groups
+from dnsproxy.kubernetes.agent.policies import groups_of
+from dnsproxy.kubernetes.agent.selectors import Nodes, Part
 from dnsproxy.rules import containers, documents
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.readers import statements
 from dnsproxy.sources import inputs
 from dnsproxy.sources.docker.labels import PolicyLabels, policy_of
-from dnsproxy.sources.kubernetes import reader
-from dnsproxy.sources.kubernetes.peers import NEVER, Groups
-from dnsproxy.sources.kubernetes.policies import groups_of
-from dnsproxy.sources.kubernetes.selectors import Nodes, Part
 from dnsproxy.sources.source import Contribution, FixedSource
 from dnsproxy.wire.addresses import from_text
 

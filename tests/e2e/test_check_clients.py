@@ -36,7 +36,7 @@ from helpers.router.checked_site import place as place  # noqa: PLC0414 - a fixt
 from helpers.router.sites import site
 from helpers.router.two_sites import BAD, GOOD, SERVER, answers, curl, hello, request
 
-from dnsproxy.checker.table import EVICTED, FORGOTTEN, UNKNOWN
+from dnsproxy.firewall.name_checks.table import EVICTED, FORGOTTEN, UNKNOWN
 from dnsproxy.observe.refused import NOT_ALLOWED, NOT_CHECKED
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
@@ -315,7 +315,7 @@ def test_a_revoked_connection_is_not_taken_for_an_older_one(changing):
 
 
 def with_limits(place, **limits):
-    patch = "from dnsproxy.checker import table; from functools import partial\n"
+    patch = "from dnsproxy.firewall.name_checks import table; from functools import partial\n"
     place.start(patch=f"{patch}table.Limits = partial(table.Limits, **{limits})")
     await_queues(place)
     dig(place.client, GOOD)

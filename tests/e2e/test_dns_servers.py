@@ -41,7 +41,7 @@ from helpers.router.home import (
 from helpers.router.home import home as make_home
 from helpers.router.sites import NSD, open_connection
 
-from dnsproxy.transport.tcp import framed
+from dnsproxy.proxy.transport.tcp import framed
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

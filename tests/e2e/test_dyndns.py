@@ -18,7 +18,7 @@ from helpers.patience import PATIENCE, wait_for
 from helpers.router.sites import ask_admin
 
 from dnsproxy.cli.client import Admin
-from dnsproxy.doctor import checks
+from dnsproxy.install.doctor import checks
 
 pytestmark = pytest.mark.network
 

@@ -12,7 +12,7 @@ from helpers.patience import PATIENCE
 from helpers.router.home import BY_UPSTREAM, PROXY, RED, SPARE, ask, connects, native, outcome
 from helpers.router.home import home as make_home
 
-from dnsproxy.transport.tcp import framed
+from dnsproxy.proxy.transport.tcp import framed
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

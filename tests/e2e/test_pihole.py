@@ -99,7 +99,7 @@ def test_the_answer_of_a_private_second_server_is_replaced_when_the_pihole_is_ba
     home.dnsmasq(home.world, FRITZ, answer=BY_BLUE)
     home.configure(NAMES, upstream={"servers": [PIHOLE, FRITZ]})
     start_pihole(home, f"--host-record=nas.good.test,{BY_RED}")
-    home.start(patch="import dnsproxy.proxy.substitutes as substitutes; substitutes.FRESH_FOR = 1")
+    home.start(patch="import dnsproxy.proxy.upstream.substitutes as substitutes; substitutes.FRESH_FOR = 1")
     dropping = "chain input { type filter hook input priority 0; udp dport 53 drop; }"
     home.pihole.run("nft", f"table inet loss {{ {dropping}; }}")
     assert ask(home.app, "nas.good.test", PROXY) == BY_BLUE

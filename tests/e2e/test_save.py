@@ -156,7 +156,7 @@ def test_a_private_address_needs_a_second_command(gateway):
 
 
 def test_the_commands_do_not_depend_on_the_wording_of_the_daemon():
-    patch = "from dnsproxy.explain.diagnosis.evidence import Evidence; Evidence.line = lambda _: 'for good x'"
+    patch = "from dnsproxy.explain.why.evidence import Evidence; Evidence.line = lambda _: 'for good x'"
     with site() as made:
         made.write(firewall={"inside": ["client", "other"]})
         made.nsd({"test": f"nas A {PRIVATE}\n* A 198.51.100.2"})

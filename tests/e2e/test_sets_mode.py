@@ -158,7 +158,7 @@ def test_a_restricted_host_follows_a_name_that_it_cannot_reach(group, site):
 def test_it_fills_the_sets_while_all_restrictions_are_off(site):
     switch = site.directory / "switched-off"
     site.write(beside("allow: []"), firewall=MANAGED)
-    site.start(patch=f"import dnsproxy.daemon.closing.switch as switch; switch.FILE = {str(switch)!r}")
+    site.start(patch=f"import dnsproxy.daemon.firewall.switch as switch; switch.FILE = {str(switch)!r}")
     wait_for(lambda: elements(site, "admitted") == [HOME])
     switch.touch()
     wait_for(lambda: reaches(site, OTHER))

@@ -29,7 +29,7 @@ import trustme
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.sites import numbered, site
 
-from dnsproxy.proxy.servers import LONGEST_PAUSE
+from dnsproxy.proxy.upstream.servers import LONGEST_PAUSE
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300)]
 

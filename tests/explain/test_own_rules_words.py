@@ -2,9 +2,9 @@
 
 import pytest
 
-from dnsproxy.explain.findings import CLOSED, OPEN, UPSTREAM
 from dnsproxy.explain.own_rules.accepting import accepting_rule
 from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
+from dnsproxy.explain.status.findings import CLOSED, OPEN, UPSTREAM
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import dns.message
 import dns.rrset
 from helpers.engine.exchange_world import CI, STRICT, World
 
-from dnsproxy.transport.upstream import SILENT
+from dnsproxy.proxy.transport.upstream import SILENT
 from dnsproxy.wire.addresses import from_text as address
 
 STEP = 0.01  # seconds

@@ -26,8 +26,8 @@ from hypothesis import strategies as st
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.firewall.elements import SetSpec, address_of, endpoint_set
-from dnsproxy.proxy.servers import Channel, Server
+from dnsproxy.namemanager.elements import SetSpec, address_of, endpoint_set
+from dnsproxy.proxy.upstream.servers import Channel, Server
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.addresses import from_text as address

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dnsproxy.explain.diagnosis.surroundings import SAVED
+from dnsproxy.explain.why.surroundings import SAVED
 from dnsproxy.linux import libc, netns
 from dnsproxy.sandbox import mounts
 from dnsproxy.sources import inputs

@@ -11,9 +11,9 @@ from helpers.router.embedded_router import API, TENANT, WWW, allowing, endpoint,
 
 from dnsproxy.daemon.handover import Handover
 from dnsproxy.errors import SetError
-from dnsproxy.firewall.elements import endpoint_set
 from dnsproxy.firewall.maps import is_fixed, shape
 from dnsproxy.namemanager.courier import Courier
+from dnsproxy.namemanager.elements import endpoint_set
 
 pytestmark = pytest.mark.kernel
 

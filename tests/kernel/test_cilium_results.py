@@ -15,10 +15,10 @@ from helpers.router.home import outcome
 
 from dnsproxy.admin.why import why
 from dnsproxy.demo.lab import wait_for
-from dnsproxy.kube.client import Resource
-from dnsproxy.proxy import named
-from dnsproxy.sources.kubernetes import guard_events
-from dnsproxy.sources.kubernetes.cluster import SLICES
+from dnsproxy.kubernetes.agent import guard_events
+from dnsproxy.kubernetes.agent.cluster import SLICES
+from dnsproxy.kubernetes.api.client import Resource
+from dnsproxy.proxy.upstream import named
 
 pytestmark = pytest.mark.kernel
 

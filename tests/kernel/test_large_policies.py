@@ -8,7 +8,7 @@ import pytest
 from helpers.router.embedded_router import WWW, allowing, policy_text, statements, with_daemon
 
 from dnsproxy.firewall import capacity
-from dnsproxy.firewall.elements import SET_SIZE
+from dnsproxy.namemanager.elements import SET_SIZE
 from dnsproxy.rules.fields import EVERY_PORT, MAX_RANGE, PortRange
 from dnsproxy.rules.groups import Group, Kind
 from dnsproxy.rules.peers import Access, Peers

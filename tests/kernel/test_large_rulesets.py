@@ -11,9 +11,9 @@ from helpers.patience import PATIENCE, soon, until
 from helpers.router.firewall_world import endpoint, force
 from helpers.router.home import document
 
-from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.firewall.ruleset import wanted
 from dnsproxy.firewall.settings import Settings
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.namemanager.sweep import BUDGET, Sweep
 from dnsproxy.nftables import messages
 from dnsproxy.nftables.ruleset import NftFirewall

@@ -14,8 +14,8 @@ import pytest
 from helpers.netns import network_namespace
 from helpers.patience import PATIENCE, soon, until, wait_for
 
-from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.linux import conntrack, nfqueue
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.nftables import events, nflog, packing
 from dnsproxy.nftables.connection import Connection, current_generation
 from dnsproxy.nftables.ruleset import NftFirewall

@@ -12,8 +12,8 @@ from helpers.router.embedded_router import API, TENANT, WWW, allowing, policy_te
 from helpers.router.firewall_world import Here, again, ask, connected, control_group, force
 
 from dnsproxy.firewall import maps, ruleset, usage
-from dnsproxy.firewall.elements import Element, endpoint_set
 from dnsproxy.firewall.settings import Settings
+from dnsproxy.namemanager.elements import Element, endpoint_set
 from dnsproxy.nftables.ruleset import NftFirewall
 from dnsproxy.nftables.sets import NftSets
 from dnsproxy.wire import names

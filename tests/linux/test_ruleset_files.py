@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from dnsproxy.explain.diagnosis.surroundings import saved_copies
+from dnsproxy.explain.why.surroundings import saved_copies
 from dnsproxy.linux.ruleset_files import read_with_includes, without_our_tables
 
 OURS = b"""\

@@ -6,10 +6,10 @@ import pytest
 from helpers.engine.fakes import FakeSets, Writer
 from helpers.router.home import document
 
-from dnsproxy.firewall.elements import SetSpec
-from dnsproxy.firewall.user_sets import UserContent, with_mark
 from dnsproxy.namemanager import room
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.namemanager.plan import Plan
+from dnsproxy.namemanager.user_sets import UserContent, with_mark
 from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual

@@ -11,9 +11,9 @@ from helpers.router.home import document
 
 from dnsproxy.cache.renewals import LIFE
 from dnsproxy.cache.stages import stay_of
-from dnsproxy.firewall.elements import USED_SECONDS, address_of
 from dnsproxy.linux.conntrack import Reading
 from dnsproxy.namemanager import sweep
+from dnsproxy.namemanager.elements import USED_SECONDS, address_of
 from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.rules.groups import Group
 from dnsproxy.wire.names import from_text

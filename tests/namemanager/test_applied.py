@@ -6,10 +6,10 @@ from copy import copy
 
 import pytest
 
-from dnsproxy.firewall.elements import Element, SetSpec
-from dnsproxy.firewall.user_sets import UserContent, successor, with_mark
 from dnsproxy.namemanager.applied import KEYS, Kernel
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.namemanager.opened import Opened
+from dnsproxy.namemanager.user_sets import UserContent, successor, with_mark
 from dnsproxy.rules.policy import Grants
 
 OURS = SetSpec("inet", "dnsproxy", "github4", 4, ports=False, ours=True)

@@ -7,9 +7,9 @@ from helpers.engine.core import Sent
 from helpers.engine.fakes import FakeHold, FakeSets
 
 from dnsproxy.errors import Cause, KernelError, SetError
-from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.namemanager.applied import Kernel
 from dnsproxy.namemanager.courier import HOLDS, Courier, OutdatedError
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.namemanager.governor import Governor
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.namemanager.waiting import Waiting

@@ -11,9 +11,9 @@ from structlog.testing import capture_logs
 from dnsproxy.cache.gc import Step
 from dnsproxy.cache.zombies import Gone
 from dnsproxy.errors import Cause, DnsproxyError, KernelError, SetError
-from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.namemanager import room, sweep
 from dnsproxy.namemanager.agenda import LONGEST_PAUSE
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.namemanager.manager import FULL, LONG_COLLECTION, LONG_DOUBT
 from dnsproxy.wire.names import from_text
 

@@ -17,9 +17,9 @@ from structlog.testing import capture_logs
 
 from dnsproxy.cache.zombies import Gone
 from dnsproxy.errors import Cause, FirewallError, KernelError, RightsError, SetError
-from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.namemanager.agenda import SHORTEST_REST
 from dnsproxy.namemanager.courier import TRANSACTION
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.namemanager.manager import LONG_COLLECTION, LONG_DOUBT, SILENCE, Requests
 from dnsproxy.namemanager.patience import CALL_TIMEOUT
 from dnsproxy.namemanager.plan import ANSWER_ELEMENTS

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from dnsproxy.cache.gc import Collector
 from dnsproxy.cache.zombies import Gone
-from dnsproxy.firewall.elements import SetSpec, comment, endpoint_set, key_text, split_end
 from dnsproxy.namemanager import plan as plan_module
+from dnsproxy.namemanager.elements import SetSpec, comment, endpoint_set, key_text, split_end
 from dnsproxy.rules.endpoints import Endpoint
 from dnsproxy.rules.grants import Grant
 from dnsproxy.rules.groups import Group, Kind

@@ -4,7 +4,7 @@ import pytest
 from helpers.engine.fakes import FakeSets, Writer, until
 from helpers.router.home import document
 
-from dnsproxy.firewall.elements import SetSpec, key_text
+from dnsproxy.namemanager.elements import SetSpec, key_text
 
 pytestmark = pytest.mark.virtual
 

@@ -10,8 +10,8 @@ from helpers.engine.fakes import FakeHold
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.namemanager.applied import Kernel
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.namemanager.waiting import LOOKS, MOVE_WAIT, Waiting
 from dnsproxy.namemanager.worklist import Worklist

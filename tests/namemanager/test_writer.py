@@ -10,8 +10,8 @@ from helpers.engine.fakes import FakeSets
 from structlog.testing import capture_logs
 
 from dnsproxy.errors import Cause, KernelError, SetError
-from dnsproxy.firewall.elements import Element, SetSpec
 from dnsproxy.namemanager.applied import Kernel
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.namemanager.opened import Opened
 from dnsproxy.namemanager.patience import CALL_TIMEOUT
 from dnsproxy.namemanager.writer import READ, SetWriter

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dnsproxy.firewall.elements import Element, SetSpec, comment
 from dnsproxy.linux.netlink import ERROR, Message, attribute, error_number, messages
+from dnsproxy.namemanager.elements import Element, SetSpec, comment
 from dnsproxy.nftables import messages as netlink
 from dnsproxy.nftables import packing
 

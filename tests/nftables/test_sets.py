@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from dnsproxy.errors import Cause, KernelError, RightsError, SetError
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.nftables import sets
 from dnsproxy.nftables.messages import Shape
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dnsproxy.errors import Cause, SetError
-from dnsproxy.firewall.elements import Element, SetSpec
+from dnsproxy.namemanager.elements import Element, SetSpec
 from dnsproxy.nftables.show import ShowSets
 
 OURS = SetSpec("inet", "dnsproxy", "github4", 4, ports=False, ours=True)

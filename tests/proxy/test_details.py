@@ -13,7 +13,7 @@ from dnsproxy.cache.answers import Answers
 from dnsproxy.linux import libc
 from dnsproxy.linux.suspend import SleepMeter
 from dnsproxy.proxy.own_lookups.lookup import look_up
-from dnsproxy.proxy.servers import Routes, Server, wants_random_case
+from dnsproxy.proxy.upstream.servers import Routes, Server, wants_random_case
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text as packed
 

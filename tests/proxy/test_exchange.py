@@ -15,7 +15,7 @@ from helpers.engine.exchange_world import APART, CI, DOCUMENTS, NARROWER, OTHER,
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsproxy.firewall.elements import key_suffix
+from dnsproxy.namemanager.elements import key_suffix
 from dnsproxy.namemanager.waiting import Hold
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
 from dnsproxy.rules.loading import load

@@ -9,13 +9,13 @@ from helpers.engine.exchange_world import World
 from helpers.router.home import cilium, document, native, outcome
 
 from dnsproxy.cache.answers import Answers
+from dnsproxy.kubernetes.agent import reader
+from dnsproxy.kubernetes.agent.peers import Groups
 from dnsproxy.rules import documents
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.private_addresses import LOCAL_NETWORKS, name_may_open
 from dnsproxy.sources.grants import TimedGrant
-from dnsproxy.sources.kubernetes import reader
-from dnsproxy.sources.kubernetes.peers import Groups
-from dnsproxy.util.yamldoc import parse
+from dnsproxy.util.yaml.yamldoc import parse
 from dnsproxy.wire.addresses import from_text
 
 CLIENT = document("Endpoint", "ci", addresses=["192.0.2.10"])

@@ -25,13 +25,13 @@ from dnsproxy.admin.parameters import OfClean
 from dnsproxy.cache.answers import Answers
 from dnsproxy.daemon import hosts
 from dnsproxy.daemon.follower import Follower
-from dnsproxy.firewall.elements import SetSpec
 from dnsproxy.linux import hosts_file
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.plan import STEP
 from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.observe.use_record import RESOLUTION
-from dnsproxy.proxy.servers import Channel
+from dnsproxy.proxy.upstream.servers import Channel
 from dnsproxy.wire import addresses, names
 
 NAME, SIBLING, DENIED = "www.example.com", "cdn.example.com", "bad.example.com"

@@ -15,10 +15,10 @@ from helpers.engine.exchange_world import CI, DOCUMENTS, POD, STRANGER, WWW, Wor
 from helpers.router.home import cilium, dns_rule, document, native, outcome
 
 from dnsproxy.cache.answers import Answers
-from dnsproxy.proxy import named
 from dnsproxy.proxy.queries import Query
 from dnsproxy.proxy.records.guards import Guard
 from dnsproxy.proxy.records.senders import LOOKUPS_OF_NAME, UNKNOWN, Sender
+from dnsproxy.proxy.upstream import named
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.wire import message, names

@@ -11,10 +11,10 @@ from releases.later_files import DEVICES, POLICY, _files, _folder, _settings, _v
 from releases.records import ADDRESS, HOST, NAME, NOW, OFFSET
 
 from dnsproxy.daemon import last_rules, last_servers
-from dnsproxy.daemon.closing import switch
+from dnsproxy.daemon.firewall import switch
 from dnsproxy.dyndns import plan
-from dnsproxy.explain.learning.learn import Observation
-from dnsproxy.explain.learning.learned import learn_rules
+from dnsproxy.explain.learn.learn import Observation
+from dnsproxy.explain.learn.learned import learn_rules
 from dnsproxy.install import resolver_steps, sets_setup
 from dnsproxy.linux import nss
 from dnsproxy.linux.uplinks import Gateway

@@ -15,9 +15,9 @@ from releases.later_files import POLICY, SETTINGS, _files, _folder, _settings, _
 import dnsproxy
 from dnsproxy.daemon import last_rules
 from dnsproxy.dyndns import notices, plan, verification
-from dnsproxy.dyndns.kubernetes import notes
 from dnsproxy.firewall import ruleset
 from dnsproxy.install import engines, sets_setup, setups
+from dnsproxy.kubernetes.dyndns import notes
 from dnsproxy.sources.files import load_documents
 
 HOST, OURS, OURS6, OTHER = "home.example.de", "93.184.216.34", "2a01:238:1::1", "93.184.216.35"

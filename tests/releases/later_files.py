@@ -15,11 +15,11 @@ from releases import formats, init_files
 import dnsproxy
 from dnsproxy import config
 from dnsproxy.daemon import last_rules
-from dnsproxy.daemon.closing import boot, switch
+from dnsproxy.daemon.firewall import boot, switch
 from dnsproxy.explain.entries import saving
-from dnsproxy.firewall import user_sets
 from dnsproxy.install import setups
 from dnsproxy.linux import subuid
+from dnsproxy.namemanager import user_sets
 from dnsproxy.sources import pod_settings
 from dnsproxy.sources.files import load_documents
 from dnsproxy.wire.names import from_text

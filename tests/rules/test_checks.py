@@ -15,7 +15,7 @@ from dnsproxy.rules.fields import Check
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.readers import statements
 from dnsproxy.rules.snapshot import InForce
-from dnsproxy.util.yamldoc import Document
+from dnsproxy.util.yaml.yamldoc import Document
 from dnsproxy.wire import addresses, names
 
 CDN, OTHER = "93.184.216.34", "93.184.216.35"

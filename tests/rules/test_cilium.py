@@ -5,7 +5,7 @@ import pytest
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.cilium import MAX_PORTS
 from dnsproxy.rules.documents import read
-from dnsproxy.util.yamldoc import parse
+from dnsproxy.util.yaml.yamldoc import parse
 
 DNS = '{ports: [{port: "53", protocol: ANY}], rules: {dns: [{matchPattern: "*"}]}}'
 HEAD = "apiVersion: cilium.io/v2\nkind: CiliumNetworkPolicy\nmetadata: {name: x}\n"

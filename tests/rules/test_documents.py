@@ -6,7 +6,7 @@ import pytest
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import KINDS, read
-from dnsproxy.util.yamldoc import parse
+from dnsproxy.util.yaml.yamldoc import parse
 
 
 def models(text):

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 import pytest
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.explain import list_notes
+from dnsproxy.explain.check import list_notes
 from dnsproxy.explain.entries import overrides
 from dnsproxy.rules import list_format, lists, loading
 from dnsproxy.rules.list_reader import read_table

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from helpers.variants import exhaustive_after
 
-from dnsproxy.explain import names as name_notes
+from dnsproxy.explain.check import names as name_notes
 from dnsproxy.explain.diff.edits import Edits
 from dnsproxy.explain.entries import overrides
 from dnsproxy.rules.loading import load

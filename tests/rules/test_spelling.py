@@ -5,12 +5,12 @@ import json
 import pytest
 
 from dnsproxy import config
+from dnsproxy.kubernetes.agent import objects as cluster_objects
+from dnsproxy.kubernetes.agent.peers import Groups
+from dnsproxy.kubernetes.agent.policies import Policies
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.docker import networks, objects
 from dnsproxy.sources.docker.endpoints import Translator
-from dnsproxy.sources.kubernetes import objects as cluster_objects
-from dnsproxy.sources.kubernetes.peers import Groups
-from dnsproxy.sources.kubernetes.policies import Policies
 
 CHECK_NAMES = "write dnsproxy/check-names under metadata.annotations"
 

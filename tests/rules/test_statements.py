@@ -11,7 +11,7 @@ from dnsproxy.rules.fields import EVERY_PORT, PortRange, Requirement
 from dnsproxy.rules.peers import ANYONE, NOBODY, UNKNOWN, Peers
 from dnsproxy.rules.readers import statements
 from dnsproxy.rules.statements import Reach, holds, labels_of
-from dnsproxy.util.yamldoc import parse
+from dnsproxy.util.yaml.yamldoc import parse
 
 TCP, UDP, SCTP = 6, 17, 132
 HOST = built_in_host()

@@ -7,7 +7,7 @@ import publicsuffixlist
 import pytest
 from rules.test_list_formats import BELOW, DOMAIN, ONLY_NAME, errors, load, matched, warnings
 
-from dnsproxy.explain import list_notes
+from dnsproxy.explain.check import list_notes
 from dnsproxy.explain.entries import overrides
 from dnsproxy.rules.pattern import match_pattern
 from dnsproxy.wire import names

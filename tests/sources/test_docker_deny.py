@@ -2,7 +2,7 @@
 
 import pytest
 
-from dnsproxy.explain.judge import rule_place
+from dnsproxy.explain.why.judge import rule_place
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy

@@ -15,7 +15,8 @@ from dnsproxy import config
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules import parsing
 from dnsproxy.sources.files import load_documents
-from dnsproxy.util import files, yamlparse
+from dnsproxy.util import files
+from dnsproxy.util.yaml import yamlparse
 
 
 def client(number, allow="example.com", address=None):

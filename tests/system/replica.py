@@ -12,8 +12,8 @@ import aiohttp
 
 from dnsproxy.cli.root import main
 from dnsproxy.dyndns import calls, detect, plan, record, verification
-from dnsproxy.dyndns.kubernetes import controller, detection
-from dnsproxy.kube import client, lease
+from dnsproxy.kubernetes.api import client, lease
+from dnsproxy.kubernetes.dyndns import controller, detection
 
 SPACING = 6.0
 STEPS = "detected", "noting", "noted", "connected", "answered", "settled"

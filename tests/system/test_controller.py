@@ -11,10 +11,10 @@ from system.cluster import Cluster
 from system.domains import CRD, FIRST, PASSWORD, SECOND, Installation, Provider, domain, secret
 from system.replica import SPACING, STEPS
 
-from dnsproxy.dyndns.kubernetes import objects
-from dnsproxy.dyndns.kubernetes.notes import Notes
-from dnsproxy.kube import credentials
-from dnsproxy.kube.client import ApiError, Client
+from dnsproxy.kubernetes.api import credentials
+from dnsproxy.kubernetes.api.client import ApiError, Client
+from dnsproxy.kubernetes.dyndns import objects
+from dnsproxy.kubernetes.dyndns.notes import Notes
 
 WRONG = "hunter3-falsch"
 ORIGINAL = {

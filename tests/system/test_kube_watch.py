@@ -10,9 +10,9 @@ import pytest
 from system.api_proxy import ApiProxy
 from system.cluster import Cluster
 
-from dnsproxy.kube import credentials
-from dnsproxy.kube.client import ApiError, Client, Resource
-from dnsproxy.kube.watch import Watch
+from dnsproxy.kubernetes.api import credentials
+from dnsproxy.kubernetes.api.client import ApiError, Client, Resource
+from dnsproxy.kubernetes.api.watch import Watch
 
 # A test's loop may end while a cancelled watch still says goodbye over TLS.
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")

@@ -20,7 +20,7 @@ from dnsproxy.rules.documents import (
     ShortSpec,
 )
 from dnsproxy.rules.fields import ANNOTATION_READERS, ANNOTATIONS, PolicyMetadata
-from dnsproxy.util.yamldoc import KubernetesObject
+from dnsproxy.util.yaml.yamldoc import KubernetesObject
 from tools.reference.models import HEADER, Schema, also_accept, described, read_descriptions, structure
 
 DESCRIPTIONS = read_descriptions("documents.yaml")

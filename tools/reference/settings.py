@@ -44,7 +44,7 @@ def schema() -> Schema:
 
 
 def _accept_lenient_forms(node: Schema) -> None:
-    """Accept what dnsproxy/util/lenient.py does: an empty section, and words such as `yes` and `off`."""
+    """Accept what dnsproxy/util/yaml/lenient.py does: an empty section, and words such as `yes` and `off`."""
     if node["type"] == "boolean":
         also_accept(node, "string")
         node.update(pattern=_BOOLEAN_WORDS, patternErrorMessage="Expected true or false.")

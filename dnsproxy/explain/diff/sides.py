@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
-from dnsproxy.explain import judge
-from dnsproxy.explain.enforcement import is_filtered
+from dnsproxy.explain.status.enforcement import is_filtered
+from dnsproxy.explain.why import judge
 from dnsproxy.rules import checks, icmp
 from dnsproxy.rules.compiled import Decision, Destination, Flow, decide, passes_in_timed_audit, version_of
 from dnsproxy.rules.destinations import destination

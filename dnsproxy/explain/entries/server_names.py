@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from dnsproxy.firewall.elements import port_text, ports_text
+from dnsproxy.namemanager.elements import port_text, ports_text
 from dnsproxy.rules import checks
 from dnsproxy.rules.compiled import decide
 from dnsproxy.rules.fields import MAX_RANGE, PROTOCOLS, Check

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.firewall.elements import PROTOCOLS
+from dnsproxy.namemanager.elements import PROTOCOLS
 from dnsproxy.rules import icmp
 
 if TYPE_CHECKING:

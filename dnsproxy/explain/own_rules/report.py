@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from dnsproxy.explain.findings import CLOSED, NO_DNS, OPEN
+from dnsproxy.explain.status.findings import CLOSED, NO_DNS, OPEN
 from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dnsproxy.firewall.elements import SetSpec
+    from dnsproxy.namemanager.elements import SetSpec
     from dnsproxy.rules.compiled import Port
 
 

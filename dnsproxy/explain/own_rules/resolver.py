@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.config import is_listener, resolv_conf
 from dnsproxy.errors import DocumentError
-from dnsproxy.explain.diagnosis import other_firewalls
 from dnsproxy.explain.own_rules.senders import ANY_TARGETS, packet_of_host
+from dnsproxy.explain.why import other_firewalls
 from dnsproxy.nftables.evaluation import REDIRECTED, UNSEEN
 from dnsproxy.nftables.foreign import has_legacy_tables
 from dnsproxy.util import files

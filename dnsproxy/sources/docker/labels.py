@@ -12,7 +12,7 @@ from dnsproxy.rules import containers, documents, spelling
 from dnsproxy.rules.containers import ALLOW, CHECK_NAMES, DENY, DENY_PLACE, MODE, PLACE, SOURCE, split
 from dnsproxy.rules.readers import statements
 from dnsproxy.sources.docker.hosts import with_fixed_names
-from dnsproxy.util.yamldoc import Document, check, parse
+from dnsproxy.util.yaml.yamldoc import Document, check, parse
 
 if TYPE_CHECKING:
     from dnsproxy.rules.endpoints import Endpoint

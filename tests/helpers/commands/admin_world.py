@@ -16,7 +16,7 @@ from dnsproxy.errors import RightsError
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.tracker import Tracker
 from dnsproxy.observe.querylog import Fan, Ring
-from dnsproxy.proxy.servers import Server
+from dnsproxy.proxy.upstream.servers import Server
 from dnsproxy.sources.api import AddedEndpoints
 from dnsproxy.sources.grants import TimedGrants
 from dnsproxy.util.histogram import Histogram

@@ -2,9 +2,9 @@
 
 from dataclasses import asdict
 
-from dnsproxy.explain.diagnosis.causes import explain_by_files
-from dnsproxy.explain.diagnosis.evidence import Evidence
-from dnsproxy.explain.findings import FAILURES, FIREWALL
+from dnsproxy.explain.status.findings import FAILURES, FIREWALL
+from dnsproxy.explain.why.causes import explain_by_files
+from dnsproxy.explain.why.evidence import Evidence
 
 
 def _as_json(answer):

@@ -13,7 +13,7 @@ import uvloop
 from dnsproxy import config
 from dnsproxy.admin import connections
 from dnsproxy.daemon import app
-from dnsproxy.daemon.plane import firewall
+from dnsproxy.daemon.firewall import firewall
 from dnsproxy.dyndns import detect, strato, sync
 from dnsproxy.sources.files import load_documents
 from dnsproxy.util import hook

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from dnsproxy.firewall.elements import key_text
+from dnsproxy.namemanager.elements import key_text
 from helpers.engine.fakes import Writer, until
 
 

@@ -7,8 +7,8 @@ from dnsproxy.cache.gc import Collector
 from dnsproxy.cache.zombies import ZombieRecord
 from dnsproxy.namemanager.plan import Plan, _elements
 from dnsproxy.proxy.exchange import Exchange
-from dnsproxy.proxy.flights import Flights
-from dnsproxy.proxy.servers import Routes
+from dnsproxy.proxy.upstream.flights import Flights
+from dnsproxy.proxy.upstream.servers import Routes
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.snapshot import InForce
 from dnsproxy.wire.names import from_text

@@ -11,7 +11,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from dnsproxy.proxy.servers import Channel, Server
+from dnsproxy.proxy.upstream.servers import Channel, Server
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.wire.addresses import from_text as address
 from helpers.engine.core import Core, Held, Sent

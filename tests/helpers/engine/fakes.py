@@ -22,7 +22,7 @@ from helpers.engine.core import Core
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Sequence
 
-    from dnsproxy.firewall.elements import Element, SetSpec
+    from dnsproxy.namemanager.elements import Element, SetSpec
 
 T = TypeVar("T")
 

@@ -2,7 +2,7 @@
 
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.parsing import FileParser
-from dnsproxy.util.yamlparse import Budget
+from dnsproxy.util.yaml.yamlparse import Budget
 
 
 class Folder:

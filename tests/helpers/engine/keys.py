@@ -1,6 +1,6 @@
 """The keys of set elements."""
 
-from dnsproxy.firewall.elements import key_suffix
+from dnsproxy.namemanager.elements import key_suffix
 
 
 def key_of(address, protocol, port):

@@ -8,7 +8,7 @@ from itertools import count
 from math import inf
 
 from dnsproxy.cache.answers import STALE_TTL, Answers
-from dnsproxy.proxy.servers import Channel, Routes, Server
+from dnsproxy.proxy.upstream.servers import Channel, Routes, Server
 from dnsproxy.wire import names
 from helpers.engine.core import Core, Held
 from helpers.engine.exchange_world import CI, DOCUMENTS

@@ -9,7 +9,7 @@ import dns.rrset
 
 from dnsproxy.cache.answers import Answers
 from dnsproxy.cache.renewals import LIFE
-from dnsproxy.firewall.elements import address_of
+from dnsproxy.namemanager.elements import address_of
 from dnsproxy.proxy.own_lookups.renewer import Renewer
 from dnsproxy.proxy.own_lookups.used_servers import MEMO
 from dnsproxy.rules.snapshot import DnsSettings

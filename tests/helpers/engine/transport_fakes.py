@@ -7,8 +7,8 @@ import socket
 from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 
-from dnsproxy.proxy.backpressure import Backpressure
-from dnsproxy.transport.tcp import framed
+from dnsproxy.proxy.overload.backpressure import Backpressure
+from dnsproxy.proxy.transport.tcp import framed
 from helpers.patience import soon
 
 

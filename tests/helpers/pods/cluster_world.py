@@ -7,16 +7,16 @@ import yaml
 
 from dnsproxy.cache.caches import Caches
 from dnsproxy.config import KubernetesSection
-from dnsproxy.kube.watch import key_of
+from dnsproxy.kubernetes.agent import objects, snapshot
+from dnsproxy.kubernetes.agent.cluster import Cluster
+from dnsproxy.kubernetes.agent.peers import Groups, Resolver
+from dnsproxy.kubernetes.agent.policies import Policies, groups_of
+from dnsproxy.kubernetes.api.watch import key_of
 from dnsproxy.namemanager.plan import Plan
 from dnsproxy.rules.compiled import Destination, Flow, decide
 from dnsproxy.rules.endpoints import EndpointTable, built_in_host
 from dnsproxy.rules.policy import Policy
 from dnsproxy.rules.snapshot import InForce
-from dnsproxy.sources.kubernetes import objects, snapshot
-from dnsproxy.sources.kubernetes.cluster import Cluster
-from dnsproxy.sources.kubernetes.peers import Groups, Resolver
-from dnsproxy.sources.kubernetes.policies import Policies, groups_of
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text as address
 from helpers.engine.core import BOUNDS

@@ -7,10 +7,10 @@ from contextlib import nullcontext
 
 from dnsproxy import config
 from dnsproxy.daemon import app
-from dnsproxy.kube.client import Resource
+from dnsproxy.kubernetes.agent import agent, node
+from dnsproxy.kubernetes.agent.cluster import PODS, POLICIES
+from dnsproxy.kubernetes.api.client import Resource
 from dnsproxy.linux.veths import Veth
-from dnsproxy.sources.kubernetes import agent, node
-from dnsproxy.sources.kubernetes.cluster import PODS, POLICIES
 from dnsproxy.wire.addresses import from_text
 from helpers.patience import PATIENCE, until
 from helpers.pods.fake_cluster import FakeClient

@@ -1,11 +1,11 @@
-"""An API server in memory, with the methods of `dnsproxy.kube.client.Client`."""
+"""An API server in memory, with the methods of `dnsproxy.kubernetes.api.client.Client`."""
 
 import asyncio
 from collections import defaultdict
 from contextlib import asynccontextmanager
 
-from dnsproxy.kube.client import ApiError
-from dnsproxy.kube.watch import key_of
+from dnsproxy.kubernetes.api.client import ApiError
+from dnsproxy.kubernetes.api.watch import key_of
 
 
 class FakeClient:

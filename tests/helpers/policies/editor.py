@@ -6,7 +6,8 @@ from pathlib import Path
 
 import jsonschema_rs
 
-from dnsproxy.util import schemas, yamldoc
+from dnsproxy.util import schemas
+from dnsproxy.util.yaml import yamldoc
 
 
 def errors_in(text, schema):

@@ -11,7 +11,7 @@ from pathlib import Path
 import dns.message
 import dns.query
 
-from dnsproxy.firewall.elements import SetSpec
+from dnsproxy.namemanager.elements import SetSpec
 from dnsproxy.nftables import messages, packing
 from dnsproxy.nftables.connection import Connection
 from helpers.patience import PATIENCE

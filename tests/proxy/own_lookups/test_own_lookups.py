@@ -9,10 +9,10 @@ from helpers.engine.exchange_world import CI
 from helpers.engine.resolver_world import DAY, DOCUMENTS, FIRST, HOUR, SECOND, THIRD, Idle, restarted
 from helpers.pods.fake_cluster import background
 
-from dnsproxy.explain.diagnosis.asking import ask_as
+from dnsproxy.explain.why.asking import ask_as
 from dnsproxy.proxy.own_lookups.first_answers import FirstAnswers
 from dnsproxy.proxy.own_lookups.warmup import WarmUp, exact_names
-from dnsproxy.proxy.servers import Routes, Server
+from dnsproxy.proxy.upstream.servers import Routes, Server
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.query_limits import QueryLimits
 from dnsproxy.rules.snapshot import DnsSettings

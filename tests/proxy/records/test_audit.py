@@ -11,11 +11,11 @@ from helpers.engine.exchange_world import CI
 from helpers.engine.resolver_world import DOCUMENTS, Resolver
 
 from dnsproxy.observe.refused import RefusedConnections
-from dnsproxy.proxy.named import MOST, OBSERVED, PER_ENDPOINT, REPLACEABLE, NamedServers
 from dnsproxy.proxy.own_lookups import lookup, warmup
 from dnsproxy.proxy.records import audit
 from dnsproxy.proxy.records.seen import Seen
-from dnsproxy.proxy.servers import Routes, Server
+from dnsproxy.proxy.upstream.named import MOST, OBSERVED, PER_ENDPOINT, REPLACEABLE, NamedServers
+from dnsproxy.proxy.upstream.servers import Routes, Server
 from dnsproxy.rules.peers import TimedAudit
 from dnsproxy.rules.snapshot import DnsSettings
 from dnsproxy.rules.timed_audit import reachable

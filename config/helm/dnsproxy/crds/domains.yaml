@@ -1,4 +1,4 @@
-# Generated from the models by `python -m dnsproxy.dyndns.crd`. Do not edit.
+# Generated from the models by `python -m dnsproxy.kubernetes.dyndns.crd`. Do not edit.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

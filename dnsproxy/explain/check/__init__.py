@@ -1,0 +1,1 @@
+"""The notes of `check` on policies that are valid, but may not do what their author expects."""

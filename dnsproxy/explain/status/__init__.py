@@ -1,0 +1,1 @@
+"""What `status` says of a running daemon: whether it enforces, and why not. Read `enforcement.py` first."""

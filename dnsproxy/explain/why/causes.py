@@ -1,0 +1,911 @@
+"""The causes why a client cannot reach a target, in the order in which they are looked for.
+
+Each cause is a function of the facts. It returns a `Finding`, or None if it does not apply. The first one
+that applies is the answer, so a cause that brings others about stands before them: without an upstream
+server, for example, a name has no address either.
+
+A new cause is a function, its place in CAUSES, and its line in tests/explain/why/test_causes.py.
+`case.py` collects the facts of the running daemon, `explain_by_files` those of the files.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from dnsproxy.explain.entries import homes, server_names
+from dnsproxy.explain.entries.proposal import (
+    USUAL_PORT,
+    Proposal,
+    has_number,
+    is_only_looked_up,
+    is_reverse,
+    propose,
+)
+from dnsproxy.explain.own_rules.accepting import accepting_rule
+from dnsproxy.explain.why import judge, listed_names
+from dnsproxy.explain.why.evidence import NO_CIDRS, POLICY, SAVE, Evidence
+from dnsproxy.explain.why.facts import TCP, Facts, decision_facts, freedom, policy_facts
+from dnsproxy.explain.why.judge import rule_place
+from dnsproxy.firewall.name_checks.reader import NO_NAME, NOT_HTTP, NOT_TLS
+from dnsproxy.namemanager.elements import port_text, ports_text
+from dnsproxy.proxy.budget import USED_UP
+from dnsproxy.rules import containers, icmp, own_sets
+from dnsproxy.rules.compiled import Destination, Flow
+from dnsproxy.rules.default_sets import NAME_A_SET
+from dnsproxy.rules.entries import SCHEMES, to_ascii
+from dnsproxy.rules.fields import PROTOCOLS, WEB_PORTS, Check
+from dnsproxy.rules.pattern import is_sayable
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from dnsproxy.cache.stages import Reason
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.policy import Policy
+
+
+Port: TypeAlias = tuple[int, int]  # (protocol, port)
+
+_match_host_port_protocol = re.compile(r"(\[.+\]|[^/:]+|[0-9a-fA-F:.]+)(?::(\d{1,5})(?:/(\w+))?)?").fullmatch
+_match_service_name = re.compile(r".+\.([a-z0-9][a-z0-9-]*)\.svc\..+").fullmatch
+_match_protocol_number = re.compile(r"(.+):protocol-(\d{1,3})").fullmatch
+
+
+class Target(NamedTuple):
+    """A wire name or a packed address, and a port if one was given, with its check as in 443/TLS."""
+
+    name: bytes = b""
+    address: bytes = b""
+    port: Port | None = None
+    check: Check | None = None
+
+
+def read_target(text: str) -> Target:
+    """Read `api.example.com`, `192.0.2.1:443`, `[2001:db8::1]:53/UDP`, `192.0.2.1:ping` or a URL.
+
+    Other protocols without ports have their number: `192.0.2.1:protocol-47`.
+    With a final dot it is a name, even if a client asked for one that looks like an address or a URL.
+    ValueError for all else.
+    """
+    if text.endswith("."):
+        return Target(name=names.from_escaped(text) if "\\" in text else names.from_text(to_ascii(text)))
+    if text.endswith(":ping"):
+        target = read_target(text.removesuffix(":ping"))
+        return target._replace(port=icmp.PINGS[len(target.address) == 16])  # ICMPv6 for an IPv6 address
+    if portless := _match_protocol_number(text):
+        return read_target(portless[1])._replace(port=(int(portless[2]), 0))
+    scheme, _, place = text.rpartition("://")
+    parts = _match_host_port_protocol(place.partition("/")[0] if scheme else place)
+    host, number, protocol = parts.groups() if parts else ("", None, None)
+    check = Check.__members__.get((protocol or "").upper())
+    protocol = "TCP" if check or not protocol else protocol.upper()
+    # An unknown protocol becomes 0, which is an error. A missing port number becomes 0, which means no port.
+    port = PROTOCOLS.get(protocol, 0), int(number or SCHEMES.get(scheme.lower(), 0))
+    if not (parts and port[0] and port[1] <= 65_535):
+        raise ValueError(
+            f"{text!r} is neither an endpoint nor a target such as api.example.com:443 or 192.0.2.1"
+        )
+    try:
+        return Target(
+            address=addresses.from_text(host.strip("[]")), port=port if port[1] else None, check=check
+        )
+    except ValueError:
+        if ":" in host or host.rpartition(".")[2].isdigit():
+            raise ValueError(f"{text!r} is not an IP address, such as 192.0.2.1 or 2001:db8::1") from None
+        return Target(name=names.from_text(to_ascii(host)), port=port if port[1] else None, check=check)
+
+
+def read_client(table: EndpointTable, text: str) -> Endpoint | str | None:
+    """Return the endpoint that a text names, or whose address it is.
+
+    An address without an endpoint is returned as it is; None: the text is neither.
+    """
+    if (named := table.named(text)) is not None:
+        return named
+    try:
+        return table.find(addresses.from_text(text)) or text
+    except ValueError:
+        return None
+
+
+def namesakes(table: EndpointTable, text: str) -> list[str]:
+    """Return the keys of the endpoints with this name, in all namespaces."""
+    return [each.key for each in table.endpoints if each.name == text]
+
+
+def containers_of(table: EndpointTable, text: str) -> list[Endpoint]:
+    """Return the containers of the Compose services that a text names."""
+    return [endpoint for endpoint in table.endpoints if containers.is_service(endpoint.labels, text)]
+
+
+def replicas_of(table: EndpointTable, text: str) -> list[Endpoint]:
+    """Return the containers of one Compose service. ValueError if several projects have such a service."""
+    found = containers_of(table, text)
+    services = sorted(set(map(containers.workload_key, found)))
+    if len(services) > 1:
+        raise ValueError(f"ambiguous name {text!r}: choose one of {', '.join(services)}")
+    return found
+
+
+def where_to_look(table: EndpointTable, text: str) -> str:
+    """Return a hint for a text that names no endpoint. It may name a Compose service."""
+    keys = [endpoint.key for endpoint in containers_of(table, text)]
+    if keys:
+        return f"for the Compose service, name one of its containers: {', '.join(keys)}"
+    return "see `dnsproxy endpoints list`"
+
+
+def no_such_endpoint(table: EndpointTable, text: str) -> str:
+    """Return the error for a text that names no endpoint, or more than one."""
+    if keys := namesakes(table, text):
+        return f"ambiguous endpoint {text!r}: choose one of {', '.join(keys)}"
+    message = f"unknown endpoint {text!r}: {where_to_look(table, text)}"
+    if text.startswith(f"{containers.SOURCE}/"):
+        message += (
+            ". A container that has stopped is known only if it has a dnsproxy label, until it is removed"
+        )
+    return message
+
+
+def rule_evidence(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[Evidence]:
+    """Yield the rules that open the addresses of a name, and the exceptions for it, as evidence."""
+    for sentence in listed_names.exceptions_for(policy.selecting(endpoint), name):
+        yield Evidence("except", sentence)
+    for grant in policy.view(endpoint).grants(name).grants:
+        if grant.only_sets:
+            yield Evidence(
+                "rule", f"{grant.rule.text} only fills {', '.join(grant.sets)} ({grant.rule.place})"
+            )
+            continue
+        ports = server_names.grant_ports(grant)
+        opens = "every port" if ports is None else ", ".join(ports) or "no port"
+        yield Evidence("rule", f"{grant.rule.text} opens {opens} ({grant.rule.place})")
+
+
+# -- the causes ---------------------------------------------------------------------------------------------
+
+
+class Finding(NamedTuple):
+    """The answer in one sentence, and the advice: a command, or a line for a file.
+
+    A remark stands behind `#`, so that the line can be pasted whole. With `fine`, nothing here blocks.
+    """
+
+    answer: str
+    advice: str
+    fine: bool = False
+
+
+class MissingRule(Finding):
+    """A finding whose advice is a proposed entry.
+
+    Programs unpack a finding as a tuple of three, so `proposal` and `place` are attributes and not fields.
+    """
+
+    proposal: Proposal
+    place: str
+
+    @classmethod
+    def of(cls, answer: str, proposal: Proposal, facts: Facts, remark: str = "") -> MissingRule:
+        """Return the finding, with the proposal written for the place where the client's rules are.
+
+        The `remark` is only for the advice, whereas that of the proposal is also saved beside the entry.
+        """
+        finding = cls(answer, homes.as_advice(_with_remark(proposal, remark), facts.home, facts.place))
+        finding.proposal, finding.place = proposal, facts.place
+        return finding
+
+
+DOCKER_HOST: Final = "host.docker.internal"
+RESOLVER: Final = "dnsproxy doctor --netns CLIENT   # which DNS server does it ask?"
+LEASE_ENDED: Final = "idle", "unobserved", "off"
+AFTER: Final[dict[Reason, str]] = {
+    "idle": "after its lease expired",
+    "unobserved": "after its lease expired",
+    "off": "after its lease expired",
+    "limit": "to make room for newer addresses",
+    "evicted live": "to make room for newer addresses, although a connection used it",
+    "forced": "by `dnsproxy cache clean`",
+    "dropped": "with its endpoint",
+}
+
+
+def _closed_phrase(facts: Facts) -> str:
+    if facts.sets_only:
+        return f"is not in the sets of {facts.client}"
+    if facts.shares_uplink:
+        return f"is closed to {facts.client} (if routed through this host)"
+    return f"is closed to {facts.client}"
+
+
+def _may_reach(facts: Facts) -> str:
+    if facts.sets_only:
+        return f"{facts.client} gets {facts.name} into its sets"
+    return f"{facts.client} may reach {facts.name}"
+
+
+def _unknown_client(facts: Facts) -> Finding | None:
+    if facts.known:
+        return None
+    result = "its queries are refused, and it has no sets" if facts.sets_only else "it is blocked"
+    answer = f"{facts.client} is an unknown client: no endpoint has this address, so {result}"
+    command = f"dnsproxy endpoints add {name_for(facts.client)} {facts.client}"
+    caution = "add --label KEY=VALUE so that a policy selects it, or it is unrestricted"
+    if facts.place:
+        return Finding(
+            answer, f"# add {facts.client} to `clients` in {facts.place}, or run `{command}` and {caution}"
+        )
+    return Finding(answer, f"{command}   # {caution}")
+
+
+def unknown_client(policy: Policy, address: str, *, sets_only: bool) -> Facts:
+    """Return the facts of an address that no endpoint has, with a policy in short form that could list it."""
+    restricting = [
+        statement for statement in policy.statements if statement.clients and statement.default_deny
+    ]
+    # A policy that lists other machines is likelier to suit it than one for this host alone.
+    for_machines = [each for each in restricting if each.clients and each.clients.listed]
+    files = (statement.place.file for statement in for_machines or restricting)
+    return Facts(client=address, known=False, sets_only=sets_only, place=next(files, ""))
+
+
+def missing_annotations(policy: Policy, endpoint: Endpoint, *, governed: bool) -> Iterator[Evidence]:
+    """Yield how a policy of Cilium can fill the user's sets, as evidence, if it fills none."""
+    if not governed:
+        for problem in own_sets.missing_annotations(policy, endpoint):
+            yield Evidence("sets", f"{problem.file}:{problem.line}: {problem.message}")
+
+
+def name_for(address: str) -> str:
+    """Return a name for the endpoint of an address."""
+    return "client-" + re.sub(r"\W+", "-", address.lower()).strip("-")
+
+
+def _not_in_force(facts: Facts) -> Finding | None:
+    if not facts.trouble:
+        return None
+    return Finding(f"the firewall is not active: {facts.trouble}", "dnsproxy doctor")
+
+
+def _outside_firewall(facts: Facts) -> Finding | None:
+    if facts.outside is None:
+        return None
+    return Finding(facts.outside.problem, facts.outside.fix)
+
+
+def _rules_not_loaded(facts: Facts) -> Finding | None:
+    if not facts.unloaded or facts.free:
+        return None
+    return Finding(f"{facts.client} is closed because {facts.unloaded}", "dnsproxy status")
+
+
+def _same_link(facts: Facts) -> Finding | None:
+    # Packets within one link do not pass our firewall, but the lookup of a denied name still fails.
+    if not facts.link or (facts.denied and not facts.by_address):
+        return None
+    reason = f"both are on {facts.link}, and reach each other directly"
+    return _server_down(facts) or _unrestricted(replace(facts, free=reason))
+
+
+def _full_set(facts: Facts) -> Finding | None:
+    if not facts.failing:
+        return None
+    advice = facts.failing_advice or "dnsproxy sets list"
+    return Finding(f"{facts.target} {_closed_phrase(facts)}: {facts.failing}", advice)
+
+
+def _other_namespace(facts: Facts) -> Finding | None:
+    if not facts.stray:
+        return None
+    answer = f"{facts.name} is denied to {facts.client}: the policy that allows it is in another namespace"
+    return Finding(
+        answer, f"namespace: {facts.client.partition('/')[0]}   # under `metadata` of {facts.stray}"
+    )
+
+
+def _name_of_docker_host(facts: Facts) -> Finding | None:
+    # With the option, the name is in the container's /etc/hosts, and the question is about its address.
+    fails = facts.denied or (facts.reply is not None and facts.reply.code == "NXDOMAIN")
+    if not (fails and facts.home is homes.Home.LABEL and facts.name == DOCKER_HOST):
+        return None
+    return Finding(
+        f"{facts.client} cannot resolve {facts.name}: Docker on Linux knows that name only with an option",
+        f"--add-host {facts.name}:host-gateway   # or `extra_hosts`; "
+        f"then add {facts.name}:PORT to {containers.PLACE}",
+    )
+
+
+def _denied(facts: Facts) -> Finding | None:
+    if not facts.denied:
+        return None
+    if facts.name.rpartition(".")[2] == "localhost":
+        answer = f"{facts.name} needs no entry: the proxy answers it with the loopback addresses"
+        return Finding(answer, "# allow it only if your DNS server has another address for it", fine=True)
+    return missing_rule(
+        f"{facts.name} is denied to {facts.client}: {facts.denied}{_near_miss_remark(facts)}", facts
+    )
+
+
+def _near_miss_remark(facts: Facts) -> str:
+    return f"; {facts.near}" if facts.near and not (facts.denier or facts.barred) else ""
+
+
+def missing_rule(answer: str, facts: Facts) -> Finding:
+    """Return a finding that one more entry in a policy settles, if there is such an entry."""
+    blocked = facts.blocked
+    proposal = propose(blocked)
+    if isinstance(proposal, Proposal):
+        return _with_sets(answer, proposal, facts)
+    if facts.denier and facts.exception:
+        return Finding(answer, facts.exception)
+    if blocked.denial:
+        return Finding(answer, f"# change {blocked.denial}")
+    if facts.out_of_reach:
+        return Finding(answer, "# no name opens an address of a pod, a node or cloud metadata; use a Service")
+    return Finding(answer, f"# {proposal.reason}, so find out why the app asks for it")
+
+
+def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Finding:
+    """Return the finding for a proposal, with what the entry does for the user's own sets."""
+    sets = facts.default_sets
+    if proposal.is_address and facts.sets_only:
+        if facts.port and facts.port[1] == addresses.DNS_PORT:
+            advice = "dnsproxy status   # a rule for this DNS server would open a way around the proxy"
+            return Finding(answer, advice)
+        advice = f"# only names fill your sets: accept {proposal.subject} in your firewall rules"
+        return Finding(answer, f"{advice}, with `{accepting_rule(proposal.subject, facts.port)}`")
+    if proposal.is_address or proposal.ports == ():  # Neither kind of entry fills a set.
+        return MissingRule.of(answer, proposal, facts)
+    is_in_file = facts.home is homes.Home.FILE
+    if proposal.cidrs and is_in_file and not facts.missed_set and set(facts.filled_sets) - set(sets.names):
+        # The present entry of the name has sets of its own, where the user expects the address.
+        own_sets = ("set", json.dumps(facts.filled_sets))
+        return MissingRule.of(answer, replace(proposal, other_fields=(own_sets,)), facts)
+    if sets.obstacle and facts.sets_only:
+        return MissingRule.of(answer, _with_remark(proposal, sets.remark), facts)
+    return MissingRule.of(answer, proposal, facts, _remark_on_sets(proposal, facts))
+
+
+def _remark_on_sets(proposal: Proposal, facts: Facts) -> str:
+    """Return what the advice adds about the sets that an entry fills."""
+    sets = facts.default_sets.names
+    parts = []
+    # If the endpoint needs a new policy, the description of that place has the sets already.
+    if sets and not facts.place.startswith(homes.NO_POLICY):
+        parts.append(f"the addresses go into {', '.join(sets)}")
+    if sets and proposal.ports:
+        parts.append("your firewall rules decide the ports")
+    return ", and ".join(parts)
+
+
+def _with_remark(proposal: Proposal, remark: str) -> Proposal:
+    return replace(proposal, remark="; ".join(filter(None, (proposal.remark, remark))))
+
+
+def on_port(port: Port) -> str:
+    """Return `on port 443/tcp`, or `for ping`."""
+    return f"{'on port' if has_number(port) else 'for'} {port_text(*port, port[1])}"
+
+
+def saving_command(finding: Finding, endpoint: Endpoint) -> Iterator[Evidence]:
+    """Yield the command that saves a proposed line, as evidence, if the endpoint's rules are in files."""
+    if isinstance(finding, MissingRule) and homes.home_of(endpoint) is homes.Home.FILE:
+        yield Evidence(SAVE, finding.proposal.as_saving_command(endpoint.key))
+
+
+def first_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator[Evidence]:
+    """Yield a whole document for a proposed line, as evidence, if the endpoint has no EgressPolicy yet."""
+    if isinstance(finding, MissingRule) and (
+        text := homes.as_first_policy(finding.proposal, policy, endpoint)
+    ):
+        yield Evidence(POLICY, text)
+
+
+def _dig_name(name: str) -> str:
+    """Return a name as an argument of dig or delv, which have options that begin with `-`, `+` or `@`."""
+    return f"-q {shlex.quote(name)}" if name.startswith(("-", "+", "@")) else shlex.quote(name)
+
+
+def _no_such_service(facts: Facts) -> Finding | None:
+    if facts.home is not homes.Home.CLUSTER or facts.reply is None or facts.reply.code != "NXDOMAIN":
+        return None
+    service = _match_service_name(facts.name)
+    if service is None or facts.reply.cnames:  # the target of an `externalName` is an ordinary name
+        return None
+    if not facts.asks_cluster_dns:
+        answer = f"{facts.name} gets NXDOMAIN, because {facts.client} does not ask the cluster's DNS"
+        return Finding(answer, "dnsPolicy: ClusterFirst   # in the spec of the pod")
+    return Finding(
+        f"{facts.name} does not exist: the cluster's DNS returns NXDOMAIN",
+        f"kubectl get services,endpointslices --namespace {service[1]}   # is there such a Service?",
+    )
+
+
+def _no_such_name(facts: Facts) -> Finding | None:
+    if facts.reply is None or facts.reply.code != "NXDOMAIN":
+        return None
+    *_, name = facts.name, *(names.to_text(each).removesuffix(".") for each in facts.reply.cnames)
+    zone = name.partition(".")[2] if name.count(".") > 1 else name  # Never propose a route for `com`.
+    zone = zone if is_sayable(zone) else "ZONE"
+    advice = f"routes: {{{zone}: [SERVER]}}   # under `upstream` in the settings, if another server knows it"
+    who = f"{facts.name} is an alias of {name}, which" if facts.reply.cnames else name
+    return Finding(f"{who} does not exist: the upstream server returns NXDOMAIN", advice)
+
+
+def _wrong_signature(facts: Facts) -> Finding | None:
+    if facts.reply is None or not facts.reply.bogus:
+        return None
+    answer = f"{facts.name} gets no answer: DNSSEC validation fails at the upstream server"
+    return Finding(
+        answer, f"delv {_dig_name(facts.name)}   # shows the error; only the owner of the name can fix it"
+    )
+
+
+def _over_budget(facts: Facts) -> Finding | None:
+    if facts.shortage is None or facts.reply is None or facts.reply.reason != USED_UP:
+        return None
+    budget = f"its DNS budget of {facts.shortage.size} bytes an hour"
+    return Finding(f"{facts.name} gets no answer: {facts.client} has used up {budget}", facts.shortage.advice)
+
+
+def _was_over_budget(facts: Facts) -> Finding | None:
+    # The budget refills all the time, so our own query may pass where most of the client's fail.
+    if facts.shortage is None:
+        return None
+    budget = f"its DNS budget of {facts.shortage.size} bytes an hour"
+    answer = f"{facts.name} got no answer {facts.shortage.when}: {facts.client} had used up {budget}"
+    return Finding(answer, facts.shortage.advice)
+
+
+def _only_cached(facts: Facts) -> Finding | None:
+    blocked = facts.blocked_upstream
+    if blocked is None:
+        return None
+    return Finding(f"{facts.name} still resolves, but that will not last: {blocked.problem}", blocked.fix)
+
+
+def _no_answer(facts: Facts) -> Finding | None:
+    if facts.reply is None or facts.reply.code == "NOERROR":
+        return None
+    if blocked := facts.blocked_upstream:
+        return Finding(f"{facts.name} gets no answer: {blocked.problem}", blocked.fix)
+    if facts.loop:
+        problem, remedy = facts.loop
+        return Finding(f"{facts.name} gets no answer because of {problem}", f"# {remedy}")
+    reason = facts.reply.reason or f"the upstream server returns {facts.reply.code}"
+    server = facts.servers[0] if facts.servers else "SERVER:53"
+    answer = f"{facts.name} gets no answer: {reason} ({', '.join(facts.servers)})"
+    if server.startswith(("tls:", "https:")):
+        return Finding(answer, "dnsproxy doctor   # is the server running, and is its certificate valid?")
+    address, _, port = server.rpartition(":")
+    port_option = "" if port == "53" else f" -p {port}"
+    command = f"dig @{address.strip('[]')}{port_option} {_dig_name(facts.name)}"
+    return Finding(answer, f"{command}   # is the server running, and is there a route to it?")
+
+
+def _on_blocklist(facts: Facts) -> Finding | None:
+    if not facts.is_on_blocklist:
+        return None
+    answer = f"the upstream server blocks {facts.name}: it returns {facts.private or facts.address}"
+    return Finding(answer, f"# if you need the name, take it off the blocklist of {', '.join(facts.servers)}")
+
+
+def _private_address(facts: Facts) -> Finding | None:
+    # Even if the firewall would let the client pass, it cannot connect after an answer without addresses.
+    stripped = facts.reply is not None and not facts.reply.addresses
+    if not facts.private or (facts.decided and not stripped):
+        return None
+    answer = f"{facts.name} leads to the private address {facts.private}, which no rule permits"
+    if facts.withholds_cidrs and not facts.out_of_reach:
+        return Finding(answer, NO_CIDRS)
+    return missing_rule(answer, facts)
+
+
+def _no_address(facts: Facts) -> Finding | None:
+    if facts.reply is None or facts.reply.addresses:
+        return None
+    advice = f"dig {_dig_name(facts.name)} ANY   # which records does it have?"
+    return Finding(f"{facts.name} exists, but has no address", advice)
+
+
+def _other_family(facts: Facts) -> Finding | None:
+    if not (facts.unreachable and facts.address):
+        return None
+    family = "IPv6" if ":" in facts.address else "IPv4"
+    answer = f"{facts.target} has an {family} address only, and {facts.client} has none"
+    return Finding(answer, f"spec: {{addresses: [ADDRESS]}}   # if it has {family}, name it in its Endpoint")
+
+
+def _denied_alias(facts: Facts) -> Finding | None:
+    if not facts.alias:
+        return None
+    answer = f"{facts.name} is an alias of {facts.alias}, which {facts.client} also looks up, but is denied"
+    return missing_rule(answer, facts)
+
+
+def _only_looked_up(facts: Facts) -> Finding | None:
+    if facts.address or facts.private or not is_only_looked_up(facts.name):
+        return None
+    if facts.port and not is_reverse(facts.name):  # The user knows that it is a host.
+        return None
+    answer = f"{facts.client} may look up {facts.name}, which is not the name of a host"
+    return Finding(answer, f"dig {_dig_name(facts.name)} ANY   # which records does it have?", fine=True)
+
+
+def _barred(facts: Facts) -> Finding | None:
+    if not facts.barred:
+        return None
+    return Finding(
+        f"{facts.address or facts.name} is denied to {facts.client}, whichever name leads there",
+        f"# change {facts.barred}",
+    )
+
+
+def _guarded_backend(facts: Facts) -> Finding | None:
+    if facts.decided or not facts.guarded:
+        return None
+    return Finding(
+        f"{facts.target} {_closed_phrase(facts)}: it leads to {facts.guarded}, "
+        "and no name opens the address of a node or of cloud metadata",
+        "# for hostNetwork pods, use toEntities: [host, remote-node] with their port",
+    )
+
+
+def _no_connection(facts: Facts) -> Finding | None:
+    if facts.decided or facts.opens or facts.opens is None:  # None means that every port is open.
+        return None
+    limit = "its addresses go into no set" if facts.sets_only else "not connect to it"
+    return missing_rule(
+        f"{facts.client} may resolve {facts.name}, but {limit}{_near_miss_remark(facts)}", facts
+    )
+
+
+def _own_element(facts: Facts) -> Finding | None:
+    if not facts.own_element:
+        return None
+    answer = f"{facts.address} is your own element of the set {facts.own_element}"
+    if facts.obstacle:
+        return Finding(f"{answer}, but {facts.obstacle.problem}", facts.obstacle.fix)
+    verdict = f"accept it {on_port(facts.accepted_on)}" if facts.accepted_on else "decide"
+    return _server_down(facts) or Finding(
+        f"{answer}; your firewall rules {verdict}", _advice_outside_dnsproxy(facts), fine=True
+    )
+
+
+def _in_no_named_set(facts: Facts) -> Finding | None:
+    is_in_set = facts.filled_sets and not facts.lacking_sets
+    if facts.decided or is_in_set or not facts.named_sets_only:
+        return None
+    answer = f"{facts.client} may resolve {facts.name}, but it is in none of your sets"
+    return Finding(answer, f"# {facts.lacking_sets or NAME_A_SET}")
+
+
+def _quic(facts: Facts) -> Finding | None:
+    if facts.decided or facts.allowed or facts.port is None or facts.port[0] != PROTOCOLS["UDP"]:
+        return None
+    has_tcp = facts.opens is None or (TCP, facts.port[1]) in facts.opens
+    if not (has_tcp and server_names.checks_to_keep(facts.checked, facts.name, facts.port)):
+        return None
+    return Finding(
+        f"{facts.target} {_closed_phrase(facts)} {on_port(facts.port)}: "
+        "its rule checks the server name, which is not possible with QUIC",
+        "# clients fall back to TCP; an entry for UDP would open every site on these addresses",
+    )
+
+
+def _no_server_name(facts: Facts) -> Finding | None:
+    if not (facts.needs_name and facts.showed_no_name) or facts.free:
+        return None
+    answer = f"{facts.client} showed no server name to {facts.address}, and the rule for that port needs one"
+    if facts.reset_reason not in ("", NO_NAME):
+        answer += f": {facts.reset_reason}"
+    proposal = propose(replace(facts.blocked, checked={}))
+    if not isinstance(proposal, Proposal):
+        return missing_rule(answer, facts)
+    if facts.reset_reason in (NOT_TLS, NOT_HTTP) and facts.port not in WEB_PORTS:
+        # It speaks another protocol, perhaps with STARTTLS, and the check can never pass.
+        remark = "remove the check of that port, which then opens every site there"
+        return MissingRule.of(answer, replace(proposal, remark=remark), facts)
+    # The address may serve many sites, and the client could ask for each of them.
+    danger = f"{proposal.as_entry()} would let it pass, but opens every site there"
+    return Finding(answer, f"# change the client so that the check can read its name; {danger}")
+
+
+def _was_reset(facts: Facts) -> Finding | None:
+    if not (facts.reset and facts.needs_name):
+        return None
+    answer = (
+        f"{facts.client} may connect to {facts.target}, but the name check reset a connection "
+        f"{facts.reset}: {facts.reset_reason}"
+    )
+    return Finding(answer, "# a new connection passes, so let the app connect again", fine=True)
+
+
+def _name_leads_elsewhere(facts: Facts) -> Finding | None:
+    if facts.decided or not facts.wrong_name:
+        return None
+    answer = (
+        f"{facts.client} may not show the server name {facts.name} at {facts.address}: "
+        "no lookup of that name has led to that address"
+    )
+    return Finding(answer, RESOLVER)
+
+
+def _cannot_check(facts: Facts) -> Finding | None:
+    if facts.free or not (facts.needs_name and facts.cannot_check):
+        return None
+    return Finding(f"{facts.target} {_closed_phrase(facts)}: {facts.cannot_check}", "dnsproxy status")
+
+
+def _wrong_port(facts: Facts) -> Finding | None:
+    if facts.named_sets_only:  # These sets have no ports.
+        return None
+    if facts.decided or not facts.opens or facts.port is None or facts.port in facts.opens:
+        return None
+    port, others = on_port(facts.port), ", ".join(ports_text(facts.opens))
+    answer = f"{facts.target} {_closed_phrase(facts)} {port}: its rule opens {others} only"
+    return missing_rule(answer, facts)
+
+
+def _old_address(facts: Facts) -> Finding | None:
+    if facts.decided or not facts.closed:
+        return None
+    went = "left the sets of" if facts.sets_only else "was closed to"
+    answer = (
+        f"{facts.address}, an old address of {facts.name}, {went} {facts.client} {facts.closed}, "
+        f"{AFTER[facts.reason]}"
+    )
+    if not facts.renews and facts.reason in LEASE_ENDED:
+        advice = (
+            "renew: true   # under `cache` in the settings; after a restart of dnsproxy, an address stays "
+            "open while its name still has it. For now, restart the app"
+        )
+        return Finding(answer, advice)
+    if facts.reason in ("limit", "evicted live") and facts.is_crowded:
+        return Finding(
+            answer, "# raise cache.addresses_per_name, since this name has more addresses than that"
+        )
+    if facts.reason == "evicted live":
+        return Finding(answer, "# raise zombies.per_endpoint, or see what else this client connects to")
+    if facts.reason == "limit":
+        advice = "# restart the app. Names that a policy lists without a wildcard are evicted last"
+        return Finding(answer, advice)
+    return Finding(
+        answer, "# restart the app, so that it asks for the name again, or raise cache.minimum_ttl"
+    )
+
+
+def _other_resolver(facts: Facts) -> Finding | None:
+    if facts.decided or facts.asked or not facts.tried:
+        return None
+    answer = f"{facts.client} got {facts.address} elsewhere: it did not ask dnsproxy for {facts.name}"
+    return Finding(answer, RESOLVER)
+
+
+def _no_name(facts: Facts) -> Finding | None:
+    if facts.decided or facts.name:
+        return None
+    answer = f"{facts.address} {_closed_phrase(facts)}: no name that it asked for is known to lead there"
+    return missing_rule(answer, facts)
+
+
+def _not_written(facts: Facts) -> Finding | None:
+    if facts.decided or facts.written:
+        return None
+    answer = f"{facts.target} {_closed_phrase(facts)}: {facts.address} is not in the kernel's set yet"
+    return Finding(answer, "dnsproxy sets resync")
+
+
+def _no_rule(facts: Facts) -> Finding | None:
+    if facts.free or facts.named_sets_only or facts.allowed is not False:
+        return None
+    # The rule for its name has not opened the address, so a second one would not either.
+    by_address = replace(facts, name="") if facts.address else facts
+    return missing_rule(f"{facts.target} {_closed_phrase(facts)}: no rule opens it", by_address)
+
+
+def _obstacle(facts: Facts) -> Finding | None:
+    if facts.obstacle is None:
+        return None
+    answer = f"the policy lets {facts.client} reach {facts.target}, but {facts.obstacle.problem}"
+    return Finding(answer, facts.obstacle.fix)
+
+
+def _never_seen(facts: Facts) -> Finding | None:
+    if not facts.silent or facts.by_address:
+        return None
+    answer = f"{_may_reach(facts)}, but was never seen: no query has come from {facts.silent}"
+    return Finding(answer, f"{RESOLVER} Does it use another address?", fine=True)
+
+
+def _missed_set(facts: Facts) -> Finding | None:
+    missed = facts.missed_set
+    if missed is None:
+        return None
+    answer = f"{facts.client} may resolve {facts.name}, but {missed.problem}"
+    # Nothing is wrong with the address that was examined, if it is only another one that misses the sets.
+    return Finding(answer, missed.advice, fine=missed.address != facts.address)
+
+
+def _server_down(facts: Facts) -> Finding | None:
+    if not facts.down:
+        return None
+    if facts.named_sets_only and not (facts.decided or facts.accepted_on):
+        answer = f"{_in_named_sets(facts)}, but your firewall rules or the server refuse it: {facts.down}"
+        return Finding(answer, "nft list ruleset   # do your rules accept this port for these sets?")
+    cause = "the server accepts no connection"
+    if facts.home is homes.Home.CLUSTER:
+        cause = f"a policy of the network plugin drops it, or {cause}"
+    answer = f"nothing here blocks {facts.target}, but {cause}: {facts.down}"
+    return Finding(answer, _advice_outside_dnsproxy(facts))
+
+
+def _just_misses_sets(facts: Facts) -> Finding | None:
+    # Of a restricted client, the user first needs to know whether its connections pass.
+    if facts.near_set is None or not facts.free:
+        return None
+    remark, advice = facts.near_set
+    answer = f"{facts.client} may resolve {facts.name}, but it fills no set: {remark}"
+    return Finding(answer, advice, fine=True)
+
+
+def _unrestricted(facts: Facts) -> Finding | None:
+    if not facts.free:
+        return None
+    answer = f"nothing here blocks {facts.target} for {facts.client}: {facts.free}"
+    return Finding(answer, _advice_outside_dnsproxy(facts), fine=True)
+
+
+def _not_asked(facts: Facts) -> Finding | None:
+    if facts.asked or facts.opened:
+        return None
+    answer = f"{_may_reach(facts)}, but has not asked dnsproxy for it recently"
+    answer += _about_check(facts) if facts.unchecked_by else ""
+    return Finding(answer, RESOLVER, fine=True)
+
+
+def _is_open(facts: Facts) -> Finding:
+    ports = "every port" if facts.opens is None else ", ".join(ports_text(facts.opens))
+    if facts.needs_name and facts.port:  # the condition in the answer may not hold for the other ports
+        ports = ports_text([facts.port])[0]
+    why = f", allowed by {facts.opened}" if facts.opened else f" on {ports}"
+    answer = f"{facts.client} may connect to {facts.target}{why}{_about_check(facts)}"
+    accepted = f"accept it {on_port(facts.accepted_on)}" if facts.accepted_on else ""
+    if facts.named_sets_only and not facts.opened:
+        answer = f"{_in_named_sets(facts)}; your firewall rules {accepted or 'decide the ports'}"
+    elif facts.sets_only:
+        verb = "is in" if facts.address else "goes into"
+        verdict = f"your firewall rules {accepted or 'decide'}"
+        answer = f"{facts.target} {verb} the sets of {facts.client}{why}; {verdict}"
+        if facts.default_sets.obstacle and not (facts.filled_sets or facts.opened):
+            advice = (
+                f"# it is in none of your sets, but only in ep.*; unless your rules use those, {NAME_A_SET}"
+            )
+            return Finding(answer, advice, fine=True)
+    return Finding(answer, _advice_outside_dnsproxy(facts), fine=True)
+
+
+def _in_named_sets(facts: Facts) -> str:
+    verb = "is in" if facts.address else "goes into"
+    return f"{facts.target} {verb} the sets of {facts.client} ({', '.join(facts.filled_sets)})"
+
+
+def _about_check(facts: Facts) -> str:
+    if facts.unchecked_by:
+        return f"; the server name is not checked, because {facts.unchecked_by} opens the port for all names"
+    if facts.port is None and not facts.opened and facts.own_checks not in (frozenset(), facts.opens):
+        return f"; the server name is checked on {', '.join(ports_text(facts.own_checks))}"
+    if not facts.needs_name:
+        return ""
+    return f", if it shows {'an allowed' if facts.by_address else 'that'} server name"
+
+
+def _advice_outside_dnsproxy(facts: Facts) -> str:
+    """Return a command that looks for a cause outside of dnsproxy."""
+    if facts.home is homes.Home.CLUSTER:
+        return (
+            "kubectl api-resources | grep -i networkpolic   # a policy of the network plugin's own kind "
+            f"may drop it. If none does, run: {_server_test(facts)}"
+        )
+    return _server_test(facts)
+
+
+def _server_test(facts: Facts) -> str:
+    host = shlex.quote(facts.name or facts.address)
+    if host.lstrip("'").startswith("-"):
+        host = f"-- {host}"
+    if facts.port in icmp.PINGS:
+        return f"ping -c 1 {host}   # on the client: does it answer?"
+    guess = "" if facts.service else f" Port {USUAL_PORT} is a guess."
+    port = facts.service or USUAL_PORT
+    return f"nc -vz {host} {port}   # on the client: does the server itself answer?{guess}"
+
+
+CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
+    _unknown_client,
+    _not_in_force,
+    _outside_firewall,
+    _rules_not_loaded,
+    _same_link,
+    _other_namespace,
+    _name_of_docker_host,
+    _own_element,
+    _denied,
+    _full_set,
+    _no_such_service,
+    _no_such_name,
+    _wrong_signature,
+    _over_budget,
+    _no_answer,
+    _on_blocklist,
+    _only_looked_up,
+    _barred,
+    _guarded_backend,
+    _no_name,
+    _no_connection,
+    _in_no_named_set,
+    _private_address,
+    _no_address,
+    _other_family,
+    _denied_alias,
+    _cannot_check,
+    _no_server_name,
+    _quic,
+    _wrong_port,
+    _old_address,
+    _other_resolver,
+    _name_leads_elsewhere,
+    _not_written,
+    _no_rule,
+    _obstacle,
+    _was_over_budget,
+    _only_cached,
+    _missed_set,
+    _server_down,
+    _just_misses_sets,
+    _unrestricted,
+    _was_reset,
+    _never_seen,
+    _not_asked,
+    _is_open,
+)
+
+
+def explain(facts: Facts) -> Finding:
+    """Return the finding of the first cause that applies; the last one always does."""
+    return next(found for cause in CAUSES if (found := cause(facts)) is not None)
+
+
+def explain_by_files(
+    policy: Policy, table: EndpointTable, endpoint: Endpoint, target: Target, *, governed: bool
+) -> tuple[Finding, list[Evidence]]:
+    """Explain a name by the policy alone, without its addresses; return the finding and the evidence."""
+    grants = judge.usable(policy.view(endpoint).grants(target.name).grants, governed=governed)
+    connections = judge.enforced(policy.connections(endpoint), governed=governed)
+    decision, exceptions = judge.of_name(connections, endpoint.versions, target.port, grants, target.name)
+    firewall = replace(decision_facts(decision, grants, target.port), free=freedom(policy, endpoint))
+    # The files have no addresses of the name, so an arbitrary public address stands for them.
+    anywhere = Flow(Destination(judge.ANY_PUBLIC[4], target.port))
+    if winner := server_names.winner_without_check(connections, anywhere, lambda _: grants, grants):
+        firewall = replace(firewall, unchecked_by=rule_place(winner))
+    question = Facts(client=endpoint.key, port=target.port, check=target.check if governed else None)
+    # The files do not show which sets the user's rules read, but a set for a whole policy is a strong sign.
+    has_wide_sets = any(statement.sets for statement in policy.selection(endpoint).deciding)
+    firewall = replace(firewall, sets_only=not governed, named_sets_only=has_wide_sets and not governed)
+    finding = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
+    verb = "denies" if decision.allowed else "opens"
+    return finding, [
+        *saving_command(finding, endpoint),
+        *first_policy(finding, policy, endpoint),
+        *missing_annotations(policy, endpoint, governed=governed),
+        *rule_evidence(policy, endpoint, target.name),
+        *(
+            Evidence("unless", f"its address is one that {rule_place(rule)} {verb}: {rule.text}")
+            for rule in exceptions
+        ),
+    ]

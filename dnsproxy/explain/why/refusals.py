@@ -1,0 +1,107 @@
+"""What an endpoint was refused lately, as `why` reads and shows it."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from dnsproxy.explain.why.causes import Target, on_port
+from dnsproxy.explain.why.evidence import Evidence
+from dnsproxy.proxy.records.seen_entries import SeenConnection, SeenName
+from dnsproxy.proxy.records.senders import in_words
+from dnsproxy.rules import icmp
+from dnsproxy.util.times import relative
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.rules.compiled import Port
+
+
+Refusal: TypeAlias = SeenName | SeenConnection
+
+RECENT: Final = 3_600.0  # seconds in which a refusal counts for the answer
+SHOWN: Final = 8  # lines of one kind, and endpoints that are looked at
+
+
+def refusals_of(state: Daemon, key: str) -> list[Refusal]:
+    """Return the names and connections that an endpoint was refused, the last one first.
+
+    In audit mode nothing is refused.
+    """
+    seen = state.exchange.seen
+    found: list[Refusal] = [*seen.names(key), *seen.connections(key)]
+    return sorted((each for each in found if not each.audited), key=lambda each: -each.last)
+
+
+def target_of(state: Daemon, refusal: Refusal) -> Target:
+    """Return a refusal as a target."""
+    if isinstance(refusal, SeenName):
+        return Target(name=refusal.name)
+    if refusal.server_name:
+        return Target(name=refusal.server_name, port=port_of(state, refusal))
+    return Target(address=refusal.address, port=port_of(state, refusal))
+
+
+def port_of(state: Daemon, refusal: SeenConnection) -> Port:
+    """Return the port of a refused connection, or its ICMP type."""
+    if refusal.protocol in icmp.TYPES:
+        return refusal.protocol, state.surroundings.icmp_type(refusal.address, refusal.protocol)
+    return refusal.protocol, refusal.port
+
+
+def same_port(refusal: SeenConnection, port: Port | None) -> bool:
+    """Tell whether a refusal is about a port. None matches any port, and all ICMP messages count as equal."""
+    return (
+        port is None
+        or port == (refusal.protocol, refusal.port)
+        or {port[0], refusal.protocol} <= icmp.TYPES.keys()
+    )
+
+
+def is_about(refusal: Refusal, target: Target) -> bool:
+    """Tell whether a refusal is about a target."""
+    if isinstance(refusal, SeenName):
+        return refusal.name == target.name
+    same = refusal.address == target.address or target.name in (*refusal.names, refusal.server_name or None)
+    return same and same_port(refusal, target.port)
+
+
+def refusal_evidence(state: Daemon, key: str, target: Target | None) -> Iterator[Evidence]:
+    """Yield the last refusals of an endpoint, or those about a target."""
+    found = (each for each in refusals_of(state, key) if target is None or is_about(each, target))
+    for each in islice(found, SHOWN):
+        told = refusal_text(state, each)
+        if senders := state.exchange.seen.senders(key, each):
+            told += f" from {in_words(senders)}"
+        times = "once," if each.times == 1 else f"{each.times} times, last"
+        reason = f": {each.reason}" if isinstance(each, SeenConnection) and each.reason else ""
+        yield Evidence("refused", f"{told}, {times} {relative(state.clock() - each.last)}{reason}")
+
+
+def shared_address_lines(attempt: SeenConnection | None, name: bytes) -> Iterator[Evidence]:
+    """Yield a line if a refused connection may have been for another name. Only a check sees the name."""
+    others = [plain(other) for other in attempt.names if other != name] if attempt else []
+    if others:
+        yield Evidence(
+            "shared", f"the connection may have been for another name there: {', '.join(others[:SHOWN])}"
+        )
+
+
+def refusal_text(state: Daemon, refusal: Refusal) -> str:
+    """Return what was refused, in words."""
+    if isinstance(refusal, SeenName):
+        return plain(refusal.name)
+    text = f"{addresses.to_text(refusal.address)} {on_port(port_of(state, refusal))}"
+    if refusal.server_name is None:  # No check has refused its name. An empty name means that it had none.
+        return text
+    return (
+        f"{text} as {plain(refusal.server_name)}" if refusal.server_name else f"{text} without a server name"
+    )
+
+
+def plain(name: bytes) -> str:
+    """Return a wire name as people write it."""
+    return "." if name == names.ROOT else names.to_text(name).removesuffix(".")

@@ -1,0 +1,345 @@
+"""Why a client cannot reach a target, or can: finds the client, and the case to explain."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from enum import IntEnum
+from math import inf
+from typing import TYPE_CHECKING, NamedTuple
+
+from dnsproxy.explain.entries.homes import Home, home_of
+from dnsproxy.explain.entries.workloads import full_name
+from dnsproxy.explain.status.enforcement import Mode, enforcement
+from dnsproxy.explain.why import ended_containers
+from dnsproxy.explain.why.case import Case, addresses_of, caveat_of
+from dnsproxy.explain.why.causes import (
+    Finding,
+    Target,
+    explain,
+    namesakes,
+    no_such_endpoint,
+    read_client,
+    read_target,
+    replicas_of,
+    unknown_client,
+    where_to_look,
+)
+from dnsproxy.explain.why.evidence import Evidence
+from dnsproxy.explain.why.refusals import (
+    RECENT,
+    SHOWN,
+    is_about,
+    plain,
+    refusal_evidence,
+    refusals_of,
+    target_of,
+)
+from dnsproxy.explain.why.variants import names_with_private_address, wanted_refusals
+from dnsproxy.proxy.records.seen_entries import SeenName
+from dnsproxy.rules import containers
+from dnsproxy.util.times import relative
+from dnsproxy.wire import addresses, names
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterable, Iterator
+
+    from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.explain.why.facts import Facts
+    from dnsproxy.explain.why.refusals import Refusal
+    from dnsproxy.namemanager.plan import Place
+    from dnsproxy.proxy.queries import Client
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.peers import Rule
+
+_looks_like_endpoint_key = re.compile(r"[\w-]+/[\w.-]+").fullmatch
+_search_lines = re.compile(r"^search[ \t](.*)", re.MULTILINE).findall
+
+
+class _Concern(IntEnum):
+    """How likely it is that a question about a target means an endpoint. The lowest value is likeliest."""
+
+    WAS_REFUSED = 0
+    HAS_ASKED = 1
+    MAY_HAVE_ASKED = 2
+    IS_DENIED = 3
+    SENDS_NOTHING = 4
+
+
+class Explanation(NamedTuple):
+    """A finding with its evidence, a line each."""
+
+    finding: Finding
+    evidence: list[Evidence]
+
+
+async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
+    """Explain a target, for one client or for those that are concerned. ValueError tells what is wrong.
+
+    Without a target, or if it is itself a client, the last refusal is explained.
+    """
+    who = read_client(state.endpoints(), client) if client else _client_in(state, text)
+    if who is None and not namesakes(state.endpoints(), client or text):
+        who = _container_of_service(state, client or text)
+        if who is None and (of_ended := _of_ended_container(state, text, client)):
+            return of_ended
+    if isinstance(who, str):  # This is an address that no endpoint has.
+        return _explained(explain(_unknown(state, who)))
+    if client and who is None:
+        raise ValueError(no_such_endpoint(state.endpoints(), client))
+    if text and who is None:
+        return await _for_any_client(state, text)
+    if text and client and who is not None:
+        target = read_target(text)
+        # A pod's resolver completes short names such as `db`, unless they end with a dot.
+        if home_of(who) is Home.CLUSTER and target.name and not text.endswith("."):
+            target = target._replace(name=full_name(target.name, who.namespace, state.cluster_domain()))
+            target = _as_service(state, who, target)
+        elif who.is_host and not text.endswith("."):
+            target = _as_host_has_found(state, target)
+        return _explained(*await Case(state, state.plan.places[who.key], target).diagnose())
+    return await _explain_last_refusal(state, who)
+
+
+def _as_host_has_found(state: Daemon, target: Target) -> Target:
+    """Complete a denied name, if a domain of this host's search list has led its programs to addresses."""
+    place, resolv_conf = state.plan.places[state.endpoints().host.key], state.settings.upstream.resolv_conf
+    if not target.name or resolv_conf is None or place.view.verdict(target.name).allowed:
+        return target
+    with_private_address = names_with_private_address(state, place.key)
+    with suppress(OSError, ValueError):  # The file is missing, or has an invalid domain.
+        for domain in " ".join(_search_lines(resolv_conf.read_text())).split():
+            name = target.name.removesuffix(names.ROOT) + names.from_text(domain)
+            verdict = place.view.verdict(name)
+            was_found = addresses_of(place, name) or name in with_private_address
+            if verdict.allowed and was_found and _is_short_for(target.name, name, verdict.rule):
+                return target._replace(name=name)
+    return target
+
+
+def _is_short_for(typed: bytes, completed: bytes, rule: Rule | None) -> bool:
+    """Tell whether the user means the name that a search domain has completed, and that `rule` allows.
+
+    An address alone does not show that, because a wildcard record also answers for github.com.home.example.
+    """
+    length = len(names.labels(typed))
+    is_service = b"svc" in names.labels(completed)[length - 1 :]  # The user may type db.shop or db.shop.svc.
+    is_spelled_out = rule is not None and plain(completed) in rule.text.lower()
+    return length == 1 or is_service or is_spelled_out
+
+
+def _of_ended_container(state: Daemon, text: str, client: str) -> Explanation | None:
+    """Explain a refusal of the container that the question names, if that is gone."""
+    if not (client or text):
+        return None
+    target = read_target(text) if client and text else None
+    ended = ended_containers.last_refusal(state, target, name=client or text)
+    return _explained(*ended_containers.explain(state, ended, target)) if ended else None
+
+
+async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explanation:
+    """Explain the last refusal of an endpoint. With None, unknown clients and ended containers count too."""
+    last = await _last_refusal(state, who)
+    stranger = next(_strangers(state), None) if who is None else None
+    ended = ended_containers.last_refusal(state) if who is None else None
+    known_at = wanted_refusals(state, last[0].key)[0].last if last else -inf
+    stranger_at = stranger.refused[0] if stranger else -inf  # `refused` is the time and the name.
+    if ended and ended.refusal.last > max(known_at, stranger_at):
+        return _explained(*ended_containers.explain(state, ended))
+    if stranger and stranger_at > known_at:
+        told = Evidence(
+            "refused", f"{plain(stranger.refused[1])}, {relative(state.clock() - stranger.refused[0])}"
+        )
+        return _explained(explain(_unknown(state, addresses.to_text(stranger.source))), [told])
+    if last is None:
+        whom = "anybody" if who is None else who.key
+        advice = "dnsproxy status   # if something fails all the same"
+        nothing = Finding(f"nothing was refused to {whom} in the last week", advice, fine=True)
+        return _explained((caveat_of(state, who) if who else None) or nothing)
+    finding, evidence = await Case(state, *last).diagnose()
+    return _explained(finding, [*evidence, *refusal_evidence(state, last[0].key, None)])
+
+
+async def _for_any_client(state: Daemon, text: str) -> Explanation:
+    """Explain a text that names no single endpoint. The user may have meant one, though."""
+    if namesakes(state.endpoints(), text) or _looks_like_endpoint_key(text):
+        raise ValueError(no_such_endpoint(state.endpoints(), text))
+    target = read_target(text)
+    if len(state.endpoints().endpoints) == 1 and not text.endswith("."):  # Only this host can be meant.
+        target = _as_host_has_found(state, target)
+    ended = ended_containers.last_refusal(state, target)
+    if ended and not await _concerns_running(state, target, ended):
+        return _explained(*ended_containers.explain(state, ended, target))
+    found = await _explain_for_most_concerned(state, target)
+    if "." not in text and ":" not in text:
+        hint = where_to_look(state.endpoints(), text)
+        note = f"no endpoint is called {text}, so this is about the DNS name; {hint}"
+        found.evidence.insert(0, Evidence("note", note))
+    return found
+
+
+async def _concerns_running(state: Daemon, target: Target, ended: ended_containers.Ended) -> bool:
+    """Tell whether a question is rather about a running endpoint than about an ended container.
+
+    It is if an endpoint was refused the target later. If the ended container had its policy in a label, it
+    also is if any container with such a label has resolved the name, since that may be its replacement.
+    """
+    had_label = home_of(ended.endpoint) is Home.LABEL
+    async for place in _places(state):
+        refusals = refusals_of(state, place.key)
+        if any(is_about(each, target) and each.last >= ended.refusal.last for each in refusals):
+            return True
+        if had_label and home_of(place.view.endpoint) is Home.LABEL and addresses_of(place, target.name):
+            return True
+    return False
+
+
+def _as_service(state: Daemon, who: Endpoint, target: Target) -> Target:
+    """Return the full name of the Service that a pod means by `db` or `db.shop`, or else the same target.
+
+    In a policy, `db.shop` is a public name. The pod's resolver tries the Service first, and the record of
+    refusals has such a name only if the Service exists.
+    """
+    if home_of(who) is not Home.CLUSTER or not target.name:
+        return target
+    short, suffix = plain(target.name), f"svc.{state.cluster_domain()}"
+    services = f"{short}.{who.namespace}.{suffix}", f"{short}.{suffix}"
+    refused = {plain(each.name): each.name for each in state.exchange.seen.names(who.key)}
+    return next((target._replace(name=refused[name]) for name in services if name in refused), target)
+
+
+def _unknown(state: Daemon, client: str) -> Facts:
+    sets_only = enforcement(state, endpoint_gaps=False).mode is Mode.SETS_ONLY
+    return unknown_client(state.plan.policy, client, sets_only=sets_only)
+
+
+def _explained(finding: Finding, evidence: Iterable[Evidence] = ()) -> Explanation:
+    return Explanation(finding, list(dict.fromkeys(evidence)))
+
+
+# -- the client ---------------------------------------------------------------------------------------------
+
+
+def _client_in(state: Daemon, text: str) -> Endpoint | str | None:
+    """Return the client that the argument of `why` names, or None if the argument is a target.
+
+    An address can be either. If it has no endpoint, or only one for everybody such as 0.0.0.0/0, it counts as
+    a client only if queries have come from it.
+    """
+    who = read_client(state.endpoints(), text)
+    if isinstance(who, str):
+        address = addresses.from_text(who)
+        return who if any(each.source == address for each in state.exchange.clients.of(None)) else None
+    if (
+        who is None
+        or text in (who.key, who.name)
+        or who.is_local
+        or all(each.prefixlen for each in who.prefixes)
+    ):
+        return who
+    address = addresses.from_text(text)
+    return who if any(each.source == address for each in state.exchange.clients.of(who)) else None
+
+
+def _container_of_service(state: Daemon, text: str) -> Endpoint | None:
+    """Return the container that stands for a Compose service. All replicas share one record of refusals."""
+    workloads = state.exchange.seen.workloads.known
+    if replicas := replicas_of(state.endpoints(), text):
+        preferred = {workload.endpoint for workload in workloads.values()}
+        return max(replicas, key=lambda replica: replica.key in preferred)
+    if any(containers.is_service(workload.labels, text) for workload in workloads.values()):
+        raise ValueError(f"the Compose service {text} has no container at present: start it, and ask again")
+    return None
+
+
+def _strangers(state: Daemon) -> Iterator[Client]:
+    """Yield the unknown clients whose queries were refused lately, the last one first."""
+    since = state.clock() - RECENT
+    for client in sorted(state.exchange.clients.of(None), key=lambda each: -each.refused[0]):
+        if client.refused[0] >= since:
+            yield client
+
+
+async def _places(state: Daemon) -> AsyncIterator[Place]:
+    """Walk over the endpoints, and let the loop turn after each."""
+    for place in list(state.plan.places.values()):
+        yield place
+        await asyncio.sleep(0)
+
+
+async def _last_refusal(state: Daemon, who: Endpoint | None) -> tuple[Place, Target] | None:
+    """Return the last refusal of one endpoint, or of all, as a target."""
+    last = [
+        (refusals[0], place)
+        async for place in _places(state)
+        if who in (None, place.view.endpoint) and (refusals := wanted_refusals(state, place.key))
+    ]
+    if not last:
+        return None
+    refusal, place = max(last, key=lambda each: each[0].last)
+    return place, target_for(state, place, refusal)
+
+
+def target_for(state: Daemon, place: Place, refusal: Refusal) -> Target:
+    """Return the target that an endpoint wanted when it was refused something."""
+    target = target_of(state, refusal)
+    if isinstance(refusal, SeenName):
+        target = target._replace(
+            name=state.exchange.links.wanted_name(place.view, refusal.name, state.clock())
+        )
+    return _as_service(state, place.view.endpoint, target)
+
+
+async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explanation:
+    """Explain a target to the endpoints that it concerns most, up to the first one with a problem.
+
+    If there is none, an unknown client may have asked for the name.
+    """
+    ranked: list[tuple[_Concern, float, Place]] = []
+    async for place in _places(state):
+        last = next((each.last for each in refusals_of(state, place.key) if is_about(each, target)), 0.0)
+        # Among endpoints that are equally concerned, the one with the newest refusal comes first.
+        order = -last or _order_without_refusal(state, place.view.endpoint)
+        # In audit mode, the record may be the only trace of a query.
+        is_recorded = any(is_about(each, target) for each in state.exchange.seen.names(place.key))
+        ranked.append((_concern(place, target, refused=last > 0, is_recorded=is_recorded), order, place))
+    ranked.sort(key=lambda each: each[:2])
+    concerned = [place for concern, _, place in ranked if concern == ranked[0][0]]
+
+    fine: list[tuple[Finding, list[Evidence]]] = []
+    for place in concerned[:SHOWN]:
+        finding, evidence = await Case(state, place, target).diagnose()
+        if not finding.fine:
+            return _explained(finding, [*evidence, *(Evidence("also", each.answer) for each, _ in fine)])
+        fine.append((finding, evidence))
+    for client in _strangers(state):
+        if client.refused[1] == target.name:
+            stranger = _unknown(state, addresses.to_text(client.source))
+            return _explained(explain(stranger), (Evidence("also", each.answer) for each, _ in fine))
+    (finding, evidence), *others = fine
+    return _explained(finding, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
+
+
+def _order_without_refusal(state: Daemon, endpoint: Endpoint) -> int:
+    """Put restricted endpoints first, since people rarely ask about others, and this host last."""
+    if endpoint is state.endpoints().host:
+        return 2
+    return 0 if state.plan.policy.restricts(endpoint) else 1
+
+
+def _concern(place: Place, target: Target, *, refused: bool, is_recorded: bool) -> _Concern:
+    """Tell how much a target concerns an endpoint.
+
+    Nobody remembers a query without an answer. So an endpoint that may ask for the name may have done so.
+    """
+    if refused:
+        return _Concern.WAS_REFUSED
+    if place.view.endpoint.managed and not place.view.endpoint.prefixes:
+        return _Concern.SENDS_NOTHING  # It is a pod or container without an address of its own.
+    if is_recorded:
+        return _Concern.HAS_ASKED
+    if addresses_of(place, target.name) if target.name else place.names(target.address):
+        return _Concern.HAS_ASKED
+    may_ask = not target.name or place.view.verdict(target.name).allowed
+    return _Concern.MAY_HAVE_ASKED if may_ask else _Concern.IS_DENIED

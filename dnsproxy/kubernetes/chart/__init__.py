@@ -1,0 +1,1 @@
+"""What keeps pods from starting on a node before its agent is ready: taints, and a CNI plugin."""
