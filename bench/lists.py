@@ -24,8 +24,8 @@ from aged import ROUTER, UPSTREAM, Site, daemon_command
 from aged_model import A, name_of, query
 from page import print_table
 
-from dnsproxy.admin.use_watcher import TICK
 from dnsproxy.demo.lab import require
+from dnsproxy.explain.use_watcher import TICK
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

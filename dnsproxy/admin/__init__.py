@@ -2,7 +2,7 @@
 
 - Serving: `server.py`, `connections.py` and `http.py`. `api.py` lists the calls, `parameters.py` checks them,
   and `openapi.py` describes them. `state.py` is their view of the daemon.
-- Health: `status.py` and `metrics.py`; `finders.py` makes the findings, with evidence from `survey.py`.
+- Health: `status.py` and `metrics.py`; `finders.py` collects the findings.
 - Policies, caches and sets: `endpoints.py`, `rules.py`, `names.py`, `lookups.py`, `address.py` and `sets.py`.
 - What clients did: `seen.py`, `answers.py`, `askers.py`, `clients.py`, `workloads.py` and `uses.py`.
 - Answers that `explain/` works out: `why.py`, `variants.py` and `policy_diff.py`.

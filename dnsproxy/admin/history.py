@@ -129,7 +129,7 @@ class Recorder:
     def _count(self) -> None:
         state = self._state
         counts = Counter({key: state.exchange.counts[key] for key in TOTALS})
-        state.totals.add(state.wall(), counts - self._counted, state.take_names())
+        state.totals.add(state.wall(), counts - self._counted, state.exchange.take_names())
         self._counted = counts
 
     async def _store(self) -> None:

@@ -12,7 +12,7 @@ from dnsproxy.rules.allowing import allowing_lists
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Iterator
 
-    from dnsproxy.admin.use_watcher import UseWatcher
+    from dnsproxy.explain.use_watcher import UseWatcher
     from dnsproxy.observe.use_record import PolicyRecord, Use
     from dnsproxy.rules.list_table import ListTable
     from dnsproxy.rules.listed import Listed

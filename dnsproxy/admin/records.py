@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, cast
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.registry import Collector as Source
 
 from dnsproxy.admin import domains
-from dnsproxy.admin.api import HEALTH, OPERATIONS, scrape
+from dnsproxy.admin.api import HEALTH, OPERATIONS, ReloadedRow, require_reloaded, scrape
 from dnsproxy.admin.http import ApiError, Call
 from dnsproxy.admin.metrics import of_records
 from dnsproxy.admin.server import serve
@@ -34,7 +35,6 @@ class RecordsOnly:
     """The part of a `State` that exists without a proxy."""
 
     domains: Callable[[], Sync | None]
-    reload: Reload | None = None
 
 
 class RecordsReader(Source):
@@ -74,14 +74,24 @@ RECORDS: Final = (
 )
 
 
+async def _reload(reload: Reload, _call: Call) -> ReloadedRow:
+    require_reloaded(await reload())
+    return ReloadedRow(reloaded=True, faults=[])
+
+
 def serve_records(
     sync: Callable[[], Sync | None],
     reload: Reload | None = None,
     **where: Any,  # noqa: ANN401 - as `serve`
 ) -> AbstractAsyncContextManager[None]:
     """Serve while the block runs; `where` is the same as for `serve`."""
-    state = RecordsOnly(sync, reload)
-    operations = (*RECORDS, *(call for call in OPERATIONS if reload and call.path == "/v1/reload"))
+    state = RecordsOnly(sync)
+    operations = RECORDS
+    if reload is not None:
+        handler = partial(_reload, reload)
+        operations += tuple(
+            replace(each, handler=handler) for each in OPERATIONS if each.path == "/v1/reload"
+        )
     registry = CollectorRegistry()
     registry.register(RecordsReader(state))
     ProcessCollector(registry=registry)

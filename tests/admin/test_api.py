@@ -90,7 +90,7 @@ ANSWERED = [operation for operation in api.OPERATIONS if operation.answer not in
 @pytest.mark.parametrize("operation", ANSWERED, ids=lambda each: f"{each.method} {each.path}")
 async def test_every_answer_has_its_type(operation, tmp_path):
     world = busy()
-    world.folder = tmp_path
+    world.configure(directory=tmp_path)
     parameters = {OfClean: {"matchpattern": "*.example.com"}, OfAdded: ADDED, OfGrant: GRANT, OfDraft: DRAFT}
     parameters[OfAudit] = {"endpoint": CI, "seconds": 60}
     given = (parameters | {OfClient: {"address": "10.9.0.1"}}).get(operation.query, {})
@@ -288,7 +288,7 @@ async def test_an_endpoint_that_cannot_be_added_or_removed(tmp_path, method, nam
         code, row = await call(method, f"/v1/endpoints/default/{name}", **given)
         assert code == status
         assert said in str(row)
-        assert world.endpoints is world.declared
+        assert world.endpoints is world.files.loaded.endpoints
 
 
 async def test_a_grant_for_the_same_name_replaces_the_former_however_it_is_written(tmp_path):
@@ -302,7 +302,7 @@ async def test_a_grant_for_the_same_name_replaces_the_former_however_it_is_writt
 
 async def test_rules_that_are_made_at_the_same_time_all_stay(tmp_path):
     world = busy()
-    world.folder = tmp_path
+    world.configure(directory=tmp_path)
     asked = [{"endpoint": CI, "target": f"{name}.example.net"} for name in "abcdef"]
     async with asking(world, tmp_path) as call:
         made = await asyncio.gather(*(call("POST", "/v1/policy/draft", **each) for each in asked))
@@ -313,7 +313,7 @@ async def test_rules_that_are_made_at_the_same_time_all_stay(tmp_path):
 
 async def test_the_author_of_a_rule_is_logged_although_the_browser_has_left(tmp_path, monkeypatch):
     world = busy()
-    world.folder = tmp_path
+    world.configure(directory=tmp_path)
     async with asking(world, tmp_path) as call:
         with capture_logs() as logs:
             await call("POST", "/v1/policy/draft", **DRAFT)
@@ -352,11 +352,11 @@ async def test_a_reload_answers_with_the_faults_or_with_success(tmp_path):
             200,
             {"reloaded": True, "faults": [], "needs-restart": [], "notes": []},
         )
-        world.faults = {"policies": "p.yaml:1:1: no"}
+        world.files.faults = {"policies": "p.yaml:1:1: no"}
         status, body = await call("POST", "/v1/reload")
     assert (status, body["faults"]) == (422, ["p.yaml:1:1: no"])
     assert "keeping the previous configuration" in body["error"]
-    assert world.reloads == 2
+    assert world.files.reloads == 2
 
 
 async def test_a_reload_tells_what_is_not_in_force(tmp_path):
@@ -391,7 +391,7 @@ async def test_a_pass_is_answered_with_what_it_knows_or_with_why_not(tmp_path):
 
 async def test_health_names_what_is_not_ready(tmp_path):
     world = World()
-    world.listening = ()
+    world.parts.served = ()
     async with asking(world, tmp_path) as call:
         assert await call("GET", "/livez") == (200, {"status": "ok"})
         for target in ("/readyz", "/healthz"):
@@ -521,13 +521,13 @@ async def test_events_come_as_they_happen_and_only_those_that_were_asked_for(tmp
     async with asking(world, tmp_path) as call:
         async with call.session.get("http://d/v1/events?endpoint=ci&verdict=denied") as answer:
             assert answer.content_type == "application/x-ndjson"
-            assert world.fan.recording
+            assert world.parts.events.recording
             world.ask("www.example.com")
             world.ask("evil.test", source="10.1.0.6")
             world.ask("evil.test")
             line = json.loads(await soon(answer.content.readline()))
             assert (line["endpoint"], line["name"], line["verdict"]) == (CI, "evil.test.", "denied")
-        while world.fan.recording:  # noqa: ASYNC110 - the end of a connection has no event here
+        while world.parts.events.recording:  # noqa: ASYNC110 - the end of a connection has no event here
             await asyncio.sleep(0.01)
 
 
@@ -621,9 +621,9 @@ def test_events_chosen_by_endpoint_name_and_verdict():
 async def test_dyndns_says_why_it_does_not_send(tmp_path):
     world = busy()
     async with asking(world, tmp_path) as call:
-        world.domains.refusal = "an hour is not over"
+        world.parts.domains.sync.refusal = "an hour is not over"
         assert await call("POST", "/v1/domains/www/force") == (409, {"error": "an hour is not over"})
         assert (await call("POST", "/v1/domains/none/resume"))[0] == 404
         assert (await call("GET", "/v1/domains/none"))[0] == 404
-        world.domains = None
+        world.parts.domains.sync = None
         assert await call("GET", "/v1/domains") == (200, [])

@@ -162,7 +162,7 @@ async def test_one_connection_too_many_is_closed_at_once_while_the_others_are_bu
     world, path = World(), tmp_path / "admin.sock"
     busy, end = [], asyncio.Event()
 
-    async def reload():
+    async def reload(**_):
         busy.append(1)
         await end.wait()
         return []
@@ -171,7 +171,7 @@ async def test_one_connection_too_many_is_closed_at_once_while_the_others_are_bu
         async with session.post("http://d/v1/reload") as answer:
             assert answer.status == 200
 
-    world.state.reload = reload
+    world.files.now = reload
     async with (
         server.serve(world.state, path=path),
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session,

@@ -32,7 +32,7 @@ class Site(World):
         self.texts = {"/root.yaml": ENDPOINTS + of_root, str(self.file): self.file.read_text()}
         endpoints, rules = load(self.texts.items(), read_list=lambda *_: "\n".join(lines))
         self.enforce(replace(self.force, policy=rules, endpoints=endpoints))
-        self.state.saved_folder = lambda: folder
+        self.configure(directory=folder, saved=folder)
         self.state.parsed_files = lambda: {
             file: SimpleNamespace(text=text) for file, text in self.texts.items()
         }

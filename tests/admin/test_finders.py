@@ -1,7 +1,7 @@
 """Each situation gives its findings, with the codes and severities that scripts and alerts rely on."""
 
 from dataclasses import replace
-from functools import partial
+from operator import attrgetter
 from types import SimpleNamespace
 
 import pytest
@@ -34,12 +34,12 @@ def policy(who="ci", **spec):
     return document("EgressPolicy", who, endpointSelector={"matchLabels": {"app": who}}, **spec)
 
 
-def healthy(documents=ALLOWING, settings="", **replaced):
+def healthy(documents=ALLOWING, settings="", **parts):
     world = World(documents)
     world.manager.ready.set()
-    world.domains = None
+    world.parts.domains.sync = None
     world.state.settings = config.read(settings, "dnsproxy.yaml")
-    vars(world.state).update(replaced)
+    vars(world.parts).update(parts)
     return world
 
 
@@ -53,19 +53,21 @@ def only_finding(world):
 
 
 @pytest.mark.parametrize(
-    ("method", "result", "expected"),
+    ("part", "attributes", "expected"),
     [
-        ("awaited_sources", ["waiting for Kubernetes"], "error source-awaited"),
-        ("upstream_warnings", ["the previous servers are kept"], "warning upstream-kept"),
-        ("follow_warnings", ["a.test has no address"], "warning set-warning"),
-        ("needs_restart", ["listen"], "warning restart-needed"),
-        ("source_problems", ["unknown label"], "error source-error"),
-        ("broken", {"listen": "address in use"}, "critical task-failed"),
-        ("faults", {"settings": "a:1: x", "policies": "a:1: x"}, "critical file-error"),
+        ("rulebook", {"awaited": lambda: ["waiting for Kubernetes"]}, "error source-awaited"),
+        ("parts", {"upstream_warnings": lambda: ["the previous servers are kept"]}, "warning upstream-kept"),
+        ("parts", {"follow_warnings": lambda: ["a.test has no address"]}, "warning set-warning"),
+        ("files", {"needs_restart": ["listen"]}, "warning restart-needed"),
+        ("rulebook", {"errors": lambda: [Problem("ci", 0, 0, "", "unknown label")]}, "error source-error"),
+        ("parts", {"broken": lambda: {"listen": "address in use"}}, "critical task-failed"),
+        ("files", {"faults": {"settings": "a:1: x", "policies": "a:1: x"}}, "critical file-error"),
     ],
 )
-def test_what_a_part_of_the_daemon_reports(method, result, expected):
-    assert found(healthy(**{method: lambda: result})) == [expected]
+def test_what_a_part_of_the_daemon_reports(part, attributes, expected):
+    world = healthy()
+    vars(attrgetter(part)(world)).update(attributes)
+    assert found(world) == [expected]
 
 
 @pytest.mark.parametrize(
@@ -74,7 +76,7 @@ def test_what_a_part_of_the_daemon_reports(method, result, expected):
         ({}, []),
         ({"rules": 3}, []),
         ({"unused_sets": [(USER_SET,)]}, ["warning sets-unused"]),
-        ({"outsiders": {CI: Outsider(CI, bytes(4), "vlan7")}}, ["critical outside-firewall"]),
+        ({"outsiders": {CI: Outsider(CI, bytes(4), "vlan7").finding()}}, ["critical outside-firewall"]),
         ({"bypass": "resolv.conf names another server"}, ["warning proxy-bypassed"]),
         ({"obstacles": [Obstacle("forwarding is off", "turn it on")]}, ["warning forwarding-blocked"]),
         ({"saved_copies": [Obstacle("it has our table", "remove it")]}, ["warning saved-ruleset"]),
@@ -96,7 +98,8 @@ def test_the_fix_for_a_failed_task_leaves_a_restart_to_its_message():
 
 def test_the_default_policy_folder_may_be_missing(tmp_path):
     world = healthy()
-    world.state.survey.lacks_folder, world.folder = True, tmp_path / "policies.d"
+    world.state.survey.lacks_folder = True
+    world.configure(directory=tmp_path / "policies.d")
     assert found(world) == []
 
 
@@ -244,7 +247,6 @@ def test_the_judgement_of_the_users_own_rules(judgement, rules, expected):
 )
 def test_a_policy_without_an_endpoint_is_suspect_beside_an_endpoint_without_a_policy(others, severity):
     world = healthy(ALLOWING + others + native("typo", "a.test"))
-    world.state.file_statements = lambda: world.policy.statements
     assert found(world) == [f"{severity} policy-unused"]
 
 
@@ -294,8 +296,8 @@ def test_an_outage_of_all_servers_is_one_finding_with_their_problems():
     ("routes", "severity"), [({}, "critical"), ({b"\x04corp\x00": [Server("192.0.2.54")]}, "error")]
 )
 def test_a_missing_default_server_is_critical_unless_routes_work(routes, severity):
-    world = healthy(awaited_server=lambda: "waiting for a DNS server")
-    world.routes = Routes([world.server], routes)
+    world = healthy()
+    world.routes = Routes([world.server], routes, awaited="waiting for a DNS server")
     assert found(world) == [f"{severity} no-upstream"]
     assert only_finding(world).message == "waiting for a DNS server"
 
@@ -305,21 +307,21 @@ def test_the_errors_of_files_differ_by_what_they_cost():
         Problem("backup.yaml", 0, 0, "", "is not read", SET_ASIDE),
         Problem("other.json", 1, 1, "", "is no policy"),
     ]
-    world = healthy(
-        rulebook=SimpleNamespace(errors=lambda: errors),
-        source_problems=partial(map, str, errors),
-    )
+    world = healthy()
+    world.rulebook.errors = lambda: errors
     assert found(world) == ["note file-ignored", "error source-error"]
 
 
 @pytest.mark.parametrize(("settings", "step"), [("", "dnsproxy reload"), ("docker: {}", "recreated")])
 def test_the_fix_for_an_error_of_a_source_fits_the_installation(settings, step):
-    assert step in only_finding(healthy(settings=settings, source_problems=lambda: ["an error"])).fix
+    world = healthy(settings=settings)
+    world.rulebook.errors = lambda: [Problem("ci", 0, 0, "", "an error")]
+    assert step in only_finding(world).fix
 
 
 def test_each_line_of_a_fault_is_a_finding_with_the_kinds_of_files_that_have_it():
     world = healthy()
-    world.faults = {"settings": "first\nsecond", "policies": "first\nsecond", "upstreams": "third"}
+    world.files.faults = {"settings": "first\nsecond", "policies": "first\nsecond", "upstreams": "third"}
     subjects = [finding.subject for finding in findings(world.state)]
     assert subjects == ["settings and policies", "settings and policies", "upstreams"]
 
@@ -364,14 +366,14 @@ def test_a_name_is_in_no_set_unless_the_users_rules_read_one_that_it_fills(used_
 )
 def test_refused_vrrp_packets_count_while_they_come_and_this_host_runs_vrrp(age, runs_vrrp, expected):
     packet = Refused("stranger", b"", bytes([10, 9, 0, 2]), bytes([224, 0, 0, 18]), 112, 0)
-    world = healthy(last_vrrp=lambda: (packet, world.now - age))
+    world = healthy()
+    world.parts.refused.last_vrrp = packet, world.now - age
     world.state.survey.runs_vrrp = runs_vrrp
     assert found(world) == expected
 
 
 def test_no_policy_looks_unused_while_the_restrictions_are_switched_off():
     world = healthy(ALLOWING + native("typo", "a.test"))
-    world.state.file_statements = lambda: world.policy.statements
     world.plan.force = replace(world.plan.force, switched_off=True)
     assert found(world) == ["critical not-enforcing"]
 
@@ -410,10 +412,8 @@ def test_the_fix_for_a_flood_names_its_sender_as_closely_as_it_is_known(address,
 )
 def test_a_remark_on_users_is_made_once_and_only_for_those_with_a_policy(restricted, is_warning, expected):
     users = document("Endpoint", "alice", users=[54321]) + document("Endpoint", "bob", users=[54322])
-    units = SimpleNamespace(remarks=lambda _key: [Remark("starts jobs", "stop it", is_warning)])
-    world = healthy(
-        users + "".join(map(native, restricted)), rulebook=SimpleNamespace(errors=list, units=units)
-    )
+    world = healthy(users + "".join(map(native, restricted)))
+    world.rulebook.units.remarks = lambda _key: [Remark("starts jobs", "stop it", is_warning)]
     assert [(each.severity, each.message) for each in findings(world.state)] == expected
 
 
@@ -431,5 +431,5 @@ def test_an_address_that_stays_in_a_merged_range_comes_with_the_command_that_rem
 
 
 def test_a_state_that_is_not_saved_names_dyndns_only_with_a_record():
-    world = healthy(store=lambda: {"problem": "the disk is full"})
+    world = healthy(keeper=SimpleNamespace(status=lambda: {"problem": "the disk is full"}))
     assert only_finding(world).message == "the state is not saved: the disk is full"

@@ -43,7 +43,7 @@ async def run_daemon(disk, start, seconds):
     ahead = start - loop.time()
     world.state.clock, world.state.wall = loop.time, lambda: loop.time() + ahead
     sampled = [Counter({(b"\3ads\4test\0", True): 6})]
-    world.state.take_names = lambda: sampled.pop() if sampled else Counter()
+    world.exchange.take_names = lambda: sampled.pop() if sampled else Counter()
     async with asyncio.TaskGroup() as tasks:
         recording = tasks.create_task(history.Recorder(world.state, disk).run())
         await asyncio.sleep(seconds)

@@ -76,7 +76,7 @@ def test_a_response_counts_like_a_request(world):
 
 
 def test_refused_connections_are_counted_for_each_endpoint_only_if_that_is_wanted(world):
-    world.refused.update(
+    world.parts.refused.counts.update(
         {(CI, "denied"): 3, (WEB, "denied"): 2, (WEB, "audited"): 4, ("forged", "denied"): 1}
     )
     total = {
@@ -120,7 +120,7 @@ def test_alive_are_those_of_which_nobody_could_say_that_they_are_over(world):
 
 
 def test_the_last_reload_and_when_it_was(world):
-    world.reloaded_well = False
+    world.files.succeeded = False
     found = read(world)
     assert found["reload_success",] == 0
     assert found["reload_timestamp_seconds",] == 999.0 + AHEAD
@@ -149,7 +149,7 @@ def test_the_state_of_sets_passes_store_and_files(world):
     world.manager.drift = 5
     world.plan.cut = 6
     world.manager.writer.failing[endpoint_set(("inet", "dnsproxy"), CI, 4, ports=True)] = "set full"
-    world.faults = {"policies": "no"}
+    world.files.faults = {"policies": "no"}
     passes = world.caches.passes
     passes.complete(passes.begin(), world.now)
     world.now += 12
@@ -208,7 +208,7 @@ def test_a_scraper_that_asks_for_openmetrics_gets_it(world):
 
 def test_nothing_is_done_before_somebody_asks(world):
     before = set(threading.enumerate())
-    world.state.faults = lambda: pytest.fail("read although nobody asked")
+    world.state.store = lambda: pytest.fail("read although nobody asked")
     registry_of(world.state)
     assert set(threading.enumerate()) <= before
 

@@ -10,10 +10,10 @@ from helpers.counting import calls_of
 from helpers.router.home import document
 
 from dnsproxy.admin.policy_diff import compare
-from dnsproxy.admin.use_watcher import UseWatcher
 from dnsproxy.config import read as read_settings
 from dnsproxy.explain.diff.comparison import Comparison
 from dnsproxy.explain.diff.sides import EndpointRules
+from dnsproxy.explain.use_watcher import UseWatcher
 from dnsproxy.rules.loading import load
 from dnsproxy.sources.grants import AUDIT
 from dnsproxy.sources.switched_off import Unrestricted

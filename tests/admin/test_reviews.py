@@ -36,7 +36,7 @@ async def test_a_container_and_a_pod_get_a_text_to_copy(endpoint, text, step, is
     settings.policy.directory.mkdir()
     (settings.policy.directory / "all.yaml").write_text(POLICY)
     state, path = World().state, settings.policy.saved / "reviewed.yaml"
-    state.saved_folder = lambda: settings.policy.saved
+    state.files.config = settings
     seen = [Observation((name,), 1) for name in ("a.test.", "b.test.")]
     state.reviews["1"] = learn_rules(settings, endpoint, seen, is_timed=is_timed, review_path=path).review
     result = await reviews.enforce(state, endpoint, "1", {1}, "root", is_confirmed=False)
@@ -59,8 +59,7 @@ class Site(World):
         self.folder, self.file = settings.policy.directory, settings.policy.saved / "reviewed_default_ci.yaml"
         self.folder.mkdir()
         (self.folder / "all.yaml").write_text(documents)
-        self.state.settings, self.state.saved_folder = settings, lambda: settings.policy.saved
-        self.state.cluster_domain = lambda: "cluster.local"
+        self.state.settings = self.files.config = settings
         for name in "a.test", "b.test":
             self.ask(name, peer=("10.1.0.5", 40_000))
 
@@ -144,14 +143,14 @@ async def test_a_review_offers_what_was_asked_for_and_says_what_stays_allowed(tm
 
 async def test_without_a_folder_for_saved_rules_the_review_goes_to_the_policies(tmp_path):
     site = Site(tmp_path)
-    site.state.saved_folder = lambda: None
+    site.configure(saved=None)
     result = await site.enforce_review(await site.open())
     assert result.files == [str(site.folder / site.file.name)]
 
 
 async def test_if_the_daemon_cannot_write_the_text_is_for_root_to_save(tmp_path):
     site, missing = Site(tmp_path), tmp_path / "missing/saved.d"
-    site.state.saved_folder = lambda: missing
+    site.configure(saved=missing)
     result = await site.enforce_review(await site.open())
     assert result.instruction == f"As root, save this text as {missing / site.file.name}."
     assert [file.name for file in site.folder.iterdir()] == ["all.yaml"]

@@ -69,7 +69,7 @@ spec:
 
 
 def test_the_policy_in_numbers(world):
-    world.faults = {"policies": "p.yaml:1:1: no"}
+    world.files.faults = {"policies": "p.yaml:1:1: no"}
     row = plain(policy(world.state))
     numbers = {key: row[key] for key in ("enforcement", "endpoints", "restricted", "selectors", "faults")}
     assert numbers == {

@@ -44,7 +44,7 @@ def test_the_status_says_it_all(world):
 
 
 def test_every_part_that_is_not_ready_is_named(world):
-    world.listening = ()
+    world.parts.served = ()
     world.server.failures = FAILURES
     found = {each.part: each.reason for each in ready(world.state).failing}
     assert found == {
@@ -130,14 +130,14 @@ def test_the_state_speaks_of_no_unused_sets_if_there_are_none():
 
 @pytest.mark.parametrize("kinds", [["settings"], ["policies"], ["settings", "policies"]])
 def test_a_failed_reload_has_the_same_words_everywhere(world, kinds):
-    world.faults |= dict.fromkeys(kinds, "a.yaml:1: x")
+    world.files.faults |= dict.fromkeys(kinds, "a.yaml:1: x")
     for said in str(problems(status(world.state))), service_status(world.state), str(ready(world.state)):
         assert said.count("keeping the previous") == said.count("keeping the previous configuration") == 1
 
 
 def test_everything_that_needs_attention_is_a_sentence(world):
-    world.faults |= {"policies": "a.yaml:1: x", "settings": "a.yaml:1: x"}
-    world.state.broken = lambda: {"warm-up": "KeyError: 'x'"}
+    world.files.faults |= {"policies": "a.yaml:1: x", "settings": "a.yaml:1: x"}
+    world.parts.broken = lambda: {"warm-up": "KeyError: 'x'"}
     spec = endpoint_set(("inet", "dnsproxy"), CI, 4, ports=True)
     world.manager.writer.failing[spec] = "set full"
     assert problems(status(world.state)) == [

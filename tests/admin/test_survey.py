@@ -24,7 +24,7 @@ def saved_copies(monkeypatch):
 
 
 async def survey_of(world):
-    await world.state.refresh_survey()
+    await world.state.surveyor.refresh()
     return world.state.survey
 
 
@@ -57,7 +57,8 @@ async def test_a_missing_policy_folder_is_looked_for_beside_a_container_engine(
     tmp_path, settings, folder, is_lacking
 ):
     world = World()
-    world.state.settings, world.folder = config.read(settings, "dnsproxy.yaml"), tmp_path / folder
+    world.state.settings = config.read(settings, "dnsproxy.yaml")
+    world.configure(directory=tmp_path / folder)
     assert (await survey_of(world)).lacks_folder == is_lacking
 
 

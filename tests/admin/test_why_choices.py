@@ -95,7 +95,7 @@ async def test_an_outdated_name_in_the_comment_of_an_element_does_not_count():
 
 def world_with_hosts_file():
     world = World()
-    world.state.hosts_of = lambda _: HostsTable([(PACKED, [WWW])])
+    world.parts.hosts_of = lambda _: HostsTable([(PACKED, [WWW])])
     return world
 
 

@@ -27,7 +27,6 @@ async def world():
     world = World(POLICY.replace("  resolve:", f"  deny: ['{POD}:25']\n  resolve:"))
     world.enforce(replace(world.force, endpoints=world.endpoints.beside(FURTHER_ENDPOINTS)))
     world.plan.governs = lambda _: True
-    world.state.cluster_domain = lambda: "cluster.local"
     async with world.writing():
         yield world
 
@@ -55,7 +54,7 @@ async def test_an_exemption_holds_only_for_its_clients_and_targets(world, client
 
 
 async def test_a_port_of_this_host_counts_as_the_container_that_it_leads_to(world):
-    world.state.backend = lambda _: web_server(CONTAINER)
+    world.rulebook.backend = lambda _: web_server(CONTAINER)
     assert "ports that its containers publish" in (await why(world.state, f"{OWN}:8080", UNIT)).answer
 
 
@@ -63,8 +62,9 @@ async def test_a_port_of_this_host_counts_as_the_container_that_it_leads_to(worl
     ("other_backend", "expected"), [(None, "back to the pod itself"), (web_server("10.244.0.6"), "is closed")]
 )
 async def test_a_pod_needs_no_rule_for_a_service_whose_only_backend_it_is(world, other_backend, expected):
-    world.state.backend = lambda _: web_server(POD)
-    world.state.pod_network = Mock(
+    world.rulebook.backend = lambda _: web_server(POD)
+    world.rulebook.pod_network = Mock(
+        name_of=lambda _: None,
         other_backend=Mock(return_value=other_backend),
         plugin_refusals=AsyncMock(return_value=[]),
         own_dns_server=lambda _: None,
@@ -73,18 +73,19 @@ async def test_a_pod_needs_no_rule_for_a_service_whose_only_backend_it_is(world,
 
 
 async def test_a_machine_needs_a_rule_even_if_dnat_leads_back_to_it(world):
-    world.state.backend = lambda _: web_server("10.1.0.5")
+    world.rulebook.backend = lambda _: web_server("10.1.0.5")
     assert "is closed" in (await why(world.state, f"{VIRTUAL}:80", CI)).answer
 
 
 async def test_a_denial_holds_also_on_the_way_back_to_a_pod(world):
-    world.state.backend = lambda _: Destination(addresses.from_text(POD), (6, 25))
+    world.rulebook.backend = lambda _: Destination(addresses.from_text(POD), (6, 25))
     assert "is denied" in (await why(world.state, f"{VIRTUAL}:25", "default/pod")).answer
 
 
 async def test_a_backend_other_than_the_pod_itself_is_not_replaced(world):
-    world.state.backend = lambda _: web_server("10.244.0.7")
-    world.state.pod_network = Mock(
+    world.rulebook.backend = lambda _: web_server("10.244.0.7")
+    world.rulebook.pod_network = Mock(
+        name_of=lambda _: None,
         other_backend=Mock(return_value=web_server("10.244.0.6")),
         plugin_refusals=AsyncMock(return_value=[]),
         own_dns_server=lambda _: None,

@@ -30,7 +30,6 @@ def ready(documents=POLICY):
 def with_pod():
     """Return a world whose endpoint `ci` is a pod."""
     world = ready()
-    world.state.cluster_domain = lambda: "cluster.local"
     endpoints = [
         replace(each, source="kubernetes") if each.key == CI else each for each in world.endpoints.endpoints
     ]

@@ -79,7 +79,7 @@ def run(dnsproxy, daemon, policy, tmp_path):
 @pytest.fixture
 def world(policy):
     world = World(f"{ENDPOINT}---\n{LEARNED}")
-    world.folder = policy.parent
+    world.configure(directory=policy.parent)
     return world
 
 
@@ -118,7 +118,7 @@ def test_a_failed_reload_leaves_all_files_as_they_were(add_entry, daemon, world,
         policy.unlink()
         shared = LEARNED.replace("{matchLabels: {app: ci}}", "{}").replace("learned-ci", "shared")
         policy.with_name("shared.yaml").write_text(shared)
-    fault = world.faults["policies"] = "other.yaml:1: is wrong"
+    fault = world.files.faults["policies"] = "other.yaml:1: is wrong"
     before, find = contents(tmp_path), daemon.find
 
     def fail_after_the_change(method, path):
@@ -177,7 +177,7 @@ def test_a_file_stays_in_utf_16(add_entry, policy, mark):
 
 
 def test_a_link_in_the_saved_folder_is_refused(add_entry, world, policy, tmp_path):
-    world.state.saved_folder = lambda: tmp_path / "saved"
+    world.configure(saved=tmp_path / "saved")
     (tmp_path / "other.yaml").write_text(LEARNED.replace("learned-ci", "saved-ci"))
     (tmp_path / "saved/saved_default_ci.yaml").symlink_to("../other.yaml")
     before = contents(tmp_path)

@@ -7,8 +7,8 @@ import pytest
 from helpers.commands.admin_world import CI, World
 from helpers.patience import PATIENCE
 
-from dnsproxy.admin import survey
 from dnsproxy.daemon import service_status
+from dnsproxy.explain.status import survey
 from dnsproxy.explain.status.outsiders import Outsider
 from dnsproxy.proxy.upstream.servers import Routes
 
@@ -71,17 +71,16 @@ async def test_an_alarm_stays_while_the_kernel_does_not_answer(service, monkeypa
 
 async def test_a_missing_default_server_is_shown_beside_working_routes(service):
     await service.skip(5)
-    service.world.state.awaited_server = lambda: "waiting for a DNS server"
-    routes = service.world.routes
-    service.world.state.servers = lambda: Routes([], {b"\x04corp\x00": list(routes)})
+    routes = {b"\x04corp\x00": [service.world.server]}
+    service.world.routes = Routes([], routes, awaited="waiting for a DNS server")
     await service.skip(2)
     assert "waiting for a DNS server" in service.line
 
 
 async def test_the_line_has_only_critical_findings_and_quotes_no_file(service):
     world = service.world
-    world.faults["policies"] = "policy.yaml:3:1: unknown key 'confidential'"
-    world.state.needs_restart = lambda: ["listen"]
+    world.files.faults["policies"] = "policy.yaml:3:1: unknown key 'confidential'"
+    world.files.needs_restart = ["listen"]
     world.manager.problem = "the kernel refuses the sets"
     assert service_status.service_status(world.state) == (
         "STATUS=not enforcing: the kernel refuses the sets; "

@@ -141,7 +141,7 @@ async def test_while_dyndns_is_loaded_queries_and_probes_go_on_and_the_rest_wait
 
     monkeypatch.setattr(app, "make_sync", make_slowly)
     async with running(with_domain) as proxy:
-        has_arrived, may_go_on = hold_calls(monkeypatch, type(proxy.shown), "wait_for_domains")
+        has_arrived, may_go_on = hold_calls(monkeypatch, type(proxy.domains), "wait_for_records")
         may_go_on.set()
         await until(has_begun.is_set)
         request = asyncio.create_task(get(with_domain, "/v1/domains"))
@@ -169,7 +169,7 @@ async def test_the_admin_api_does_not_wait_for_dyndns_that_has_failed(with_domai
     monkeypatch.setattr(States, "load", failing)
     async with running(with_domain) as proxy:
         await until(lambda: failing.called)
-        waiting = asyncio.create_task(proxy.shown.wait_for_domains())
+        waiting = asyncio.create_task(proxy.domains.wait_for_records())
         await asyncio.sleep(0)
         assert waiting.done()
 

@@ -47,7 +47,7 @@ def test_lookups_and_connections_count_but_not_the_warm_up():
 
 
 def test_a_name_that_only_gets_ready_replies_stays_in_use():
-    patch = "from dnsproxy.admin import use_watcher as watcher; watcher.RESOLUTION = watcher.TICK = 0.5"
+    patch = "from dnsproxy.explain import use_watcher as watcher; watcher.RESOLUTION = watcher.TICK = 0.5"
     with make_home() as home:
         home.configure(APP)
         home.start(patch=patch)
@@ -72,7 +72,7 @@ run_module, runpy.run_module = runpy.run_module, lambda *_, **__: None
 sys.argv.insert(1, {str(clock)!r})
 runpy.run_path({str(MOVED_CLOCK)!r}, run_name="__main__")
 runpy.run_module = run_module
-from dnsproxy.admin import use_watcher
+from dnsproxy.explain import use_watcher
 use_watcher.LONGEST_TICK = float("inf")
 """
     with site() as place, place.serve(), clock.open("r+b") as file:

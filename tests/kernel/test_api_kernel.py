@@ -9,8 +9,8 @@ from helpers.router.embedded_router import API, TENANT, WWW, policy_text
 from helpers.router.home import document, native
 
 from dnsproxy import DnsproxyError, Endpoint, Policies, serve
-from dnsproxy.admin import state
 from dnsproxy.explain.own_rules import questions
+from dnsproxy.explain.status import survey
 from dnsproxy.nftables import messages
 
 pytestmark = pytest.mark.kernel
@@ -83,7 +83,7 @@ def test_a_proxy_that_governs_nobody_starts_and_says_so(router):
 
 
 def test_a_restricted_device_outside_the_firewall_is_not_enforcing(router, monkeypatch):
-    monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_PERIOD", 0.05)
+    monkeypatch.setattr("dnsproxy.explain.status.survey._OUTSIDERS_PERIOD", 0.05)
 
     async def scenario(proxy):
         assert router.reaches(API), "the interface of the job is not listed"
@@ -103,8 +103,8 @@ def test_a_restricted_device_outside_the_firewall_is_not_enforcing(router, monke
 @pytest.fixture
 def open_host(router, monkeypatch):
     """The policy of a host whose own rules use its set, and refuse nothing."""
-    monkeypatch.setattr("dnsproxy.admin.state._OUTSIDERS_PERIOD", 0.05)
-    monkeypatch.setattr("dnsproxy.admin.state._RULES_SHARE", 1.0)
+    monkeypatch.setattr("dnsproxy.explain.status.survey._OUTSIDERS_PERIOD", 0.05)
+    monkeypatch.setattr("dnsproxy.explain.status.survey._RULES_SHARE", 1.0)
     host = {"matchLabels": {"reserved:host": ""}}
     policy = document(
         "EgressPolicy", "host", endpointSelector=host, set="4#inet#mine#web", allow=["www.test"]
@@ -134,7 +134,7 @@ def test_a_host_that_its_own_rules_leave_open_is_not_enforcing(router, open_host
 def test_an_idle_proxy_does_not_keep_reading_the_users_rules(router, open_host, monkeypatch):
     async def scenario(proxy):
         await proxy.set_policies(open_host)
-        rounds = spy_on(monkeypatch, state, "find_outsiders")
+        rounds = spy_on(monkeypatch, survey, "find_outsiders")
         readings = spy_on(monkeypatch, questions, "about_everything")
         await until(lambda: rounds.await_count > 10)
         assert readings.await_count <= 2  # One may follow a late write to a set, and one is for the routes.
@@ -148,19 +148,19 @@ def test_a_failed_survey_does_not_hide_open_rules_for_long(router, open_host, mo
         shown = proxy._daemon.shown
         with monkeypatch.context() as patch:
             patch.setattr(questions, "about_everything", AsyncMock(side_effect=OSError))
-            await shown.refresh_survey()
-        await shown.refresh_enforcement()
+            await shown.surveyor.refresh()
+        await shown.surveyor.refresh_enforcement()
         assert not proxy.enforcing
 
     run(router, scenario)
 
 
 def test_costly_rules_do_not_delay_the_search_for_outside_devices(router, open_host, monkeypatch):
-    monkeypatch.setattr("dnsproxy.admin.state._RULES_SHARE", 1e-12)
+    monkeypatch.setattr("dnsproxy.explain.status.survey._RULES_SHARE", 1e-12)
 
     async def scenario(proxy):
         await proxy.set_policies(open_host)
-        rounds = spy_on(monkeypatch, state, "find_outsiders")
+        rounds = spy_on(monkeypatch, survey, "find_outsiders")
         await until(lambda: rounds.await_count > 3)
 
     run(router, scenario)

@@ -62,8 +62,8 @@ class World(admin_world.World):
         self.server.udp = [line.channel]
         self.sets.kernel[USER_SET] = {}
 
-    def make_exchange(self, servers, holds):
-        return super().make_exchange(servers, holds, answers=Answers(100), hold=60)
+    def make_exchange(self, servers, holds, **settings):
+        return super().make_exchange(servers, holds, answers=Answers(100), hold=60, **settings)
 
     @property
     def source(self):

@@ -65,11 +65,11 @@ def enforcement(daemon: Daemon, *, endpoint_gaps: bool = True, outsiders: bool =
     firewall = _of_firewall(daemon, endpoint_gaps=endpoint_gaps)
     if not (endpoint_gaps and outsiders):
         return firewall
-    if daemon.outsiders and firewall.mode in SOUND:
-        who = counted(len(daemon.outsiders), "restricted endpoint is", "restricted endpoints are")
+    if daemon.survey.outsiders and firewall.mode in SOUND:
+        who = counted(len(daemon.survey.outsiders), "restricted endpoint is", "restricted endpoints are")
         return Enforcement(Mode.NOT_ENFORCING, f"{who} outside the firewall")
     # The other modes stay, because they do not claim that every forbidden packet is refused.
-    if firewall.mode is Mode.ENFORCING and (keys := daemon.left_open):
+    if firewall.mode is Mode.ENFORCING and (keys := daemon.survey.left_open):
         who = keys[0] if len(keys) == 1 else f"{len(keys)} endpoints"
         return Enforcement(Mode.NOT_ENFORCING, f"your firewall rules do not restrict {who}")
     return firewall
@@ -105,7 +105,7 @@ def endpoint_mode(daemon: Daemon, firewall: FirewallSection, endpoint: Endpoint)
         return "audited"
     if not (selection.restricted or selection.refuses_names or selection.connections.denied):
         return "free"
-    if endpoint.key in daemon.outsiders or not is_filtered(firewall, endpoint):
+    if endpoint.key in daemon.survey.outsiders or not is_filtered(firewall, endpoint):
         return "unfiltered"
     return "enforced"
 

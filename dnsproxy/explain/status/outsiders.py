@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.explain.status.findings import ROUTE_THEM
+from dnsproxy.explain.status.findings import ROUTE_THEM, Finding
 from dnsproxy.explain.status.unrouted import ONLY_NAMES, find_unrouted
 from dnsproxy.explain.why.judge import ANY_PUBLIC
 from dnsproxy.explain.why.surroundings import forwarding_off
@@ -37,22 +37,15 @@ class Outsider(NamedTuple):
     address: bytes
     interface: str  # This and the address are empty if this host is not its router.
 
-    @property
-    def problem(self) -> str:
-        """What is wrong, as a sentence."""
-        if not self.interface:
-            return f"{self.endpoint} is outside the firewall: {ONLY_NAMES}"
-        return (
-            f"{self.endpoint} is outside the firewall: {to_text(self.address)} is behind the interface "
-            f"{self.interface}, which `firewall.inside` lacks"
-        )
-
-    @property
-    def fix(self) -> str:
-        """What to do about it."""
-        if not self.interface:
-            return ROUTE_THEM
-        return f"add {self.interface} to `firewall.inside`, and restart dnsproxy"
+    def finding(self) -> Finding:
+        """Return what is wrong, and what to do about it."""
+        reason, fix = ONLY_NAMES, ROUTE_THEM
+        if self.interface:
+            address = to_text(self.address)
+            reason = f"{address} is behind the interface {self.interface}, which `firewall.inside` lacks"
+            fix = f"add {self.interface} to `firewall.inside`, and restart dnsproxy"
+        message = f"{self.endpoint} is outside the firewall: {reason}"
+        return Finding("outside-firewall", "critical", self.endpoint, message, fix)
 
 
 async def find_outsiders(daemon: Daemon) -> dict[str, Outsider]:

@@ -20,7 +20,7 @@ NOT_ASKED: Final = "an earlier answer, because the settings and policies no long
 def usual_destination(state: Daemon, endpoint: Endpoint) -> tuple[bytes, Destination]:
     """Return the server that an endpoint asks, or b"" if none is known, and what becomes of those queries."""
     # A pod's spec is better evidence than its queries, which may pass the proxy by.
-    asked = state.pod_network.own_dns_server(endpoint) if state.pod_network else None
+    asked = state.rulebook.pod_network.own_dns_server(endpoint) if state.rulebook.pod_network else None
     if asked is None:
         found = state.exchange.clients.usual_destination(endpoint)
         return found.server, found

@@ -156,7 +156,7 @@ class Case:
         # A container sends no query for a name in its /etc/hosts, so the question is about the address.
         if address := self._endpoint.fixed_names.get(target.name):
             target = target._replace(name=b"", address=address)
-        self._hosts = state.hosts_of(place.key)
+        self._hosts = state.parts.hosts_of(place.key)
         # A name in the hosts file of this host needs a rule for its address, unless the daemon opens it.
         opens_by_name = target.name in self._hosts.within_limit
         needs_address_rule = target.name in self._hosts.addresses and not opens_by_name
@@ -208,7 +208,7 @@ class Case:
         # A grant opens no address inside the cluster.
         if isinstance(finding, MissingRule) and not self._is_service(finding.proposal.subject):
             grant = finding.proposal.as_grant(endpoint.key, is_pod=endpoint.is_pod)
-        errors = [str(error) for error in state.source_errors() if error.file == endpoint.key]
+        errors = [str(error) for error in state.rulebook.errors() if error.file == endpoint.key]
         if errors and isinstance(finding, MissingRule) and facts.home is Home.LABEL:
             # The label may have the entry already, and allows nothing while it has an error.
             advice = "# first fix the error in its labels, shown below, and recreate the container"
@@ -482,7 +482,7 @@ class Case:
         """Return the name and the port of the Service that leads a pod to an address without a name."""
         if self._name or not self._found.address or self._endpoint.source != "kubernetes":
             return None
-        found = self._state.name_of(Destination(self._found.address, self._found.port))
+        found = self._state.rulebook.name_of(Destination(self._found.address, self._found.port))
         if found is None:
             return None
         name, front = found
@@ -619,7 +619,7 @@ class Case:
             decided,
             free=decided.free or ("" if unloaded else free),  # A closed endpoint reaches nothing.
             trouble=trouble,
-            outside=Obstacle(outsider.problem, outsider.fix) if outsider else None,
+            outside=outsider.finding() if outsider else None,
             shares_uplink=not is_for_this_host and self._shares_uplink(),
             sets_only=not plan.governs(endpoint),
             named_sets_only=await self._has_named_sets_only(),
@@ -662,10 +662,10 @@ class Case:
     async def _flow_to(self, original: Destination, table: EndpointTable) -> Flow:
         """Return a connection of the endpoint, with the place where DNAT or a Service sends it."""
         state = self._state
-        translated = await state.surroundings.translation(original) or state.backend(original)
-        if self._is_own_address(translated) and state.pod_network is not None:
+        translated = await state.surroundings.translation(original) or state.rulebook.backend(original)
+        if self._is_own_address(translated) and state.rulebook.pod_network is not None:
             # The next connection may get another backend, and that one needs a rule.
-            translated = state.pod_network.other_backend(original, self._endpoint) or translated
+            translated = state.rulebook.pod_network.other_backend(original, self._endpoint) or translated
         final = translated or original
         is_local = table.find(final.address) is table.host
         return Flow(original, translated, local=is_local, hairpin=self._is_own_address(final))
@@ -708,7 +708,7 @@ class Case:
         winner = server_names.winner_without_check(connections, flow, grants_of, own)
         return replace(
             decision_facts(decision, own, self._found.port),
-            cannot_check=self._state.broken().get(CHECKS, ""),
+            cannot_check=self._state.parts.broken().get(CHECKS, ""),
             wrong_name=with_any_name.checked and not decision.allowed,
             unchecked_by=judge.rule_place(winner) if winner else "",
         )
@@ -748,9 +748,9 @@ class Case:
             asks=queries_arrive,
             scope=Scope(sender, targets),
         )
-        if endpoint.is_pod and state.pod_network is not None:
+        if endpoint.is_pod and state.rulebook.pod_network is not None:
             return await network_policies.beside(
-                found, state.pod_network, endpoint, flow, of_name, by_name=bool(self._target.name)
+                found, state.rulebook.pod_network, endpoint, flow, of_name, by_name=bool(self._target.name)
             )
         return found
 

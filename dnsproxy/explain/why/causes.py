@@ -275,7 +275,7 @@ def _not_in_force(facts: Facts) -> Finding | None:
 def _outside_firewall(facts: Facts) -> Finding | None:
     if facts.outside is None:
         return None
-    return Finding(facts.outside.problem, facts.outside.fix)
+    return Finding(facts.outside.message, facts.outside.fix)
 
 
 def _rules_not_loaded(facts: Facts) -> Finding | None:

@@ -135,7 +135,7 @@ def element(found: Element) -> Evidence:
 
 def outages(state: Daemon, servers: Sequence[Server]) -> Iterator[Evidence]:
     """List the files with errors, which may have the missing rule, and the `servers` that are down."""
-    for fault in dict.fromkeys(state.faults().values()):
+    for fault in dict.fromkeys(state.files.faults.values()):
         yield Evidence("error", f"not applied: {fault}")
     for server in servers:
         if server.is_down:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from dnsproxy.cache.stages import Reason
     from dnsproxy.explain.entries.server_names import ChecksByPort
+    from dnsproxy.explain.status.findings import Finding
     from dnsproxy.explain.why.surroundings import Obstacle
     from dnsproxy.rules.compiled import Decision, Port
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -120,7 +121,7 @@ class FirewallFacts:
     free: str = ""  # why nothing is refused to this client
     link: str = ""  # the interface that has client and address on its link
     trouble: str = ""  # why sets or firewall are not in force
-    outside: Obstacle | None = None  # why the packets of the client do not pass the firewall
+    outside: Finding | None = None  # why the packets of the client do not pass the firewall
     shares_uplink: bool = False  # the client may have a way out that does not pass this host
     sets_only: bool = False  # the user's rules decide about packets, so we can only speak of the sets
     named_sets_only: bool = False  # these rules use the sets that policies name, and not the sets `ep.*`

@@ -35,7 +35,7 @@ def test_a_restricted_router_is_sent_to_why(source, group, target):
 @pytest.mark.parametrize("source", ["10.9.0.2", "fd09::2"])
 def test_the_fix_for_an_unknown_router_writes_its_endpoint(tmp_path, source):
     world = World()
-    world.folder = tmp_path
+    world.configure(directory=tmp_path)
     subprocess.run(["sh", "-ec", f"dnsproxy() {{ :; }}; {finding(world, source).fix}"], check=True)
     (file,) = tmp_path.iterdir()
     endpoints, _ = load([(file.name, file.read_text())])

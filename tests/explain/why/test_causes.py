@@ -26,7 +26,7 @@ CASES = {
         "the firewall is not active: there is no interface br0",
     ),
     "_outside_firewall": (
-        {**OPEN, "outside": Outsider("default/ci", address("10.2.0.7"), "vlan2")},
+        {**OPEN, "outside": Outsider("default/ci", address("10.2.0.7"), "vlan2").finding()},
         "default/ci is outside the firewall: 10.2.0.7 is behind the interface vlan2",
     ),
     "_rules_not_loaded": (

@@ -6,19 +6,27 @@ import asyncio
 import json
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 
 from dnsproxy.admin.state import Row, State
+from dnsproxy.config import Config
+from dnsproxy.daemon.hosts import HostsNames
 from dnsproxy.dyndns import documents, plan
+from dnsproxy.dyndns.documents import Documents
+from dnsproxy.dyndns.service import Domains
 from dnsproxy.dyndns.status import Event, RecordView, status
 from dnsproxy.errors import RightsError
 from dnsproxy.namemanager.manager import NameManager
 from dnsproxy.namemanager.tracker import Tracker
+from dnsproxy.observe.losses import Arrivals
 from dnsproxy.observe.querylog import Fan, Ring
+from dnsproxy.observe.refused import RefusedConnections
+from dnsproxy.observe.sampling import SampledExchange
 from dnsproxy.proxy.upstream.servers import Server
-from dnsproxy.sources.api import AddedEndpoints
-from dnsproxy.sources.grants import TimedGrants
+from dnsproxy.sources.files import Loaded
+from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.util.histogram import Histogram
 from dnsproxy.wire import addresses, names
 from helpers.engine.core import Core, Sent
@@ -100,94 +108,114 @@ class Records:
     resume = force
 
 
+class Files:
+    """The settings and the policies, without any file behind them. A reload only counts itself."""
+
+    def __init__(self, config, loaded):
+        self.config, self.loaded = config, loaded
+        self.faults, self.problems, self.needs_restart = {}, [], []
+        self.succeeded, self.ended_at = True, 999.0
+        self.reloads = 0
+
+    async def now(self, **_):
+        self.reloads += 1
+        return sorted(self.faults.values())
+
+
+class RulebookWithoutNeighbours(Rulebook):
+    def _follow_neighbours(self):
+        """Leave the kernel's table alone, which belongs to the machine that runs the tests."""
+
+
 class World(Core):
-    """The state, what is behind it, and a clock that stands still."""
+    """The state, the parts behind it, and a clock that stands still."""
 
     def __init__(self, documents: str = POLICY, now: float = 1000.0) -> None:
         bounds = {"minimum_ttl": 60, "names_per_endpoint": 1_000_000, "zombies_per_endpoint": 1000}
         super().__init__(documents, now=now, **bounds)
-        self.faults: dict[str, str] = {}
-        self.listening: tuple[str, ...] = ("127.0.0.1:53",)
-        self.reloads = 0
-        self.reloaded_well = True
         self.unreadable = ""
         self.unreachable = ""
         self.links: dict[str, str] = {}
         self.tried: list[tuple[str, int]] = []
-        self.folder = Path("/proc/nowhere")  # not even root can make it
-        self.declared = self.endpoints
-        self.added = AddedEndpoints(self.add, self.remember)
-        self.grants = TimedGrants(
-            self.grant,
-            self.remember,
-            endpoints=lambda: len(self.endpoints.endpoints),
-            boot="1",
-            clock=self.clock,
-            wall=lambda: self.now + AHEAD,
-        )
+        self.out = Sent()
+
+        self.files = Files(Config(), Loaded(self.endpoints, self.policy, Documents(), notes=()))
+        self.configure(directory=Path("/proc/nowhere"))  # Not even root can make it.
+        self.rulebook = RulebookWithoutNeighbours(self.files.config.policy, self.files.loaded, local=())
+        self.rulebook.force = self.force
+        self.rulebook.connect(self)
+        self.grants = self.rulebook.grants
+        self.grants._clock, self.grants._wall = self.clock, self.wall
+
         self.sets = FakeSets()
         self.manager = NameManager(self.plan, self.sets, self.collector, clock=self.clock)
         self.server = Server("192.0.2.53")
         self.following = [self.manager]  # the plan follows it
-        self.exchange = self.make_exchange([self.server], self.manager)
+        self.exchange = self.make_exchange([self.server], self.manager, kind=SampledExchange)
         self.tracker = Tracker(self.read, self.caches, lambda: self.endpoints, clock=self.clock)
-        self.fan = Fan(self.exchange.set_events)
-        self.out = Sent()
-        self.domains = Records()
-        self.refused = Counter()
-        self.state = State(
+        self.parts = self._make_parts()
+
+        self.state = state = State(self.parts)
+        state.clock, state.wall, state.started_at = self.clock, self.wall, now
+        # Nothing may depend on the kernel and the network of the machine that runs the tests.
+        state.surroundings.has_kernel = False
+        state.reach, state.neighbours = self.reach, dict
+        state.link = lambda address: self.links.get(addresses.to_text(address), "")
+
+    def _make_parts(self):
+        domains = Domains(Records)
+        domains.sync = Records()
+        return SimpleNamespace(
             plan=self.plan,
             manager=self.manager,
             exchange=self.exchange,
             collector=self.collector,
-            sets=self.sets,
-            events=self.fan,
-            refused=self.refused,
-            endpoints=lambda: self.endpoints,
-            servers=lambda: self.routes,
-            listening=lambda: self.listening,
-            faults=lambda: self.faults,
-            broken=dict,
-            reach=self.reach,
-            link=lambda address: self.links.get(addresses.to_text(address), ""),
-            reload=self.reload,
-            reloaded=lambda: (self.reloaded_well, 999.0),
-            add=lambda document, seconds: self.added.add(document, seconds, self.declared),
-            remove=self.added.remove,
-            folder=lambda: self.folder,
-            drafting=asyncio.Lock(),
-            grants=self.grants,
             tracker=self.tracker,
-            store=lambda: {"age": 2.5, "batches": 3, "problem": None},
-            domains=lambda: self.domains,
-            clock=self.clock,
-            wall=lambda: self.now + AHEAD,
+            events=Fan(self.exchange.set_events),
+            refused=RefusedConnections(self.plan, self.exchange.seen),
+            arrivals=Arrivals(),
+            rules=self.rulebook,
+            keeper=SimpleNamespace(status=lambda: {"age": 2.5, "batches": 3, "problem": None}),
+            domains=domains,
+            served=["127.0.0.1:53"],
+            reloader=self.files,
+            user_rules=SimpleNamespace(is_watching=False, problem=""),
+            upstream_warnings=list,
+            follow_warnings=list,
+            query_log_warning=str,
+            servers=lambda: self.routes,
+            hosts_of=HostsNames(self.plan, self.manager).table_of,
+            broken=dict,
         )
+
+    def wall(self) -> float:
+        return self.now + AHEAD
+
+    def configure(self, **policy_settings) -> None:
+        """Change settings of the section `policy`, as a reload does."""
+        section = self.files.config.policy.model_copy(update=policy_settings)
+        self.files.config = self.files.config.model_copy(update={"policy": section})
+
+    def enforce(self, force) -> None:
+        """Put rules in force as if the files had them. No source has to be able to make them."""
+        self.files.loaded = self.files.loaded._replace(endpoints=force.endpoints, policy=force.policy)
+        self.rulebook._apply(force)
+
+    def apply(self, force) -> None:
+        """Follow the rulebook."""
+        super().enforce(force)
+
+    async def applied(self, *, elements: bool) -> None:
+        """Wait for nothing, because the manager runs only within `writing`."""
 
     async def reach(self, address: str, port: int) -> str:
         self.tried.append((address, port))
         return self.unreachable
 
-    async def reload(self) -> list[str]:
-        self.reloads += 1
-        return sorted(self.faults.values())
-
     async def read(self, owner) -> Reading:
         if self.unreadable:
             raise RightsError(self.unreadable)
         return Reading()
-
-    async def remember(self, key, value):
-        pass
-
-    async def add(self) -> None:
-        """Put the endpoints in force that were added."""
-        self.enforce(replace(self.force, endpoints=self.added.beside(self.declared)))
-
-    async def grant(self) -> None:
-        """Put the grants in force."""
-        self.policy.grant(self.grants.for_policy())
-        self.enforce(replace(self.force))
 
     def learn(self, key: str, name: str, *found: str, ttl: int = 300) -> None:
         """Let an endpoint have an answer."""

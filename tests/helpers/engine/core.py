@@ -74,12 +74,12 @@ class Core:
         """Reload."""
         self.enforce(self.rules(documents))
 
-    def make_exchange(self, servers, holds, **settings):
+    def make_exchange(self, servers, holds, kind=Exchange, **settings):
         """Return an exchange that asks these servers, and hands over to `holds` the answers that wait."""
         self.routes = Routes(servers, {})
         flights = {key: settings.pop(key) for key in FLIGHTS if key in settings}
         self.flights = Flights(self.routes, **flights)
-        made = Exchange(force=self.force, flights=self.flights, plan=self.plan, holds=holds, **settings)
+        made = kind(force=self.force, flights=self.flights, plan=self.plan, holds=holds, **settings)
         self.following.append(made)
         return made
 

@@ -23,7 +23,6 @@ async def world():
     world = World(POLICY.replace("git.example.net", SERVICE))
     object.__setattr__(world.endpoints.named(CI), "source", "kubernetes")
     world.plan.governs = lambda endpoint: endpoint.key == CI
-    world.state.cluster_domain = lambda: "cluster.local"
     async with world.writing():
         yield world
 
@@ -55,7 +54,7 @@ async def test_a_short_name_means_what_it_means_in_a_policy(world, typed, meant)
 )
 async def test_the_advice_for_an_address_is_the_service_that_leads_there(world, target, name, entry):
     front = Destination(addresses.from_text("10.96.0.7"), (6, 8080))
-    world.state.name_of = lambda _: (names.from_text(name), front)
+    world.rulebook.name_of = lambda _: (names.from_text(name), front)
     assert (await why(world.state, target, CI)).advice.startswith(f'- "{entry}"')
 
 
@@ -86,7 +85,7 @@ async def test_the_advice_is_never_to_move_a_policy_that_restricts_somebody():
 )
 async def test_no_service_is_proposed_for_a_known_name_or_to_a_machine(world, client, known_name, subject):
     front = Destination(addresses.from_text("10.96.0.7"), (6, 8080))
-    world.state.name_of = lambda _: (names.from_text(SERVICE), front)
+    world.rulebook.name_of = lambda _: (names.from_text(SERVICE), front)
     if known_name:
         world.learn(client, known_name, "93.184.216.34")
     assert subject in (await why(world.state, "93.184.216.34:80", client)).advice
@@ -107,7 +106,7 @@ async def test_a_backend_on_a_node_is_named_as_the_cause(
     world.enforce(cluster_world.World("allow: [db, a.test]", "EgressPolicy").force)
     world.plan.governs = lambda endpoint: endpoint.is_pod
     node = Destination(addresses.from_text("192.168.0.1"), (6, 80))
-    world.state.backend = lambda _: node if is_translated else None
+    world.rulebook.backend = lambda _: node if is_translated else None
     reply = Reply("NOERROR", (addresses.from_text(address),))
     monkeypatch.setattr(probe.Client, "ask", AsyncMock(return_value=reply))
     found = await why(world.state, f"{name}:80", cluster_world.CLIENT.key)
@@ -129,7 +128,7 @@ async def test_the_spec_of_a_pod_tells_its_server(world, monkeypatch, dns_policy
     force = cluster_world.World(f"mode: {mode}, allow: [db]", "EgressPolicy").force
     world.enforce(replace(force, dns_servers=frozenset([addresses.from_text("10.96.0.10")])))
     server = objects.dns_server({"spec": {"dnsPolicy": dns_policy, "dnsConfig": {"nameservers": [listed]}}})
-    world.state.pod_network = Mock(
+    world.rulebook.pod_network = Mock(
         own_dns_server=lambda _: server, plugin_refusals=AsyncMock(return_value=[])
     )
     monkeypatch.setattr(

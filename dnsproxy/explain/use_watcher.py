@@ -8,10 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
-from dnsproxy.explain.daemon import Daemon
 from dnsproxy.explain.status.enforcement import Mode, enforcement, is_filtered
 from dnsproxy.explain.unused import why_unobserved
 from dnsproxy.linux import memory
@@ -22,10 +21,11 @@ from dnsproxy.rules.allowing import allowing_lists, entry_key, name_entries, pol
 from dnsproxy.rules.listed import Listed, irregular_rows
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
+    from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.explain.status.survey import Surveyor
     from dnsproxy.namemanager.plan import Place
-    from dnsproxy.namemanager.tracker import Tracker
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.snapshot import InForce
     from dnsproxy.rules.statements import Statement
@@ -35,16 +35,6 @@ TICK: Final = 5.0  # seconds between two updates
 LONGEST_TICK: Final = 60.0  # After a longer pause, the process was stopped and has watched nothing.
 LOOK_PERIOD: Final = 60.0  # seconds between two looks for the user's rules, and for connections under them
 STEP: Final = 200  # endpoints, entries or names in one turn of the loop
-
-
-class TrackingDaemon(Daemon, Protocol):
-    """The running proxy, with its scans of connections and its date in seconds since 1970."""
-
-    tracker: Tracker
-    wall: Callable[[], float]
-
-    async def find_restricted_by_user(self) -> set[str]:
-        """Return the keys of the endpoints that the user's rules restrict now."""
 
 
 @dataclass(slots=True)
@@ -73,12 +63,13 @@ class WatchedPolicy:
 class UseWatcher:
     """Follows the policies in force, runs their stopwatches, and records the use of their entries."""
 
-    def __init__(self, state: TrackingDaemon) -> None:
+    def __init__(self, state: Daemon, surveyor: Surveyor) -> None:
         self.record = UseRecord()
         self.policies: dict[str, WatchedPolicy] = {}
         self.lists: dict[str, ListAges] = {}  # by path
         self.restricted_by_user: set[str] = set()  # the endpoints that the user's rules last restricted
         self._state = state
+        self._surveyor = surveyor
         self._followed: InForce | None = None
         self._updated_at: float | None = None
         self._look_due_at = 0.0
@@ -135,7 +126,7 @@ class UseWatcher:
     async def follow_own_rules(self) -> None:
         """Bring `restricted_by_user` up to date, if the use of some policy depends on it."""
         is_needed = any(policy.unfiltered and not policy.unobserved for policy in self.policies.values())
-        self.restricted_by_user = await self._state.find_restricted_by_user() if is_needed else set()
+        self.restricted_by_user = await self._surveyor.find_restricted_by_user() if is_needed else set()
 
     def why_unknown(self, policy: WatchedPolicy) -> str | None:
         """Return why the use of a policy's entries cannot be told at present."""

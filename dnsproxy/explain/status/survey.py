@@ -7,16 +7,15 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass, field
-from math import inf
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DnsproxyError
+from dnsproxy.explain.daemon import Survey
 from dnsproxy.explain.own_rules import questions
-from dnsproxy.explain.own_rules.report import Report
 from dnsproxy.explain.status import failover
 from dnsproxy.explain.status.enforcement import Mode, enforcement
-from dnsproxy.explain.status.outsiders import Outsider, find_outsiders
+from dnsproxy.explain.status.outsiders import find_outsiders
 from dnsproxy.explain.status.unrouted import find_unrouted
 from dnsproxy.explain.why import surroundings
 from dnsproxy.rules.grants import has_user_set
@@ -24,33 +23,72 @@ from dnsproxy.rules.own_sets import clients_fill_user_sets
 
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
+    from dnsproxy.explain.status.findings import Finding
     from dnsproxy.explain.why.surroundings import Obstacle
     from dnsproxy.namemanager.elements import SetSpec
 
 _OBSTACLES_PERIOD: Final = 5.0  # seconds; the dashboard asks more often, and other firewalls can be large
+_OUTSIDERS_PERIOD: Final = 5.0  # seconds
+_RULES_SHARE: Final = 0.02  # of the time; a large ruleset that keeps changing is read less often
+_RULES_MAX_AGE: Final = 300.0  # seconds; a new route can change what the same rules do
 
 
-@dataclass
-class Survey:
-    """What was read last."""
+class Surveyor:
+    """Renews `Daemon.survey`, as a whole or in the parts that a reader needs."""
 
-    taken_at: float = field(default=-inf, compare=False)
-    rules: int | None = None  # the rules of others that use the sets, if the daemon keeps none itself
-    unused_sets: list[tuple[str, ...]] = field(default_factory=list)  # although rules use other sets
-    own_rules: Report = field(default_factory=Report)  # what the user's rules do with the other endpoints
-    bypass: str = ""  # how resolv.conf leads around the proxy
-    outsiders: dict[str, Outsider] = field(default_factory=dict)  # by the keys of their endpoints
-    unrouted: set[str] = field(default_factory=set)  # the devices that `firewall.inside` would not restrict
-    lacks_folder: bool = False  # Beside a container engine, a missing policy folder is no error.
-    obstacles: list[Obstacle] = field(default_factory=list)  # to the connections of all clients
-    saved_copies: list[Obstacle] = field(default_factory=list)  # of our tables, in the user's files
-    runs_vrrp: bool = False  # Otherwise a refused VRRP packet is no loss, whoever has sent it.
-    obstacles_at: float = field(default=-inf, compare=False)
-    # While these stay the same, `State.refresh_enforcement` keeps `own_rules`. A new survey has none.
-    judged_inputs: object = field(default=None, compare=False)
+    def __init__(self, state: Daemon) -> None:
+        self._state = state
+        self._refreshing = asyncio.Lock()
+        self._rules_due_at = 0.0
+
+    async def refresh(self, max_age: float = 0.0) -> None:
+        """Replace the survey, unless it is younger than `max_age` seconds."""
+        state = self._state
+        if state.clock() - state.survey.taken_at >= max_age:
+            state.survey = await _take_survey(state, state.survey)
+
+    async def refresh_enforcement(self, *, with_rules: bool = True) -> None:
+        """Renew only the parts that decide whether the proxy is enforcing."""
+        state = self._state
+        if state.manager.governor.firewall is None:  # Then it never is.
+            return
+        async with self._refreshing:  # A result for former endpoints must not replace a newer one.
+            with suppress(DnsproxyError, OSError):  # While the kernel does not answer, the last result stays.
+                found = await _report_outsiders(state)
+                state.survey = replace(state.survey, outsiders=found)
+                if with_rules:
+                    await self._refresh_own_rules()
+
+    async def watch_enforcement(self) -> None:
+        """Keep these parts true for readers that cannot wait. A device comes and goes without any sign."""
+        while True:
+            await asyncio.sleep(_OUTSIDERS_PERIOD)
+            await self.refresh_enforcement(with_rules=self._state.clock() >= self._rules_due_at)
+
+    async def find_restricted_by_user(self) -> set[str]:
+        """Return the keys of the endpoints that the user's rules restrict. A large ruleset is read rarely."""
+        state = self._state
+        if state.surroundings.has_kernel and state.clock() >= self._rules_due_at:
+            async with self._refreshing:
+                with suppress(DnsproxyError, OSError):  # The last result stays.
+                    await self._refresh_own_rules()
+        return {key for key, judgement in state.survey.own_rules.endpoints.items() if judgement.restricts}
+
+    async def _refresh_own_rules(self) -> None:
+        """Judge the user's rules again, unless neither they nor the policies have changed lately."""
+        from dnsproxy.nftables.connection import current_generation  # noqa: PLC0415 - it loads pyroute2
+
+        state = self._state
+        inputs = current_generation(), state.plan.force, state.clock() // _RULES_MAX_AGE
+        if inputs == state.survey.judged_inputs:
+            return
+        began = state.clock()
+        report = await questions.about_everything(state)
+        state.survey = replace(state.survey, own_rules=report, judged_inputs=inputs)
+        self._rules_due_at = began + (state.clock() - began) / _RULES_SHARE
 
 
-async def take_survey(state: Daemon, former: Survey) -> Survey:
+async def _take_survey(state: Daemon, former: Survey) -> Survey:
     """Read all evidence now."""
     survey = Survey(state.clock(), outsiders=former.outsiders, obstacles_at=former.obstacles_at)
     with suppress(DnsproxyError, OSError):  # The state is shown also while the kernel does not answer.
@@ -62,7 +100,7 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
         survey.bypass = await questions.about_resolver(state)
         survey.lacks_folder = state.settings.docker is not None and not state.folder().exists()
         survey.runs_vrrp = failover.runs_vrrp()
-        survey.outsiders = await find_outsiders(state)
+        survey.outsiders = await _report_outsiders(state)
         if not state.settings.firewall.inside:
             survey.unrouted = await find_unrouted(state)
         is_due = survey.taken_at - former.obstacles_at > _OBSTACLES_PERIOD
@@ -71,6 +109,10 @@ async def take_survey(state: Daemon, former: Survey) -> Survey:
             survey.saved_copies = await asyncio.to_thread(lambda: list(copies))
             survey.obstacles, survey.obstacles_at = await _find_obstacles(state), survey.taken_at
     return survey
+
+
+async def _report_outsiders(state: Daemon) -> dict[str, Finding]:
+    return {key: outsider.finding() for key, outsider in (await find_outsiders(state)).items()}
 
 
 async def _find_unused_sets(state: Daemon) -> list[tuple[str, ...]]:
