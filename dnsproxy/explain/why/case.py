@@ -7,7 +7,7 @@ A `Case` works in this order:
 1. The constructor settles which name and which address the question is about.
 2. `_look_up` fills in what the question leaves open. The later steps read its result, and set no attribute.
 3. `_facts` asks the policy, DNS, the firewall and the history. It also returns the `_Path` of the packets.
-4. `causes.explain` chooses the finding, and `_evidence` lists what is known besides.
+4. `causes.explain` chooses the explanation, and `_evidence` lists what is known besides.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from dnsproxy.explain.status.unrouted import ONLY_NAMES
 from dnsproxy.explain.why import describing, detours, guest_dns, judge, missed_sets, network_policies
 from dnsproxy.explain.why.asking import ask_as, usual_destination
 from dnsproxy.explain.why.causes import (
-    Finding,
+    Explained,
+    Explanation,
     MissingRule,
     Target,
     explain,
@@ -111,15 +112,15 @@ def addresses_of(place: Place, name: bytes) -> tuple[bytes, ...]:
     return (*place.cache.addresses(name), *place.zombies.addresses(name))
 
 
-def caveat_of(state: Daemon, endpoint: Endpoint) -> Finding | None:
+def caveat_of(state: Daemon, endpoint: Endpoint) -> Explanation | None:
     """Return why the policy of an endpoint does not decide about its packets, if that is so."""
     caveat = endpoint.caveat
     if caveat and has_names_of_host(state.plan.force, endpoint):
-        return Finding(f"{endpoint.key} {NAMES_OF_HOST}", f"# {caveat.fix}")
+        return Explanation(f"{endpoint.key} {NAMES_OF_HOST}", f"# {caveat.fix}")
     # Without a policy, a caveat matters only if the packets count for another endpoint.
     if caveat is None or not (caveat.shared or is_selected(state.plan.force, endpoint)):
         return None
-    return Finding(f"{endpoint.key} {caveat.problem}", f"# {caveat.fix}")
+    return Explanation(f"{endpoint.key} {caveat.problem}", f"# {caveat.fix}")
 
 
 class _Found(NamedTuple):
@@ -180,8 +181,8 @@ class Case:
         known = (target.address,) if target.address else self._from_hosts or self._known_before
         self._found = _Found(addresses=known, address=target.address, port=target.port)
 
-    async def diagnose(self, *, brief: bool = False) -> tuple[Finding, list[Evidence]]:
-        """Return the finding and the evidence. With `brief`, an open target is not examined further."""
+    async def diagnose(self, *, brief: bool = False) -> Explained:
+        """Return the explanation and the evidence. With `brief`, an open target is not examined further."""
         state, endpoint = self._state, self._endpoint
         if outside := self._outside_of_policy():
             return outside, []
@@ -194,33 +195,33 @@ class Case:
             return intercepted, []
 
         facts, path = await self._facts()
-        finding = explain(facts)
-        if finding.fine and brief:
-            return finding, []
+        explanation = explain(facts)
+        if explanation.fine and brief:
+            return explanation, []
         # If we let the connection pass, the server itself may be the cause.
-        down = await self._try_connecting(facts, path) if finding.fine else ""
+        down = await self._try_connecting(facts, path) if explanation.fine else ""
         if down:
             facts = replace(facts, down=down, obstacle=network_policies.suspect(path.obstacles))
-            finding = explain(facts)
-        finding, on_private = self._with_private_addresses(finding, facts)
+            explanation = explain(facts)
+        explanation, on_private = self._with_private_addresses(explanation, facts)
 
         grant = None
         # A grant opens no address inside the cluster.
-        if isinstance(finding, MissingRule) and not self._is_service(finding.proposal.subject):
-            grant = finding.proposal.as_grant(endpoint.key, is_pod=endpoint.is_pod)
+        if isinstance(explanation, MissingRule) and not self._is_service(explanation.proposal.subject):
+            grant = explanation.proposal.as_grant(endpoint.key, is_pod=endpoint.is_pod)
         errors = [str(error) for error in state.rulebook.errors() if error.file == endpoint.key]
-        if errors and isinstance(finding, MissingRule) and facts.home is Home.LABEL:
+        if errors and isinstance(explanation, MissingRule) and facts.home is Home.LABEL:
             # The label may have the entry already, and allows nothing while it has an error.
             advice = "# first fix the error in its labels, shown below, and recreate the container"
-            finding = Finding(finding.answer, advice)
+            explanation = Explanation(explanation.answer, advice)
 
         attempt = self._found.attempt
         senders = state.exchange.seen.senders(self._place.key, attempt) if attempt else []
         evidence = [
             *(Evidence("error", text) for text in errors),
             *([Evidence(GRANT, grant)] if grant else []),
-            *saving_command(finding, endpoint),
-            *first_policy(finding, state.plan.policy, endpoint),
+            *saving_command(explanation, endpoint),
+            *first_policy(explanation, state.plan.policy, endpoint),
             *missing_annotations(state.plan.policy, endpoint, governed=state.plan.governs(endpoint)),
             *await guest_dns.exempt_senders(state.settings.firewall.resolver_users, senders),
             *on_private,
@@ -229,39 +230,42 @@ class Case:
         ]
         # A DNS server on this host may have asked on behalf of a guest, such as a virtual machine.
         if facts.denied and endpoint is state.endpoints().host:
-            return guest_dns.explain(state, self._name, *await self._with_suspects(finding, evidence))
-        return await self._with_suspects(finding, evidence)
+            return guest_dns.explain(state, self._name, *await self._with_suspects(explanation, evidence))
+        return await self._with_suspects(explanation, evidence)
 
-    def _with_private_addresses(self, finding: Finding, facts: Facts) -> tuple[Finding, list[Evidence]]:
+    def _with_private_addresses(self, explanation: Explanation, facts: Facts) -> Explained:
         """Add the addresses that stay out of the sets without being the cause. The exit code stays."""
         unpermitted = (each for each in self._left_out_of_sets() if not addresses.is_own(each))
         private = tuple(map(addresses.to_text, islice(unpermitted, SHOWN)))
         fills_sets = self._grants.allowing and facts.opens != frozenset()
-        has_offer = facts.missed_set or isinstance(finding, MissingRule)
+        has_offer = facts.missed_set or isinstance(explanation, MissingRule)
         if not (private and fills_sets) or facts.opened or has_offer:
-            return finding, []
+            return explanation, []
         answer = f"{facts.name} leads to the private address {private[0]}, which goes into no set"
         # The entry gets the ports that the name has now, and not the port of the question.
         offer = missing_rule(answer, replace(facts, port=None, private=private[0], more_private=private[1:]))
         if not isinstance(offer, MissingRule):
-            return finding, []
+            return explanation, []
         note = Evidence(PRIVATE_ADDRESS, f"{private[0]} goes into no set; add `cidrs` only if you expect it")
-        if finding.fine and facts.private and facts.sets_only:  # The sets stay empty, which is the main news.
-            evidence = [*saving_command(offer, self._endpoint), note, Evidence("also", finding.answer)]
-            return Finding(answer, offer.advice, fine=True), evidence
-        return finding, [note, Evidence(ADVICE, offer.advice)]
+        if explanation.fine and facts.private and facts.sets_only:
+            # The sets stay empty, which is the main news.
+            evidence = [*saving_command(offer, self._endpoint), note, Evidence("also", explanation.answer)]
+            return Explanation(answer, offer.advice, fine=True), evidence
+        return explanation, [note, Evidence(ADVICE, offer.advice)]
 
     async def proposal(self) -> Proposal | NoProposal:
         """Return the entry that the policy lacks for the target, also if nothing is refused at present."""
-        finding = self._outside_of_policy()
-        if finding is None:
+        explanation = self._outside_of_policy()
+        if explanation is None:
             facts = await self._facts_for_entry()
-            finding = explain(facts)
-            if finding.fine and any(grant.until for grant in self._grants.grants):
+            explanation = explain(facts)
+            if explanation.fine and any(grant.until for grant in self._grants.grants):
                 return self._entry_for(facts)  # A timed grant hides the missing rule.
-        if isinstance(finding, MissingRule):
-            return finding.proposal
-        return NoProposal(finding.answer if finding.fine else f"{finding.answer}\n{finding.advice}")
+        if isinstance(explanation, MissingRule):
+            return explanation.proposal
+        return NoProposal(
+            explanation.answer if explanation.fine else f"{explanation.answer}\n{explanation.advice}"
+        )
 
     async def entry(self) -> Proposal | NoProposal:
         """Return an entry for the target as it was given, even if the policy does not lack one."""
@@ -397,16 +401,16 @@ class Case:
     def _is_service(self, name: str) -> bool:
         return self._endpoint.source == "kubernetes" and name.endswith(f".svc.{self._state.cluster_domain()}")
 
-    # -- Findings that need no further facts
+    # -- Explanations that need no further facts
 
-    def _outside_of_policy(self) -> Finding | None:
+    def _outside_of_policy(self) -> Explanation | None:
         """Return why the policy does not decide about the target, if that is so."""
         state, endpoint = self._state, self._endpoint
         if caveat := caveat_of(state, endpoint):
             return caveat
         if state.plan.force.neighbour(address_of(endpoint, state.endpoints()) or b"", self._target.name):
             answer = f"nothing here blocks it for {endpoint.key}: it is a container in the same network"
-            return Finding(answer, "# does that container listen on the port?", fine=True)
+            return Explanation(answer, "# does that container listen on the port?", fine=True)
         return None
 
     def _is_multicast_name(self) -> bool:
@@ -418,19 +422,22 @@ class Case:
             return not self._unpermitted_addresses()
         return all(refusal.name != name for refusal in self._state.exchange.seen.names(self._endpoint.key))
 
-    async def _diagnose_multicast_name(self) -> tuple[Finding, list[Evidence]]:
+    async def _diagnose_multicast_name(self) -> Explained:
         state, name = self._state, plain(self._name)
         note = Evidence(MDNS, multicast_dns.BY_ADDRESS)
         if command := multicast_dns.opening_command(state.plan.policy, state.endpoints(), state.plan.governs):
             command += "   # then repeat your command, to get the entry for the address"
-            return Finding(multicast_dns.BLOCKED, command), [Evidence(SAVE, command), note]
+            return Explanation(multicast_dns.BLOCKED, command), [Evidence(SAVE, command), note]
         address = await asyncio.to_thread(avahi.resolve, name)
         if not address:
             advice = "# switch the device on, and repeat your command to get the entry for its address"
-            return Finding(f"no neighbour answers for {name} by multicast DNS", advice), [note]
+            return Explanation(f"no neighbour answers for {name} by multicast DNS", advice), [note]
         by_address = Case(state, self._place, Target(address=address, port=self._target.port))
-        finding, evidence = await by_address.diagnose()
-        return finding, [*evidence, Evidence(MDNS, f"{name} is {addresses.to_text(address)}. {note.text}")]
+        explanation, evidence = await by_address.diagnose()
+        return explanation, [
+            *evidence,
+            Evidence(MDNS, f"{name} is {addresses.to_text(address)}. {note.text}"),
+        ]
 
     def _is_refused_transfer(self) -> bool:
         """Tell whether the question is about a name alone, and that was last refused for a zone transfer."""
@@ -439,8 +446,8 @@ class Case:
         refusals = self._state.exchange.seen.names(self._endpoint.key, self._state.clock() - RECENT)
         return any(each.name == self._name and each.verdict.reason == NO_TRANSFER.reason for each in refusals)
 
-    def _interception(self) -> Finding | None:
-        """Return the finding for port 53 of a server, where the proxy decides."""
+    def _interception(self) -> Explanation | None:
+        """Return the explanation for port 53 of a server, where the proxy decides."""
         plan, endpoint, protocol = self._state.plan, self._endpoint, DNS_PORTS.get(self._target.port)
         if not (protocol and self._found.address and plan.governs(endpoint)):
             return None
@@ -871,7 +878,7 @@ class Case:
             keys = sorted(key for key in applied if key.startswith(address))
             yield from (Element(spec, key, applied[key]) for key in keys)
 
-    # -- After the finding
+    # -- After the explanation
 
     async def _try_connecting(self, facts: Facts, path: _Path) -> str:
         """Connect to the target from this host. Return why that fails, or "" if it works or is not tried."""
@@ -898,16 +905,14 @@ class Case:
         reason = await self._state.reach(addresses.to_text(address), port[1] if port else facts.service)
         return reason and f"{facts.address} port {facts.service}: {reason}"
 
-    async def _with_suspects(
-        self, finding: Finding, evidence: list[Evidence]
-    ) -> tuple[Finding, list[Evidence]]:
+    async def _with_suspects(self, explanation: Explanation, evidence: list[Evidence]) -> Explained:
         """Add what may break the application although the target is open."""
         state = self._state
         # A saved ruleset has a copy of our table. This is only evidence as long as there is another cause.
         if saved := state.surroundings.saved():
             evidence.append(Evidence("beside", saved.problem))
-        if not (finding.fine and self._target.name):
-            return finding, evidence
+        if not (explanation.fine and self._target.name):
+            return explanation, evidence
 
         # The application may need something else too, such as the target of an HTTP redirect.
         for refusal in wanted_refusals(state, self._endpoint.key)[:SHOWN]:
@@ -920,8 +925,8 @@ class Case:
         # Nothing is wrong with the target, so the saved copy of our table becomes a part of the answer.
         if saved:
             evidence.remove(Evidence("beside", saved.problem))
-            return Finding(f"{finding.answer}; but {saved.problem}", saved.fix, fine=True), evidence
-        return finding, evidence
+            return Explanation(f"{explanation.answer}; but {saved.problem}", saved.fix, fine=True), evidence
+        return explanation, evidence
 
     def _is_suspect(self, refusal: Refusal) -> bool:
         """Tell whether a recent refusal is about something else that the application may need."""

@@ -1,6 +1,6 @@
 """The causes why a client cannot reach a target, in the order in which they are looked for.
 
-Each cause is a function of the facts. It returns a `Finding`, or None if it does not apply. The first one
+Each cause is a function of the facts. It returns a `Explanation`, or None if it does not apply. The first one
 that applies is the answer, so a cause that brings others about stands before them: without an upstream
 server, for example, a name has no address either.
 
@@ -170,7 +170,7 @@ def rule_evidence(policy: Policy, endpoint: Endpoint, name: bytes) -> Iterator[E
 # -- the causes ---------------------------------------------------------------------------------------------
 
 
-class Finding(NamedTuple):
+class Explanation(NamedTuple):
     """The answer in one sentence, and the advice: a command, or a line for a file.
 
     A remark stands behind `#`, so that the line can be pasted whole. With `fine`, nothing here blocks.
@@ -181,10 +181,13 @@ class Finding(NamedTuple):
     fine: bool = False
 
 
-class MissingRule(Finding):
-    """A finding whose advice is a proposed entry.
+Explained: TypeAlias = tuple[Explanation, list[Evidence]]
 
-    Programs unpack a finding as a tuple of three, so `proposal` and `place` are attributes and not fields.
+
+class MissingRule(Explanation):
+    """An explanation whose advice is a proposed entry.
+
+    A subclass of a named tuple cannot add fields, so `proposal` and `place` are attributes.
     """
 
     proposal: Proposal
@@ -192,13 +195,13 @@ class MissingRule(Finding):
 
     @classmethod
     def of(cls, answer: str, proposal: Proposal, facts: Facts, remark: str = "") -> MissingRule:
-        """Return the finding, with the proposal written for the place where the client's rules are.
+        """Return the explanation, with the proposal written for the place where the client's rules are.
 
         The `remark` is only for the advice, whereas that of the proposal is also saved beside the entry.
         """
-        finding = cls(answer, homes.as_advice(_with_remark(proposal, remark), facts.home, facts.place))
-        finding.proposal, finding.place = proposal, facts.place
-        return finding
+        explanation = cls(answer, homes.as_advice(_with_remark(proposal, remark), facts.home, facts.place))
+        explanation.proposal, explanation.place = proposal, facts.place
+        return explanation
 
 
 DOCKER_HOST: Final = "host.docker.internal"
@@ -229,7 +232,7 @@ def _may_reach(facts: Facts) -> str:
     return f"{facts.client} may reach {facts.name}"
 
 
-def _unknown_client(facts: Facts) -> Finding | None:
+def _unknown_client(facts: Facts) -> Explanation | None:
     if facts.known:
         return None
     result = "its queries are refused, and it has no sets" if facts.sets_only else "it is blocked"
@@ -237,10 +240,9 @@ def _unknown_client(facts: Facts) -> Finding | None:
     command = f"dnsproxy endpoints add {name_for(facts.client)} {facts.client}"
     caution = "add --label KEY=VALUE so that a policy selects it, or it is unrestricted"
     if facts.place:
-        return Finding(
-            answer, f"# add {facts.client} to `clients` in {facts.place}, or run `{command}` and {caution}"
-        )
-    return Finding(answer, f"{command}   # {caution}")
+        advice = f"# add {facts.client} to `clients` in {facts.place}, or run `{command}` and {caution}"
+        return Explanation(answer, advice)
+    return Explanation(answer, f"{command}   # {caution}")
 
 
 def unknown_client(policy: Policy, address: str, *, sets_only: bool) -> Facts:
@@ -266,25 +268,25 @@ def name_for(address: str) -> str:
     return "client-" + re.sub(r"\W+", "-", address.lower()).strip("-")
 
 
-def _not_in_force(facts: Facts) -> Finding | None:
+def _not_in_force(facts: Facts) -> Explanation | None:
     if not facts.trouble:
         return None
-    return Finding(f"the firewall is not active: {facts.trouble}", "dnsproxy doctor")
+    return Explanation(f"the firewall is not active: {facts.trouble}", "dnsproxy doctor")
 
 
-def _outside_firewall(facts: Facts) -> Finding | None:
+def _outside_firewall(facts: Facts) -> Explanation | None:
     if facts.outside is None:
         return None
-    return Finding(facts.outside.message, facts.outside.fix)
+    return Explanation(facts.outside.message, facts.outside.fix)
 
 
-def _rules_not_loaded(facts: Facts) -> Finding | None:
+def _rules_not_loaded(facts: Facts) -> Explanation | None:
     if not facts.unloaded or facts.free:
         return None
-    return Finding(f"{facts.client} is closed because {facts.unloaded}", "dnsproxy status")
+    return Explanation(f"{facts.client} is closed because {facts.unloaded}", "dnsproxy status")
 
 
-def _same_link(facts: Facts) -> Finding | None:
+def _same_link(facts: Facts) -> Explanation | None:
     # Packets within one link do not pass our firewall, but the lookup of a denied name still fails.
     if not facts.link or (facts.denied and not facts.by_address):
         return None
@@ -292,40 +294,39 @@ def _same_link(facts: Facts) -> Finding | None:
     return _server_down(facts) or _unrestricted(replace(facts, free=reason))
 
 
-def _full_set(facts: Facts) -> Finding | None:
+def _full_set(facts: Facts) -> Explanation | None:
     if not facts.failing:
         return None
     advice = facts.failing_advice or "dnsproxy sets list"
-    return Finding(f"{facts.target} {_closed_phrase(facts)}: {facts.failing}", advice)
+    return Explanation(f"{facts.target} {_closed_phrase(facts)}: {facts.failing}", advice)
 
 
-def _other_namespace(facts: Facts) -> Finding | None:
+def _other_namespace(facts: Facts) -> Explanation | None:
     if not facts.stray:
         return None
     answer = f"{facts.name} is denied to {facts.client}: the policy that allows it is in another namespace"
-    return Finding(
-        answer, f"namespace: {facts.client.partition('/')[0]}   # under `metadata` of {facts.stray}"
-    )
+    advice = f"namespace: {facts.client.partition('/')[0]}   # under `metadata` of {facts.stray}"
+    return Explanation(answer, advice)
 
 
-def _name_of_docker_host(facts: Facts) -> Finding | None:
+def _name_of_docker_host(facts: Facts) -> Explanation | None:
     # With the option, the name is in the container's /etc/hosts, and the question is about its address.
     fails = facts.denied or (facts.reply is not None and facts.reply.code == "NXDOMAIN")
     if not (fails and facts.home is homes.Home.LABEL and facts.name == DOCKER_HOST):
         return None
-    return Finding(
+    return Explanation(
         f"{facts.client} cannot resolve {facts.name}: Docker on Linux knows that name only with an option",
         f"--add-host {facts.name}:host-gateway   # or `extra_hosts`; "
         f"then add {facts.name}:PORT to {containers.PLACE}",
     )
 
 
-def _denied(facts: Facts) -> Finding | None:
+def _denied(facts: Facts) -> Explanation | None:
     if not facts.denied:
         return None
     if facts.name.rpartition(".")[2] == "localhost":
         answer = f"{facts.name} needs no entry: the proxy answers it with the loopback addresses"
-        return Finding(answer, "# allow it only if your DNS server has another address for it", fine=True)
+        return Explanation(answer, "# allow it only if your DNS server has another address for it", fine=True)
     return missing_rule(
         f"{facts.name} is denied to {facts.client}: {facts.denied}{_near_miss_remark(facts)}", facts
     )
@@ -335,30 +336,31 @@ def _near_miss_remark(facts: Facts) -> str:
     return f"; {facts.near}" if facts.near and not (facts.denier or facts.barred) else ""
 
 
-def missing_rule(answer: str, facts: Facts) -> Finding:
-    """Return a finding that one more entry in a policy settles, if there is such an entry."""
+def missing_rule(answer: str, facts: Facts) -> Explanation:
+    """Return an explanation that one more entry in a policy settles, if there is such an entry."""
     blocked = facts.blocked
     proposal = propose(blocked)
     if isinstance(proposal, Proposal):
         return _with_sets(answer, proposal, facts)
     if facts.denier and facts.exception:
-        return Finding(answer, facts.exception)
+        return Explanation(answer, facts.exception)
     if blocked.denial:
-        return Finding(answer, f"# change {blocked.denial}")
+        return Explanation(answer, f"# change {blocked.denial}")
     if facts.out_of_reach:
-        return Finding(answer, "# no name opens an address of a pod, a node or cloud metadata; use a Service")
-    return Finding(answer, f"# {proposal.reason}, so find out why the app asks for it")
+        advice = "# no name opens an address of a pod, a node or cloud metadata; use a Service"
+        return Explanation(answer, advice)
+    return Explanation(answer, f"# {proposal.reason}, so find out why the app asks for it")
 
 
-def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Finding:
-    """Return the finding for a proposal, with what the entry does for the user's own sets."""
+def _with_sets(answer: str, proposal: Proposal, facts: Facts) -> Explanation:
+    """Return the explanation for a proposal, with what the entry does for the user's own sets."""
     sets = facts.default_sets
     if proposal.is_address and facts.sets_only:
         if facts.port and facts.port[1] == addresses.DNS_PORT:
             advice = "dnsproxy status   # a rule for this DNS server would open a way around the proxy"
-            return Finding(answer, advice)
+            return Explanation(answer, advice)
         advice = f"# only names fill your sets: accept {proposal.subject} in your firewall rules"
-        return Finding(answer, f"{advice}, with `{accepting_rule(proposal.subject, facts.port)}`")
+        return Explanation(answer, f"{advice}, with `{accepting_rule(proposal.subject, facts.port)}`")
     if proposal.is_address or proposal.ports == ():  # Neither kind of entry fills a set.
         return MissingRule.of(answer, proposal, facts)
     is_in_file = facts.home is homes.Home.FILE
@@ -392,16 +394,16 @@ def on_port(port: Port) -> str:
     return f"{'on port' if has_number(port) else 'for'} {port_text(*port, port[1])}"
 
 
-def saving_command(finding: Finding, endpoint: Endpoint) -> Iterator[Evidence]:
+def saving_command(explanation: Explanation, endpoint: Endpoint) -> Iterator[Evidence]:
     """Yield the command that saves a proposed line, as evidence, if the endpoint's rules are in files."""
-    if isinstance(finding, MissingRule) and homes.home_of(endpoint) is homes.Home.FILE:
-        yield Evidence(SAVE, finding.proposal.as_saving_command(endpoint.key))
+    if isinstance(explanation, MissingRule) and homes.home_of(endpoint) is homes.Home.FILE:
+        yield Evidence(SAVE, explanation.proposal.as_saving_command(endpoint.key))
 
 
-def first_policy(finding: Finding, policy: Policy, endpoint: Endpoint) -> Iterator[Evidence]:
+def first_policy(explanation: Explanation, policy: Policy, endpoint: Endpoint) -> Iterator[Evidence]:
     """Yield a whole document for a proposed line, as evidence, if the endpoint has no EgressPolicy yet."""
-    if isinstance(finding, MissingRule) and (
-        text := homes.as_first_policy(finding.proposal, policy, endpoint)
+    if isinstance(explanation, MissingRule) and (
+        text := homes.as_first_policy(explanation.proposal, policy, endpoint)
     ):
         yield Evidence(POLICY, text)
 
@@ -411,7 +413,7 @@ def _dig_name(name: str) -> str:
     return f"-q {shlex.quote(name)}" if name.startswith(("-", "+", "@")) else shlex.quote(name)
 
 
-def _no_such_service(facts: Facts) -> Finding | None:
+def _no_such_service(facts: Facts) -> Explanation | None:
     if facts.home is not homes.Home.CLUSTER or facts.reply is None or facts.reply.code != "NXDOMAIN":
         return None
     service = _match_service_name(facts.name)
@@ -419,14 +421,14 @@ def _no_such_service(facts: Facts) -> Finding | None:
         return None
     if not facts.asks_cluster_dns:
         answer = f"{facts.name} gets NXDOMAIN, because {facts.client} does not ask the cluster's DNS"
-        return Finding(answer, "dnsPolicy: ClusterFirst   # in the spec of the pod")
-    return Finding(
+        return Explanation(answer, "dnsPolicy: ClusterFirst   # in the spec of the pod")
+    return Explanation(
         f"{facts.name} does not exist: the cluster's DNS returns NXDOMAIN",
         f"kubectl get services,endpointslices --namespace {service[1]}   # is there such a Service?",
     )
 
 
-def _no_such_name(facts: Facts) -> Finding | None:
+def _no_such_name(facts: Facts) -> Explanation | None:
     if facts.reply is None or facts.reply.code != "NXDOMAIN":
         return None
     *_, name = facts.name, *(names.to_text(each).removesuffix(".") for each in facts.reply.cnames)
@@ -434,129 +436,132 @@ def _no_such_name(facts: Facts) -> Finding | None:
     zone = zone if is_sayable(zone) else "ZONE"
     advice = f"routes: {{{zone}: [SERVER]}}   # under `upstream` in the settings, if another server knows it"
     who = f"{facts.name} is an alias of {name}, which" if facts.reply.cnames else name
-    return Finding(f"{who} does not exist: the upstream server returns NXDOMAIN", advice)
+    return Explanation(f"{who} does not exist: the upstream server returns NXDOMAIN", advice)
 
 
-def _wrong_signature(facts: Facts) -> Finding | None:
+def _wrong_signature(facts: Facts) -> Explanation | None:
     if facts.reply is None or not facts.reply.bogus:
         return None
     answer = f"{facts.name} gets no answer: DNSSEC validation fails at the upstream server"
-    return Finding(
-        answer, f"delv {_dig_name(facts.name)}   # shows the error; only the owner of the name can fix it"
-    )
+    advice = f"delv {_dig_name(facts.name)}   # shows the error; only the owner of the name can fix it"
+    return Explanation(answer, advice)
 
 
-def _over_budget(facts: Facts) -> Finding | None:
+def _over_budget(facts: Facts) -> Explanation | None:
     if facts.shortage is None or facts.reply is None or facts.reply.reason != USED_UP:
         return None
     budget = f"its DNS budget of {facts.shortage.size} bytes an hour"
-    return Finding(f"{facts.name} gets no answer: {facts.client} has used up {budget}", facts.shortage.advice)
+    return Explanation(
+        f"{facts.name} gets no answer: {facts.client} has used up {budget}", facts.shortage.advice
+    )
 
 
-def _was_over_budget(facts: Facts) -> Finding | None:
+def _was_over_budget(facts: Facts) -> Explanation | None:
     # The budget refills all the time, so our own query may pass where most of the client's fail.
     if facts.shortage is None:
         return None
     budget = f"its DNS budget of {facts.shortage.size} bytes an hour"
     answer = f"{facts.name} got no answer {facts.shortage.when}: {facts.client} had used up {budget}"
-    return Finding(answer, facts.shortage.advice)
+    return Explanation(answer, facts.shortage.advice)
 
 
-def _only_cached(facts: Facts) -> Finding | None:
+def _only_cached(facts: Facts) -> Explanation | None:
     blocked = facts.blocked_upstream
     if blocked is None:
         return None
-    return Finding(f"{facts.name} still resolves, but that will not last: {blocked.problem}", blocked.fix)
+    return Explanation(f"{facts.name} still resolves, but that will not last: {blocked.problem}", blocked.fix)
 
 
-def _no_answer(facts: Facts) -> Finding | None:
+def _no_answer(facts: Facts) -> Explanation | None:
     if facts.reply is None or facts.reply.code == "NOERROR":
         return None
     if blocked := facts.blocked_upstream:
-        return Finding(f"{facts.name} gets no answer: {blocked.problem}", blocked.fix)
+        return Explanation(f"{facts.name} gets no answer: {blocked.problem}", blocked.fix)
     if facts.loop:
         problem, remedy = facts.loop
-        return Finding(f"{facts.name} gets no answer because of {problem}", f"# {remedy}")
+        return Explanation(f"{facts.name} gets no answer because of {problem}", f"# {remedy}")
     reason = facts.reply.reason or f"the upstream server returns {facts.reply.code}"
     server = facts.servers[0] if facts.servers else "SERVER:53"
     answer = f"{facts.name} gets no answer: {reason} ({', '.join(facts.servers)})"
     if server.startswith(("tls:", "https:")):
-        return Finding(answer, "dnsproxy doctor   # is the server running, and is its certificate valid?")
+        return Explanation(answer, "dnsproxy doctor   # is the server running, and is its certificate valid?")
     address, _, port = server.rpartition(":")
     port_option = "" if port == "53" else f" -p {port}"
     command = f"dig @{address.strip('[]')}{port_option} {_dig_name(facts.name)}"
-    return Finding(answer, f"{command}   # is the server running, and is there a route to it?")
+    return Explanation(answer, f"{command}   # is the server running, and is there a route to it?")
 
 
-def _on_blocklist(facts: Facts) -> Finding | None:
+def _on_blocklist(facts: Facts) -> Explanation | None:
     if not facts.is_on_blocklist:
         return None
     answer = f"the upstream server blocks {facts.name}: it returns {facts.private or facts.address}"
-    return Finding(answer, f"# if you need the name, take it off the blocklist of {', '.join(facts.servers)}")
+    advice = f"# if you need the name, take it off the blocklist of {', '.join(facts.servers)}"
+    return Explanation(answer, advice)
 
 
-def _private_address(facts: Facts) -> Finding | None:
+def _private_address(facts: Facts) -> Explanation | None:
     # Even if the firewall would let the client pass, it cannot connect after an answer without addresses.
     stripped = facts.reply is not None and not facts.reply.addresses
     if not facts.private or (facts.decided and not stripped):
         return None
     answer = f"{facts.name} leads to the private address {facts.private}, which no rule permits"
     if facts.withholds_cidrs and not facts.out_of_reach:
-        return Finding(answer, NO_CIDRS)
+        return Explanation(answer, NO_CIDRS)
     return missing_rule(answer, facts)
 
 
-def _no_address(facts: Facts) -> Finding | None:
+def _no_address(facts: Facts) -> Explanation | None:
     if facts.reply is None or facts.reply.addresses:
         return None
     advice = f"dig {_dig_name(facts.name)} ANY   # which records does it have?"
-    return Finding(f"{facts.name} exists, but has no address", advice)
+    return Explanation(f"{facts.name} exists, but has no address", advice)
 
 
-def _other_family(facts: Facts) -> Finding | None:
+def _other_family(facts: Facts) -> Explanation | None:
     if not (facts.unreachable and facts.address):
         return None
     family = "IPv6" if ":" in facts.address else "IPv4"
     answer = f"{facts.target} has an {family} address only, and {facts.client} has none"
-    return Finding(answer, f"spec: {{addresses: [ADDRESS]}}   # if it has {family}, name it in its Endpoint")
+    advice = f"spec: {{addresses: [ADDRESS]}}   # if it has {family}, name it in its Endpoint"
+    return Explanation(answer, advice)
 
 
-def _denied_alias(facts: Facts) -> Finding | None:
+def _denied_alias(facts: Facts) -> Explanation | None:
     if not facts.alias:
         return None
     answer = f"{facts.name} is an alias of {facts.alias}, which {facts.client} also looks up, but is denied"
     return missing_rule(answer, facts)
 
 
-def _only_looked_up(facts: Facts) -> Finding | None:
+def _only_looked_up(facts: Facts) -> Explanation | None:
     if facts.address or facts.private or not is_only_looked_up(facts.name):
         return None
     if facts.port and not is_reverse(facts.name):  # The user knows that it is a host.
         return None
     answer = f"{facts.client} may look up {facts.name}, which is not the name of a host"
-    return Finding(answer, f"dig {_dig_name(facts.name)} ANY   # which records does it have?", fine=True)
+    return Explanation(answer, f"dig {_dig_name(facts.name)} ANY   # which records does it have?", fine=True)
 
 
-def _barred(facts: Facts) -> Finding | None:
+def _barred(facts: Facts) -> Explanation | None:
     if not facts.barred:
         return None
-    return Finding(
+    return Explanation(
         f"{facts.address or facts.name} is denied to {facts.client}, whichever name leads there",
         f"# change {facts.barred}",
     )
 
 
-def _guarded_backend(facts: Facts) -> Finding | None:
+def _guarded_backend(facts: Facts) -> Explanation | None:
     if facts.decided or not facts.guarded:
         return None
-    return Finding(
+    return Explanation(
         f"{facts.target} {_closed_phrase(facts)}: it leads to {facts.guarded}, "
         "and no name opens the address of a node or of cloud metadata",
         "# for hostNetwork pods, use toEntities: [host, remote-node] with their port",
     )
 
 
-def _no_connection(facts: Facts) -> Finding | None:
+def _no_connection(facts: Facts) -> Explanation | None:
     if facts.decided or facts.opens or facts.opens is None:  # None means that every port is open.
         return None
     limit = "its addresses go into no set" if facts.sets_only else "not connect to it"
@@ -565,40 +570,40 @@ def _no_connection(facts: Facts) -> Finding | None:
     )
 
 
-def _own_element(facts: Facts) -> Finding | None:
+def _own_element(facts: Facts) -> Explanation | None:
     if not facts.own_element:
         return None
     answer = f"{facts.address} is your own element of the set {facts.own_element}"
     if facts.obstacle:
-        return Finding(f"{answer}, but {facts.obstacle.problem}", facts.obstacle.fix)
+        return Explanation(f"{answer}, but {facts.obstacle.problem}", facts.obstacle.fix)
     verdict = f"accept it {on_port(facts.accepted_on)}" if facts.accepted_on else "decide"
-    return _server_down(facts) or Finding(
+    return _server_down(facts) or Explanation(
         f"{answer}; your firewall rules {verdict}", _advice_outside_dnsproxy(facts), fine=True
     )
 
 
-def _in_no_named_set(facts: Facts) -> Finding | None:
+def _in_no_named_set(facts: Facts) -> Explanation | None:
     is_in_set = facts.filled_sets and not facts.lacking_sets
     if facts.decided or is_in_set or not facts.named_sets_only:
         return None
     answer = f"{facts.client} may resolve {facts.name}, but it is in none of your sets"
-    return Finding(answer, f"# {facts.lacking_sets or NAME_A_SET}")
+    return Explanation(answer, f"# {facts.lacking_sets or NAME_A_SET}")
 
 
-def _quic(facts: Facts) -> Finding | None:
+def _quic(facts: Facts) -> Explanation | None:
     if facts.decided or facts.allowed or facts.port is None or facts.port[0] != PROTOCOLS["UDP"]:
         return None
     has_tcp = facts.opens is None or (TCP, facts.port[1]) in facts.opens
     if not (has_tcp and server_names.checks_to_keep(facts.checked, facts.name, facts.port)):
         return None
-    return Finding(
+    return Explanation(
         f"{facts.target} {_closed_phrase(facts)} {on_port(facts.port)}: "
         "its rule checks the server name, which is not possible with QUIC",
         "# clients fall back to TCP; an entry for UDP would open every site on these addresses",
     )
 
 
-def _no_server_name(facts: Facts) -> Finding | None:
+def _no_server_name(facts: Facts) -> Explanation | None:
     if not (facts.needs_name and facts.showed_no_name) or facts.free:
         return None
     answer = f"{facts.client} showed no server name to {facts.address}, and the rule for that port needs one"
@@ -613,36 +618,36 @@ def _no_server_name(facts: Facts) -> Finding | None:
         return MissingRule.of(answer, replace(proposal, remark=remark), facts)
     # The address may serve many sites, and the client could ask for each of them.
     danger = f"{proposal.as_entry()} would let it pass, but opens every site there"
-    return Finding(answer, f"# change the client so that the check can read its name; {danger}")
+    return Explanation(answer, f"# change the client so that the check can read its name; {danger}")
 
 
-def _was_reset(facts: Facts) -> Finding | None:
+def _was_reset(facts: Facts) -> Explanation | None:
     if not (facts.reset and facts.needs_name):
         return None
     answer = (
         f"{facts.client} may connect to {facts.target}, but the name check reset a connection "
         f"{facts.reset}: {facts.reset_reason}"
     )
-    return Finding(answer, "# a new connection passes, so let the app connect again", fine=True)
+    return Explanation(answer, "# a new connection passes, so let the app connect again", fine=True)
 
 
-def _name_leads_elsewhere(facts: Facts) -> Finding | None:
+def _name_leads_elsewhere(facts: Facts) -> Explanation | None:
     if facts.decided or not facts.wrong_name:
         return None
     answer = (
         f"{facts.client} may not show the server name {facts.name} at {facts.address}: "
         "no lookup of that name has led to that address"
     )
-    return Finding(answer, RESOLVER)
+    return Explanation(answer, RESOLVER)
 
 
-def _cannot_check(facts: Facts) -> Finding | None:
+def _cannot_check(facts: Facts) -> Explanation | None:
     if facts.free or not (facts.needs_name and facts.cannot_check):
         return None
-    return Finding(f"{facts.target} {_closed_phrase(facts)}: {facts.cannot_check}", "dnsproxy status")
+    return Explanation(f"{facts.target} {_closed_phrase(facts)}: {facts.cannot_check}", "dnsproxy status")
 
 
-def _wrong_port(facts: Facts) -> Finding | None:
+def _wrong_port(facts: Facts) -> Explanation | None:
     if facts.named_sets_only:  # These sets have no ports.
         return None
     if facts.decided or not facts.opens or facts.port is None or facts.port in facts.opens:
@@ -652,7 +657,7 @@ def _wrong_port(facts: Facts) -> Finding | None:
     return missing_rule(answer, facts)
 
 
-def _old_address(facts: Facts) -> Finding | None:
+def _old_address(facts: Facts) -> Explanation | None:
     if facts.decided or not facts.closed:
         return None
     went = "left the sets of" if facts.sets_only else "was closed to"
@@ -665,43 +670,41 @@ def _old_address(facts: Facts) -> Finding | None:
             "renew: true   # under `cache` in the settings; after a restart of dnsproxy, an address stays "
             "open while its name still has it. For now, restart the app"
         )
-        return Finding(answer, advice)
+        return Explanation(answer, advice)
     if facts.reason in ("limit", "evicted live") and facts.is_crowded:
-        return Finding(
-            answer, "# raise cache.addresses_per_name, since this name has more addresses than that"
-        )
+        advice = "# raise cache.addresses_per_name, since this name has more addresses than that"
+        return Explanation(answer, advice)
     if facts.reason == "evicted live":
-        return Finding(answer, "# raise zombies.per_endpoint, or see what else this client connects to")
+        return Explanation(answer, "# raise zombies.per_endpoint, or see what else this client connects to")
     if facts.reason == "limit":
         advice = "# restart the app. Names that a policy lists without a wildcard are evicted last"
-        return Finding(answer, advice)
-    return Finding(
-        answer, "# restart the app, so that it asks for the name again, or raise cache.minimum_ttl"
-    )
+        return Explanation(answer, advice)
+    advice = "# restart the app, so that it asks for the name again, or raise cache.minimum_ttl"
+    return Explanation(answer, advice)
 
 
-def _other_resolver(facts: Facts) -> Finding | None:
+def _other_resolver(facts: Facts) -> Explanation | None:
     if facts.decided or facts.asked or not facts.tried:
         return None
     answer = f"{facts.client} got {facts.address} elsewhere: it did not ask dnsproxy for {facts.name}"
-    return Finding(answer, RESOLVER)
+    return Explanation(answer, RESOLVER)
 
 
-def _no_name(facts: Facts) -> Finding | None:
+def _no_name(facts: Facts) -> Explanation | None:
     if facts.decided or facts.name:
         return None
     answer = f"{facts.address} {_closed_phrase(facts)}: no name that it asked for is known to lead there"
     return missing_rule(answer, facts)
 
 
-def _not_written(facts: Facts) -> Finding | None:
+def _not_written(facts: Facts) -> Explanation | None:
     if facts.decided or facts.written:
         return None
     answer = f"{facts.target} {_closed_phrase(facts)}: {facts.address} is not in the kernel's set yet"
-    return Finding(answer, "dnsproxy sets resync")
+    return Explanation(answer, "dnsproxy sets resync")
 
 
-def _no_rule(facts: Facts) -> Finding | None:
+def _no_rule(facts: Facts) -> Explanation | None:
     if facts.free or facts.named_sets_only or facts.allowed is not False:
         return None
     # The rule for its name has not opened the address, so a second one would not either.
@@ -709,67 +712,67 @@ def _no_rule(facts: Facts) -> Finding | None:
     return missing_rule(f"{facts.target} {_closed_phrase(facts)}: no rule opens it", by_address)
 
 
-def _obstacle(facts: Facts) -> Finding | None:
+def _obstacle(facts: Facts) -> Explanation | None:
     if facts.obstacle is None:
         return None
     answer = f"the policy lets {facts.client} reach {facts.target}, but {facts.obstacle.problem}"
-    return Finding(answer, facts.obstacle.fix)
+    return Explanation(answer, facts.obstacle.fix)
 
 
-def _never_seen(facts: Facts) -> Finding | None:
+def _never_seen(facts: Facts) -> Explanation | None:
     if not facts.silent or facts.by_address:
         return None
     answer = f"{_may_reach(facts)}, but was never seen: no query has come from {facts.silent}"
-    return Finding(answer, f"{RESOLVER} Does it use another address?", fine=True)
+    return Explanation(answer, f"{RESOLVER} Does it use another address?", fine=True)
 
 
-def _missed_set(facts: Facts) -> Finding | None:
+def _missed_set(facts: Facts) -> Explanation | None:
     missed = facts.missed_set
     if missed is None:
         return None
     answer = f"{facts.client} may resolve {facts.name}, but {missed.problem}"
     # Nothing is wrong with the address that was examined, if it is only another one that misses the sets.
-    return Finding(answer, missed.advice, fine=missed.address != facts.address)
+    return Explanation(answer, missed.advice, fine=missed.address != facts.address)
 
 
-def _server_down(facts: Facts) -> Finding | None:
+def _server_down(facts: Facts) -> Explanation | None:
     if not facts.down:
         return None
     if facts.named_sets_only and not (facts.decided or facts.accepted_on):
         answer = f"{_in_named_sets(facts)}, but your firewall rules or the server refuse it: {facts.down}"
-        return Finding(answer, "nft list ruleset   # do your rules accept this port for these sets?")
+        return Explanation(answer, "nft list ruleset   # do your rules accept this port for these sets?")
     cause = "the server accepts no connection"
     if facts.home is homes.Home.CLUSTER:
         cause = f"a policy of the network plugin drops it, or {cause}"
     answer = f"nothing here blocks {facts.target}, but {cause}: {facts.down}"
-    return Finding(answer, _advice_outside_dnsproxy(facts))
+    return Explanation(answer, _advice_outside_dnsproxy(facts))
 
 
-def _just_misses_sets(facts: Facts) -> Finding | None:
+def _just_misses_sets(facts: Facts) -> Explanation | None:
     # Of a restricted client, the user first needs to know whether its connections pass.
     if facts.near_set is None or not facts.free:
         return None
     remark, advice = facts.near_set
     answer = f"{facts.client} may resolve {facts.name}, but it fills no set: {remark}"
-    return Finding(answer, advice, fine=True)
+    return Explanation(answer, advice, fine=True)
 
 
-def _unrestricted(facts: Facts) -> Finding | None:
+def _unrestricted(facts: Facts) -> Explanation | None:
     if not facts.free:
         return None
     answer = f"nothing here blocks {facts.target} for {facts.client}: {facts.free}"
-    return Finding(answer, _advice_outside_dnsproxy(facts), fine=True)
+    return Explanation(answer, _advice_outside_dnsproxy(facts), fine=True)
 
 
-def _not_asked(facts: Facts) -> Finding | None:
+def _not_asked(facts: Facts) -> Explanation | None:
     if facts.asked or facts.opened:
         return None
     answer = f"{_may_reach(facts)}, but has not asked dnsproxy for it recently"
     answer += _about_check(facts) if facts.unchecked_by else ""
-    return Finding(answer, RESOLVER, fine=True)
+    return Explanation(answer, RESOLVER, fine=True)
 
 
-def _is_open(facts: Facts) -> Finding:
+def _is_open(facts: Facts) -> Explanation:
     ports = "every port" if facts.opens is None else ", ".join(ports_text(facts.opens))
     if facts.needs_name and facts.port:  # the condition in the answer may not hold for the other ports
         ports = ports_text([facts.port])[0]
@@ -786,8 +789,8 @@ def _is_open(facts: Facts) -> Finding:
             advice = (
                 f"# it is in none of your sets, but only in ep.*; unless your rules use those, {NAME_A_SET}"
             )
-            return Finding(answer, advice, fine=True)
-    return Finding(answer, _advice_outside_dnsproxy(facts), fine=True)
+            return Explanation(answer, advice, fine=True)
+    return Explanation(answer, _advice_outside_dnsproxy(facts), fine=True)
 
 
 def _in_named_sets(facts: Facts) -> str:
@@ -826,7 +829,7 @@ def _server_test(facts: Facts) -> str:
     return f"nc -vz {host} {port}   # on the client: does the server itself answer?{guess}"
 
 
-CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
+CAUSES: Final[tuple[Callable[[Facts], Explanation | None], ...]] = (
     _unknown_client,
     _not_in_force,
     _outside_firewall,
@@ -876,15 +879,15 @@ CAUSES: Final[tuple[Callable[[Facts], Finding | None], ...]] = (
 )
 
 
-def explain(facts: Facts) -> Finding:
-    """Return the finding of the first cause that applies; the last one always does."""
+def explain(facts: Facts) -> Explanation:
+    """Return the explanation of the first cause that applies; the last one always does."""
     return next(found for cause in CAUSES if (found := cause(facts)) is not None)
 
 
 def explain_by_files(
     policy: Policy, table: EndpointTable, endpoint: Endpoint, target: Target, *, governed: bool
-) -> tuple[Finding, list[Evidence]]:
-    """Explain a name by the policy alone, without its addresses; return the finding and the evidence."""
+) -> Explained:
+    """Explain a name by the policy alone, without its addresses; return the explanation and the evidence."""
     grants = judge.usable(policy.view(endpoint).grants(target.name).grants, governed=governed)
     connections = judge.enforced(policy.connections(endpoint), governed=governed)
     decision, exceptions = judge.of_name(connections, endpoint.versions, target.port, grants, target.name)
@@ -897,11 +900,11 @@ def explain_by_files(
     # The files do not show which sets the user's rules read, but a set for a whole policy is a strong sign.
     has_wide_sets = any(statement.sets for statement in policy.selection(endpoint).deciding)
     firewall = replace(firewall, sets_only=not governed, named_sets_only=has_wide_sets and not governed)
-    finding = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
+    explanation = explain(question.with_parts(policy_facts(policy, table, endpoint, target.name), firewall))
     verb = "denies" if decision.allowed else "opens"
-    return finding, [
-        *saving_command(finding, endpoint),
-        *first_policy(finding, policy, endpoint),
+    return explanation, [
+        *saving_command(explanation, endpoint),
+        *first_policy(explanation, policy, endpoint),
         *missing_annotations(policy, endpoint, governed=governed),
         *rule_evidence(policy, endpoint, target.name),
         *(

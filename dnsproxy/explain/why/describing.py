@@ -154,14 +154,14 @@ def other_causes(facts: Facts, obstacles: Sequence[Obstacle]) -> Iterator[Eviden
 
     The answer names only the first cause. If it stays the same without a fact, it is not about that fact.
     """
-    finding = explain(facts)
-    if facts.down and explain(replace(facts, down="")) == finding:
+    explanation = explain(facts)
+    if facts.down and explain(replace(facts, down="")) == explanation:
         yield Evidence("probe", f"this host cannot connect to {facts.down}")
     if facts.private and facts.reply and not facts.reply.addresses and not facts.is_on_blocklist:
         text = "from the answer; to pass it and open nothing, add the zone to dns.unfiltered"
         yield Evidence("stripped", text)
     for obstacle in obstacles:
-        if obstacle != facts.obstacle or explain(replace(facts, obstacle=None)) == finding:
+        if obstacle != facts.obstacle or explain(replace(facts, obstacle=None)) == explanation:
             yield Evidence("beside", network_policies.as_evidence(obstacle))
 
 

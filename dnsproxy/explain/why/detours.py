@@ -44,7 +44,7 @@ def interception(
     *,
     by_name: bool = False,
     was_refused: bool = False,
-) -> causes.Finding | None:
+) -> causes.Explanation | None:
     """Return what becomes of an endpoint's queries to a server; None if the firewall leaves them alone.
 
     `by_name`: a name that its policy has with port 53 has led it to this server.
@@ -61,7 +61,7 @@ def interception(
         answer = f"{endpoint.key} may send every DNS message to {address}"
     elif was_refused and not is_only_observed(force, endpoint):
         answer = f"{endpoint.key} was refused an update, or another message that is no query, for {address}"
-        return causes.Finding(answer, _advice_to_open(force.policy, endpoint, address))
+        return causes.Explanation(answer, _advice_to_open(force.policy, endpoint, address))
     elif found.server:  # The proxy judges the query, and forwards it to this server.
         answer = f"{endpoint.key} may ask {address} for the names that its rules allow there"
     elif by_name or by_port:
@@ -73,13 +73,13 @@ def interception(
         )
     else:
         answer = f"the proxy answers what {endpoint.key} asks {address}, through the upstream servers"
-    return causes.Finding(answer, advice, fine=True)
+    return causes.Explanation(answer, advice, fine=True)
 
 
-def refused_transfer(policy: Policy, endpoint: Endpoint, zone: str) -> causes.Finding:
-    """Return the finding for a zone transfer, which no entry for the zone's name would allow."""
+def refused_transfer(policy: Policy, endpoint: Endpoint, zone: str) -> causes.Explanation:
+    """Return the explanation for a zone transfer, which no entry for the zone's name would allow."""
     answer = f"{endpoint.key} asked for a transfer of the zone {zone}, which needs the address of its server"
-    return causes.Finding(answer, _advice_to_open(policy, endpoint, "ADDRESS"))
+    return causes.Explanation(answer, _advice_to_open(policy, endpoint, "ADDRESS"))
 
 
 def _advice_to_open(policy: Policy, endpoint: Endpoint, address: str) -> str:

@@ -15,7 +15,7 @@ from dnsproxy.explain.entries.homes import Home
 from dnsproxy.explain.entries.proposal import Blocked, NoProposal, propose
 from dnsproxy.explain.entries.server_names import checks_by_port
 from dnsproxy.explain.why import judge
-from dnsproxy.explain.why.causes import Finding, explain_by_files
+from dnsproxy.explain.why.causes import Explained, Explanation, explain_by_files
 from dnsproxy.explain.why.refusals import (
     RECENT,
     is_about,
@@ -36,7 +36,6 @@ from dnsproxy.wire import addresses, search_list
 if TYPE_CHECKING:
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.explain.why.causes import Target
-    from dnsproxy.explain.why.evidence import Evidence
     from dnsproxy.explain.why.refusals import Refusal
     from dnsproxy.rules.grants import Grant
 
@@ -93,8 +92,8 @@ def _last_wanted(refusals: list[Refusal]) -> Refusal:
     return refusals[0]
 
 
-def explain(state: Daemon, ended: Ended, asked: Target | None = None) -> tuple[Finding, list[Evidence]]:
-    """Return the finding and the evidence, with advice for the next container of that kind."""
+def explain(state: Daemon, ended: Ended, asked: Target | None = None) -> Explained:
+    """Return the explanation and the evidence, with advice for the next container of that kind."""
     endpoint, refusal = ended
     target, subject = target_of(state, refusal), refusal_text(state, refusal)
     if isinstance(refusal, SeenName):
@@ -109,11 +108,11 @@ def explain(state: Daemon, ended: Ended, asked: Target | None = None) -> tuple[F
     home = homes.home_of(endpoint)
     # The policy of a label has gone with its container, so only files can be judged again.
     if home is Home.FILE and _is_allowed_now(state, endpoint, target):
-        return Finding(f"{answer}; its policy allows that now", "# run it again", fine=True), evidence
+        return Explanation(f"{answer}; its policy allows that now", "# run it again", fine=True), evidence
     proposal = propose(_blocked(state, ended, target))
     if isinstance(proposal, NoProposal):
-        return Finding(answer, f"# {proposal.reason}"), evidence
-    return Finding(
+        return Explanation(answer, f"# {proposal.reason}"), evidence
+    return Explanation(
         answer, homes.as_advice(proposal, home, homes.policy_of(state.plan.policy, endpoint))
     ), evidence
 

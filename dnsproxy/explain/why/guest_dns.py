@@ -13,7 +13,7 @@ import socket
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.explain.why.causes import Finding
+from dnsproxy.explain.why.causes import Explained, Explanation
 from dnsproxy.explain.why.evidence import ADVICE, GRANT, POLICY, SAVE, Evidence
 from dnsproxy.explain.why.refusals import plain
 from dnsproxy.linux import interfaces, sockets
@@ -31,23 +31,21 @@ _FOR_HOST_ONLY: Final = (_RESOLVED, "nscd.service", "unscd.service", "tailscaled
 PAST_RESOLVED: Final = "let it forward to another server than systemd-resolved"
 
 
-def explain(
-    state: Daemon, name: bytes, finding: Finding, evidence: list[Evidence]
-) -> tuple[Finding, list[Evidence]]:
+def explain(state: Daemon, name: bytes, explanation: Explanation, evidence: list[Evidence]) -> Explained:
     """Correct the explanation of a name that is denied to the host, if a guest may have asked for it."""
     sender = state.exchange.senders.forwarders.get(name)
     if sender is None or not (served := _served_addresses(state)):
-        return finding, evidence
+        return explanation, evidence
     if sender.unit in _FOR_HOST_ONLY:
-        # These resolvers serve the host, so the finding stands. But a guests' server may forward to one.
+        # These resolvers serve the host, so the explanation stands. But a guests' server may forward to one.
         has_guests = any(interfaces.matches(link, GUEST_BRIDGES) for _, link in socket.if_nameindex())
         if sender.unit == _RESOLVED and has_guests:
             hint = (
                 f"systemd-resolved has asked, perhaps for a guest of the DNS server at {served}. To "
                 f"exempt that server, add its user to firewall.resolver_users, and {PAST_RESOLVED}"
             )
-            return finding, [Evidence("guests", hint), *evidence]
-        return finding, evidence
+            return explanation, [Evidence("guests", hint), *evidence]
+        return explanation, evidence
     answer = (
         f"{plain(name)} is denied to the DNS server of {sender}: it asks for others, such as virtual "
         "machines, but the host's policy applies to its queries"
@@ -63,9 +61,9 @@ def explain(
         )
     # Drop the commands that would open the name for the whole host.
     facts = [line for line in evidence if line.kind not in (GRANT, SAVE, POLICY)]
-    return Finding(answer, advice), [
+    return Explanation(answer, advice), [
         Evidence("host", "if this host needs the name itself:"),
-        Evidence(ADVICE, finding.advice),
+        Evidence(ADVICE, explanation.advice),
         *facts,
     ]
 

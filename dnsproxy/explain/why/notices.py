@@ -59,10 +59,10 @@ async def next_notice(state: Daemon, key: str, queue: Queue, ahead: float) -> No
     if place is None:
         advice = _advice_for_ended_endpoint(state, key, refusal)
     else:
-        finding, _ = await Case(state, place, why.target_for(state, place, refusal)).diagnose(brief=True)
-        if finding.fine:  # It has been allowed meanwhile.
+        explanation, _ = await Case(state, place, why.target_for(state, place, refusal)).diagnose(brief=True)
+        if explanation.fine:  # It has been allowed meanwhile.
             return None
-        advice = finding.advice
+        advice = explanation.advice
     skipped, queue.skipped = queue.skipped, 0
     return Notice(refusal.last + ahead, endpoint, _target(state, refusal), advice, skipped)
 

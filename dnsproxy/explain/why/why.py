@@ -7,7 +7,7 @@ import re
 from contextlib import suppress
 from enum import IntEnum
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from dnsproxy.explain.entries.homes import Home, home_of
 from dnsproxy.explain.entries.workloads import full_name
@@ -15,7 +15,8 @@ from dnsproxy.explain.status.enforcement import Mode, enforcement
 from dnsproxy.explain.why import ended_containers
 from dnsproxy.explain.why.case import Case, addresses_of, caveat_of
 from dnsproxy.explain.why.causes import (
-    Finding,
+    Explained,
+    Explanation,
     Target,
     explain,
     namesakes,
@@ -67,14 +68,7 @@ class _Concern(IntEnum):
     SENDS_NOTHING = 4
 
 
-class Explanation(NamedTuple):
-    """A finding with its evidence, a line each."""
-
-    finding: Finding
-    evidence: list[Evidence]
-
-
-async def why(state: Daemon, text: str = "", client: str = "") -> Explanation:
+async def why(state: Daemon, text: str = "", client: str = "") -> Explained:
     """Explain a target, for one client or for those that are concerned. ValueError tells what is wrong.
 
     Without a target, or if it is itself a client, the last refusal is explained.
@@ -129,7 +123,7 @@ def _is_short_for(typed: bytes, completed: bytes, rule: Rule | None) -> bool:
     return length == 1 or is_service or is_spelled_out
 
 
-def _of_ended_container(state: Daemon, text: str, client: str) -> Explanation | None:
+def _of_ended_container(state: Daemon, text: str, client: str) -> Explained | None:
     """Explain a refusal of the container that the question names, if that is gone."""
     if not (client or text):
         return None
@@ -138,7 +132,7 @@ def _of_ended_container(state: Daemon, text: str, client: str) -> Explanation | 
     return _explained(*ended_containers.explain(state, ended, target)) if ended else None
 
 
-async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explanation:
+async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explained:
     """Explain the last refusal of an endpoint. With None, unknown clients and ended containers count too."""
     last = await _last_refusal(state, who)
     stranger = next(_strangers(state), None) if who is None else None
@@ -155,13 +149,13 @@ async def _explain_last_refusal(state: Daemon, who: Endpoint | None) -> Explanat
     if last is None:
         whom = "anybody" if who is None else who.key
         advice = "dnsproxy status   # if something fails all the same"
-        nothing = Finding(f"nothing was refused to {whom} in the last week", advice, fine=True)
+        nothing = Explanation(f"nothing was refused to {whom} in the last week", advice, fine=True)
         return _explained((caveat_of(state, who) if who else None) or nothing)
-    finding, evidence = await Case(state, *last).diagnose()
-    return _explained(finding, [*evidence, *refusal_evidence(state, last[0].key, None)])
+    explanation, evidence = await Case(state, *last).diagnose()
+    return _explained(explanation, [*evidence, *refusal_evidence(state, last[0].key, None)])
 
 
-async def _for_any_client(state: Daemon, text: str) -> Explanation:
+async def _for_any_client(state: Daemon, text: str) -> Explained:
     """Explain a text that names no single endpoint. The user may have meant one, though."""
     if namesakes(state.endpoints(), text) or _looks_like_endpoint_key(text):
         raise ValueError(no_such_endpoint(state.endpoints(), text))
@@ -171,12 +165,12 @@ async def _for_any_client(state: Daemon, text: str) -> Explanation:
     ended = ended_containers.last_refusal(state, target)
     if ended and not await _concerns_running(state, target, ended):
         return _explained(*ended_containers.explain(state, ended, target))
-    found = await _explain_for_most_concerned(state, target)
+    explanation, evidence = await _explain_for_most_concerned(state, target)
     if "." not in text and ":" not in text:
         hint = where_to_look(state.endpoints(), text)
         note = f"no endpoint is called {text}, so this is about the DNS name; {hint}"
-        found.evidence.insert(0, Evidence("note", note))
-    return found
+        evidence.insert(0, Evidence("note", note))
+    return explanation, evidence
 
 
 async def _concerns_running(state: Daemon, target: Target, ended: ended_containers.Ended) -> bool:
@@ -214,8 +208,8 @@ def _unknown(state: Daemon, client: str) -> Facts:
     return unknown_client(state.plan.policy, client, sets_only=sets_only)
 
 
-def _explained(finding: Finding, evidence: Iterable[Evidence] = ()) -> Explanation:
-    return Explanation(finding, list(dict.fromkeys(evidence)))
+def _explained(explanation: Explanation, evidence: Iterable[Evidence] = ()) -> Explained:
+    return explanation, list(dict.fromkeys(evidence))
 
 
 # -- the client ---------------------------------------------------------------------------------------------
@@ -291,7 +285,7 @@ def target_for(state: Daemon, place: Place, refusal: Refusal) -> Target:
     return _as_service(state, place.view.endpoint, target)
 
 
-async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explanation:
+async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explained:
     """Explain a target to the endpoints that it concerns most, up to the first one with a problem.
 
     If there is none, an unknown client may have asked for the name.
@@ -307,18 +301,18 @@ async def _explain_for_most_concerned(state: Daemon, target: Target) -> Explanat
     ranked.sort(key=lambda each: each[:2])
     concerned = [place for concern, _, place in ranked if concern == ranked[0][0]]
 
-    fine: list[tuple[Finding, list[Evidence]]] = []
+    fine: list[Explained] = []
     for place in concerned[:SHOWN]:
-        finding, evidence = await Case(state, place, target).diagnose()
-        if not finding.fine:
-            return _explained(finding, [*evidence, *(Evidence("also", each.answer) for each, _ in fine)])
-        fine.append((finding, evidence))
+        explanation, evidence = await Case(state, place, target).diagnose()
+        if not explanation.fine:
+            return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in fine)])
+        fine.append((explanation, evidence))
     for client in _strangers(state):
         if client.refused[1] == target.name:
             stranger = _unknown(state, addresses.to_text(client.source))
             return _explained(explain(stranger), (Evidence("also", each.answer) for each, _ in fine))
-    (finding, evidence), *others = fine
-    return _explained(finding, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
+    (explanation, evidence), *others = fine
+    return _explained(explanation, [*evidence, *(Evidence("also", each.answer) for each, _ in others)])
 
 
 def _order_without_refusal(state: Daemon, endpoint: Endpoint) -> int:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dnsproxy.explain.why import guest_dns
-from dnsproxy.explain.why.causes import Finding
+from dnsproxy.explain.why.causes import Explanation
 from dnsproxy.proxy.records.senders import Forwarder, Sender
 
 STUB, BRIDGE = bytes([127, 0, 0, 53]), bytes([192, 168, 122, 1])
@@ -20,9 +20,9 @@ def test_a_query_of_resolved_gets_a_hint_only_beside_guests(monkeypatch, link, s
     monkeypatch.setattr(guest_dns.sockets, "bound_to", lambda _port: servers)
     senders = SimpleNamespace(forwarders={b"name": Forwarder("systemd-resolved.service", "systemd-resolve")})
     state = SimpleNamespace(exchange=SimpleNamespace(senders=senders), settings=SimpleNamespace(listen=[]))
-    denied = Finding("denied to the host", "an entry")
-    finding, evidence = guest_dns.explain(state, b"name", denied, [])
-    assert finding == denied
+    denied = Explanation("denied to the host", "an entry")
+    explanation, evidence = guest_dns.explain(state, b"name", denied, [])
+    assert explanation == denied
     assert any("192.168.122.1" in line and "resolver_users" in line for _, line in evidence) == has_hint
 
 
