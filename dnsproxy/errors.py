@@ -10,13 +10,14 @@
       FirewallError             1   the firewall cannot be put in force beside the tables of others
 
 A message is for a person: it names the fault, its place, the expected form, and the next step.
+What is reported instead of raised is a `Problem` if it has a place in a file, and otherwise a `Finding`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -66,6 +67,26 @@ def distinct(problems: Iterable[Problem]) -> list[Problem]:
         place = (problem.line, problem.column) if problem.line else problem.path
         first.setdefault((problem.file, place, problem.message), problem)
     return list(first.values())
+
+
+# A critical finding fails `status` and `doctor`. An error concerns a single part, and fails only `doctor`.
+Severity: TypeAlias = Literal["critical", "error", "warning", "note"]
+FAILURES: Final = ("critical", "error")
+
+
+@dataclass(frozen=True)
+class Finding:
+    """Something that the operator should know. `code` is stable, and the texts are for people.
+
+    `subject` is what it is about, such as an endpoint, an interface or a setting. `fix` is a command or an
+    instruction.
+    """
+
+    code: str
+    severity: Severity
+    subject: str
+    message: str
+    fix: str = ""
 
 
 class DocumentError(DnsproxyError):

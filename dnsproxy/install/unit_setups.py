@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dnsproxy.install.machine import Machine
     from dnsproxy.install.setups import Setup
     from dnsproxy.install.unit_obstacles import Service
-    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.endpoints import Caveat, Endpoint
 
 # It differs from the name of the temporary user, which cannot be added while the daemon runs.
 DAEMON_USER: Final = "_dnsproxy"
@@ -92,7 +92,7 @@ def for_users(
     return setup
 
 
-def _add_notes(setup: Setup, key: str, findings: Iterable[unit_work.Finding]) -> None:
+def _add_notes(setup: Setup, key: str, findings: Iterable[Caveat | unit_work.Remark]) -> None:
     setup.notes += [f"{key} {finding.problem}; {finding.fix}" for finding in findings]
 
 

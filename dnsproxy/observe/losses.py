@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from dnsproxy.errors import Finding
 from dnsproxy.firewall.settings import HOST_INTERFACE
 
 # The command of a loss that may concern single pods.
@@ -30,6 +31,10 @@ class Loss(NamedTuple):
             limits.append("TCP")
         over = f" over {' and '.join(limits)}" if limits else ""
         return f"DNS queries from {sender}{over} do not reach the proxy: {self.cause}"
+
+    def finding(self) -> Finding:
+        """Return it as a finding."""
+        return Finding("queries-lost", "critical", self.interface, str(self), self.command)
 
     def __str__(self) -> str:
         return f"{self.problem}. To fix it, run: {self.command}"

@@ -8,14 +8,15 @@ from __future__ import annotations
 import pwd
 import re
 import shlex
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.errors import Finding
 from dnsproxy.linux import sessions, systemd, unit_commands
 from dnsproxy.rules.endpoints import Caveat
 from dnsproxy.rules.units import template_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from dnsproxy.linux.systemd import Properties
     from dnsproxy.linux.unit_commands import Command
@@ -35,8 +36,13 @@ class Remark(NamedTuple):
     is_warning: bool = True
     dns_filter_of: str = ""  # the service whose own packet filter drops its queries
 
+    def finding(self, keys: Sequence[str]) -> Finding:
+        """Return one finding for all endpoints to which this applies."""
+        subject = ", ".join(keys)
+        who = subject if len(keys) == 1 else f"each of {subject}"
+        message = f"{who} {self.problem}; {self.fix}"
+        return Finding("unit-uncovered", "warning" if self.is_warning else "note", subject, message, self.fix)
 
-Finding: TypeAlias = Caveat | Remark
 
 # Most services get this note. It names no unit, so that `status` can say it once for all of them.
 STARTS_AS_ROOT: Final = Remark(
@@ -71,7 +77,7 @@ def is_container(shown: Properties) -> bool:
     return False
 
 
-def findings(unit: str, shown: Properties, coverage: Coverage) -> Iterator[Finding]:
+def findings(unit: str, shown: Properties, coverage: Coverage) -> Iterator[Caveat | Remark]:
     """Yield what is known about the work that a service with these properties hands to others."""
     if is_container(shown):
         problem = f"has {unit}, which runs a container that its policy does not apply to"
@@ -81,7 +87,7 @@ def findings(unit: str, shown: Properties, coverage: Coverage) -> Iterator[Findi
         yield Caveat(problem, fix, gap=True)
         return
     is_root = _user(shown) == "root"
-    found: list[Finding] = []
+    found: list[Caveat | Remark] = []
     for command in unit_commands.of_service(shown):
         if _engine_verb(command):
             found.append(_of_container(unit, command, shown, coverage))
@@ -124,7 +130,7 @@ def _engine_verb(command: Command) -> str:
     return next((word for word in command.arguments if word in (*_STARTING_VERBS, "exec")), "")
 
 
-def _of_container(unit: str, command: Command, shown: Properties, coverage: Coverage) -> Finding:
+def _of_container(unit: str, command: Command, shown: Properties, coverage: Coverage) -> Caveat | Remark:
     """Return the finding for a command that uses a container. Only a certain way out is a Caveat."""
     if _is_rootless(command, shown):
         # Podman moves to the user's own systemd instance if there is one.
@@ -146,7 +152,7 @@ def _of_container(unit: str, command: Command, shown: Properties, coverage: Cove
     return Caveat(problem, fix, gap=True)
 
 
-def _of_session(unit: str, session: sessions.Session, coverage: Coverage) -> Finding:
+def _of_session(unit: str, session: sessions.Session, coverage: Coverage) -> Caveat | Remark:
     """Return the finding for a login session, as `su` opens one, which moves programs out of the slice."""
     program, user, is_certain = session
     account = _account(user)

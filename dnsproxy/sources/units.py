@@ -34,7 +34,7 @@ from dnsproxy.rules.units import (
     user_id,
 )
 from dnsproxy.sources import unit_work
-from dnsproxy.sources.unit_work import Coverage, Finding, Remark
+from dnsproxy.sources.unit_work import Coverage, Remark
 from dnsproxy.util import resolver_file
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class LocalEndpoints:
         self._subordinates: Mapping[str, tuple[range, ...]] = {}  # by the key of the endpoint
         self._prepared: dict[frozenset[Endpoint], Mapping[str, tuple[range, ...]]] = {}  # see `prepare`
         self._uids: Mapping[str, int | None] = {}  # by the names in the documents
-        self._findings: Mapping[str, Sequence[Finding]] = {}
+        self._findings: Mapping[str, Sequence[Caveat | Remark]] = {}
         self._completed: dict[Endpoint, Endpoint] = {}  # by the endpoint as its document has it
         self._has_news = asyncio.Event()
         self._examined: object = None  # the state of the machine in which the caveats were found
@@ -229,11 +229,11 @@ def _present_id(user: User) -> int | None:
     return None
 
 
-def _findings_by_key(endpoints: Sequence[Endpoint], coverage: Coverage) -> dict[str, list[Finding]]:
+def _findings_by_key(endpoints: Sequence[Endpoint], coverage: Coverage) -> dict[str, list[Caveat | Remark]]:
     return {endpoint.key: findings(endpoint, coverage) for endpoint in endpoints}
 
 
-def _joined_caveat(found: Sequence[Finding]) -> Caveat | None:
+def _joined_caveat(found: Sequence[Caveat | Remark]) -> Caveat | None:
     """Return one caveat with the problems and fixes of all that were found."""
     caveats = [finding for finding in found if isinstance(finding, Caveat)]
     if not caveats:
@@ -243,11 +243,11 @@ def _joined_caveat(found: Sequence[Finding]) -> Caveat | None:
     return Caveat(", and ".join(problems), "; ".join(fixes), gap=any(caveat.gap for caveat in caveats))
 
 
-def findings(endpoint: Endpoint, coverage: Coverage) -> list[Finding]:
+def findings(endpoint: Endpoint, coverage: Coverage) -> list[Caveat | Remark]:
     """Return the ways in which an endpoint gets around its policy, and remarks on it. This blocks."""
     resolvers = _shared_resolvers()
     running = _running([endpoint])
-    found: list[Finding] = []
+    found: list[Caveat | Remark] = []
     for unit in endpoint.units:
         # systemd shows no template, but it shows any instance of one.
         shown = systemd.show(unit.replace("@.service", "@dnsproxy.service"), _PROPERTIES)

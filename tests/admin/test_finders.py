@@ -10,8 +10,10 @@ from helpers.router.home import document, native
 
 from dnsproxy import config
 from dnsproxy.admin.finders import findings
-from dnsproxy.errors import Cause, Problem, SetError
-from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
+from dnsproxy.daemon.last_servers import LastServers
+from dnsproxy.daemon.resolvconf import HostResolver
+from dnsproxy.errors import Cause, Finding, Problem, SetError
+from dnsproxy.explain.own_rules.report import Judgement, Report
 from dnsproxy.explain.status.findings import CLOSED, OPEN
 from dnsproxy.explain.status.outsiders import Outsider
 from dnsproxy.explain.why.surroundings import Obstacle
@@ -28,6 +30,7 @@ ENDPOINT = document("Endpoint", "ci", addresses=["10.1.0.5"])
 OTHER = document("Endpoint", "tv", addresses=["10.1.0.6"])
 ALLOWING = ENDPOINT + native("ci", "a.test:443")
 USER_SET = "4#inet#mine#web"
+KEPT_SERVERS = HostResolver(LastServers(("192.0.2.53",)), points_at_proxy=True)
 
 
 def policy(who="ci", **spec):
@@ -56,8 +59,8 @@ def only_finding(world):
     ("part", "attributes", "expected"),
     [
         ("rulebook", {"awaited": lambda: ["waiting for Kubernetes"]}, "error source-awaited"),
-        ("parts", {"upstream_warnings": lambda: ["the previous servers are kept"]}, "warning upstream-kept"),
-        ("parts", {"follow_warnings": lambda: ["a.test has no address"]}, "warning set-warning"),
+        ("upstream", {"resolver": KEPT_SERVERS}, "warning upstream-kept"),
+        ("parts.follower", {"_warnings": {(CI, b""): "a.test has no address"}}, "warning set-warning"),
         ("files", {"needs_restart": ["listen"]}, "warning restart-needed"),
         ("rulebook", {"errors": lambda: [Problem("ci", 0, 0, "", "unknown label")]}, "error source-error"),
         ("parts", {"broken": lambda: {"listen": "address in use"}}, "critical task-failed"),
@@ -78,8 +81,14 @@ def test_what_a_part_of_the_daemon_reports(part, attributes, expected):
         ({"unused_sets": [(USER_SET,)]}, ["warning sets-unused"]),
         ({"outsiders": {CI: Outsider(CI, bytes(4), "vlan7").finding()}}, ["critical outside-firewall"]),
         ({"bypass": "resolv.conf names another server"}, ["warning proxy-bypassed"]),
-        ({"obstacles": [Obstacle("forwarding is off", "turn it on")]}, ["warning forwarding-blocked"]),
-        ({"saved_copies": [Obstacle("it has our table", "remove it")]}, ["warning saved-ruleset"]),
+        (
+            {"obstacles": [Obstacle("forwarding is off", "turn it on").finding()]},
+            ["warning forwarding-blocked"],
+        ),
+        (
+            {"saved_copies": [Finding("saved-ruleset", "warning", "", "it has our table")]},
+            ["warning saved-ruleset"],
+        ),
         ({"lacks_folder": True}, ["warning folder-missing"]),
     ],
 )
@@ -104,7 +113,8 @@ def test_the_default_policy_folder_may_be_missing(tmp_path):
 
 
 def test_failures_of_single_parts():
-    world = healthy(user_rules=SimpleNamespace(problem="another program has the log group"))
+    world = healthy()
+    world.parts.user_rules._problem = "another program has the log group"
     world.state.surroundings.arrivals.losses.append(
         Loss("br0", {"UDP"}, {4}, "ufw drops them", "ufw allow 53")
     )
@@ -118,7 +128,6 @@ def test_failures_of_single_parts():
         "note connections-unrecorded",
         "warning hook-failed",
     ]
-    assert found(healthy(user_rules=SimpleNamespace(problem=""))) == []
 
 
 @pytest.mark.parametrize(
@@ -215,7 +224,10 @@ def test_an_endpoint_that_the_firewall_is_not_for(spec, is_governed, has_judgeme
     assert found(world) == expected
 
 
-OPEN_FAULT, CLOSED_FAULT = Fault(OPEN, CI, "all pass", "mend"), Fault(CLOSED, CI, "none passes", "mend")
+OPEN_FAULT, CLOSED_FAULT = (
+    Finding(OPEN, "critical", CI, "all pass", "mend"),
+    Finding(CLOSED, "error", CI, "none passes", "mend"),
+)
 
 
 @pytest.mark.parametrize(
@@ -277,7 +289,7 @@ def test_a_client_without_an_endpoint_is_noted_for_ten_minutes():
 )
 def test_one_of_two_upstream_servers(attributes, message):
     world = healthy()
-    world.routes = Routes([world.server, Server("192.0.2.54")], {})
+    world.upstream.current = Routes([world.server, Server("192.0.2.54")], {})
     vars(world.server).update(attributes)
     assert found(world) == (["warning upstream-failing"] if message else [])
     assert not message or message in only_finding(world).message
@@ -285,7 +297,7 @@ def test_one_of_two_upstream_servers(attributes, message):
 
 def test_an_outage_of_all_servers_is_one_finding_with_their_problems():
     world, other = healthy(), Server("192.0.2.54")
-    world.routes = Routes([world.server, other], {})
+    world.upstream.current = Routes([world.server, other], {})
     world.server.failures = other.failures = FAILURES
     other.problem = "wrong certificate"
     assert found(world) == ["critical no-upstream"]
@@ -297,7 +309,7 @@ def test_an_outage_of_all_servers_is_one_finding_with_their_problems():
 )
 def test_a_missing_default_server_is_critical_unless_routes_work(routes, severity):
     world = healthy()
-    world.routes = Routes([world.server], routes, awaited="waiting for a DNS server")
+    world.upstream.current = Routes([world.server], routes, awaited="waiting for a DNS server")
     assert found(world) == [f"{severity} no-upstream"]
     assert only_finding(world).message == "waiting for a DNS server"
 

@@ -8,6 +8,7 @@ from helpers.commands.admin_world import World
 from helpers.router.home import document
 
 from dnsproxy import config
+from dnsproxy.errors import Finding
 from dnsproxy.explain.why import surroundings
 from dnsproxy.explain.why.surroundings import Obstacle
 
@@ -65,7 +66,7 @@ async def test_a_missing_policy_folder_is_looked_for_beside_a_container_engine(
 async def test_an_obstacle_is_looked_for_every_few_seconds_and_its_end_is_seen_at_once(saved_copies):
     world = World()
     await survey_of(world)
-    saved_copies.append(Obstacle("a file has our table", "remove it"))
+    saved_copies.append(Finding("saved-ruleset", "warning", "", "a file has our table"))
     world.now += 4
     assert not (await survey_of(world)).saved_copies
     world.now += 2
@@ -90,4 +91,4 @@ async def test_certain_obstacles_to_forwarding_count_behind_our_firewall(
     world.manager.governor.firewall = object() if has_firewall else None
     world.plan.force = replace(world.force, interfaces=(SimpleNamespace(name="docker0"),))
     for _ in range(2):
-        assert [each.problem for each in (await survey_of(world)).obstacles] == problems
+        assert [each.message for each in (await survey_of(world)).obstacles] == problems

@@ -5,8 +5,9 @@ from unittest.mock import AsyncMock
 import pytest
 from helpers.commands.admin_world import CI, HOST, POLICY, World
 
+from dnsproxy.errors import Finding
 from dnsproxy.explain.own_rules import questions
-from dnsproxy.explain.own_rules.report import NO_DNS, Answer, Fault
+from dnsproxy.explain.own_rules.report import NO_DNS, Answer
 from dnsproxy.explain.why import probe
 from dnsproxy.explain.why.case import Case
 from dnsproxy.explain.why.causes import read_target
@@ -107,7 +108,7 @@ async def test_the_answer_says_on_which_port_the_rules_accept(explain, target, o
 
 @pytest.mark.parametrize(("target", "is_cause"), [("api.example.com", True), (ADDRESS, False)])
 async def test_rules_that_refuse_queries_are_the_cause_only_for_a_name(explain, target, is_cause):
-    fault = Fault(NO_DNS, CI, "chain mine refuses its queries", "accept port 53")
+    fault = Finding(NO_DNS, "error", CI, "chain mine refuses its queries", "accept port 53")
     finding, _ = await explain(target, rules=Answer(passes=True, lookup=fault))
     assert (finding.advice == fault.fix) == is_cause
 

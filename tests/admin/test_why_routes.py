@@ -7,8 +7,8 @@ from helpers.commands.admin_world import CI, World
 from helpers.commands.answers import evidence_lines
 
 from dnsproxy.admin.why import why
+from dnsproxy.errors import Finding
 from dnsproxy.explain.own_rules import questions
-from dnsproxy.explain.own_rules.report import Fault
 from dnsproxy.explain.why import case
 from dnsproxy.explain.why.facts import Reply
 from dnsproxy.proxy.upstream.servers import FAILURES, Routes, Server
@@ -25,15 +25,17 @@ for_both_names = pytest.mark.parametrize(
 def world():
     """Neither server has a socket, so each lookup fails."""
     world = World()
-    world.routes = Routes([world.server], {names.from_text("corp.example.com"): [Server(ROUTED)]})
-    world.flights.set_routes(world.routes)
-    for server in world.routes:
+    world.upstream.current = Routes([world.server], {names.from_text("corp.example.com"): [Server(ROUTED)]})
+    world.flights.set_routes(world.upstream.current)
+    for server in world.upstream.current:
         server.failures = FAILURES
     return world
 
 
 def block(monkeypatch, *servers):
-    faults = [Fault("", f"{each}:53", f"a chain refuses {each}", f"admit {each}") for each in servers]
+    faults = [
+        Finding("", "error", f"{each}:53", f"a chain refuses {each}", f"admit {each}") for each in servers
+    ]
     monkeypatch.setattr(questions, "about_upstream", AsyncMock(return_value=faults))
 
 

@@ -10,7 +10,8 @@ from helpers.commands.admin_world import POLICY, World, plain
 
 from dnsproxy.admin.status import status
 from dnsproxy.config import read
-from dnsproxy.explain.status.findings import Finding, headline
+from dnsproxy.errors import Finding
+from dnsproxy.explain.status.findings import headline
 
 STATUS = plain(status(World(now=12.0).state))
 DEAD = {"server": "192.0.2.53:53", "failures": 3, "usable": False, "problem": "", "health": "down"}

@@ -20,7 +20,7 @@ async def logged_after(*changes):
         async with background(watch_servers(world.state)):
             for change in changes:
                 if change == "replaced":
-                    world.routes = Routes([Server("192.0.2.54")], {})
+                    world.upstream.current = Routes([Server("192.0.2.54")], {})
                 else:
                     vars(world.server).update(change)
                 await asyncio.sleep(3.5)

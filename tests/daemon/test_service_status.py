@@ -72,7 +72,7 @@ async def test_an_alarm_stays_while_the_kernel_does_not_answer(service, monkeypa
 async def test_a_missing_default_server_is_shown_beside_working_routes(service):
     await service.skip(5)
     routes = {b"\x04corp\x00": [service.world.server]}
-    service.world.routes = Routes([], routes, awaited="waiting for a DNS server")
+    service.world.upstream.current = Routes([], routes, awaited="waiting for a DNS server")
     await service.skip(2)
     assert "waiting for a DNS server" in service.line
 

@@ -234,5 +234,5 @@ async def test_a_reload_that_fails_does_not_swallow_a_change_of_resolv_conf(sett
         proxy.reloader.tell("upstreams")
         proxy.reloader.tell("settings")
         await until(lambda: proxy.reloader.ended_at > before)
-        assert [server.address for server in proxy.servers()] == ["127.0.0.3"]
+        assert [server.address for server in proxy.upstream.current] == ["127.0.0.3"]
         assert not proxy.reloader.succeeded

@@ -2,8 +2,9 @@
 
 import pytest
 
+from dnsproxy.errors import Finding
 from dnsproxy.explain.own_rules.accepting import accepting_rule
-from dnsproxy.explain.own_rules.report import Fault, Judgement, Report
+from dnsproxy.explain.own_rules.report import Judgement, Report
 from dnsproxy.explain.status.findings import CLOSED, OPEN, UPSTREAM
 
 
@@ -24,7 +25,7 @@ def test_a_rule_opens_no_more_than_its_destination(address, port, rule):
 
 
 def faulty(key, code):
-    return Judgement(key, [Fault(code, key, "", "")])
+    return Judgement(key, [Finding(code, "error", key, "", "")])
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,11 @@ def faulty(key, code):
         ([Judgement("a"), Judgement("b", doubt="why")], [], "cannot tell what they do with b"),
         ([Judgement("a", doubt="why"), faulty("b", CLOSED)], [], "refuse allowed addresses to b"),
         ([faulty("a", CLOSED), faulty("b", OPEN)], [], "let b reach any address"),
-        ([faulty("a", OPEN)], [Fault(UPSTREAM, "192.0.2.53", "", "")], "block the queries of dnsproxy"),
+        (
+            [faulty("a", OPEN)],
+            [Finding(UPSTREAM, "error", "192.0.2.53", "", "")],
+            "block the queries of dnsproxy",
+        ),
     ],
 )
 def test_the_summary_tells_the_worst_result(judgements, upstream, ending):

@@ -9,7 +9,7 @@ from system.box import wait_for
 from system.docker import Docker, Podman
 from system.image import BUSYBOX, busybox_image
 
-from dnsproxy.explain.status.findings import FAILURES
+from dnsproxy.errors import FAILURES
 
 FILTER = "/run/filter.sock"
 # `firewall.host` tells the daemon from other programs by this.

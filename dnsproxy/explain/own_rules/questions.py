@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from dnsproxy.explain.own_rules.report import Answer, Fault, Report
+from dnsproxy.explain.own_rules.report import Answer, Report
 from dnsproxy.linux import host
 from dnsproxy.rules.own_sets import expects_restriction, is_restricted_by_user_sets
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from dnsproxy.errors import Finding
     from dnsproxy.explain.daemon import Daemon
     from dnsproxy.rules.compiled import Flow
     from dnsproxy.rules.endpoints import Endpoint
@@ -30,7 +31,7 @@ async def about_everything(daemon: Daemon) -> Report:
     return await _inspect(daemon, restricted)
 
 
-async def about_upstream(daemon: Daemon, endpoint: Endpoint) -> list[Fault]:
+async def about_upstream(daemon: Daemon, endpoint: Endpoint) -> list[Finding]:
     """Return how the rules refuse the queries that we send for an endpoint."""
     if not _rules_decide(daemon, endpoint):
         return []

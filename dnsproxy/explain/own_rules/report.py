@@ -1,10 +1,15 @@
-"""The results of inspection.py, and their words for the headline."""
+"""The results of inspection.py, and their words for the headline.
+
+A *fault* is a finding about something that the rules certainly do wrong. It is only a warning if the endpoint
+may avoid it by sending other packets.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
+from dnsproxy.errors import FAILURES, Finding
 from dnsproxy.explain.status.findings import CLOSED, NO_DNS, OPEN
 from dnsproxy.util.words import counted
 
@@ -13,16 +18,6 @@ if TYPE_CHECKING:
 
     from dnsproxy.namemanager.elements import SetSpec
     from dnsproxy.rules.compiled import Port
-
-
-class Fault(NamedTuple):
-    """Something that the rules certainly do wrong."""
-
-    code: str
-    subject: str
-    message: str
-    fix: str
-    is_avoidable: bool = False  # The endpoint may send other packets that pass, so it fails no command.
 
 
 class Answer(NamedTuple):
@@ -35,14 +30,14 @@ class Answer(NamedTuple):
     doubt: str = ""  # why neither can be told, or nothing about the replies
     refused: str = "it"  # or, for example, "the replies to it"
     sets: Sequence[SetSpec] = ()  # those of the endpoint's sets in the kernel that have the address
-    lookup: Fault | None = None  # what keeps the endpoint from asking the proxy
+    lookup: Finding | None = None  # what keeps the endpoint from asking the proxy
 
 
 class Judgement(NamedTuple):
     """What the rules do with one endpoint. Without faults and without a doubt, they restrict it."""
 
     endpoint: str
-    faults: Sequence[Fault] = ()
+    faults: Sequence[Finding] = ()
     doubt: str = ""  # why a part of that cannot be told
     is_web_open: bool = False  # an exception lets HTTPS pass to every address
     used_sets: Sequence[SetSpec] = ()  # those of its sets that some rule looks into
@@ -54,7 +49,8 @@ class Judgement(NamedTuple):
     @property
     def restricts(self) -> bool:
         """Whether the rules certainly limit the endpoint to its sets, and let it use them."""
-        return bool(self.used_sets) and not self.doubt and all(fault.is_avoidable for fault in self.faults)
+        fails = any(fault.severity in FAILURES for fault in self.faults)
+        return bool(self.used_sets) and not self.doubt and not fails
 
 
 @dataclass(frozen=True)
@@ -62,11 +58,11 @@ class Report:
     """The judgements by the keys of their endpoints, and the faults that concern our own queries."""
 
     endpoints: dict[str, Judgement] = field(default_factory=dict)
-    upstream: list[Fault] = field(default_factory=list)
+    upstream: list[Finding] = field(default_factory=list)
     refuses_daemon: bool = False  # Our own HTTPS connections do not pass by their mark alone.
 
     @property
-    def faults(self) -> list[Fault]:
+    def faults(self) -> list[Finding]:
         """All that is certainly wrong."""
         faults = list(self.upstream)
         for judgement in self.endpoints.values():
@@ -106,7 +102,7 @@ class Report:
 
     def subjects_of(self, code: str) -> list[str]:
         """Return the endpoints or servers that have a fault which they cannot avoid."""
-        return [fault.subject for fault in self.faults if fault.code == code and not fault.is_avoidable]
+        return [fault.subject for fault in self.faults if fault.code == code and fault.severity in FAILURES]
 
 
 def _who(keys: Sequence[str]) -> str:

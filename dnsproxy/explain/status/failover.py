@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dnsproxy.errors import Finding
 from dnsproxy.explain.status.enforcement import endpoint_mode
-from dnsproxy.explain.status.findings import Finding
 from dnsproxy.firewall.common import VRRP
 from dnsproxy.wire.addresses import to_text
 

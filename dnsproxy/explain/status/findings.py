@@ -1,6 +1,6 @@
 """The form of the daemon's verdict on itself: a headline, and a list of findings.
 
-admin/finders.py makes the findings. Commands import this module too, so it needs only the standard library.
+admin/finders.py collects the findings. Commands import this module too, so it has to stay light.
 """
 
 from __future__ import annotations
@@ -8,16 +8,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
+from dnsproxy.errors import Finding
 from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-# A critical finding fails `status` and `doctor`. An error concerns a single part, and fails only `doctor`.
-Severity: TypeAlias = Literal["critical", "error", "warning", "note"]
 Tone: TypeAlias = Literal["good", "calm", "warn", "bad"]
 
-FAILURES: Final = ("critical", "error")
 FIREWALL: Final = "firewall"  # the subject of the findings that the headline tells of
 OPEN, CLOSED, UPSTREAM, NO_DNS = "rules-open", "rules-closed", "rules-block-upstream", "rules-block-dns"
 FAULTS_OF_OWN_RULES: Final = OPEN, CLOSED, UPSTREAM, NO_DNS
@@ -35,21 +33,6 @@ _TONES: Final[dict[str, Tone]] = {
 # The codes of the findings that `learn` repeats, because its record is incomplete.
 BYPASSED: Final = "proxy-bypassed"
 UNRECORDED: Final = "connections-unrecorded"
-
-
-@dataclass(frozen=True)
-class Finding:
-    """Something that the operator should know. `code` is stable, and the texts are for people.
-
-    `subject` is what it is about, such as an endpoint, an interface or a setting. `fix` is a command or an
-    instruction.
-    """
-
-    code: str
-    severity: Severity
-    subject: str
-    message: str
-    fix: str = ""
 
 
 def failing_record(problem: str) -> Finding:

@@ -12,7 +12,8 @@ from ipaddress import ip_address
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.explain.status.findings import ROUTE_THEM, Finding
+from dnsproxy.errors import Finding
+from dnsproxy.explain.status.findings import ROUTE_THEM
 from dnsproxy.explain.status.unrouted import ONLY_NAMES, find_unrouted
 from dnsproxy.explain.why.judge import ANY_PUBLIC
 from dnsproxy.explain.why.surroundings import forwarding_off

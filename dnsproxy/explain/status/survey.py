@@ -22,9 +22,8 @@ from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.own_sets import clients_fill_user_sets
 
 if TYPE_CHECKING:
+    from dnsproxy.errors import Finding
     from dnsproxy.explain.daemon import Daemon
-    from dnsproxy.explain.status.findings import Finding
-    from dnsproxy.explain.why.surroundings import Obstacle
     from dnsproxy.namemanager.elements import SetSpec
 
 _OBSTACLES_PERIOD: Final = 5.0  # seconds; the dashboard asks more often, and other firewalls can be large
@@ -133,7 +132,7 @@ async def _find_unused_sets(state: Daemon) -> list[tuple[str, ...]]:
     return unused
 
 
-async def _find_obstacles(state: Daemon) -> list[Obstacle]:
+async def _find_obstacles(state: Daemon) -> list[Finding]:
     if state.manager.governor.firewall is None:
         return []
     settings = state.settings
@@ -141,10 +140,10 @@ async def _find_obstacles(state: Daemon) -> list[Obstacle]:
     table, inside = settings.sets.table, settings.firewall.inside
     has_user_sets = bool(inside) and clients_fill_user_sets(state.plan.policy, state.endpoints().endpoints)
 
-    def read() -> list[Obstacle]:
+    def read() -> list[Finding]:
         found = list(surroundings.of_forwarding(table, inside, has_user_sets=has_user_sets))
         for bridge in bridges:
             found += surroundings.forwarding_off(4, bridge)
-        return [obstacle for obstacle in dict.fromkeys(found) if obstacle.certain]
+        return [obstacle.finding() for obstacle in dict.fromkeys(found) if obstacle.certain]
 
     return await asyncio.to_thread(read)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.errors import Finding
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
@@ -26,13 +27,14 @@ class Leftover(NamedTuple):
     command: str  # that removes the address
 
 
-def warnings_with_fixes(plan: Plan) -> list[tuple[str, str]]:
-    """Return a sentence and a command for each of the first leftovers, and one pair for the rest."""
-    found = [(leftover.text, leftover.command) for leftover in leftovers(plan)]
+def findings(plan: Plan) -> Iterator[Finding]:
+    """Yield a warning for each of the first leftovers, and one for the rest."""
+    found = list(leftovers(plan))
+    for leftover in found[:SHOWN]:
+        yield Finding("set-warning", "warning", "sets", leftover.text, leftover.command)
     if len(found) > SHOWN:
-        rest = f"{len(found)} merged addresses stay in all; remove these to see the next ones"
-        found[SHOWN:] = [(rest, "dnsproxy status")]
-    return found
+        message = f"{len(found)} merged addresses stay in all; remove these to see the next ones"
+        yield Finding("set-warning", "warning", "sets", message, "dnsproxy status")
 
 
 def leftovers(plan: Plan) -> Iterator[Leftover]:

@@ -18,7 +18,7 @@ from dataclasses import replace
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.errors import DnsproxyError, SetError
+from dnsproxy.errors import FAILURES, DnsproxyError, Finding, SetError
 from dnsproxy.explain.check import query_limits
 from dnsproxy.explain.entries import server_names
 from dnsproxy.explain.entries.homes import Home
@@ -785,7 +785,7 @@ class Case:
         # A client that cannot ask the proxy never gets as far as the connection. But it may ask any other
         # server if the address gets into the set without its query.
         needs_proxy = self._target.name and not (of_user or self._view.grants(self._name).is_followed)
-        if answer.lookup and needs_proxy and not answer.lookup.is_avoidable:
+        if answer.lookup and needs_proxy and answer.lookup.severity in FAILURES:
             return replace(
                 facts, obstacle=Obstacle(answer.lookup.message, answer.lookup.fix, subject=QUERIES)
             )
@@ -824,7 +824,7 @@ class Case:
         is_local = self._state.plan.force.is_local((path.translated or original).address)
         return passes_in_timed_audit(connections, Flow(original, path.translated, is_local))
 
-    async def _blocked_upstream(self) -> Obstacle | None:
+    async def _blocked_upstream(self) -> Finding | None:
         """Return the rule of the user's that keeps the name from getting a new answer, if there is one."""
         if self._found.reply is None or self._server:
             return None
@@ -835,7 +835,7 @@ class Case:
         # A blocked server is no cause as long as another one answers.
         if self._found.reply.code != "SERVFAIL" and has_other_server:
             return None
-        return Obstacle(faults[0].message, faults[0].fix) if faults else None
+        return faults[0] if faults else None
 
     def _shared_link(self) -> str:
         """Return the interface on whose link both the client and the address are, or "".
@@ -910,7 +910,7 @@ class Case:
         state = self._state
         # A saved ruleset has a copy of our table. This is only evidence as long as there is another cause.
         if saved := state.surroundings.saved():
-            evidence.append(Evidence("beside", saved.problem))
+            evidence.append(Evidence("beside", saved.message))
         if not (explanation.fine and self._target.name):
             return explanation, evidence
 
@@ -924,8 +924,8 @@ class Case:
                     break
         # Nothing is wrong with the target, so the saved copy of our table becomes a part of the answer.
         if saved:
-            evidence.remove(Evidence("beside", saved.problem))
-            return Explanation(f"{explanation.answer}; but {saved.problem}", saved.fix, fine=True), evidence
+            evidence.remove(Evidence("beside", saved.message))
+            return Explanation(f"{explanation.answer}; but {saved.message}", saved.fix, fine=True), evidence
         return explanation, evidence
 
     def _is_suspect(self, refusal: Refusal) -> bool:

@@ -469,14 +469,14 @@ def _only_cached(facts: Facts) -> Explanation | None:
     blocked = facts.blocked_upstream
     if blocked is None:
         return None
-    return Explanation(f"{facts.name} still resolves, but that will not last: {blocked.problem}", blocked.fix)
+    return Explanation(f"{facts.name} still resolves, but that will not last: {blocked.message}", blocked.fix)
 
 
 def _no_answer(facts: Facts) -> Explanation | None:
     if facts.reply is None or facts.reply.code == "NOERROR":
         return None
     if blocked := facts.blocked_upstream:
-        return Explanation(f"{facts.name} gets no answer: {blocked.problem}", blocked.fix)
+        return Explanation(f"{facts.name} gets no answer: {blocked.message}", blocked.fix)
     if facts.loop:
         problem, remedy = facts.loop
         return Explanation(f"{facts.name} gets no answer because of {problem}", f"# {remedy}")

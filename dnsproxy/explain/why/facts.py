@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from dnsproxy.cache.stages import Reason
+    from dnsproxy.errors import Finding
     from dnsproxy.explain.entries.server_names import ChecksByPort
-    from dnsproxy.explain.status.findings import Finding
     from dnsproxy.explain.why.surroundings import Obstacle
     from dnsproxy.rules.compiled import Decision, Port
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
@@ -132,7 +132,7 @@ class FirewallFacts:
     failing_advice: str = ""
     written: bool = True  # the kernel has confirmed the address
     obstacle: Obstacle | None = None  # what stops the packets outside of our firewall
-    blocked_upstream: Obstacle | None = None  # what stops our own queries
+    blocked_upstream: Finding | None = None  # what stops our own queries
     down: str = ""  # why the server takes no connection from this host
     needs_name: bool = False  # the connection passes only if it shows an allowed server name
     wrong_name: bool = False  # the address and the port are open, but only for other server names

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.errors import DnsproxyError
+from dnsproxy.errors import DnsproxyError, Finding
 from dnsproxy.explain.why.firewall_commands import WHOLE_INTERFACE, Scope
 from dnsproxy.explain.why.judge import ANY_PUBLIC, HTTPS
 from dnsproxy.firewall.settings import HOST_INTERFACE, SPARE_PORT
@@ -45,8 +45,12 @@ class Obstacle(NamedTuple):
     problem: str
     fix: str
     certain: bool = True
-    subject: str = ""  # the packets that are stopped, such as CONNECTION or QUERIES; or a file
+    subject: str = ""  # the packets that are stopped, such as CONNECTION or QUERIES
     is_unconfirmed_policy: bool = False  # a NetworkPolicy refuses them, but no rule of this node shows that
+
+    def finding(self) -> Finding:
+        """Return the finding for an obstacle to the connections of all clients."""
+        return Finding("forwarding-blocked", "warning", "forwarding", self.problem, self.fix)
 
 
 def forwarding_off(version: int, interface: str) -> Iterator[Obstacle]:
@@ -120,12 +124,12 @@ def _dropped_queries(query: Packet, ours: TableId, what: str) -> Iterator[Obstac
         yield from found[0]
 
 
-def saved_table(folder: Path = Path("/etc")) -> Iterator[Obstacle]:
+def saved_table(folder: Path = Path("/etc")) -> Iterator[Finding]:
     """Yield the files of nftables.service that have a copy of our firewall, under any name."""
     for path, command in saved_copies(folder):
         problem = f"{path} has a saved copy of dnsproxy's table, so nft may refuse the whole file"
         fix = f"{command}   # if nftables.service has failed, then run: systemctl restart nftables"
-        yield Obstacle(problem, fix, certain=False, subject=str(path))
+        yield Finding("saved-ruleset", "warning", str(path), problem, fix)
 
 
 def saved_copies(folder: Path) -> Iterator[tuple[Path, str]]:
@@ -270,7 +274,7 @@ class Surroundings:
             for loss in losses
         ]
 
-    def saved(self) -> Obstacle | None:
+    def saved(self) -> Finding | None:
         """Return a file that has a copy of our table."""
         return next(saved_table(), None) if self._table else None
 

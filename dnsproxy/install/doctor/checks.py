@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from dnsproxy import errors
 from dnsproxy.daemon.firewall import switch
 from dnsproxy.errors import DnsproxyError, DocumentError, RightsError, WrongError
 from dnsproxy.explain.status import findings, multicast_dns
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
 
 OK, WARN, FAIL = "ok", "warn", "fail"
 _RESULTS = {"critical": FAIL, "error": FAIL, "warning": WARN, "note": OK}
-_SEVERITIES: dict[str, findings.Severity] = {FAIL: "error", WARN: "warning", OK: "note"}
+_SEVERITIES: dict[str, errors.Severity] = {FAIL: "error", WARN: "warning", OK: "note"}
 # The checks here make these findings too, since they have to work without a daemon.
 _OF_ROUTING = {"forwarding-blocked", "saved-ruleset"}
 _PROBED = {"unit-uncovered", *_OF_ROUTING}
@@ -60,11 +61,11 @@ class Finding(NamedTuple):
     result: str
     message: str
     hint: str = ""
-    reported: findings.Finding | None = None  # if it comes from the daemon
+    reported: errors.Finding | None = None  # if it comes from the daemon
 
-    def in_common_form(self, check: str) -> findings.Finding:
+    def in_common_form(self, check: str) -> errors.Finding:
         """Return it in the form of the daemon's findings. The code of a probe is the name of its check."""
-        return self.reported or findings.Finding(
+        return self.reported or errors.Finding(
             check, _SEVERITIES[self.result], check, self.message, self.hint
         )
 
@@ -151,7 +152,7 @@ def _dyndns_alone(case: Case) -> Iterator[Finding]:
         yield _reported(finding, finding.message)
 
 
-def _reported(finding: findings.Finding, message: str) -> Finding:
+def _reported(finding: errors.Finding, message: str) -> Finding:
     hint = "" if finding.fix in message else finding.fix
     return Finding(_RESULTS[finding.severity], message, hint, finding)
 
@@ -317,7 +318,7 @@ def _probe_routing(case: Case) -> Iterator[Finding]:
 
     table, inside = case.settings.sets.table, case.settings.firewall.inside
     for copy in surroundings.saved_table():
-        yield Finding(WARN, copy.problem, copy.fix)
+        yield Finding(WARN, copy.message, copy.fix)
     if not case.settings.firewall.governs:
         return
     port = surroundings.query_port(case.settings.listen)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dnsproxy.explain.status.findings import Finding, Headline
+from dnsproxy.errors import Finding
+from dnsproxy.explain.status.findings import Headline
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

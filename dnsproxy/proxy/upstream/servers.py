@@ -21,6 +21,7 @@ from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Any, Literal
 
+from dnsproxy.errors import Finding
 from dnsproxy.proxy.upstream.pace import Pace
 from dnsproxy.proxy.upstream.round_trips import RoundTrips
 from dnsproxy.wire.addresses import DNS_PORT, ServerAddress, from_text, inside, network
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 Health = Literal["ok", "not asked yet", "no answer yet", "failing"]
 
 FAILURES = 4  # A server is down when a query and two probes have got no answer, and a third probe has left.
+_CHECK_NETWORK = "check the network, or correct `upstream.servers` and run `dnsproxy reload`"
 FIRST_PAUSE = 0.3  # seconds between two probes
 LONGEST_PAUSE = 16.0
 DECLINED_PAUSE = 1.0  # seconds from a declined query to the next probe
@@ -350,6 +352,45 @@ class Routes:
 
     def _is_present(self, server: Server) -> bool:
         return server.has_answered and not server.failures
+
+    def is_vacant(self, server: Server) -> bool:
+        """Tell whether nothing listens at a server's address. Only then is a default server still awaited."""
+        return bool(self.absence()) and server in self.of(ROOT)
+
+    def outage(self) -> str:
+        """Return the problem if no server answers, or ""."""
+        if not all(server.is_down or self.is_vacant(server) for server in self):
+            return ""
+        named = [f"{server} ({server.problem})" if server.problem else str(server) for server in self]
+        return self.absence() or f"no upstream server answers: {', '.join(named)}"
+
+    def findings(self, now: float) -> Iterator[Finding]:
+        """Yield one finding if no server answers, and otherwise one for each server that fails."""
+        if outage := self.outage():
+            yield Finding("no-upstream", "critical", "upstream", outage, _CHECK_NETWORK)
+            return
+        if awaited := self.absence():  # The servers of `upstream.routes` work.
+            yield Finding("no-upstream", "error", "upstream", awaited, _CHECK_NETWORK)
+        for server in self:
+            fix = _CHECK_NETWORK
+            if server.is_limiting(now):
+                problem = "has declined queries in the last minute, as with a rate limit"
+                fix = "have its operator raise the limit, or add another server to `upstream.servers`"
+            elif server.is_down or (server.problem and not server.has_answered):
+                problem = f"fails: {server.problem or 'it does not answer'}"
+            elif is_only_for_containers(server, self):
+                continue
+            elif server.errors and not server.has_answered:
+                problem = "has replied only with errors so far"
+            elif server.fails_names(now):
+                problem = "replies, but has failed names in three different domains in a row"
+                fix = (
+                    "check that server's own connection to the internet, and read its log; if it has only "
+                    "inner names, move it to `upstream.routes`"
+                )
+            else:
+                continue
+            yield Finding("upstream-failing", "warning", str(server), f"upstream {server} {problem}", fix)
 
     def are_silent(self, name: bytes) -> bool:
         """Tell whether all servers for a name are down."""

@@ -2,7 +2,8 @@
 
 import pytest
 
-from dnsproxy.explain.status.findings import OPEN, Finding, headline
+from dnsproxy.errors import Finding
+from dnsproxy.explain.status.findings import OPEN, headline
 
 MODES = {"enforced": 1, "unfiltered": 0, "audited": 0, "strangers-blocked": 0}
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from dnsproxy.errors import Finding
 from dnsproxy.explain.entries.homes import Home, policy_of
+from dnsproxy.explain.status.findings import UPSTREAM
 from dnsproxy.explain.status.outsiders import Outsider
 from dnsproxy.explain.why.causes import CAUSES, Target, explain, read_client, read_target, rule_evidence
 from dnsproxy.explain.why.facts import Facts, MissedSet, Reply, Shortage, freedom, policy_facts
@@ -175,7 +177,7 @@ CASES = {
         "api.example.com got no answer 2 min ago: default/ci had used up its DNS budget",
     ),
     "_only_cached": (
-        {**OPEN, "blocked_upstream": Obstacle("a chain refuses the queries", "nft")},
+        {**OPEN, "blocked_upstream": Finding(UPSTREAM, "error", "", "a chain refuses the queries", "nft")},
         "api.example.com still resolves, but that will not last: a chain refuses the queries",
     ),
     "_missed_set": (

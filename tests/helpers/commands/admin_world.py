@@ -12,7 +12,10 @@ from types import SimpleNamespace
 
 from dnsproxy.admin.state import Row, State
 from dnsproxy.config import Config
+from dnsproxy.daemon.build import UpstreamSource
+from dnsproxy.daemon.follower import Follower
 from dnsproxy.daemon.hosts import HostsNames
+from dnsproxy.daemon.user_rules import UserRuleReports
 from dnsproxy.dyndns import documents, plan
 from dnsproxy.dyndns.documents import Documents
 from dnsproxy.dyndns.service import Domains
@@ -153,6 +156,8 @@ class World(Core):
         self.following = [self.manager]  # the plan follows it
         self.exchange = self.make_exchange([self.server], self.manager, kind=SampledExchange)
         self.tracker = Tracker(self.read, self.caches, lambda: self.endpoints, clock=self.clock)
+        self.upstream = UpstreamSource(frozenset())
+        self.upstream.current = self.routes
         self.parts = self._make_parts()
 
         self.state = state = State(self.parts)
@@ -165,6 +170,7 @@ class World(Core):
     def _make_parts(self):
         domains = Domains(Records)
         domains.sync = Records()
+        refused = RefusedConnections(self.plan, self.exchange.seen)
         return SimpleNamespace(
             plan=self.plan,
             manager=self.manager,
@@ -172,18 +178,19 @@ class World(Core):
             collector=self.collector,
             tracker=self.tracker,
             events=Fan(self.exchange.set_events),
-            refused=RefusedConnections(self.plan, self.exchange.seen),
+            refused=refused,
             arrivals=Arrivals(),
             rules=self.rulebook,
             keeper=SimpleNamespace(status=lambda: {"age": 2.5, "batches": 3, "problem": None}),
             domains=domains,
             served=["127.0.0.1:53"],
             reloader=self.files,
-            user_rules=SimpleNamespace(is_watching=False, problem=""),
-            upstream_warnings=list,
-            follow_warnings=list,
-            query_log_warning=str,
-            servers=lambda: self.routes,
+            user_rules=UserRuleReports(
+                self.files.config, self.plan, self.sets, refused, None, has_firewall=False
+            ),
+            upstream=self.upstream,
+            follower=Follower(self.exchange, self.plan, self.manager, self.tracker),
+            query_log=None,
             hosts_of=HostsNames(self.plan, self.manager).table_of,
             broken=dict,
         )

@@ -2,7 +2,8 @@
 
 from dataclasses import asdict
 
-from dnsproxy.explain.status.findings import FAILURES, FIREWALL
+from dnsproxy.errors import FAILURES
+from dnsproxy.explain.status.findings import FIREWALL
 from dnsproxy.explain.why.causes import explain_by_files
 from dnsproxy.explain.why.evidence import Evidence
 
