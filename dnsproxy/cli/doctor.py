@@ -15,8 +15,9 @@ from dnsproxy.util.text import printable
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from dnsproxy.install.doctor.checks import Finding
+    from dnsproxy.errors import Severity
 
+RESULTS: dict[Severity, str] = {"critical": "fail", "error": "fail", "warning": "warn", "note": "ok"}
 LABELS = {"ok": "ok", "warn": "warn", "fail": "FAIL"}
 COLOURS = {"warn": "yellow", "fail": "red"}
 
@@ -49,18 +50,19 @@ def doctor(netns: str | None, pid: int | None, socket: Path | None, config: Path
     case.tries_exec = output != "table" or not os.path.exists(config)  # noqa: PTH110 - false without rights too
     rows = []
     for check, finding in checks.examine(case):
-        # A row has the keys of a finding in `status`, and also doctor's own, such as `result` and `hint`.
-        own_keys = {"result": finding.result, "message": finding.message, "hint": finding.hint}
-        rows.append({"check": check, **vars(finding.in_common_form(check)), **own_keys})
+        result = RESULTS[finding.severity]
+        hint = "" if finding.fix in finding.message else finding.fix  # Some messages end with their fix.
+        # A row has the keys of a finding in `status`, and also doctor's own.
+        rows.append({"check": check, **vars(finding), "result": result, "hint": hint})
         if output == "table":
-            _line(check, finding)
+            _line(check, result, finding.message, hint)
     if output != "table":
         show_value(rows, output)
-    return int(any(row["result"] == checks.FAIL for row in rows))
+    return int(any(row["result"] == "fail" for row in rows))
 
 
-def _line(check: str, finding: Finding) -> None:
-    line = wrapped(printable(f"{LABELS[finding.result]:4}   {check:9}   {finding.message}"), indent=19)
-    print(paint(line, COLOURS.get(finding.result, "")), flush=True)
-    for hint in finding.hint.split("\n") if finding.hint else ():
-        print(f"{'':19}{printable(hint)}", flush=True)  # A wrapped command could not be pasted.
+def _line(check: str, result: str, message: str, hint: str) -> None:
+    line = wrapped(printable(f"{LABELS[result]:4}   {check:9}   {message}"), indent=19)
+    print(paint(line, COLOURS.get(result, "")), flush=True)
+    for step in hint.split("\n") if hint else ():
+        print(f"{'':19}{printable(step)}", flush=True)  # A wrapped command could not be pasted.

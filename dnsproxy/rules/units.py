@@ -24,6 +24,7 @@ SOURCES: Final = {4: ip_network("127.128.0.0/10"), 6: ip_network("fd53:646e:7370
 # A query to a server on the link needs a source on the link: no other reply finds its way back to the socket.
 _LINK_SOURCES: Final = ip_network("fe80::646e:7370:0:0/106")
 SLICES: Final = "system.slice/system-dnsproxy.slice"  # the control group that has all our slices
+UNKNOWN_USER: Final = "unknown-user"  # the code of the problem and of the caveat
 UNKNOWN_USER_FIX: Final = "create the user, write its number, or remove it from `users`"
 
 _MAX_USER_ID: Final = 0xFFFF_FFFE

@@ -24,6 +24,7 @@ from dnsproxy.errors import Problem
 from dnsproxy.linux import cgroups, ip_filter, nss, resolved_copy, subuid, systemd
 from dnsproxy.rules.endpoints import Caveat, EndpointTable
 from dnsproxy.rules.units import (
+    UNKNOWN_USER,
     UNKNOWN_USER_FIX,
     User,
     gate_name,
@@ -91,7 +92,7 @@ def unknown_users(endpoints: EndpointTable) -> list[Problem]:
     for endpoint in endpoints.local:
         for name in _unknown_names(endpoint):
             message = f"unknown user {name!r} in {endpoint.key}: {UNKNOWN_USER_FIX}"
-            problems.append(Problem(endpoint.file, 0, 0, "", message, code="unknown-user"))
+            problems.append(Problem(endpoint.file, 0, 0, "", message, code=UNKNOWN_USER))
     return problems
 
 
@@ -257,7 +258,8 @@ def findings(endpoint: Endpoint, coverage: Coverage) -> list[Caveat | Remark]:
             found += filter_remarks(endpoint.key, unit, shown, _name_servers())
             found += _resolv_conf_remarks(unit, shown, running)
     for name in _unknown_names(endpoint):
-        found.append(Caveat(f"lists the unknown user {name!r}", UNKNOWN_USER_FIX, gap=True))
+        problem = f"lists the unknown user {name!r}"
+        found.append(Caveat(problem, UNKNOWN_USER_FIX, gap=True, code=UNKNOWN_USER))
     if endpoint.users:
         found += _caveats_of_users(endpoint.users[0].name, resolvers)
     return list(dict.fromkeys(found))

@@ -14,9 +14,11 @@ from dnsproxy.cli import client
 from dnsproxy.config import DockerSection, KubernetesSection
 from dnsproxy.explain.status.findings import FIREWALL
 from dnsproxy.install.doctor import checks, probes
-from dnsproxy.install.doctor.checks import FAIL, OK, WARN, Case
+from dnsproxy.install.doctor.checks import Case
+from dnsproxy.install.doctor.results import passed
 from dnsproxy.sources import inputs
 
+OK, WARN, FAIL = "note", "warning", "error"
 STATUS = {
     "pid": 7, "state": "enforcing", "problem": None, "rules": None, "findings": [],
     "conntrack": {"observing": True},
@@ -27,7 +29,7 @@ STATUS = {
 def case(folder, tmp_path):
     """A case whose settings and policies are read."""
     made = Case(folder / "dnsproxy.yaml", partial(client.connect, tmp_path / "admin.sock", folder))
-    assert [found.result for found in checks.settings(made)] == [OK]
+    assert [found.severity for found in checks.settings(made)] == [OK]
     return made
 
 
@@ -36,7 +38,7 @@ def finding(severity, subject):
 
 
 def results(found):
-    return [each.result for each in found]
+    return [each.severity for each in found]
 
 
 def test_every_fault_of_the_files_is_a_failure(folder, write):
@@ -72,19 +74,19 @@ def test_the_firewall_is_told_in_the_words_of_the_daemon(case, state, severities
     findings = [finding(severity, FIREWALL) for severity in severities]
     case.status = STATUS | {"state": state, "headline": headline, "findings": findings}
     (found,) = checks.firewall(case)
-    assert (found.result, found.message) == (result, f"{state}: in its own words")
+    assert (found.severity, found.message) == (result, f"{state}: in its own words")
 
 
 def test_a_misspelt_interface_is_found_without_a_daemon(case):
     with_firewall(case, inside=["br-lan0"])
     (found,) = checks.firewall(case)
-    assert found.result == FAIL
+    assert found.severity == FAIL
     assert "there is no interface br-lan0" in found.message
 
 
 def test_nobody_at_the_socket_is_a_failure(case):
     (found,) = checks.daemon(case)
-    assert found.result == FAIL
+    assert found.severity == FAIL
     assert found.message.startswith("no daemon is listening")
 
 
@@ -139,7 +141,7 @@ def test_ports_of_the_administration_are_looked_at_too(folder, write, monkeypatc
         probes, "bind_error", lambda _, port, **__: OSError(errno.EADDRINUSE, "x") if port in taken else None
     )
     monkeypatch.setattr(probes, "holders", lambda port, **_: {9: "other"})
-    assert [(found.result, found.message) for found in checks.ports(case)] == [
+    assert [(found.severity, found.message) for found in checks.ports(case)] == [
         (OK, "UDP 127.0.0.1:5300 is free"),
         (OK, "TCP 127.0.0.1:5300 is free"),
         (FAIL, "TCP 127.0.0.1:5301 (admin.listen) is in use by other (9)"),
@@ -223,7 +225,7 @@ def test_no_fix_opens_a_table_that_checks_a_set_of_the_policies(folder, is_polic
     """
     with network_namespace():
         subprocess.run(["sh", "-ec", router], check=True)
-        (fix,) = [found.hint for found in checks.routing(case) if "inet fw4 forward" in found.message]
+        (fix,) = [found.fix for found in checks.routing(case) if "inet fw4 forward" in found.message]
     assert fix.startswith("nft list table inet fw4 ")
 
 
@@ -251,7 +253,7 @@ def test_a_server_that_fails_for_the_clock_gets_a_hint_about_it(case, daemon):
     daemon.says("POST /v1/upstreams/probe", {"servers": [probed]})
     case.status = STATUS
     (found,) = checks.upstream(case)
-    assert found.hint == checks._SET_CLOCK
+    assert found.fix == checks._SET_CLOCK
 
 
 def test_a_process_in_the_network_of_the_host_needs_the_firewall_of_the_host(case):
@@ -264,7 +266,7 @@ def test_a_container_that_bypasses_the_proxy_needs_a_policy(case, monkeypatch, t
     monkeypatch.setattr(probes, "ask", lambda *_, **__: probes.DnsReply("NXDOMAIN", False, 0.1))
     case.settings = case.settings.model_copy(update=source)
     case.client = probes.ClientNetwork("process 7", tmp_path, tmp_path)
-    assert {finding.hint for finding in checks.bypass(case)} == {
+    assert {finding.fix for finding in checks.bypass(case)} == {
         (
             "give the container or pod a policy, so that `dnsproxy endpoints list` shows it as restricted; "
             "for any other client, set `firewall.inside`"
@@ -272,7 +274,7 @@ def test_a_container_that_bypasses_the_proxy_needs_a_policy(case, monkeypatch, t
     }
 
     case.client = probes.client(None, os.getpid())
-    assert {finding.hint for finding in checks.bypass(case)} == {"set `firewall.host: true`"}
+    assert {finding.fix for finding in checks.bypass(case)} == {"set `firewall.host: true`"}
 
 
 def test_restrictions_that_are_switched_off_are_named_as_the_cause(case, monkeypatch):
@@ -280,7 +282,7 @@ def test_restrictions_that_are_switched_off_are_named_as_the_cause(case, monkeyp
     monkeypatch.setattr(checks.switch, "is_off", lambda: True)
     case.status, case.client = None, probes.client(None, os.getpid())
     assert [finding.message for finding in checks.firewall(case)] == ["all restrictions are switched off"]
-    assert {finding.hint for finding in checks.bypass(case)} == {"run `dnsproxy firewall on`"}
+    assert {finding.fix for finding in checks.bypass(case)} == {"run `dnsproxy firewall on`"}
 
 
 @pytest.mark.parametrize(("is_off", "expected"), [(False, [WARN]), (True, [])])
@@ -337,6 +339,6 @@ def test_all_checks_are_made_and_an_error_is_a_failure(case, monkeypatch):
         raise checks.DnsproxyError("broken")
         yield
 
-    monkeypatch.setattr(checks, "CHECKS", {"a": fails, "b": lambda _: iter([checks.Finding(OK, "x")])})
-    assert [(name, found.result) for name, found in checks.examine(case)] == [("a", FAIL), ("b", OK)]
+    monkeypatch.setattr(checks, "CHECKS", {"a": fails, "b": lambda _: iter([passed("x")])})
+    assert [(name, found.severity) for name, found in checks.examine(case)] == [("a", FAIL), ("b", OK)]
     assert inputs.local_addresses(case.settings) == frozenset()

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from dnsproxy.install.doctor import checks
-from dnsproxy.install.doctor.checks import FAIL, OK, WARN, Finding
+from dnsproxy.install.doctor.results import failure, passed, warning
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def finds(monkeypatch):
 
 
 def test_lines_have_a_result_a_check_and_a_hint(dnsproxy, finds):
-    finds(Finding(OK, "fine"), Finding(WARN, "hm", "do this"))
+    finds(passed("fine"), warning("hm", "do this"))
     assert dnsproxy("doctor") == (
         0, "ok     look        fine\nwarn   look        hm\n                   do this\n", "",
     )  # fmt: skip
@@ -30,12 +30,12 @@ def test_lines_have_a_result_a_check_and_a_hint(dnsproxy, finds):
 def test_a_hint_can_be_pasted_from_a_narrow_terminal(dnsproxy, finds, monkeypatch):
     command = "iptables -I FORWARD -i lan -o wan -j ACCEPT"
     monkeypatch.setattr("dnsproxy.cli.output.room", lambda: 40)
-    finds(Finding(FAIL, "dropped", command))
+    finds(failure("dropped", command))
     assert command in dnsproxy("doctor")[1]
 
 
 def test_a_failure_ends_with_one_and_json_has_it_all(dnsproxy, finds):
-    finds(Finding(FAIL, "broken", "mend it"))
+    finds(failure("broken", "mend it"))
     code, out, _ = dnsproxy("doctor", "-o", "json")
     assert code == 1
     released = {"check": "look", "result": "fail", "message": "broken", "hint": "mend it"}

@@ -25,8 +25,8 @@ def test_doctor_warns_of_a_flush_that_would_delete_them(tmp_path, monkeypatch):
     assert not findings_with(sets_setup.RULES, "table inet allowlist {}\n")
     assert not findings_with("etc/nftables.conf", "flush ruleset\n")
     (finding,) = findings_with("etc/systemd/system/multi-user.target.wants/dnsproxy-rules.service")
-    assert finding.result == "warn"
-    command, file = finding.hint.split(" >>/")
+    assert finding.severity == "warning"
+    command, file = finding.fix.split(" >>/")
     added = subprocess.check_output(["sh", "-c", command], text=True)
     assert not findings_with(file, f"flush ruleset\n{added}")
 

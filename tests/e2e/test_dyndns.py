@@ -265,5 +265,5 @@ async def test_without_the_proxy_doctor_checks_the_records(daemon, ca, password)
         async with daemon.running("dyndns"):
             await (daemon.published() if password == SECRET else daemon.tells("badauth"))
             found = await asyncio.to_thread(list, checks.examine(case))
-    problems = [finding.in_common_form(check).code for check, finding in found if finding.result != "ok"]
+    problems = [finding.code for check, finding in found if finding.severity != "note"]
     assert problems == ([] if password == SECRET else ["dyndns-failing"])

@@ -1,4 +1,4 @@
-"""The checks of `dnsproxy doctor`. Each yields findings, with a hint where there is something to do.
+"""The checks of `dnsproxy doctor`. Each yields findings, with a fix where there is something to do.
 
 A fault is a failure. A check that cannot be made, because settings are faulty or a right or a tool is
 missing, is a warning.
@@ -9,23 +9,25 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from dnsproxy import errors
 from dnsproxy.daemon.firewall import switch
-from dnsproxy.errors import DnsproxyError, DocumentError, RightsError, WrongError
+from dnsproxy.errors import DnsproxyError, DocumentError, Finding, RightsError, WrongError
 from dnsproxy.explain.status import findings, multicast_dns
 from dnsproxy.explain.status.enforcement import SOUND
 from dnsproxy.install import set_conflicts, sets_setup
 from dnsproxy.install.doctor import clock, hooks, probes
 from dnsproxy.install.doctor.reported import findings_in, headline_in
+from dnsproxy.install.doctor.results import failure, passed, warning
 from dnsproxy.install.doctor.settings import checked_files
 from dnsproxy.linux import avahi, version
 from dnsproxy.proxy.upstream.servers import is_only_for_containers
+from dnsproxy.rules.endpoints import Caveat
 from dnsproxy.rules.own_sets import clients_fill_user_sets, lacks_sets_mode
+from dnsproxy.rules.units import UNKNOWN_USER
 from dnsproxy.sources import inputs
 from dnsproxy.util import resolver_file, tls
 from dnsproxy.util.words import counted
@@ -42,9 +44,6 @@ if TYPE_CHECKING:
     from dnsproxy.rules.statements import Statement
     from dnsproxy.wire.addresses import ServerAddress
 
-OK, WARN, FAIL = "ok", "warn", "fail"
-_RESULTS = {"critical": FAIL, "error": FAIL, "warning": WARN, "note": OK}
-_SEVERITIES: dict[str, errors.Severity] = {FAIL: "error", WARN: "warning", OK: "note"}
 # The checks here make these findings too, since they have to work without a daemon.
 _OF_ROUTING = {"forwarding-blocked", "saved-ruleset"}
 _PROBED = {"unit-uncovered", *_OF_ROUTING}
@@ -53,21 +52,6 @@ NOBODY = addresses.ABSENT_SERVER
 _SET_CLOCK = "if that date is wrong, set the clock: date --set 'YYYY-MM-DD HH:MM'"
 _SWITCH_ON = "run `dnsproxy firewall on`"
 STUBS = {"127.0.0.53": "the stub of systemd-resolved", "127.0.0.11": "Docker's resolver"}
-
-
-class Finding(NamedTuple):
-    """A result of a check; `hint` tells how to mend it."""
-
-    result: str
-    message: str
-    hint: str = ""
-    reported: errors.Finding | None = None  # if it comes from the daemon
-
-    def in_common_form(self, check: str) -> errors.Finding:
-        """Return it in the form of the daemon's findings. The code of a probe is the name of its check."""
-        return self.reported or errors.Finding(
-            check, _SEVERITIES[self.result], check, self.message, self.hint
-        )
 
 
 class Admin(Protocol):
@@ -107,18 +91,18 @@ def settings(case: Case) -> Iterator[Finding]:
     except DocumentError as error:
         yield from map(_fault, error.problems)
         return
-    faults = [fault for fault in faults if fault.code != "unknown-user"]  # `services` reports those.
+    faults = [fault for fault in faults if fault.code != UNKNOWN_USER]  # `services` reports those.
     yield from map(_fault, faults)
-    yield from (Finding(WARN, str(note)) for note in hooks.notes(case.settings))
+    yield from (warning(str(note)) for note in hooks.notes(case.settings))
     if not faults:
         files, there = len(texts), len(case.endpoints.endpoints)
-        yield Finding(
-            OK, f"{counted(files, 'file', 'files')} of policies for {counted(there, 'endpoint', 'endpoints')}"
+        yield passed(
+            f"{counted(files, 'file', 'files')} of policies for {counted(there, 'endpoint', 'endpoints')}"
         )
 
 
 def _fault(problem: Problem) -> Finding:
-    return Finding(FAIL, str(problem), "fix the errors, and run `dnsproxy check`")
+    return failure(str(problem), "fix the errors, and run `dnsproxy check`")
 
 
 def daemon(case: Case) -> Iterator[Finding]:
@@ -130,31 +114,25 @@ def daemon(case: Case) -> Iterator[Finding]:
         yield from _dyndns_alone(case)
         return
     except RightsError as error:
-        yield Finding(FAIL, str(error), "run `dnsproxy doctor` as root")
+        yield failure(str(error), "run `dnsproxy doctor` as root")
         return
     except DnsproxyError as error:
         hint = "check `systemctl status dnsproxy`, or start the daemon"
-        yield Finding(FAIL, str(error), hint if _has_service(case) else "start it with `dnsproxy run`")
+        yield failure(str(error), hint if _has_service(case) else "start it with `dnsproxy run`")
         return
-    yield Finding(OK, f"process {found['pid']} is listening at {admin.path}")
+    yield passed(f"process {found['pid']} is listening at {admin.path}")
     for finding in findings_in(found):
         is_of_firewall = finding.subject == findings.FIREWALL or finding.code in findings.FAULTS_OF_OWN_RULES
         if not is_of_firewall and finding.code not in _PROBED:
-            yield _reported(finding, finding.message)
+            yield finding
 
 
 def _dyndns_alone(case: Case) -> Iterator[Finding]:
     admin = case.admin()
     problems = admin.get("/readyz")["notes"]
     case.is_dyndns_alone = True
-    yield Finding(OK, f"the DynDNS updater is listening at {admin.path}, and there is no proxy to check")
-    for finding in map(findings.failing_record, problems):
-        yield _reported(finding, finding.message)
-
-
-def _reported(finding: errors.Finding, message: str) -> Finding:
-    hint = "" if finding.fix in message else finding.fix
-    return Finding(_RESULTS[finding.severity], message, hint, finding)
+    yield passed(f"the DynDNS updater is listening at {admin.path}, and there is no proxy to check")
+    yield from map(findings.failing_record, problems)
 
 
 def firewall(case: Case) -> Iterator[Finding]:
@@ -166,9 +144,9 @@ def firewall(case: Case) -> Iterator[Finding]:
         from dnsproxy.linux import interfaces
 
         if switch.is_off():
-            yield Finding(WARN, "all restrictions are switched off", _SWITCH_ON)
+            yield warning("all restrictions are switched off", _SWITCH_ON)
         inside = case.settings.firewall.inside if case.settings else ()
-        yield from (Finding(FAIL, problem) for problem in (interfaces.problems(inside) if inside else ()))
+        yield from (failure(problem) for problem in (interfaces.problems(inside) if inside else ()))
         return
     headline = headline_in(case.status)
     message = f"{headline.word}: {headline.meaning}"
@@ -177,11 +155,10 @@ def firewall(case: Case) -> Iterator[Finding]:
     is_sound = case.status["state"] in SOUND
     of_headline = [finding for finding in reported if finding.subject == findings.FIREWALL]
     if of_headline:
-        yield _reported(of_headline[0], message)
+        yield replace(of_headline[0], message=message)
     elif not (is_sound and faults):  # The headline would repeat a fault, and call it ok.
-        yield Finding(OK if is_sound else FAIL, message)
-    for fault in faults:
-        yield _reported(fault, fault.message)
+        yield passed(message) if is_sound else failure(message)
+    yield from faults
 
 
 def _rerun_with(right: str) -> str:
@@ -224,14 +201,15 @@ def rights(case: Case) -> Iterator[Finding]:
     has = probes.capabilities(pid)
     who = f"process {pid}" if case.status else f"user {os.geteuid()}"
     if has is None:
-        yield Finding(WARN, f"cannot read the capabilities of {who}", _rerun_with("SYS_PTRACE"))
+        yield warning(f"cannot read the capabilities of {who}", _rerun_with("SYS_PTRACE"))
         return
     lacking = [right for right in probes.CAPABILITIES if right not in has and _needed(case, right)]
+    report = failure if case.status else warning  # A daemon may yet be started with more rights than ours.
     for right in lacking:
         hint = f"use sudo, `--cap-add {right}` for a container, or `AmbientCapabilities={right}` in the unit"
-        yield Finding(FAIL if case.status else WARN, f"{who} lacks {right}", hint)
+        yield report(f"{who} lacks {right}", hint)
     if not lacking:
-        yield Finding(OK, f"{who} has the capabilities that the settings need")
+        yield passed(f"{who} has the capabilities that the settings need")
 
 
 def _needed(case: Case, right: str) -> bool:
@@ -265,35 +243,30 @@ def ports(case: Case) -> Iterator[Finding]:
 
 def _port(case: Case, where: str, error: OSError | None, listener: SocketAddress, *, stream: bool) -> Finding:
     if error is None and case.status:
-        return Finding(
-            FAIL,
+        return failure(
             f"nothing listens on {where}, although the daemon is running",
             "restart dnsproxy after a change of `listen`. If you use dnsproxy.socket, write the addresses "
             "there too; then stop both units, and start them again",
         )
     if error is None:
-        return Finding(OK, f"{where} is free")
+        return passed(f"{where} is free")
     if error.errno == errno.EADDRINUSE:
         return _taken(case, where, probes.holders(listener.port, stream=stream))
     if error.errno in (errno.EACCES, errno.EPERM):
-        return Finding(
-            WARN, f"user {os.geteuid()} is not permitted to bind {where}", _rerun_with("NET_BIND_SERVICE")
+        return warning(
+            f"user {os.geteuid()} is not permitted to bind {where}", _rerun_with("NET_BIND_SERVICE")
         )
     hint = "`ip address` lists this host's addresses; see `listen` in the settings"
-    return Finding(FAIL, f"cannot bind {where}: {error.strerror}", hint)
+    return failure(f"cannot bind {where}: {error.strerror}", hint)
 
 
 def _taken(case: Case, where: str, held: Mapping[int, str]) -> Finding:
     who = ", ".join(f"{command} ({pid})" for pid, command in held.items())
     if case.status and (case.status["pid"] in held or not held):
-        return Finding(OK, f"{where} is held by the daemon")
+        return passed(f"{where} is held by the daemon")
     if not held:
-        return Finding(
-            WARN, f"{where} is in use by a process that this user cannot see", _rerun_with("SYS_PTRACE")
-        )
-    return Finding(
-        FAIL, f"{where} is in use by {who}", "stop that process, or listen on another address or port"
-    )
+        return warning(f"{where} is in use by a process that this user cannot see", _rerun_with("SYS_PTRACE"))
+    return failure(f"{where} is in use by {who}", "stop that process, or listen on another address or port")
 
 
 def routing(case: Case) -> Iterator[Finding]:
@@ -305,10 +278,9 @@ def routing(case: Case) -> Iterator[Finding]:
     reported = findings_in(case.status) if case.status else []
     missed = [each for each in reported if each.code in _OF_ROUTING and each.message not in messages]
     for finding in probed:
-        if finding.result != OK or not missed:
+        if finding.severity != "note" or not missed:
             yield finding
-    for each in missed:
-        yield _reported(each, each.message)
+    yield from missed
 
 
 def _probe_routing(case: Case) -> Iterator[Finding]:
@@ -318,7 +290,7 @@ def _probe_routing(case: Case) -> Iterator[Finding]:
 
     table, inside = case.settings.sets.table, case.settings.firewall.inside
     for copy in surroundings.saved_table():
-        yield Finding(WARN, copy.message, copy.fix)
+        yield warning(copy.message, copy.fix)
     if not case.settings.firewall.governs:
         return
     port = surroundings.query_port(case.settings.listen)
@@ -326,20 +298,22 @@ def _probe_routing(case: Case) -> Iterator[Finding]:
     if case.policy is not None and case.endpoints is not None:
         has_user_sets = clients_fill_user_sets(case.policy, case.endpoints.endpoints)
     obstacles = dict.fromkeys(surroundings.of_interfaces(table, inside, port, has_user_sets=has_user_sets))
-    yield from (Finding(FAIL if each.certain else WARN, each.problem, each.fix) for each in obstacles)
+    for obstacle in obstacles:
+        report = failure if obstacle.certain else warning
+        yield report(obstacle.problem, obstacle.fix)
     if "CAP_NET_ADMIN" not in (probes.capabilities() or ()):
-        yield Finding(WARN, "cannot read the firewall tables of other programs", _rerun_with("NET_ADMIN"))
+        yield warning("cannot read the firewall tables of other programs", _rerun_with("NET_ADMIN"))
     elif inside and not obstacles:
-        yield Finding(OK, "forwarding is on, and no other table is known to drop DNS or HTTPS of clients")
+        yield passed("forwarding is on, and no other table is known to drop DNS or HTTPS of clients")
 
 
 def _versions(given: Config) -> Iterator[Finding]:
     for setting in version.NEEDED:
         if getattr(given.firewall, setting) and (reason := version.too_old(setting)):
-            yield Finding(FAIL, reason, "upgrade the kernel, or remove the setting")
+            yield failure(reason, "upgrade the kernel, or remove the setting")
     if given.firewall.governs and version.running() < version.OWNED_TABLES:
         message = "before Linux 6.9, `nft flush ruleset` opens the firewall for up to a second"
-        yield Finding(WARN, message, "have nftables.conf flush only its own tables")
+        yield warning(message, "have nftables.conf flush only its own tables")
 
 
 def kernel(case: Case) -> Iterator[Finding]:
@@ -354,19 +328,20 @@ def kernel(case: Case) -> Iterator[Finding]:
         probes.nft("--check", "--file", "-", stdin=text)
     except DnsproxyError as error:
         if os.geteuid() or os.strerror(errno.EPERM) in str(error):
-            result = WARN if os.geteuid() else FAIL  # A daemon would have no more rights than root has here.
-            yield Finding(result, f"cannot test nftables: {error}", _rerun_with("NET_ADMIN"))
+            # A daemon would have no more rights than root has here.
+            report = warning if os.geteuid() else failure
+            yield report(f"cannot test nftables: {error}", _rerun_with("NET_ADMIN"))
         else:
-            yield Finding(FAIL, f"nftables lacks a required feature: {error}",
-                          "install nftables, and a kernel from 5.10 on with nf_tables")  # fmt: skip
+            hint = "install nftables, and a kernel from 5.10 on with nf_tables"
+            yield failure(f"nftables lacks a required feature: {error}", hint)
     else:
-        yield Finding(OK, "nftables supports sets of addresses and ports, with comments")
+        yield passed("nftables supports sets of addresses and ports, with comments")
 
 
 def conntrack(case: Case) -> Iterator[Finding]:
     """Check that the kernel's connections can be read: live ones keep their addresses open."""
     if case.status and case.status["conntrack"]["observing"]:
-        yield Finding(OK, "the daemon can read the connection table")
+        yield passed("the daemon can read the connection table")
         return
     import asyncio
 
@@ -376,15 +351,13 @@ def conntrack(case: Case) -> Iterator[Finding]:
     try:
         reading = asyncio.run(read(lambda _: None))
     except DnsproxyError as error:
-        yield Finding(WARN, str(error), hint)
+        yield warning(str(error), hint)
         return
     hint += ": use the firewall of dnsproxy, or add a rule with `ct state` to your own"
     for octets in sorted(reading.untracked):
-        yield Finding(
-            WARN, f"no rule makes the kernel track connections of IPv{4 if octets == 4 else 6}", hint
-        )
+        yield warning(f"no rule makes the kernel track connections of IPv{4 if octets == 4 else 6}", hint)
     if not reading.untracked:
-        yield Finding(OK, f"the connection table is readable; entries: {reading.entries}")
+        yield passed(f"the connection table is readable; entries: {reading.entries}")
 
 
 def resolver(case: Case) -> Iterator[Finding]:
@@ -396,32 +369,31 @@ def resolver(case: Case) -> Iterator[Finding]:
     try:
         servers = resolver_file.parse(path.read_text(errors="replace")).nameservers
     except OSError as error:
-        yield Finding(WARN, f"{path} of {whose} cannot be read: {error.strerror}")
+        yield warning(f"{path} of {whose} cannot be read: {error.strerror}")
         return
     if not servers:
-        yield Finding(WARN, f"{path} of {whose} names no server, so 127.0.0.1 is asked")
+        yield warning(f"{path} of {whose} names no server, so 127.0.0.1 is asked")
     for server in servers:
         yield _server(case, f"{path} of {whose}", server)
 
 
 def _server(case: Case, where: str, server: str) -> Finding:
     if _is_us(case, server):
-        return Finding(OK, f"{where} names {server}, which is this proxy")
+        return passed(f"{where} names {server}, which is this proxy")
     if _redirected(case):
-        return Finding(OK, f"{where} names {server}; the firewall brings its queries to this proxy")
+        return passed(f"{where} names {server}; the firewall brings its queries to this proxy")
     if _host_is_free(case):
-        return Finding(OK, f"{where} names {server}, not this proxy; no policy restricts this host")
+        return passed(f"{where} names {server}, not this proxy; no policy restricts this host")
     if not case.client and case.policy is None:  # After an error in a policy, any advice would be a guess.
-        return Finding(OK, f"{where} names {server}, not this proxy, which only a restricted host needs")
+        return passed(f"{where} names {server}, not this proxy, which only a restricted host needs")
     known = f" ({STUBS[server]})" if server in STUBS else ""
     hint = _our_address(case)
     if not case.client and _sets_of_host(case) and _has_service(case):
         hint = "`dnsproxy init sets` prints the commands that point this host at the proxy"
     elif not _left_to_own_rules(case, of_host=not case.client):
         hint += f", or {_advice(case)}"
-    return Finding(
-        FAIL if case.client else WARN, f"{where} names {server}{known}, which is not this proxy", hint
-    )
+    report = failure if case.client else warning
+    return report(f"{where} names {server}{known}, which is not this proxy", hint)
 
 
 def _host_is_free(case: Case) -> bool:
@@ -533,10 +505,10 @@ def lookup(case: Case) -> Iterator[Finding]:
     silent = host_lookup.silent_servers([*usual, *case.settings.dns.servers], _probe_name())
     answering = [server for server in usual if server not in silent]
     if answering:
-        yield Finding(OK, f"this host's programs get replies when they ask {', '.join(answering)}")
+        yield passed(f"this host's programs get replies when they ask {', '.join(answering)}")
     for server, reason in silent.items():
-        result = FAIL if server in usual and not answering else WARN
-        yield Finding(result, f"this host's programs get no reply from {server}: {reason}", host_lookup.HINT)
+        report = failure if server in usual and not answering else warning
+        yield report(f"this host's programs get no reply from {server}: {reason}", host_lookup.HINT)
 
 
 def upstream(case: Case) -> Iterator[Finding]:
@@ -554,7 +526,7 @@ def upstream(case: Case) -> Iterator[Finding]:
         )
     elif case.settings.firewall.host:
         hint = "start the daemon: with `firewall.host`, only it can reach them"
-        yield Finding(WARN, "cannot query the upstream servers from here", hint)
+        yield warning("cannot query the upstream servers from here", hint)
     if case.settings.firewall.host:
         return
     # The user's rules exempt the daemon's queries by their mark. Without the right to set it, ours would be
@@ -562,7 +534,7 @@ def upstream(case: Case) -> Iterator[Finding]:
     lacks_mark = case.settings.upstream.mark and "CAP_NET_ADMIN" not in (probes.capabilities() or ())
     if lacks_mark and _host_has_policy(case):
         message = f"user {os.geteuid()} cannot query the upstream servers as the daemon does"
-        yield Finding(WARN, message, _rerun_with("NET_ADMIN"))
+        yield warning(message, _rerun_with("NET_ADMIN"))
         return
     for server, stream, where in _ways(case.settings):
         if is_only_for_containers(server, _upstreams(case.settings)):
@@ -580,19 +552,17 @@ def _host_has_policy(case: Case) -> bool:
 def _probed(probe: Mapping[str, Any]) -> Finding:
     where = f"upstream {probe['server']}"
     if probe["result"] == "answer":
-        return Finding(OK, f"{where} works for the daemon")
+        return passed(f"{where} works for the daemon")
     if probe["result"] == "error":
         hint = "check that its access rules allow this host"
-        return Finding(WARN, f"{where} replies to the daemon with an error", hint)
+        return warning(f"{where} replies to the daemon with an error", hint)
     if probe["result"] == "loop":
-        return Finding(
-            FAIL, f"{where} leads back to this proxy", "set `upstream.servers` to a real DNS server"
-        )
+        return failure(f"{where} leads back to this proxy", "set `upstream.servers` to a real DNS server")
     reason = f": {probe['problem']}" if probe["problem"] else ""
     hint = "check that it is running, that this host has a route to it, and its spelling in the settings"
     if probe["clock-suspected"]:
         hint = _SET_CLOCK
-    return Finding(FAIL, f"{where} has not answered the daemon{reason}", hint)
+    return failure(f"{where} has not answered the daemon{reason}", hint)
 
 
 def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Finding:
@@ -608,18 +578,16 @@ def _answered(where: str, reply: probes.DnsReply | str, *, stream: bool) -> Find
             hint = "check the path and the name after `#`, and that this host can reach the port"
         if isinstance(reply, tls.ClockReason):
             hint = _SET_CLOCK
-        return Finding(FAIL, f"upstream {where}: {reply}", hint)
+        return failure(f"upstream {where}: {reply}", hint)
     if reply.ours:
-        return Finding(
-            FAIL, f"upstream {where} is this proxy itself", "set `upstream.servers` to a real DNS server"
+        return failure(
+            f"upstream {where} is this proxy itself", "set `upstream.servers` to a real DNS server"
         )
     if reply.rcode not in ("NOERROR", "NXDOMAIN"):
-        return Finding(
-            WARN,
-            f"upstream {where} answers {reply.rcode}",
-            "check that its access rules allow this host",
+        return warning(
+            f"upstream {where} answers {reply.rcode}", "check that its access rules allow this host"
         )
-    return Finding(OK, f"upstream {where} answers in {reply.seconds * 1000:.0f} ms")
+    return passed(f"upstream {where} answers in {reply.seconds * 1000:.0f} ms")
 
 
 def time_servers(case: Case) -> Iterator[Finding]:
@@ -627,11 +595,10 @@ def time_servers(case: Case) -> Iterator[Finding]:
     if case.settings is None:
         return
     if case.policy and case.endpoints:
-        for problem, fix in clock.blocked_keys(case.settings, case.policy, case.endpoints):
-            yield Finding(WARN, problem, fix)
-    for problem, fix in clock.problems(case.settings.upstream, ROOT):
+        yield from clock.blocked_keys(case.settings, case.policy, case.endpoints)
+    for finding in clock.problems(case.settings.upstream, ROOT):
         if case.settings.firewall.host or _host_asks_us(case):
-            yield Finding(WARN, problem, fix)
+            yield finding
 
 
 def multicast(case: Case) -> Iterator[Finding]:
@@ -639,7 +606,7 @@ def multicast(case: Case) -> Iterator[Finding]:
     if case.settings and case.policy and case.endpoints and avahi.is_running() and not switch.is_off():
         governs = partial(inputs.governs, case.settings.firewall)
         if command := multicast_dns.opening_command(case.policy, case.endpoints, governs):
-            yield Finding(WARN, multicast_dns.BLOCKED, command)
+            yield warning(multicast_dns.BLOCKED, command)
 
 
 def _host_asks_us(case: Case) -> bool:
@@ -671,10 +638,10 @@ def bypass(case: Case) -> Iterator[Finding]:
         return
     if _host_is_free(case) or _is_before_own_rules(case):
         hint = "name a client (--netns, --pid) to check whether it can bypass the proxy"
-        yield Finding(OK, "this host itself is not restricted, so it may ask any DNS server", hint)
+        yield passed("this host itself is not restricted, so it may ask any DNS server", hint)
         return
     if _host_only_fills_sets(case):
-        yield Finding(OK, "this host may ask for `*`, so its ways to other servers are not tested")
+        yield passed("this host may ask for `*`, so its ways to other servers are not tested")
         return
     whose = case.client.title if case.client else "this host"
     name = _probe_name()
@@ -685,10 +652,10 @@ def bypass(case: Case) -> Iterator[Finding]:
 
 def _bypassed(case: Case, where: str, whose: str, reply: probes.DnsReply | str) -> Finding:
     if isinstance(reply, str):
-        return Finding(OK, f"{whose} cannot ask {where}: {reply}")
+        return passed(f"{whose} cannot ask {where}: {reply}")
     if reply.ours or _redirected(case):
-        return Finding(OK, f"{whose} is answered by this proxy when it asks {where}")
-    return Finding(FAIL, f"{whose} can bypass the proxy and query {where} directly", _advice(case))
+        return passed(f"{whose} is answered by this proxy when it asks {where}")
+    return failure(f"{whose} can bypass the proxy and query {where} directly", _advice(case))
 
 
 def split_dns(case: Case) -> Iterator[Finding]:
@@ -702,8 +669,7 @@ def split_dns(case: Case) -> Iterator[Finding]:
         listed |= {addresses.from_text(server.address.partition("%")[0]) for server in routed}
     for server in host_dns.split_servers(machine.inspect()):
         if addresses.from_text(server) not in listed:
-            yield Finding(
-                WARN,
+            yield warning(
                 f"systemd-resolved asks {server} for some domains, but the proxy asks its upstream instead",
                 "add it to `dns.servers`, or run `dnsproxy init host` again",
             )
@@ -718,8 +684,7 @@ def docker(case: Case) -> Iterator[Finding]:
         return
     from dnsproxy.install.doctor import docker_dns
 
-    for problem, fix in docker_dns.problems(case.settings, host_is_judged=judged):
-        yield Finding(WARN, problem, fix)
+    yield from docker_dns.problems(case.settings, host_is_judged=judged)
 
 
 def units(case: Case) -> Iterator[Finding]:
@@ -731,25 +696,23 @@ def units(case: Case) -> Iterator[Finding]:
         with suppress(DocumentError):  # On some systems, only root may read these files.
             if sets_setup.are_rules_broken(ROOT):
                 message = f"/{sets_setup.RULES} is empty or has an error, so it is not in force"
-                yield Finding(WARN, message, f"nft --check --file /{sets_setup.RULES}")
+                yield warning(message, f"nft --check --file /{sets_setup.RULES}")
             for file, command in sets_setup.missing_includes(ROOT).items():
                 message = f"{file} is loaded with `flush ruleset`, which deletes the rules of dnsproxy-rules"
-                yield Finding(WARN, message, command)
+                yield warning(message, command)
     if case.settings is None or not case.settings.firewall.governs:
         return
     installation = installed.find(ROOT) if case.config == ROOT / setups.SETTINGS else None
     if installation is None or not installation.has(setups.PROXY_UNIT):
         return
-    warnings = [Finding(WARN, problem, fix) for problem, fix in problems(installation)]
-    yield from warnings or [Finding(OK, "the systemd units are up to date")]
+    yield from list(problems(installation)) or [passed("the systemd units are up to date")]
 
 
 def services(case: Case) -> Iterator[Finding]:
     """Check that no unit or user with a policy can get around it. This needs no daemon."""
     if case.settings is None or case.endpoints is None or case.policy is None:
         return
-    from dnsproxy.rules.units import UNKNOWN_USER_FIX
-    from dnsproxy.sources.unit_work import Coverage, Remark, users_with_policy
+    from dnsproxy.sources.unit_work import Coverage, users_with_policy
     from dnsproxy.sources.units import findings as unit_findings
     from dnsproxy.sources.units import unknown_users
 
@@ -763,17 +726,17 @@ def services(case: Case) -> Iterator[Finding]:
             continue
         found = unit_findings(endpoint, coverage)
         for each in found:
-            if each.fix == UNKNOWN_USER_FIX:  # reported above
+            if isinstance(each, Caveat) and each.code == UNKNOWN_USER:  # reported above
                 continue
             message = f"{endpoint.key} {each.problem}"
-            if not isinstance(each, Remark):
-                yield Finding(FAIL if each.gap else WARN, message, each.fix)
+            if isinstance(each, Caveat):
+                yield failure(message, each.fix) if each.gap else warning(message, each.fix)
             elif each.is_warning:
-                yield Finding(WARN, message, each.fix)
+                yield warning(message, each.fix)
             else:
-                yield Finding(OK, f"{message}; {each.fix}")
+                yield passed(f"{message}; {each.fix}")
         if not found and not switch.is_off():
-            yield Finding(OK, f"{endpoint.key} has no known way around its policy")
+            yield passed(f"{endpoint.key} has no known way around its policy")
 
 
 def sandbox(_: Case) -> Iterator[Finding]:
@@ -782,11 +745,11 @@ def sandbox(_: Case) -> Iterator[Finding]:
         return
     if error := probes.sandbox_error():
         reason, *remedy = map(str.strip, error.splitlines())
-        yield Finding(
-            WARN, f"`dnsproxy exec` does not work: {reason} (the daemon does not need it)", " ".join(remedy)
+        yield warning(
+            f"`dnsproxy exec` does not work: {reason} (the daemon does not need it)", " ".join(remedy)
         )
     else:
-        yield Finding(OK, "`dnsproxy exec` can start a command")
+        yield passed("`dnsproxy exec` can start a command")
 
 
 CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
@@ -814,15 +777,20 @@ CHECKS: dict[str, Callable[[Case], Iterator[Finding]]] = {
 
 def examine(case: Case) -> Iterator[tuple[str, Finding]]:
     """Make all checks in their order; yield the name of the check with each finding."""
-    for name, make in CHECKS.items():
+    for name in CHECKS:
         if name == "exec" and not case.tries_exec:
             continue
-        try:
-            for found in make(case):
-                yield name, found
-        except DnsproxyError as error:
-            yield name, Finding(FAIL, str(error))
+        for finding in _run_check(name, case):
+            # Only the daemon's findings have a code and a subject of their own.
+            yield name, finding if finding.code else replace(finding, code=name, subject=name)
         if case.is_dyndns_alone:
             return
-        if name == "settings" and case.settings is None:
-            yield name, Finding(WARN, "the checks that need valid settings are skipped")
+
+
+def _run_check(name: str, case: Case) -> Iterator[Finding]:
+    try:
+        yield from CHECKS[name](case)
+    except DnsproxyError as error:
+        yield failure(str(error))
+    if name == "settings" and case.settings is None:
+        yield warning("the checks that need valid settings are skipped")

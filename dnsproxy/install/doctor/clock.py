@@ -14,6 +14,7 @@ from dns.inet import is_address
 
 from dnsproxy.explain.entries.proposal import allow_command
 from dnsproxy.explain.learn import nts_needs
+from dnsproxy.install.doctor.results import warning
 from dnsproxy.linux import chrony, systemd
 from dnsproxy.sources.inputs import governs
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.config import Config, UpstreamSection
+    from dnsproxy.errors import Finding
     from dnsproxy.rules.endpoints import EndpointTable
     from dnsproxy.rules.policy import Policy
     from dnsproxy.wire.addresses import ServerAddress
@@ -40,8 +42,8 @@ _TIMESYNCD_KEYS: Final = "NTP", "FallbackNTP", "#FallbackNTP"
 _POOL: Final = "pool.ntp.org"
 
 
-def problems(upstream: UpstreamSection, root: Path) -> Iterator[tuple[str, str]]:
-    """Yield the problem and its fix, if all time servers are looked up over TLS alone."""
+def problems(upstream: UpstreamSection, root: Path) -> Iterator[Finding]:
+    """Yield a warning if all time servers are looked up over TLS alone."""
     routes = {}
     for name in _time_servers(root):
         servers = _servers_for(name, upstream)
@@ -55,11 +57,12 @@ def problems(upstream: UpstreamSection, root: Path) -> Iterator[tuple[str, str]]
             "this host looks up its time servers over TLS, which fails while the clock is far off, as it can "
             "be after a power cut; the clock would then never be set"
         )
-        yield problem, f"look them up without TLS, by adding this under `upstream`: routes: {{{entries}}}"
+        fix = f"look them up without TLS, by adding this under `upstream`: routes: {{{entries}}}"
+        yield warning(problem, fix)
 
 
-def blocked_keys(settings: Config, policy: Policy, table: EndpointTable) -> Iterator[tuple[str, str]]:
-    """Yield the problem and its fix, if an enforced policy keeps chrony from renewing its keys for NTS."""
+def blocked_keys(settings: Config, policy: Policy, table: EndpointTable) -> Iterator[Finding]:
+    """Yield a warning if an enforced policy keeps chrony from renewing its keys for NTS."""
     unit, sources = chrony.nts_sources()
     endpoint = table.of_unit(unit) or table.host
     is_enforced = policy.restricts(endpoint) and not policy.selection(endpoint).audited
@@ -71,7 +74,7 @@ def blocked_keys(settings: Config, policy: Policy, table: EndpointTable) -> Iter
             f"clock will get no time from {', '.join(entry.subject for entry in entries)}"
         )
         texts = [entry.as_option() or entry.as_entry() for entry in entries]
-        yield problem, allow_command(texts, "-e", endpoint.key, "--save")
+        yield warning(problem, allow_command(texts, "-e", endpoint.key, "--save"))
 
 
 def _time_servers(root: Path) -> list[str]:

@@ -7,34 +7,39 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.daemon.firewall import boot
 from dnsproxy.install import combining, installed, service, setups
+from dnsproxy.install.doctor.results import warning
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from dnsproxy.errors import Finding
     from dnsproxy.install.installed import Installation
 
 
-def problems(installation: Installation) -> Iterator[tuple[str, str]]:
-    """Yield each problem with its fix."""
+def problems(installation: Installation) -> Iterator[Finding]:
+    """Yield a warning for each problem."""
     init = f"dnsproxy init {_use(installation)}"
     for path in setups.PROXY_UNIT, setups.BOOT_UNIT:
         text = installation.read(path)
         if combining.is_released(text, setups.installed_program()):
-            yield f"/{path} is from an earlier release", f"run `{init}`, and the steps that it prints"
+            fix = f"run `{init}`, and the steps that it prints"
+            yield warning(f"/{path} is from an earlier release", fix)
     yield from _boot_problems(installation)
 
 
-def _boot_problems(installation: Installation) -> Iterator[tuple[str, str]]:
+def _boot_problems(installation: Installation) -> Iterator[Finding]:
     settings = installation.settings
     is_wanted = boot.has_clients(settings)
     if is_wanted and service.show("dnsproxy-boot.service").get("UnitFileState") == "disabled":
-        yield "a boot is open, because dnsproxy-boot.service is disabled", "systemctl enable dnsproxy-boot"
+        fix = "systemctl enable dnsproxy-boot"
+        yield warning("a boot is open, because dnsproxy-boot.service is disabled", fix)
     if is_wanted and not service.finds_nft():
-        yield "a boot is open, because the program nft is missing", "install the package nftables"
+        yield warning("a boot is open, because the program nft is missing", "install the package nftables")
     # While that unit follows the policies, a difference only means that it has not finished yet.
     is_followed = service.is_active(service.show("dnsproxy-save.path"))
     if not is_followed and boot.saved_files() != boot.rule_files(settings):
-        yield f"the rules in {boot.RULES} do not match the settings and policies", "dnsproxy firewall save"
+        fix = "dnsproxy firewall save"
+        yield warning(f"the rules in {boot.RULES} do not match the settings and policies", fix)
 
 
 def _use(installation: Installation) -> str:

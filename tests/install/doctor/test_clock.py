@@ -32,8 +32,8 @@ def findings(tmp_path, monkeypatch):
 )
 def test_the_pasted_route_ends_the_warning(findings, file, text, domain):
     (finding,) = findings(file, text)
-    route = finding.hint.partition("`upstream`: ")[2]
-    assert (finding.result, route) == ("warn", f'routes: {{{domain}: ["192.0.2.1"]}}')
+    route = finding.fix.partition("`upstream`: ")[2]
+    assert (finding.severity, route) == ("warning", f'routes: {{{domain}: ["192.0.2.1"]}}')
     assert findings(file, text, f"{SETTINGS}  {route}") == []
 
 

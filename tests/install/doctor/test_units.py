@@ -20,7 +20,7 @@ def fixes(tmp_path, monkeypatch):
         for path, text in files.items():
             (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / path).write_text(text)
-        return [fix for _, fix in units.problems(installed.find(tmp_path))]
+        return [finding.fix for finding in units.problems(installed.find(tmp_path))]
 
     monkeypatch.setattr(boot, "RULES", tmp_path / "rules")
     monkeypatch.setattr(service, "finds_nft", lambda: True)
