@@ -10,7 +10,7 @@ from __future__ import annotations
 import base64
 import binascii
 import re
-from contextlib import suppress
+from codecs import BOM_UTF8
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Annotated, Any, Final, Literal, Self, TypeAlias
 from urllib.parse import urlsplit
@@ -20,7 +20,7 @@ from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from dnsproxy.dyndns.agreement import is_publishable
 from dnsproxy.dyndns.outcomes import SOURCE, Password
-from dnsproxy.util.text import decode
+from dnsproxy.util.files import NOT_UTF8
 from dnsproxy.util.yaml.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName, Unit
 from dnsproxy.wire.addresses import Network, from_text
 
@@ -356,14 +356,14 @@ class SecretDocument(KubernetesObject):
             return f"has no key {KEY!r}"
         if not password:
             return f"has an empty value for the key {KEY!r}"
+        if b"\0" in password.reveal():
+            return f"has a value for the key {KEY!r} that {NOT_UTF8}"
         if re.search(rb"[\r\n]", password.reveal()):
             return f"has a line break in the key {KEY!r}: store only the password, on one line"
         return ""
 
 
 def stripped(password: Password) -> Password:
-    """Return a password without what editors and `echo` add: a byte order mark, UTF-16, empty lines."""
-    octets = password.reveal()
-    with suppress(UnicodeDecodeError):  # then it is sent in the encoding that it has
-        octets = decode(octets).encode()
+    """Return a password without what editors and `echo` add: a byte order mark and empty lines."""
+    octets = password.reveal().removeprefix(BOM_UTF8)
     return Password(b"\n".join(line for line in octets.splitlines() if line.strip()))

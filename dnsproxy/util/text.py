@@ -1,29 +1,11 @@
-"""Text as editors save it, and as template engines leave it."""
+"""Text that may not be shown or used as it is: control characters, and what template engines leave."""
 
 from __future__ import annotations
 
-import codecs
 import re
 
 _VARIABLE = re.compile(r"\$[{(A-Za-z_]").search
 _TEMPLATE = re.compile(r"\{[{%]").search
-
-
-def encoding_of(data: bytes) -> str:
-    """Return the codec of a file: by its byte order mark, or by the zeros that ASCII has in UTF-16."""
-    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    zeros = tuple(index for index, byte in enumerate(data[:4]) if not byte)
-    if zeros == (0, 2):
-        return "utf-16-be"
-    return "utf-16-le" if zeros == (1, 3) else "utf-8-sig"
-
-
-def decode(data: bytes, errors: str = "strict") -> str:
-    """Return the text of a file, without a byte order mark and with Unix line ends."""
-    return data.decode(encoding_of(data), errors).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def printable(value: str) -> str:

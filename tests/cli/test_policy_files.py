@@ -108,12 +108,12 @@ def move_behind_link(path, target):
     path.symlink_to(os.path.relpath(target, path.parent))
 
 
-@pytest.mark.parametrize("kind", ["plain", "link", "utf-16", "missing"])
+@pytest.mark.parametrize("kind", ["plain", "link", "windows", "missing"])
 def test_a_failed_reload_leaves_all_files_as_they_were(add_entry, daemon, world, policy, tmp_path, kind):
     if kind == "link":
         move_behind_link(policy, tmp_path / "checkout.yaml")
-    elif kind == "utf-16":
-        policy.write_text(LEARNED, "utf-16", newline="\r\n")
+    elif kind == "windows":
+        policy.write_text(LEARNED, "utf-8-sig", newline="\r\n")
     elif kind == "missing":
         policy.unlink()
         shared = LEARNED.replace("{matchLabels: {app: ci}}", "{}").replace("learned-ci", "shared")
@@ -167,13 +167,11 @@ def test_a_link_stays_a_link(add_entry, policy, tmp_path):
     assert NAME in (tmp_path / "checkout.yaml").read_text()
 
 
-@pytest.mark.parametrize("mark", ["\ufeff", ""])
-def test_a_file_stays_in_utf_16(add_entry, policy, mark):
-    policy.write_text(mark + LEARNED, "utf-16-be", newline="\r\n")
-    before = policy.read_bytes()
+def test_an_entry_is_added_to_a_file_that_windows_has_saved(add_entry, policy):
+    policy.write_text(LEARNED, "utf-8-sig", newline="\r\n")
     assert add_entry() == ""
-    assert policy.read_bytes().startswith(before)
-    assert NAME in policy.read_text("utf-16-be")
+    assert policy.read_bytes().startswith(LEARNED.encode())
+    assert NAME in policy.read_text()
 
 
 def test_a_link_in_the_saved_folder_is_refused(add_entry, world, policy, tmp_path):

@@ -1,6 +1,7 @@
 """Files and folders as people write them, through `check`, `why` and a reload."""
 
 import asyncio
+import base64
 import io
 import json
 import subprocess
@@ -15,6 +16,7 @@ from dnsproxy.daemon.build import UpstreamSource
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.resolvconf import default_servers
 from dnsproxy.dyndns.documents import PasswordPlace
+from dnsproxy.dyndns.models import SecretDocument
 from dnsproxy.dyndns.passwords import Passwords
 from dnsproxy.errors import DocumentError
 from dnsproxy.sources import inputs
@@ -367,7 +369,7 @@ def test_a_folder_without_documents_is_no_success(site):
     assert "contains no policy" in site.run("check", site.folder / "empty", code=3)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 async def test_files_as_windows_saves_them(site, encoding):
     site.write("app.yaml", POLICY)
     site.write("domain.yaml", (TREE / "config/dyndns/domain.yaml").read_text())
@@ -379,6 +381,43 @@ async def test_files_as_windows_saves_them(site, encoding):
     (site.folder / "password").write_bytes("\r\nexample-wörd\r\n \r\n".encode(encoding))
     password = await Passwords().read(PasswordPlace("file", str(site.folder / "password")))
     assert password.reveal() == "example-wörd".encode()
+
+
+OTHER_ENCODINGS = pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+SHORT_POLICY = {"clients": ["192.0.2.8"], "allow": ["a.test"]}
+ICONV = "iconv -f UTF-16 -t UTF-8"
+
+
+@OTHER_ENCODINGS
+@pytest.mark.parametrize("name", ["app.yaml", "app.json", "app.YML", "names.txt", "../dnsproxy.yaml"])
+def test_another_encoding_is_an_error_with_its_cure(site, name, encoding):
+    site.write("first.yaml", "clients: [192.0.2.7]\ndeny: [{file: names.txt}]\nallow: ['*']\n")
+    site.write("names.txt", "ads.test\n")
+    site.run("check", "--config", site.file)
+    path = site.file if name.startswith("..") else site.folder / name
+    path.write_text(path.read_text() if path.exists() else json.dumps(SHORT_POLICY), encoding)
+    output = site.run("check", "--config", site.file, code=3)
+    assert f"{path.name}: is not UTF-8 text" in output
+    assert ICONV in output
+
+
+@OTHER_ENCODINGS
+@pytest.mark.parametrize("name", ["second.yaml.txt", "second.txt"])
+def test_another_encoding_does_not_hide_a_policy_with_a_wrong_name(site, name, encoding):
+    site.write("app.yaml", POLICY)
+    (site.folder / name).write_text(yaml.safe_dump(SHORT_POLICY), encoding)
+    assert f"{name}: not read" in site.run("check", "--config", site.file, code=3)
+
+
+@OTHER_ENCODINGS
+async def test_a_password_in_another_encoding_is_not_sent(tmp_path, encoding):
+    octets = "sesame\r\n".encode(encoding)
+    (tmp_path / "password").write_bytes(octets)
+    found = await Passwords().read(PasswordPlace("file", str(tmp_path / "password")))
+    assert ICONV in found.reason
+    data = {"password": base64.b64encode(octets).decode()}
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "strato"}, "data": data}
+    assert ICONV in SecretDocument.model_validate(secret).problem
 
 
 @pytest.mark.parametrize(

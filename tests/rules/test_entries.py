@@ -111,7 +111,7 @@ def test_a_secret_in_a_url_is_not_repeated(url):
     assert "s3cret" not in str(raised.value)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "latin-1"])
 @pytest.mark.parametrize("line", ["a.test:22", "  - 'a.test:22' # git", '"a.test:22",'])
 def test_a_list_as_it_is_pasted_and_saved(line, encoding):
     assert in_piped_list(f"# café\r\n\r\n{line}  \r\n \r\n", encoding) == ("a.test.", 22)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from helpers.users import NOBODY, as_another_user, give
 
-from dnsproxy.util.replacing import encoded_like, replace_file
+from dnsproxy.util.replacing import replace_file
 
 
 def test_a_mode_is_limited_by_the_umask(tmp_path):
@@ -20,12 +20,12 @@ def test_a_mode_is_limited_by_the_umask(tmp_path):
 
 def test_nothing_is_taken_from_the_target_of_a_link(tmp_path):
     link, target = tmp_path / "link", tmp_path / "target"
-    target.write_text("old", "utf-16")
+    target.write_text("old")
     target.chmod(0o777)
     link.symlink_to(target)
-    replace_file(link, encoded_like(link, "new"))
+    replace_file(link, b"new")
     assert (link.read_bytes(), link.stat().st_mode & 0o777) == (b"new", 0o644)
-    assert target.read_text("utf-16") == "old"
+    assert target.read_text() == "old"
 
 
 def test_two_writers_do_not_share_a_draft(tmp_path, monkeypatch):
@@ -75,10 +75,3 @@ def test_the_whole_text_is_written_before_the_sync_and_a_failure_leaves_no_draft
     with pytest.raises(OSError, match="after 5 octets"):
         replace_file(path, b"newer")
     assert [each.read_text() for each in tmp_path.iterdir()] == ["old"]
-
-
-@pytest.mark.parametrize(("former", "expected"), [(None, b"b\n"), (b"a\n", b"b\n"), (b"a\r\n", b"b\r\n")])
-def test_the_line_ends_stay(tmp_path, former, expected):
-    if former is not None:
-        (tmp_path / "file").write_bytes(former)
-    assert encoded_like(tmp_path / "file", "b\n") == expected

@@ -14,7 +14,6 @@ from dnsproxy.linux import mounts
 from dnsproxy.sandbox.files.caches import Caches, folder_in_variable
 from dnsproxy.sandbox.git import repositories
 from dnsproxy.sandbox.paths import is_closed, is_within, quoted, resolved, steps
-from dnsproxy.util.text import decode
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -238,7 +237,7 @@ def _policy_files(options: Options) -> Iterator[Path]:
 def _lists_of(policy: Path) -> Iterator[Path]:
     """Yield the lists that a single policy file names. A directory contains its lists."""
     try:
-        text = decode(policy.read_bytes(), "replace") if policy.is_file() else ""
+        text = policy.read_text("utf-8-sig", "replace") if policy.is_file() else ""
     except OSError:
         return  # Loading the policy reports it.
     if "file" in text:

@@ -331,7 +331,7 @@ def test_new_lines_are_added_to_the_file_and_keep_changes_of_its_owner(job, tmp_
     who = job.endpoint()
     path = place(tmp_path, who)
     job.use("a.example.com", WEB)
-    write(path, job.learned(tmp_path)[2].replace("# asked once", "# the first one"))
+    write(path, job.learned(tmp_path)[2].replace("# asked once", "# the first one").encode())
     job.swap(AUDIT + "---\n" + path.read_text())
     job.use("b.example.com", WEB, at="93.184.216.35")
     lines, _, text = job.learned(tmp_path)
@@ -343,7 +343,7 @@ def test_new_lines_are_added_to_the_file_and_keep_changes_of_its_owner(job, tmp_
 @pytest.mark.parametrize("end", ["  resolve: [a.example.com]\n", "  resolve:\n  - a.example.com\n"])
 def test_new_lines_go_under_allow_if_another_list_follows(job, tmp_path, end):
     job.use("a.example.com", WEB)
-    write(place(tmp_path, job.endpoint()), job.learned(tmp_path)[2] + end)
+    write(place(tmp_path, job.endpoint()), (job.learned(tmp_path)[2] + end).encode())
     job.use("b.example.com", WEB, at="93.184.216.35")
     text = job.learned(tmp_path)[2]
     assert text.endswith(end)
@@ -354,14 +354,14 @@ def test_new_lines_go_under_allow_if_another_list_follows(job, tmp_path, end):
 def test_a_file_whose_end_was_changed_is_left_alone(job, tmp_path, end):
     path = place(tmp_path, job.endpoint())
     job.use("a.example.com", WEB)
-    write(path, job.learned(tmp_path)[2] + end)
+    write(path, (job.learned(tmp_path)[2] + end).encode())
     with pytest.raises(DocumentError, match="add the lines yourself"):
         job.learned(tmp_path)
 
 
 def test_a_file_without_a_document_is_left_alone(job, tmp_path):
     job.use("a.example.com", WEB)
-    write(place(tmp_path, job.endpoint()), "# nothing any more\n")
+    write(place(tmp_path, job.endpoint()), b"# nothing any more\n")
     with pytest.raises(DocumentError, match="add the lines yourself"):
         job.learned(tmp_path)
 
@@ -383,11 +383,11 @@ def test_an_endpoint_without_labels_is_told_to_get_one(job, tmp_path):
 
 def test_a_file_that_cannot_be_written_is_named(tmp_path):
     with pytest.raises(DocumentError, match="cannot be written: No such file or directory; copy the text"):
-        write(tmp_path / "missing" / "policies.d" / "learned.yaml", "")
+        write(tmp_path / "missing" / "policies.d" / "learned.yaml", b"")
 
 
 def test_a_missing_policy_folder_is_made(tmp_path):
-    write(path := tmp_path / "policies.d" / "learned.yaml", "text")
+    write(path := tmp_path / "policies.d" / "learned.yaml", b"text")
     assert (path.read_text(), path.parent.stat().st_mode & 0o777) == ("text", 0o755)
 
 
