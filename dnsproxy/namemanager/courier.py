@@ -121,7 +121,7 @@ class Courier:
         await asyncio.sleep(0)
         if self.waiting.queued:
             await self.write()
-        if self.governor.paused:  # Another instance has taken over the chains.
+        if self.governor.sharing.is_handed_over:
             raise OutdatedError
 
     async def while_answers_pass(self, call: Coroutine[Any, Any, T]) -> T:

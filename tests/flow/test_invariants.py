@@ -480,7 +480,7 @@ async def test_what_another_instance_writes_while_it_winds_down_is_adopted():
     sets = FakeSets(kernel={HUB: {}})
     old = Writer(FEW, sets)
     new = Writer(FEW, sets, repair_interval=6, zombies_per_endpoint=10)
-    new.manager.pause_deletions()
+    new.manager.sharing.begin()
     async with new.running():
         async with old.running():
             old.ask("a.ports.test", one, who="e0")
@@ -488,7 +488,7 @@ async def test_what_another_instance_writes_while_it_winds_down_is_adopted():
             old.ask("b.ports.test", two, who="e0")
             await asyncio.sleep(0.05)  # none has read this one
             assert addresses(sets) == {one, two}
-        new.manager.resume_deletions()
+        new.manager.end_sharing()
         await asyncio.sleep(20)
         assert addresses(sets) == {one, two}
         sets.add(port4, key_of(late, 6, 443), "c.ports.test.")  # nobody's, once it removes

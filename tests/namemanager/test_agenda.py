@@ -84,10 +84,9 @@ def test_while_a_set_cannot_be_filled_repairs_come_early_and_ever_later():
 def test_no_collection_is_due_while_collecting_is_off():
     agenda = after_repair()
     agenda.look_begins(101.0)
-    agenda.collecting = False
     agenda.collect_now()
-    assert agenda.due(101.0) is None
-    agenda.collecting = True
+    assert agenda.slow_job(101.0, collects=False) is None
+    assert agenda.next_at(collects=False) > 101.0
     assert agenda.due(101.0) == "collect"
     agenda.collect_begins(101.0)
     assert agenda.due(101.0) is None

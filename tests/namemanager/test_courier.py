@@ -131,7 +131,7 @@ async def test_other_tasks_run_between_the_steps_of_a_job():
 
 async def test_a_job_ends_when_another_instance_takes_the_chains():
     world = World()
-    await world.courier.governor.pause()
+    await world.courier.governor.hand_over()
     with pytest.raises(OutdatedError):
         await world.courier.breathe()
 

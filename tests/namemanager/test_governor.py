@@ -56,7 +56,7 @@ async def test_a_part_that_cannot_be_mended_is_named():
 async def test_while_another_instance_keeps_the_chains_they_are_left_alone():
     firewall = Firewall()
     governor = Governor(firewall)
-    governor.paused = True
+    governor.sharing.hand_over()
     await governor.repair(OLD)
     assert firewall.enforced == []
     await Governor(None).repair(OLD)

@@ -77,10 +77,10 @@ async def test_new_rules_wake_the_manager():
 async def test_the_end_of_a_take_over_repairs_and_collects_at_once():
     async with Writer(rules(), **NO_TIMERS).running() as writer:
         await learn(writer, "www.test", ONE)
-        writer.manager.pause_deletions()
+        writer.manager.sharing.begin()
         await asyncio.sleep(100.5)
         repairs = writer.manager.repairs
-        writer.manager.resume_deletions()
+        writer.manager.end_sharing()
         await asyncio.sleep(0.01)
         assert (writer.manager.repairs, opened(writer)) == (repairs + 1, set())
 
@@ -122,7 +122,7 @@ async def test_a_set_that_cannot_be_read_is_not_reported_as_missing():
 
 async def test_an_instance_without_the_chains_pauses_between_writes_to_missing_sets():
     async with Writer(rules()).running() as writer:
-        await writer.manager.governor.pause()
+        await writer.manager.governor.hand_over()
         errors = [SetError(Cause.SET_MISSING, "there is no set")] * 100
         writer.sets.trouble = lambda deletes, adds: errors.pop() if errors else None
         await learn(writer, "www.test", ONE)
@@ -362,15 +362,12 @@ async def test_a_foreign_element_in_a_shared_set_is_deleted_and_counted():
 # Shared sets and new rules
 
 
-async def test_a_set_that_rules_stop_naming_during_a_take_over_is_emptied_after_it():
+async def test_a_set_that_rules_stop_naming_during_a_take_over_is_emptied_at_once():
     async with Writer(rules({"name": "hub.example", "set": "web"}), **NO_TIMERS).running() as writer:
         await learn(writer, "hub.example", ONE)
-        writer.manager.pause_deletions()
+        writer.manager.sharing.begin()
         writer.swap(rules())
         await writer.manager.in_force()
-        assert set(writer.sets.kernel[WEB4]) == {ONE}
-        writer.manager.resume_deletions()
-        await asyncio.sleep(1)
         assert writer.sets.kernel[WEB4] == {}
 
 

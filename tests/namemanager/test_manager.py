@@ -1032,22 +1032,18 @@ async def test_pressing_caches_are_collected_at_once():
         assert not writer.caches.pressing
 
 
-async def test_while_deletions_pause_nothing_leaves_caches_or_sets():
+async def test_while_the_sets_are_shared_no_lease_ends():
     sets = sets_with_hub()
-    sets.kernel[PORT4] = {key_of(TWO, 6, 22): "old.example.net."}
     writer = Writer(POLICY, sets, collect_interval=10)
-    writer.manager.pause_deletions()
+    writer.manager.sharing.begin()
     async with writer.running():
         writer.ask("a.example.com", ONE)
         await asyncio.sleep(200)
-        writer.swap(POLICY.replace('"*.example.com"', '"*.example.net"'))
-        await asyncio.sleep(1)
-        assert set(sets.kernel[PORT4]) == keys(ONE) | keys(TWO, port=22)
+        assert set(sets.kernel[PORT4]) == keys(ONE)
         assert len(writer.caches.of("default/ci")) == 1
-        writer.manager.resume_deletions()
-        await asyncio.sleep(0.1)
+        writer.manager.end_sharing()
+        await asyncio.sleep(200)
         assert sets.kernel[PORT4] == {}
-        await asyncio.sleep(11)
         assert len(writer.caches.of("default/ci")) == 0
 
 
@@ -1057,7 +1053,7 @@ async def test_a_pause_of_deletions_also_stops_the_collection_that_is_running():
         for number, one in enumerate(fresh(1500)):
             writer.ask(f"n{number}.example.com", one)
         await first_deletion(sets)
-        writer.manager.pause_deletions()
+        writer.manager.sharing.begin()
         await asyncio.sleep(100)
         assert len(sets.kernel[PORT4]) > 1000  # one transaction was on its way
 

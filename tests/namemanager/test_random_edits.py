@@ -176,7 +176,7 @@ class World(Router):
 
     def take_over(self):
         self.is_taken_over = True
-        self.manager.pause_deletions(revoke=True)
+        self.manager.sharing.begin()
         who, name, address = self.random_pair()
         for set_name, key in opened(self.current, [(who, name, address)]):
             for spec in self.sets.kernel:
@@ -218,7 +218,7 @@ class World(Router):
             self.edit()
         if self.is_taken_over:
             self.is_taken_over = False
-            self.manager.resume_deletions()
+            self.manager.end_sharing()
         await asyncio.sleep(15)
         await until(lambda: self.manager.problem is None and self.manager.repairs >= self.due_repairs, 1)
         for collection in self.collecting:

@@ -156,7 +156,7 @@ async def test_a_successor_is_ready_only_when_what_its_rules_revoke_is_closed():
         former.ask("api.test", TWO, who="e0")
         await asyncio.sleep(0.05)
     successor = Writer(DOCUMENTS.replace("*.test", "api.test"), former.sets)
-    successor.manager.pause_deletions(revoke=True)
+    successor.manager.sharing.begin()
     async with successor.running():
         assert [list(content.values()) for content in successor.in_kernel().values()] == [["api.test."]]
 
@@ -166,7 +166,7 @@ async def test_an_answer_just_before_the_first_read_of_a_successor_gets_a_lease(
         former.ask("www.test", ONE, who="e0")
         await asyncio.sleep(0.05)
     successor = Writer(DOCUMENTS, former.sets)
-    successor.manager.pause_deletions(revoke=True)
+    successor.manager.sharing.begin()
     async with successor.running():
         leases, zombies = successor.caches.of("default/e0"), successor.caches.zombies["default/e0"]
         assert (len(leases), len(zombies)) == (1, 0)

@@ -268,7 +268,7 @@ async def test_a_followed_name_that_loses_its_address_ends_the_reply():
     followed = {"name": NAME, "set": "4#inet#mine#web", "follow": True}
     async with World(documents(followed)).writing() as world:
         await world.make_ready()
-        world.manager.pause_deletions()  # The reply must end even if the elements stay.
+        world.manager.sharing.begin()  # The reply must end even if the elements stay.
         tracker = Tracker(no_connections, world.caches, lambda: None)
         follower = Follower(world.exchange, world.plan, world.manager, tracker, world.clock)
         list(world.exchange.answers.forget(lambda _: True))

@@ -202,7 +202,7 @@ class Plane:
         while True:
             await asyncio.sleep(RELEASE_PERIOD)
             async with self._writing:
-                if manager.governor.follows(rules.force) and not manager.governor.paused:
+                if manager.governor.follows(rules.force) and not manager.sharing.is_handed_over:
                     opens_unknown = not (self.has_stored_rules or self._has_opened_unknown)
                     await self._take_units(rules.force, opens_unknown=opens_unknown)
 
@@ -211,7 +211,11 @@ class Plane:
         while True:
             users, unknown = await asyncio.to_thread(resolvconf.look_up_resolver_users, config)
             async with self._writing:
-                if users != self._settings.resolver_users and self._force and not manager.governor.paused:
+                if (
+                    users != self._settings.resolver_users
+                    and self._force
+                    and not manager.sharing.is_handed_over
+                ):
                     self._settings = replace(self._settings, resolver_users=users)
                     await self._load(self._force)
             self.missing_users = "; ".join(map(str, unknown))
@@ -352,7 +356,7 @@ class Plane:
 
         async def rewrite() -> None:
             async with self._writing:
-                if self._force is not None and not manager.governor.paused:
+                if self._force is not None and not manager.sharing.is_handed_over:
                     await self._load(self._force)
 
         def settings() -> Settings:
@@ -420,7 +424,7 @@ class Plane:
             rules.neighbours_changed.clear()
             async with self._writing:
                 former, self._macs = self._macs, rules.machines()
-                if self._force is not None and former != self._macs and not manager.governor.paused:
+                if self._force is not None and former != self._macs and not manager.sharing.is_handed_over:
                     await self._kept.enforce(self._goal(self._force))
 
     def interfaces(self) -> list[int]:
