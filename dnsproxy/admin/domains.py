@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from dnsproxy.util.lazy import LazyModule
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from dnsproxy.dyndns import status
+    from dnsproxy.dyndns.domain import Domain
+    from dnsproxy.dyndns.status import DomainStatus
     from dnsproxy.dyndns.sync import Sync
-else:
-    status = LazyModule("dnsproxy.dyndns.status")
 
 EVENTS_SHOWN: Final = 20  # with one record
 
@@ -20,7 +17,7 @@ EVENTS_SHOWN: Final = 20  # with one record
 def rows(sync: Sync | None) -> Iterator[dict[str, Any]]:
     """Yield each record as its document with the status."""
     for view, shown in sync.views() if sync is not None else ():
-        yield status.document(view.domain, shown)
+        yield _document(view.domain, shown)
 
 
 def row(sync: Sync | None, name: str) -> dict[str, Any] | None:
@@ -29,8 +26,14 @@ def row(sync: Sync | None, name: str) -> dict[str, Any] | None:
         domain = view.domain
         if domain.is_called(name):
             found = [event.row() for event in sync.events if event.object == domain.title] if sync else []
-            return status.document(domain, shown) | {"events": found[-EVENTS_SHOWN:]}
+            return _document(domain, shown) | {"events": found[-EVENTS_SHOWN:]}
     return None
+
+
+def _document(domain: Domain, shown: DomainStatus) -> dict[str, Any]:
+    from dnsproxy.dyndns import status  # noqa: PLC0415 - a daemon without records does not load DynDNS
+
+    return status.document(domain, shown)
 
 
 def summary(sync: Sync | None) -> dict[str, Any]:

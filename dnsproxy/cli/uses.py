@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.cli.output import moment, show, wrapped
 from dnsproxy.util.text import printable
+from dnsproxy.util.times import rounded
 from dnsproxy.util.words import counted
 
 if TYPE_CHECKING:
@@ -28,14 +29,7 @@ def watched(use: Row) -> str | None:
     """Return for how long an entry has been watched, and since when."""
     if not use.get("watched-since"):
         return None
-    return f"{_duration(use['watched-seconds'])}, starting on {use['watched-since'].partition('T')[0]}"
-
-
-def _duration(seconds: float) -> str:
-    for size, unit in (86_400, "d"), (3600, "h"), (60, "min"):
-        if seconds >= size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"
+    return f"{rounded(use['watched-seconds'])}, starting on {use['watched-since'].partition('T')[0]}"
 
 
 def entry_text(row: Row) -> str:
@@ -69,7 +63,7 @@ def print_unused(found: Row) -> None:
         _note(f"{row['at']}: {entry_text(row)} is unused, but {row['advice']}")
     if rows := found["too-new"]:
         entries = counted(sum(row.get("selected-lines") or 1 for row in rows), "entry", "entries")
-        longest = _duration(max(row["watched-seconds"] for row in rows))
+        longest = rounded(max(row["watched-seconds"] for row in rows))
         _note(f"too early to tell for {entries} without a use: watched for only {longest}")
     by_reason: dict[str, list[str]] = {}
     for row in found["unknown"]:

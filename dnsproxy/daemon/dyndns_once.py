@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from dnsproxy.config import Config
-    from dnsproxy.dyndns.documents import Documents
+    from dnsproxy.dyndns.domain import Documents
     from dnsproxy.dyndns.outcomes import Request
     from dnsproxy.dyndns.status import DomainStatus, RecordView
     from dnsproxy.state.storage import OwnStorage

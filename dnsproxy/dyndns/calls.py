@@ -10,14 +10,14 @@ from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from dnsproxy.dyndns.documents import Missing
+from dnsproxy.dyndns.domain import Missing
 from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Password, Reply, Unavailable, Why
 from dnsproxy.util.histogram import Histogram
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
-    from dnsproxy.dyndns.documents import Domain, PasswordPlace
+    from dnsproxy.dyndns.domain import Domain, PasswordPlace
     from dnsproxy.dyndns.outcomes import Request, Search
 
 CALL_TIMEOUT: Final = 120.0  # seconds; searches and requests have shorter timeouts inside

@@ -20,7 +20,7 @@ from dnsproxy.wire.addresses import to_text
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from dnsproxy.dyndns.documents import Domain
+    from dnsproxy.dyndns.domain import Domain
     from dnsproxy.dyndns.outcomes import Reply, Unavailable
     from dnsproxy.dyndns.plan import RecordState, Target, UpdateHold
 

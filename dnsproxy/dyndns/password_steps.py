@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.dyndns.documents import PasswordPlace
+from dnsproxy.dyndns.domain import PasswordPlace
 
 if TYPE_CHECKING:
-    from dnsproxy.dyndns.documents import Missing
+    from dnsproxy.dyndns.domain import Missing
     from dnsproxy.dyndns.outcomes import Password
 
 _RESTART: Final = "`systemctl restart dnsproxy` (`dnsproxy-dyndns` if only DynDNS runs)"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.models import stripped
 from dnsproxy.dyndns.outcomes import Password
 from dnsproxy.dyndns.password_steps import password_steps

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from dnsproxy.config import STDOUT
 from dnsproxy.dyndns import documents
+from dnsproxy.dyndns.domain import PasswordPlace
 from dnsproxy.errors import Problem
 from dnsproxy.linux import cgroups, libc, systemd
 
@@ -103,9 +104,7 @@ def problems(path: Path, config: Config, texts: list[tuple[str, str]]) -> Iterat
     own = [f"{base}/{name}" for key, base in OWN.items() for name in unit.get(key, "").split()]
     optional = config.upstream.zone, config.state.preload, config.admin.token_file
     places = (domain.password for domain in documents.load(texts).domains)
-    passwords = [
-        place.name for place in places if isinstance(place, documents.PasswordPlace) and place.kind == "file"
-    ]
+    passwords = [place.name for place in places if isinstance(place, PasswordPlace) and place.kind == "file"]
     named = map(Path, (*passwords, *(file for file, _ in texts)))
     read = map(Path.absolute, (path, config.policy.directory, *named, *filter(None, optional)))
     yield from _unreadable(unit, [file for file in read if not _is_below(file, [*own, "/run/credentials"])])

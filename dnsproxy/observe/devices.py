@@ -18,21 +18,18 @@ from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import dnslib
+
 from dnsproxy.errors import DocumentError
 from dnsproxy.observe import leases
 from dnsproxy.util import files
-from dnsproxy.util.lazy import LazyModule
 from dnsproxy.wire import addresses
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    import dnslib
-
     from dnsproxy.observe.leases import Lease
     from dnsproxy.wire.addresses import ServerAddress
-else:
-    dnslib = LazyModule("dnslib")
 
 USUAL_FILES: Final = tuple(map(Path, (
     "/var/lib/misc/dnsmasq.leases", "/var/lib/dnsmasq/dnsmasq.leases", "/etc/pihole/dhcp.leases",

@@ -15,7 +15,7 @@ from helpers.patience import until
 from dnsproxy.daemon.build import UpstreamSource
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.resolvconf import default_servers
-from dnsproxy.dyndns.documents import PasswordPlace
+from dnsproxy.dyndns.domain import PasswordPlace
 from dnsproxy.dyndns.models import SecretDocument
 from dnsproxy.dyndns.passwords import Passwords
 from dnsproxy.errors import DocumentError

@@ -7,7 +7,7 @@ import pytest
 from helpers.dyndns.dyndns_world import OTHER, PASSWORD, V4, V6, Home, Provider, domain, packed
 
 from dnsproxy.dyndns.calls import Calls
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Code, Known, Password, Request, Unavailable
 
 pytestmark = pytest.mark.virtual

@@ -6,7 +6,8 @@ import pytest
 from helpers.dyndns.dyndns_world import document, faults
 from helpers.dyndns.dyndns_world import document as domain
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace, load
+from dnsproxy.dyndns.documents import load
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.models import ENDPOINT
 from dnsproxy.dyndns.outcomes import Password
 from dnsproxy.sources import folder

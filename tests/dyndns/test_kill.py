@@ -13,7 +13,7 @@ import pytest
 from helpers.dyndns.dyndns_world import Home, domain
 from helpers.engine.fakes import until
 
-from dnsproxy.dyndns.documents import Documents
+from dnsproxy.dyndns.domain import Documents
 from dnsproxy.dyndns.outcomes import Code, Reply
 from dnsproxy.dyndns.plan import Phase
 from dnsproxy.dyndns.states import Clocks

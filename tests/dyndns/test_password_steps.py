@@ -2,7 +2,7 @@
 
 import pytest
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.password_steps import password_steps
 
 

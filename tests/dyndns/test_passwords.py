@@ -5,7 +5,7 @@ import os
 import pytest
 from structlog.testing import capture_logs
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Password
 from dnsproxy.dyndns.passwords import LONGEST_PASSWORD, Passwords
 

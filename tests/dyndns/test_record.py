@@ -11,7 +11,7 @@ import structlog
 from helpers.dyndns.dyndns_world import OTHER, PASSWORD, V4, V6, Disk, World, domain, gaps, minutes, packed
 from helpers.variants import exhaustive_after
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Code, Password, Reply, Why
 from dnsproxy.dyndns.plan import RULES
 

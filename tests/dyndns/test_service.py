@@ -10,7 +10,7 @@ from helpers.patience import PATIENCE
 from dnsproxy.cache.caches import Caches
 from dnsproxy.config import read
 from dnsproxy.dyndns import documents
-from dnsproxy.dyndns.documents import Documents
+from dnsproxy.dyndns.domain import Documents
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.state.journal import Journal

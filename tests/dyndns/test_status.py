@@ -6,7 +6,7 @@ import pytest
 from helpers.dyndns.dyndns_world import PASSWORD, V4, V6, domain, packed
 
 from dnsproxy.dyndns import plan
-from dnsproxy.dyndns.documents import PasswordPlace
+from dnsproxy.dyndns.domain import PasswordPlace
 from dnsproxy.dyndns.notices import of_hold
 from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Password, Reply, Unavailable, Why
 from dnsproxy.dyndns.plan import Clock, Phase, RecordState, Target

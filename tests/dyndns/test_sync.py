@@ -11,7 +11,7 @@ from helpers.dyndns.dyndns_world import OTHER, PASSWORD, THIRD, V4, Disk, World,
 from helpers.engine.fakes import until
 from structlog.testing import capture_logs
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.outcomes import Code, Password
 from dnsproxy.dyndns.record import TURN
 from dnsproxy.dyndns.sync import UnknownDomainError

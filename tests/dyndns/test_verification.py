@@ -15,7 +15,7 @@ from helpers.pods.fake_cluster import FakeClient, background
 from dnsproxy import config
 from dnsproxy.admin.metrics import of_records
 from dnsproxy.dyndns import lookup, plan, record
-from dnsproxy.dyndns.documents import Documents
+from dnsproxy.dyndns.domain import Documents
 from dnsproxy.dyndns.outcomes import Code
 from dnsproxy.dyndns.service import make_sync
 from dnsproxy.dyndns.states import Clocks

@@ -14,15 +14,11 @@ from dnsproxy.errors import DnsproxyError
 from dnsproxy.firewall import intercept
 from dnsproxy.firewall.common import LOGIN
 from dnsproxy.linux import conntrack, flows, interfaces, sockets
-from dnsproxy.util.lazy import LazyModule
 from dnsproxy.wire.addresses import to_text
 
 if TYPE_CHECKING:
-    from dnsproxy.explain.why import causes
     from dnsproxy.firewall.settings import Settings
     from dnsproxy.rules.endpoints import EndpointTable
-else:
-    causes = LazyModule("dnsproxy.explain.why.causes")
 
 WARNINGS = 10  # machines that the log names
 
@@ -37,6 +33,8 @@ def keep(endpoints: EndpointTable, settings: Settings) -> None:
         log.warning("existing connections to this host may be interrupted", error=str(error))
         return
     for address, port in list(strangers.items())[:WARNINGS]:
+        from dnsproxy.explain.why import causes  # noqa: PLC0415 - it loads all advice
+
         log.warning(
             "a client on an inside interface has no endpoint: its current connection to this host stays "
             "open, but new ones will be refused",

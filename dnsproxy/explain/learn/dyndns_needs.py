@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from dnsproxy.config import Config
-    from dnsproxy.dyndns.documents import Domain
+    from dnsproxy.dyndns.domain import Domain
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.grants import OpenPorts
     from dnsproxy.rules.policy import Policy

@@ -1,12 +1,11 @@
-"""Explains where DNS queries go: to other servers, around the proxy, or in a loop back to it."""
+"""Explains what becomes of a DNS query to another server than the proxy."""
 
 from __future__ import annotations
 
-from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
-from dnsproxy.errors import Problem
-from dnsproxy.linux.host import link_of
+from dnsproxy.explain.entries import homes, proposal
+from dnsproxy.explain.why import causes
 from dnsproxy.rules.destinations import (
     can_keep,
     destination,
@@ -16,24 +15,12 @@ from dnsproxy.rules.destinations import (
     is_selected,
     passes,
 )
-from dnsproxy.util.lazy import LazyModule
-from dnsproxy.wire.addresses import DNS_PORT, from_text, to_text
+from dnsproxy.wire.addresses import DNS_PORT, to_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from dnsproxy.config import Config
-    from dnsproxy.explain.entries import homes, proposal
-    from dnsproxy.explain.why import causes
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.peers import Rule
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.snapshot import InForce
-    from dnsproxy.wire.addresses import ServerAddress
-else:  # The daemon needs only `notes` for its start.
-    causes = LazyModule("dnsproxy.explain.why.causes")
-    homes = LazyModule("dnsproxy.explain.entries.homes")
-    proposal = LazyModule("dnsproxy.explain.entries.proposal")
 
 
 def interception(
@@ -86,62 +73,3 @@ def _advice_to_open(policy: Policy, endpoint: Endpoint, address: str) -> str:
     remark = "then it may send that server every message, and ask it for every name"
     entry = proposal.Proposal(subject=address, is_address=True, ports=(str(DNS_PORT),), remark=remark)
     return homes.as_advice(entry, homes.home_of(endpoint), homes.policy_of(policy, endpoint))
-
-
-def notes(config: Config, force: InForce, upstreams: Iterable[ServerAddress]) -> Iterator[Problem]:
-    """Yield notes on DNS loops, and on the servers that clients can ask without the proxy's filter."""
-    if not config.firewall.governs:
-        return
-    known_servers = set(map(from_text, config.dns.servers))
-    for server in upstreams:
-        if message := _loop(config, force, server):
-            yield config.problem(("upstream",), message)
-        if server.port == DNS_PORT:
-            known_servers.add(from_text(server.address))
-    opened: dict[tuple[bytes, Rule], None] = {}
-    for endpoint in filter(force.policy.restricts, force.endpoints.endpoints):
-        resolvers = force.policy.resolvers(endpoint)
-        known_servers.update(address for address, _ in resolvers.named)
-        opened.update({(address, rule): None for (address, _), rule in resolvers.opened.items()})
-    for address, rule in opened:
-        message = f"{to_text(address)} may be asked for every name: this rule opens its port 53 without names"
-        yield Problem(rule.file, rule.line, rule.column, rule.path, message)
-    yield from _bypassed_routes(config, force)
-    for address in sorted(known_servers):
-        if link := _inside_link(config, address):
-            message = (
-                f"clients on {link} can ask {to_text(address)} directly, for every name: it is on their "
-                "link. Let it answer this host only, or give it a network of its own"
-            )
-            yield config.problem(("firewall", "inside"), message)
-
-
-def _bypassed_routes(config: Config, force: InForce) -> Iterator[Problem]:
-    if not config.upstream.routes:
-        return
-    resolvers = map(force.policy.resolvers, force.endpoints.endpoints)
-    for address in sorted({address for servers in resolvers for address, _ in servers.named}):
-        message = (
-            f"the routes do not apply to queries for {to_text(address)}, which keep that server because "
-            "a policy names it. Let clients that need the routes ask the proxy's address"
-        )
-        yield config.problem(("upstream", "routes"), message)
-
-
-def _inside_link(config: Config, address: bytes) -> str:
-    link = link_of(address)
-    return link if any(fnmatchcase(link, pattern) for pattern in config.firewall.inside) else ""
-
-
-def _loop(config: Config, force: InForce, server: ServerAddress) -> str:
-    """Return why the own queries of an upstream server come back to the proxy, or ""."""
-    address = from_text(server.address)
-    endpoint = force.endpoints.find(address)
-    if endpoint is not None and not is_selected(force, endpoint):
-        return ""
-    loop = f"a DNS loop, if {server} asks other servers: its queries come back to the proxy"
-    if not force.is_local(address):  # Another machine's queries are intercepted only on an inside link.
-        return f"{loop}. Give it an Endpoint that no policy selects" if _inside_link(config, address) else ""
-    if config.firewall.host and not config.firewall.resolver_users:
-        return f"{loop}. Set `upstream.servers` to its servers, or name its user in `firewall.resolver_users`"
-    return ""

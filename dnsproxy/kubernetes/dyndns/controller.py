@@ -22,7 +22,7 @@ import structlog
 
 from dnsproxy.dyndns import plan
 from dnsproxy.dyndns.detect import Detector
-from dnsproxy.dyndns.documents import Documents, Domain, Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Documents, Domain, Missing, PasswordPlace
 from dnsproxy.dyndns.models import ascii_name
 from dnsproxy.dyndns.plan import Phase, RecordState
 from dnsproxy.dyndns.service import make_provider, make_sync

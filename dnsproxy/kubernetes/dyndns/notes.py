@@ -26,7 +26,7 @@ from dnsproxy.wire.addresses import from_text, to_text
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from dnsproxy.dyndns.documents import Domain
+    from dnsproxy.dyndns.domain import Domain
 
 VERSION: Final = "v1"  # It stands in front of WRITER, where release 0.2.0 accepts any word.
 TRIES: Final = 5  # of a write that collides with other changes of the object

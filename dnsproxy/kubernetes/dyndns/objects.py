@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.dyndns.api_group import GROUP, VERSION
-from dnsproxy.dyndns.documents import Domain, PasswordPlace, to_domain
+from dnsproxy.dyndns.conversion import to_domain
+from dnsproxy.dyndns.domain import Domain, PasswordPlace
 from dnsproxy.dyndns.models import DomainDocument, DomainSpec
 from dnsproxy.errors import DocumentError
 from dnsproxy.kubernetes.api.client import Json, Resource

@@ -6,7 +6,7 @@ import asyncio
 from http import HTTPStatus
 from typing import Final
 
-from dnsproxy.dyndns.documents import Missing, PasswordPlace
+from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.models import KEY, SecretDocument
 from dnsproxy.dyndns.outcomes import Password
 from dnsproxy.kubernetes.api.client import ApiError, Client, Resource

@@ -10,14 +10,11 @@ import json
 import re
 from typing import TYPE_CHECKING, Any
 
-from dnsproxy.util.lazy import LazyModule
+import yaml
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    import yaml
-else:
-    yaml = LazyModule("yaml")
 
 _TOKEN = re.compile(r"[^ \t\r\n]|\Z").search
 _WORD = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?").match

@@ -16,17 +16,15 @@ from functools import partial
 from json import JSONDecodeError
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
+import yaml
+
 from dnsproxy.errors import DocumentError, Problem
-from dnsproxy.util.lazy import LazyModule
 from dnsproxy.util.text import placeholder
 from dnsproxy.util.yaml import jsonevents
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    import yaml
-else:
-    yaml = LazyModule("yaml")
 
 MAX_DEPTH = 64  # levels; Kubernetes documents need about 15, and Python's recursion ends at 1,000
 MAX_ENTRIES = 250_000  # of lists, apart from ports: each may become a rule, which takes 1.5 KB
