@@ -21,11 +21,11 @@ from dnsproxy.daemon.tasks import Companions
 from dnsproxy.dyndns.service import Domains, make_sync
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux import host
-from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.linux.systemd import notify, reassure_watchdog
 from dnsproxy.sources.files import load_domains
 from dnsproxy.state.storage import open_storage
 from dnsproxy.util import files
+from dnsproxy.util.watching import FileWatcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import hosts_file
 from dnsproxy.linux.hosts_file import HOSTS, HostsTable
-from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.proxy.records.seen_entries import NAMES
 from dnsproxy.util import files
+from dnsproxy.util.watching import FileWatcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

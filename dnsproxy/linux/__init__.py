@@ -8,5 +8,5 @@
 - Services and users: `systemd.py`, `unit_commands.py`, `ip_filter.py`, `sessions.py` and `subuid.py`.
 - Other ways to resolve a name: `hosts_file.py`, `nss.py`, `avahi.py` and `resolved_copy.py`.
 - Other programs: `processes.py`, `chrony.py`, `ipvs.py` and `ruleset_files.py`.
-- System calls and time: `libc.py`, `netns.py`, `mounts.py`, `inotify.py`, `suspend.py` and `timesync.py`.
+- System calls and time: `libc.py`, `netns.py`, `mounts.py`, `suspend.py` and `timesync.py`.
 """

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from dnsproxy.util import files
+from dnsproxy.util.watching import FileWatcher
 
 UNIT: Final = "dnsproxy-resolv.service"
 ORIGINAL: Final = Path("/run/systemd/resolve")
@@ -20,12 +21,12 @@ COPY: Final = Path("/run/dnsproxy-resolv")
 
 async def follow() -> None:
     """Copy the files now and after each change, until this is cancelled."""
-    from dnsproxy.linux.inotify import FileWatcher  # noqa: PLC0415 - most commands need only the paths
-
     originals = [ORIGINAL / "stub-resolv.conf", ORIGINAL / "resolv.conf"]
     copied = files.signature(originals)
     _copy(originals)
-    async for _ in FileWatcher(lambda: originals, is_urgent=True).changes(copied):
+    # At a boot, services may start right after systemd-resolved has written its files for the first time.
+    watcher = FileWatcher(lambda: originals, are_edited=False, is_awaited=lambda: not originals[0].exists())
+    async for _ in watcher.changes(copied):
         _copy(originals)
 
 

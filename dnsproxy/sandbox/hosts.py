@@ -6,8 +6,8 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.linux.hosts_file import HOSTS, HostsTable, cached_lines
-from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.util import files
+from dnsproxy.util.watching import FileWatcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from dnsproxy.daemon.app import Proxy
     from dnsproxy.sandbox.record import Record
 
-_PAUSE: Final = 0.1  # seconds between a change of the file and the look at it
 _LONGEST_TTL: Final = 2**31 - 1
 
 
@@ -47,5 +46,5 @@ class Hosts:
 
     async def follow(self) -> None:
         """Follow the file until cancelled."""
-        async for _ in FileWatcher(lambda: [HOSTS], _PAUSE).changes(self._first_seen):
+        async for _ in FileWatcher(lambda: [HOSTS], are_edited=False).changes(self._first_seen):
             await self.open()

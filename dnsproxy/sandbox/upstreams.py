@@ -6,9 +6,9 @@ from contextlib import suppress
 from itertools import cycle
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.linux.inotify import FileWatcher
 from dnsproxy.sandbox.resolver import RESOLV_CONF, Resolver
 from dnsproxy.util import files
+from dnsproxy.util.watching import FileWatcher
 from dnsproxy.wire.addresses import DNS_PORT
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 # The daemon asks these addresses of the gateway. The C library uses three servers at most.
 ADDRESSES: Final = ("127.0.1.1", "127.0.1.2", "127.0.1.3")
-_PAUSE: Final = 0.1  # seconds between a change of the file and the look at it
 
 
 class Upstreams:
@@ -32,7 +31,7 @@ class Upstreams:
 
     async def follow(self) -> None:
         """Follow the file until cancelled, as when a laptop joins another network or a VPN."""
-        async for _ in FileWatcher(lambda: [RESOLV_CONF], _PAUSE).changes(self._first_seen):
+        async for _ in FileWatcher(lambda: [RESOLV_CONF], are_edited=False).changes(self._first_seen):
             with suppress(OSError):  # it is being replaced, and the next change follows
                 self._use(Resolver())
 

@@ -5,7 +5,6 @@ import errno
 import json
 import os
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -17,17 +16,16 @@ from helpers.router.home import document, native
 from dnsproxy import config
 from dnsproxy.daemon import dyndns, reload
 from dnsproxy.errors import DocumentError
-from dnsproxy.linux import inotify
 from dnsproxy.sources.files import load_documents
-from dnsproxy.util import files
+from dnsproxy.util import files, watching
 
 NEW_POLICY = json.dumps(yaml.safe_load(native("new", "new.test")))
 
 
 @pytest.fixture
 def settings(tmp_path, monkeypatch):
-    monkeypatch.setattr(inotify, "RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(reload, "FileWatcher", partial(inotify.FileWatcher, interval=0.01))
+    for pause in "RETRY_SECONDS", "INTERVAL", "SETTLE":
+        monkeypatch.setattr(watching, pause, 0.01)
     (tmp_path / "policy.yaml").write_text(native("tv", {"file": "names.txt"}))
     (tmp_path / "names.txt").write_text("old.test\n")
     return config.read("policy: {directory: .}", str(tmp_path / "settings"))
@@ -121,7 +119,7 @@ async def test_a_start_with_the_stored_rules_goes_on_to_the_files(settings, tmp_
 
 
 async def test_dyndns_alone_reads_again_too(settings, tmp_path, monkeypatch):
-    watcher, seen = inotify.FileWatcher(lambda: [tmp_path], interval=0.01), files.signature([tmp_path])
+    watcher, seen = watching.FileWatcher(lambda: [tmp_path]), files.signature([tmp_path])
     break_file(monkeypatch, tmp_path / "policy.yaml")
     assert await dyndns._read(settings, Mock(), watcher, asyncio.Lock())
     changes = watcher.changes(seen)

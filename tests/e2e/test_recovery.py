@@ -114,7 +114,6 @@ def descriptors_run_out(site):
         load(site, RULES)
         site.router.run("ip", "address", "add", "10.1.0.2/24", "dev", "client")
         os.utime(site.policies / "policy.yaml")
-        site.await_log("cannot use inotify")
         wait_for(lambda: "cannot accept connections" in site.log.read_text())
 
 
@@ -127,14 +126,6 @@ def disk_is_full(site):
     site.router.run("rm", filler)
 
 
-def inotify_overflows(site):
-    most = int(Path("/proc/sys/fs/inotify/max_queued_events").read_text())
-    with paused(site):
-        for _ in range(most):
-            for name in ("policy.yaml", "endpoints.yaml"):  # Equal events in a row would be merged.
-                os.utime(site.policies / name)
-
-
 @pytest.mark.usefixtures("small_disk")
 @pytest.mark.parametrize(
     "fault",
@@ -144,7 +135,6 @@ def inotify_overflows(site):
         server_is_down,
         descriptors_run_out,
         disk_is_full,
-        inotify_overflows,
     ],
 )
 def test_each_kind_of_event_is_handled_after_a_fault(site, fault):

@@ -12,8 +12,6 @@ from dnsproxy.config import PolicySection
 from dnsproxy.errors import DocumentError
 from dnsproxy.sources import folder
 from dnsproxy.util.files import (
-    _look,
-    changes,
     check_writable,
     read_text,
     signature,
@@ -180,46 +178,6 @@ def test_a_resolv_conf_behind_a_link_is_watched_at_its_real_place(tmp_path):
     assert signature([link]) != before
 
 
-async def test_each_change_is_yielded_once(tmp_path):
-    watching = changes(lambda: [tmp_path], signature([tmp_path]), interval=0.001)
-    (tmp_path / "a.yaml").write_text("one: 1\n")
-    first = await anext(watching)
-    assert first == signature([tmp_path])
-    (tmp_path / "b.yaml").write_text("two: 2\n")
-    second = await anext(watching)
-    assert second == signature([tmp_path]) != first
-    await watching.aclose()
-
-
-async def test_a_change_between_reading_and_watching_is_not_lost(tmp_path):
-    seen = signature([tmp_path])
-    (tmp_path / "a.yaml").write_text("one: 1\n")
-    watching = changes(lambda: [tmp_path], seen, interval=0.001)
-    assert await anext(watching) == signature([tmp_path])
-    await watching.aclose()
-
-
-async def test_a_file_that_is_still_being_written_waits_until_it_rests(tmp_path):
-    """Every look finds another file until the writer is done; only the finished one is reported."""
-    path = tmp_path / "a.yaml"
-    looks = iter(range(30))
-
-    class Folder(type(tmp_path)):
-        """A path that a writer adds a line to whenever somebody looks at it."""
-
-        def __fspath__(self):
-            if next(looks, None) is not None:
-                with path.open("a") as file:
-                    file.write("- line\n")
-            return super().__fspath__()
-
-    before = signature([tmp_path])
-    watching = changes(lambda: [Folder(tmp_path)], before, interval=0.001)
-    await anext(watching)
-    assert path.read_text().count("line") == 30
-    await watching.aclose()
-
-
 def refusal(read, path, *limits):
     with pytest.raises(DocumentError) as caught:
         read(path, *limits)
@@ -244,24 +202,6 @@ def test_a_link_that_leads_nowhere_is_one_message(tmp_path, name):
     (tmp_path / "a.yaml").symlink_to(name if name != "loop" else "a.yaml")
     assert f"{tmp_path}/a.yaml: cannot be read" in refusal(read_policies, tmp_path)
     assert signature([tmp_path])
-
-
-async def test_the_more_a_look_costs_the_rarer_it_is():
-    pauses, looks = [], iter([("a", 0.002), ("a", 0.05), ("b", 0.05), ("b", 0.05), ("c", 0.0)])
-
-    async def sleep(seconds):
-        pauses.append(round(seconds, 6))
-
-    watching = changes(list, "a", look=lambda paths: next(looks), sleep=sleep)
-    assert await anext(watching) == "b"
-    await watching.aclose()
-    assert pauses == [1.0, 1.0, 5.0, 1.0]
-
-
-def test_a_look_knows_what_it_cost(tmp_path):
-    found, cost = _look([tmp_path])
-    assert found == signature([tmp_path])
-    assert cost > 0
 
 
 @pytest.mark.parametrize("excess", [0, 1])
