@@ -45,7 +45,7 @@ os.environ.pop("PYTHONUNBUFFERED", None)
 
 os.umask(0o022)  # Other users read the files of some tests.
 
-# The gate draws the same examples in every run; `make deep` looks for new ones.
+# The gate draws the same examples in every run; `make test-release PARTS=examples` looks for new ones.
 settings.register_profile(
     "fast", derandomize=True, max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
@@ -137,7 +137,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("kernel"):
         needs.kernel()
     if item.get_closest_marker("deep") and not os.environ.get("DNSPROXY_DEEP"):
-        pytest.skip("deep profile only: make test-deep")
+        pytest.skip("deep profile only: make test-release PARTS=deep")
 
 
 _EXCUSES = ("needs Linux", "needs the history")

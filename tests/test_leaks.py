@@ -1,4 +1,4 @@
-"""What comes and goes leaves no memory behind. `make test-pythons` checks this on each supported Python."""
+"""What comes and goes leaves no memory behind. The release part `pythons` checks this on each Python."""
 
 import gc
 import json

@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
-      - run: make check-release
+      - run: tools/release/publish check
       - run: sudo make dist "REGISTRY=$REGISTRY" "REPOSITORY=$REPOSITORY"
       - uses: actions/upload-artifact@v4
         with:
@@ -43,7 +43,7 @@ jobs:
       packages: write
     steps:
       - uses: actions/checkout@v4
-      - run: make push-image
+      - run: tools/release/publish image
         env:
           REGISTRY_PASSWORD: ${{ vars.REGISTRY_USER == '' && github.token || secrets.REGISTRY_PASSWORD }}
 
@@ -60,7 +60,7 @@ jobs:
         with:
           name: dist
           path: dist
-      - run: make publish
+      - run: tools/release/publish join
         env:
           REGISTRY_PASSWORD: ${{ vars.REGISTRY_USER == '' && github.token || secrets.REGISTRY_PASSWORD }}
       - run: gh release create "$TAG" dist/* --verify-tag --title "$TAG" --notes "CHANGELOG.md lists the changes."

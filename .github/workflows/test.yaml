@@ -62,4 +62,12 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: make test-hosted
+      # In a container, Docker and the kubelet cannot rely on their control groups, so their tests are left out.
+      - shell: bash
+        run: |
+          names="alerts boot_lookups box chart_objects chart_releases controller firewalld generated guides install
+            isolation kube_watch package package_files python_examples tunnel"
+          SYSTEM_TESTS=tests/system/sandbox
+          for name in $names; do SYSTEM_TESTS+=" tests/system/test_$name.py"; done
+          export SYSTEM_TESTS PYTEST_ADDOPTS="-k 'not publishing'" DNSPROXY_KERNEL_TESTS=
+          make test-system test-release PARTS="long packaging"

@@ -1,4 +1,4 @@
-# Made by `make manifests` from the chart. Do not edit.
+# Made by `make generate` from the chart. Do not edit.
 ---
 # Source: dnsproxy/templates/agent.yaml
 apiVersion: v1

@@ -1,4 +1,4 @@
-"""Name checks beside a flowtable, as OpenWrt has one. `make test-old-kernel` has a kernel for this."""
+"""Name checks beside a flowtable, as OpenWrt has one. The release part `old-kernel` has a kernel for this."""
 
 import re
 

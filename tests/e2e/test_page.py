@@ -752,7 +752,7 @@ def test_it_is_accessible(gateway, scheme, width, tmp_path):
         check("askers")
 
 
-# -- screenshots: `DNSPROXY_SCREENSHOTS=docs make deep` writes those of the manual -----------------------
+# -- screenshots: `DNSPROXY_SCREENSHOTS=docs make test-release PARTS=deep` writes those of the manual -------
 
 HOME = {  # client: its address, the names that it may reach, and others that it asks for
     "ci-runner": ("10.1.0.5", ["git.example.com", "*.packages.example.org"], ["metrics.example.com"]),

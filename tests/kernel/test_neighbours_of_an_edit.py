@@ -1,4 +1,4 @@
-"""Open connections while the map of clients changes. `make test-two-cores` runs this on an old kernel."""
+"""Open connections while the map of clients changes. The release part `two-cores` has the race."""
 
 import asyncio
 from select import select

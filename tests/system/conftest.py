@@ -26,7 +26,7 @@ LONGEST_GROUPS = (
     "test_way_back.py",
     "test_soak.py",
 )
-# `make test-long` runs these. With them, the gate would not end in time on two slow cores.
+# `make test-release PARTS=long` runs these. With them, the gate would not end in time on two slow cores.
 OUTSIDE_THE_GATE = (
     "programs",
     "test_chart.py",

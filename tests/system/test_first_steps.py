@@ -1,4 +1,4 @@
-"""The README's commands and the kernel tests on a new Debian 13: `make test-first-steps`.
+"""The README's commands and the kernel tests on a new Debian 13: `make test-release PARTS=first-steps`.
 
 It has only git, make and Python. The commands install packages, so they share this machine's network and
 trust its certificate authorities.

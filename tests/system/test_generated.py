@@ -12,7 +12,7 @@ def test_crds_and_plain_manifests_are_those_of_the_models_and_the_chart(tmp_path
     require("helm")
     copy = shutil.copytree(TREE / "config", tmp_path / "config")
     run(TREE / "tools/manifests", copy)
-    assert run("diff", "-ru", TREE / "config", copy, check=False).stdout == "", "run `make manifests`"
+    assert run("diff", "-ru", TREE / "config", copy, check=False).stdout == "", "run `make generate`"
 
 
 def test_the_chart_refuses_a_misspelt_value_and_has_an_audit_switch():

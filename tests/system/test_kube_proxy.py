@@ -1,4 +1,4 @@
-"""The real kube-proxy gives the same verdicts with IPVS as with iptables: `make test-ipvs`.
+"""The real kube-proxy gives the same verdicts with IPVS as with iptables: `make test-release PARTS=ipvs`.
 
 Few test machines have IPVS, so that half runs in qemu, where a cluster would be too slow. The API server,
 kube-proxy and the agent are real, and share the node n1. Its pods are network namespaces on a bridge, and the

@@ -1,4 +1,4 @@
-"""Networks and resolvers that come and go, with the real NetworkManager: `make test-networks`."""
+"""Networks and resolvers that come and go, with the real NetworkManager: the release part `networks`."""
 
 import pytest
 from system.box import wait_for

@@ -1,4 +1,4 @@
-"""sets.md and containers.md on Debian unstable, whose programs users will have next: `make test-newest`."""
+"""sets.md and containers.md on Debian unstable, which users will have next: the release part `newest`."""
 
 import re
 

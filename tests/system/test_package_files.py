@@ -163,24 +163,24 @@ def test_publishing_gives_a_chart_whose_image_has_both_architectures(box, releas
         openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test \
             -addext subjectAltName=IP:{REGISTRY_ADDRESS} \
             -keyout /run/registry.key -out /etc/ssl/certs/registry.pem
-        mkdir /run/tree; cd {TREE}; cp -r Makefile pyproject.toml tools /run/tree
+        mkdir /run/tree; cd {TREE}; cp -r pyproject.toml tools /run/tree
     """)
     box.start("registry", "docker-registry", "serve", "/run/registry.yaml")
     docker = Docker(box, bridge="none", iptables=False)
     wait_for(lambda: box.sh("ss -Hltn sport 5000"), "the registry")
 
-    def make(*arguments, **options):
+    def publish(step, *changes, **options):
         account = "REGISTRY_USER=publisher", "REGISTRY_PASSWORD=secret", f"TAG=v{__version__}"
-        settings = *account, *RELEASE_SETTINGS
-        return box.run("env", *settings, "make", "-C", "/run/tree", f"DIST={release}", *arguments, **options)
+        settings = *account, *RELEASE_SETTINGS, f"DIST={release}", *changes
+        return box.run("env", "-C", "/run/tree", *settings, "tools/release/publish", step, **options)
 
     for architecture in "amd64", "arm64":
         image = f"ARCHITECTURE={architecture} {TREE}/tests/system/busybox-image.sh base:{architecture}"
         box.sh(f"{image} | docker load")
         box.write("/run/tree/Dockerfile", f"FROM base:{architecture}\n")
-        make("push-image")
-    assert "make dist" in make("publish", "REPOSITORY=another", check=False).stderr
-    done = make("publish")
+        publish("image")
+    assert "make dist" in publish("join", "REPOSITORY=another", check=False).stderr
+    done = publish("join")
     assert "secret" not in done.stdout + done.stderr
 
     manifests = box.sh(f"helm template oci://{IMAGE}/charts/dnsproxy --version {__version__}")
@@ -198,5 +198,5 @@ def test_publishing_gives_a_chart_whose_image_has_both_architectures(box, releas
     ],
 )
 def test_a_release_stops_without_a_registry_or_with_another_version(settings, message):
-    done = run("make", "check-release", *settings, cwd=TREE, check=False)
-    assert (done.returncode, message in done.stderr) == (2, True)
+    done = run("env", *settings, "tools/release/publish", "check", cwd=TREE, check=False)
+    assert (done.returncode, message in done.stderr) == (1, True)

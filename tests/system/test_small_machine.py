@@ -1,4 +1,4 @@
-"""Another program reloads 100,000 addresses beside the real daemon: `make test-small-machine`.
+"""Another program reloads 100,000 addresses beside the real daemon: `make test-release PARTS=small-machine`.
 
 Run these tests alone. Such a transaction delays the writes in all namespaces, and any other listener on the
 machine makes it take 1.6 GB.

@@ -1,4 +1,4 @@
-"""The real daemon and kernel under seeded change, while clients check every verdict: `make soak`.
+"""The real daemon and kernel under seeded change, while clients check every verdict: the release part `soak`.
 
     SOAK_SECONDS    the duration, a minute by default; every step is taken at least once
     SOAK_SEED       decides the steps; their timing differs from run to run

@@ -1,4 +1,4 @@
-"""The CRDs of the policies, from the models that read them: `make manifests` writes them into the chart.
+"""The CRDs of the policies, from the models that read them: `make generate` writes them into the chart.
 
 They keep unknown keys. If the server dropped a misspelt `toPorts`, its rule would open every port.
 """
@@ -117,7 +117,7 @@ def write(folder: Path) -> None:
         without_aliases = json.loads(json.dumps(definition))
         text = yaml.safe_dump(without_aliases, sort_keys=False, default_flow_style=None, width=160)
         path = folder / f"{definition['spec']['names']['plural']}.yaml"
-        path.write_text(f"# Made by `make manifests` from the models. Do not edit.\n{text}")
+        path.write_text(f"# Made by `make generate` from the models. Do not edit.\n{text}")
 
 
 if __name__ == "__main__":

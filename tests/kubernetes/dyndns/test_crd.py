@@ -19,7 +19,7 @@ SAMPLES = [path for path in sorted(FOLDER.glob("*.yaml")) if path.name != "crd.y
 
 
 def test_the_shipped_definition_is_made_of_the_models():
-    assert (FOLDER / "crd.yaml").read_text() == crd.text(), "run `make manifests`"
+    assert (FOLDER / "crd.yaml").read_text() == crd.text(), "run `make generate`"
 
 
 def test_the_columns_are_the_originals():

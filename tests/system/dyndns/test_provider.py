@@ -1,4 +1,4 @@
-"""DynDNS against a real provider: `make test-provider`.
+"""DynDNS against a real provider: `make test-release PARTS=provider`.
 
 `at_provider()` is the number of updates in the provider's log, followed by the addresses in its zone.
 """

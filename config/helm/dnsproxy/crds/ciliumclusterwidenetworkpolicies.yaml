@@ -1,4 +1,4 @@
-# Made by `make manifests` from the models. Do not edit.
+# Made by `make generate` from the models. Do not edit.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: ciliumclusterwidenetworkpolicies.cilium.io}
