@@ -105,7 +105,11 @@ async def first_answers(world):
 
 async def why(world):
     state = SimpleNamespace(
-        pod_network=None, exchange=world.exchange, plan=world.plan, clock=world.clock, probed={}
+        rulebook=SimpleNamespace(pod_network=None),
+        exchange=world.exchange,
+        plan=world.plan,
+        clock=world.clock,
+        probed={},
     )
 
     async def ask_both():
