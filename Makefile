@@ -76,12 +76,12 @@ lint: $(VENV)/.dev ## format, lint, types, import contracts
 
 # It has an environment of its own. The development tools bring packages that structlog loads if it finds them,
 # so the daemon would start slower and take more memory than an installed one.
-bench: ## all figures of docs/performance.md, as root: about an hour; BENCH=--quick has queries only
+bench: ## all figures of bench/README.md, as root: about an hour; BENCH=--quick has queries only
 	@tools/parts system
 	@tools/parts bench
 	@$(MAKE) --silent $(VENV)/bench/.bench VENV=$(VENV)/bench
 	$(VENV)/bench/bin/python -m compileall -q dnsproxy
-	$(VENV)/bench/bin/python bench/run.py --write docs/performance.md $(BENCH)
+	$(VENV)/bench/bin/python bench/run.py --write bench/README.md $(BENCH)
 
 DIST ?= dist
 deb: $(VENV)/.run $(BIN)/uv ## the Debian package for this machine, in dist/

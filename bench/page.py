@@ -1,4 +1,4 @@
-"""Markdown tables, and the places in docs/performance.md that the benchmark fills with them."""
+"""Markdown tables, and the places in the pages that the benchmark fills with them."""
 
 from __future__ import annotations
 

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 HERE = Path(__file__).resolve().parent
-MANUAL, README = HERE.parent / "docs/performance.md", HERE.parent / "README.md"
-README_SITUATIONS = "both are well", "both lose 3 %", "the first takes 300 ms"
+ALL_FIGURES, MANUAL = HERE / "README.md", HERE.parent / "docs/performance.md"
+MANUAL_SITUATIONS = "both are well", "both lose 3 %", "the first takes 300 ms"
 NOT_MEASURED = "Not measured in this run."
 PARTS = {  # the name of the script and of its section -> its arguments
     "waits": (),
@@ -59,15 +59,15 @@ def measure(names: Iterable[str], document: Path | None) -> list[str]:
         if document is not None:
             # The figures of an earlier run must not stay among those of this one.
             page.fill(document, name, NOT_MEASURED if done.returncode else done.stdout)
-            if name == "waits" and document.resolve() == MANUAL:
-                page.fill(README, name, NOT_MEASURED if done.returncode else mean_waits(done.stdout))
+            if name == "waits" and document.resolve() == ALL_FIGURES:
+                page.fill(MANUAL, name, NOT_MEASURED if done.returncode else mean_waits(done.stdout))
     return failed
 
 
 def mean_waits(table: str) -> str:
-    """Shorten the table of `waits.py` for the README: a few situations, and only the mean of each cell."""
+    """Shorten the table of `waits.py` for the manual: a few situations, and only the mean of each cell."""
     header, _, *rows = (line.strip("| ").split(" | ") for line in table.strip().splitlines())
     # A cell such as "162 / 5022 / 1.13, 2 failed" becomes "162, 2 failed".
     means = [[re.sub(r" / [\d.]+", "", cell.strip()) for cell in row] for row in rows]
-    chosen = [row for row in means if row[0] in README_SITUATIONS]
+    chosen = [row for row in means if row[0] in MANUAL_SITUATIONS]
     return "\n".join(page.table([title.strip() for title in header], chosen))

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import chart
 import page
+import parts
 from forwarders import FILLERS, FLOOR, FORWARDERS, PYTHON_FLOOR
 from node import COREDNS
 from traffic import TRAFFIC
@@ -96,12 +97,14 @@ def publish(bench: Bench, file: Path, document: Path | None) -> int:
     file.write_text(json.dumps({"about": about, "results": asdict(results), "checks": aims}, indent=1))
     if document is not None:
         page.fill(document, "queries", text)
-        document.with_suffix(".svg").write_text(chart.draw(_bars(results)))
+        # The manual shows the chart, so it has to lie in docs/, which the package ships.
+        beside = parts.MANUAL if document.resolve() == parts.ALL_FIGURES else document
+        beside.with_suffix(".svg").write_text(chart.draw(_bars(results)))
     return 1 if any(check.fails for check in found) else 0
 
 
 def _bars(results: Results) -> list[tuple[str, float | None, float | None]]:
-    """Return the costs for the chart. The README shows it too, where nothing would explain the floors."""
+    """Return the costs for the chart. The manual shows it too, where nothing would explain the floors."""
     bars = []
     for one in FORWARDERS:
         if one not in (FLOOR, PYTHON_FLOOR):

@@ -30,7 +30,7 @@ from dnsproxy.demo.lab import require
 from dnsproxy.errors import DnsproxyError
 
 _ALL = "".join(SCENARIOS)
-_PARTS = ["waits", "queries", *(name for name in parts.PARTS if name != "waits")]  # as the manual begins
+_PARTS = ["waits", "queries", *(name for name in parts.PARTS if name != "waits")]  # as README.md begins
 _PROGRAMS = {one.name for one in (*FORWARDERS, *FILLERS)}
 
 
