@@ -1,4 +1,4 @@
-"""Writes the JSON Schemas, the references of settings and options, and the sample rules: `make generate`."""
+"""Writes the JSON Schemas, the reference of the settings, and the sample rules: `make generate`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ import json
 import sys
 from pathlib import Path
 
-from dnsproxy.cli.root import cli
-from tools.reference import documents, host_rules, options, settings
+from tools.reference import documents, host_rules, settings
 
 TREE = Path(__file__).resolve().parents[2]
 
@@ -22,7 +21,6 @@ def main() -> None:
         "dnsproxy/schemas/settings.json": json.dumps(settings.schema(), indent=2) + "\n",
         "dnsproxy/schemas/documents.json": json.dumps(documents.schema(), indent=2) + "\n",
         "docs/configuration.md": settings.with_tables(_read("docs/configuration.md")),
-        "docs/options.md": options.page(cli),
         **host_rules.files(),
         "config/sidecar.yaml": host_rules.sidecar(_read("config/sidecar.yaml")),
         "config/devcontainer/dnsproxy/rules.nft": host_rules.devcontainer(),
@@ -31,8 +29,7 @@ def main() -> None:
     if arguments.check and stale:
         sys.exit(
             f"These files are out of date: {', '.join(stale)}. Run `make generate`. It takes the texts from "
-            "the help of the commands, tools/reference/*.yaml and dnsproxy/install/files, so make your "
-            "changes there."
+            "tools/reference/*.yaml and dnsproxy/install/files, so make your changes there."
         )
     for name in stale:
         (TREE / name).write_text(files[name], encoding="utf-8")

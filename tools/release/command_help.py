@@ -1,4 +1,4 @@
-"""Reads the help of all commands, for the manual page and for docs/options.md."""
+"""Reads the help of all commands, for the manual page."""
 
 from __future__ import annotations
 
