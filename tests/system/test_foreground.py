@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import trustme
+from helpers.guides import readme
 from helpers.guides.guide_end import assert_ends_well
 from helpers.guides.sets_guide import blocks
 from system.box import require, wait_for
@@ -197,24 +198,17 @@ def test_the_section_beside_systemd_resolved(box):
     assert host.reaches(VIDEO) == [True]
 
 
-def terminals_of_the_readme():
-    example = (TREE / "README.md").read_text().partition("```sh\n")[2].partition("```")[0]
-    return re.split("(?m)^#.*", example)
-
-
 def test_the_readmes_first_example_fills_a_set_and_blocks_nothing(host):
-    first_terminal, second_terminal = terminals_of_the_readme()
-    start_daemon(host, first_terminal)
+    start_daemon(host, readme.FIRST_TERMINAL)
 
-    answer, _, listing = follow(host, second_terminal).partition("\n")
+    commands = readme.LOOK_UP, readme.LIST_SET, readme.LOOK_UP_OTHER
+    printed = "".join(f"$ {command}\n{follow(host, command)}" for command in commands)
 
-    assert answer == SITES[LISTED]
-    assert answer in listing
-    assert "NXDOMAIN" in host.sh(f"dig @127.0.0.1 {OTHER}")
+    assert printed.expandtabs(4) == readme.RESULT
     assert reaches(host, OTHER) == [True]
 
     def paste(command, **options):
-        return follow(host, f"{{ {second_terminal} }} >/dev/null; cd /; {command}", **options)
+        return follow(host, f"{readme.FOR_OTHER_COMMANDS}; cd /; {command}", **options)
 
     assert paste("dnsproxy check").rstrip().endswith(": ok")
     assert "/etc/dnsproxy/dnsproxy.yaml" not in paste("dnsproxy doctor 2>&1", check=False)
@@ -247,10 +241,9 @@ def test_the_readmes_first_example_denies_a_name_after_a_week_and_fails_no_looku
         follow(host, ".venv/bin/dnsproxy reload --config config/host/dnsproxy.yaml")
         return addresses_in_the_set()
 
-    first_terminal, second_terminal = terminals_of_the_readme()
     store_a_week(host, tmp_path / "state")
-    start_daemon(host, first_terminal)
-    assert follow(host, second_terminal).startswith(SITES[LISTED])
+    start_daemon(host, readme.FIRST_TERMINAL)
+    assert follow(host, readme.LOOK_UP).startswith(SITES[LISTED])
     assert addresses_in_the_set() == {SITES[LISTED], *VISITED.values()}
 
     leased, *kept, idle = VISITED
@@ -314,10 +307,8 @@ def test_the_first_screen_of_the_readme_behind_a_link_that_loses_packets(host):
     host.write("/run/loss.nft", LOSS)
     host.sh("ip netns exec far nft -f /run/loss.nft")
 
-    first_screen = re.search(r"```sh\n(.*?)```", (TREE / "README.md").read_text(), re.DOTALL)[1]
-    start, second_terminal = re.split(r"\n# .*\n", first_screen)
-    start_daemon(host, start)
-    assert follow(host, second_terminal).count(SITES[LISTED]) == 2
+    start_daemon(host, readme.FIRST_TERMINAL)
+    assert follow(host, f"{readme.LOOK_UP}; {readme.LIST_SET}").count(SITES[LISTED]) == 2
     for name, address in sites.items():
         lookup = f"dig +short +tries=1 @127.0.0.1 {name}"
         assert host.sh(f"{lookup}; nft get element inet allowlist allowed4 {{ {address} }}").startswith(

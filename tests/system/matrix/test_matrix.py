@@ -5,6 +5,7 @@ import sys
 
 import dns.rcode
 import pytest
+from helpers.guides import readme
 from helpers.patience import wait_for
 from system.image import TREE
 from system.matrix import servers
@@ -76,13 +77,10 @@ def test_the_first_screen_of_the_readme_with_coredns_and_glibc(network):
         ln -s {sys.prefix} {CLONE}/.venv
         echo nameserver {SERVER} >/etc/resolv.conf
     """)
-    commands = re.search(r"(?s)```sh\n(.*?)```", (TREE / "README.md").read_text())[1]
-    first_terminal, second_terminal = re.split(r"(?m)^#.*\n", commands)
-    _, dig, list_set = second_terminal.splitlines()
-    start_daemon(box, first_terminal)
+    start_daemon(box, readme.FIRST_TERMINAL)
 
     look_up = CLIENTS["glibc"].start(network, PROXY)
     for _ in range(4):
         assert look_up("ip", "example.com.").address == addresses
-        assert set(re.findall(r"93\.[\d.]+", box.sh(list_set))) == addresses
-    assert set(box.sh(dig).split()) == addresses
+        assert set(re.findall(r"93\.[\d.]+", box.sh(readme.LIST_SET))) == addresses
+    assert set(box.sh(readme.LOOK_UP).split()) == addresses
