@@ -12,10 +12,7 @@ TREE = Path(__file__).parent.parent
 NEWEST, FORMER, *_ = re.findall(r"^## (\d+\.\d+\.\d+)", (TREE / "CHANGELOG.md").read_text(), re.MULTILINE)
 
 # These name earlier releases on purpose.
-ABOUT_EARLIER_RELEASES = {
-    "docs/compatibility.md",  # It has the way back.
-    "docs/performance.md",  # Figures name the version that was measured.
-}
+ABOUT_EARLIER_RELEASES = {"docs/install.md"}  # It has the way back.
 
 
 def samples_and_pages():
