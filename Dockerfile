@@ -1,4 +1,4 @@
-# How to build and run it: docs/image.md
+# How to build and run it: "The container image" in docs/install.md
 # For amd64 and arm64. The dependencies come as wheels, and uvloop has none for 32-bit ARM.
 
 FROM python:3.13-slim-trixie AS launcher

@@ -1,4 +1,4 @@
-"""The playbook of docs/rollout.md, with the real Ansible and a real daemon."""
+"""The playbook in config/ansible, as docs/operations.md runs it, with the real Ansible and a real daemon."""
 
 import os
 import re
@@ -9,20 +9,22 @@ from pathlib import Path
 import pytest
 import yaml
 from helpers import needs
+from helpers.guides.sets_guide import block
 from helpers.router.home import BY_UPSTREAM, PROXY, ask, native
 from helpers.router.home import home as make_home
 
 pytestmark = [pytest.mark.kernel, pytest.mark.deep, pytest.mark.timeout(600)]
 
-GUIDE = Path(__file__).parents[2] / "docs/rollout.md"
+TREE = Path(__file__).parents[2]
+PLAYBOOK = (TREE / "config/ansible/playbook.yaml").read_text()
+PATHS = block("With Ansible", "yaml", TREE / "docs/operations.md")
 WITH_STRICT_UMASK = "sh", "-c", 'umask 027 && exec "$@"', "sh"
 
 
 def test_the_playbook_applies_a_change_once_and_stops_at_a_loss(tmp_path):
     needs.programs("ansible-playbook", "git", "rsync")
     with make_home() as home:
-        guide = GUIDE.read_text().replace("/etc/dnsproxy", str(home.directory))
-        playbook, paths = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
+        playbook, paths = (text.replace("/etc/dnsproxy", str(home.directory)) for text in (PLAYBOOK, PATHS))
         (tmp_path / "playbook.yaml").write_text(playbook)
         home.configure(native("app", "old.test:443"))
         home.amend(**yaml.safe_load(paths))
@@ -75,4 +77,4 @@ def test_the_playbook_applies_a_change_once_and_stops_at_a_loss(tmp_path):
         settings.write_text("lisen: []\n")
         assert "did you mean 'listen'" in play()
         assert "lisen" not in home.config.read_text()
-        home.assert_ends_well("rollout.md")
+        home.assert_ends_well("operations.md")

@@ -102,7 +102,7 @@ def test_a_night_with_everything_switched_off(box):
     # In the second night, the rules are in the kernel although their unit is stopped.
     for evening in "true", "systemctl stop dnsproxy-rules; nft -f /etc/nftables.conf":
         host.sh(evening)
-        said = host.follow("install.md", "Switch everything off")
+        said = host.follow("troubleshooting.md", "Switch everything off")
         assert "dnsproxy init sets --undo" in said
         assert host.reaches(SITES[OTHER]) == [False], "the command itself leaves the rules alone"
         paste(host, said)
@@ -140,10 +140,10 @@ def test_a_new_python_under_an_installation_by_pip(box, dhcp_client):
     for _ in range(2):
         host.reboot()
         assert host.reaches(LISTED, SITES[OTHER]) == [False, False]
-        host.follow("install.md", "Switch off without Python")
+        host.follow("troubleshooting.md", "Switch off without Python")
         wait_for(lambda: host.reaches(OTHER, SITES[OTHER]) == [True, True], "the network", 30)
     install_again()
-    paste(host, host.follow("install.md", "Switch on again after init sets"))
+    paste(host, host.follow("troubleshooting.md", "Switch on again after init sets"))
     assert_restricted_for_good(host)
 
 

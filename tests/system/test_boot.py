@@ -231,7 +231,7 @@ def test_without_python_a_boot_is_closed_and_ssh_works(booted):
     assert "table inet dnsproxy\n" in site.box.sh(f"{ssh} 198.51.100.2 nft list tables")
 
     machine.sh("cp -a /var/lib/dnsproxy-boot /root/saved")
-    machine.follow("install.md", "Switch off without Python")
+    machine.follow("troubleshooting.md", "Switch off without Python")
     wait_for(lambda: site.packets("bad"), "a free container", 60)
     assert machine.sh(f"{request}; curl -s good.example").split() == ["ok", "ok"]
 

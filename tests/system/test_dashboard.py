@@ -82,7 +82,7 @@ def test_a_device_is_restricted_by_clicks_alone(tmp_path):
             page.get_by_role("dialog").wait_for(state="hidden")
             assert router.reached(MQTT, "mqtt.example.com:80") == [MQTT]
             assert page.context.faults == []
-            router.assert_ends_well("page.md")
+            router.assert_ends_well("operations.md")
 
             router.sh("systemctl restart dnsproxy")
             assert router.reached(VIDEO, ADS, MQTT) == [VIDEO, MQTT]

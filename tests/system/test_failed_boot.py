@@ -154,7 +154,7 @@ def test_the_same_holds_with_a_broken_python_until_all_is_switched_off(router):
     router.sh("systemctl restart dnsproxy-boot", code=1)
     assert router.free_clients() == ["alice", "laptop"]
 
-    router.follow("install.md", "Switch off without Python")
+    router.follow("troubleshooting.md", "Switch off without Python")
     assert router.free_clients() == ["root", "alice", "tv", "laptop"]
     router.sh("mv /opt/dnsproxy/old /opt/dnsproxy/lib; systemctl reset-failed; dnsproxy firewall on")
     assert router.free_clients() == ["alice", "laptop"]

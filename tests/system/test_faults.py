@@ -109,7 +109,7 @@ def test_a_stop_frees_the_ports(router, has_crashed):
 
 
 def test_a_crash_beside_the_socket_unit(box, router):
-    router.follow("install.md", "Hold the ports during a stop", ADDRESSES=f"{ROUTER}:53 {LATE}:53")
+    router.follow("operations.md", "Hold the ports during a stop", ADDRESSES=f"{ROUTER}:53 {LATE}:53")
     kill(router)
     assert count_answers(box) == 50
     # A restart of both is a race for any service: systemd starts no socket unit beside a running service.

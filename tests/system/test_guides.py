@@ -122,7 +122,7 @@ def test_the_router_guide(home):
     home.reboot()
     home.assert_restricted("tv")
     home.wait_until_all_is_well()
-    home.assert_ends_well("boot.md", *BEFORE_THE_NETWORK)
+    home.assert_ends_well("troubleshooting.md", *BEFORE_THE_NETWORK)
 
 
 def test_a_reload_reports_its_result_and_the_journal_has_levels(home):
@@ -224,7 +224,7 @@ def test_with_a_typing_error_the_router_boots_closed_and_the_service_stays_down(
 
 
 def test_firewall_off_tells_of_the_socket_unit(home):
-    home.follow("install.md", "Hold the ports during a stop", ADDRESSES=f"{ROUTER}:53")
+    home.follow("operations.md", "Hold the ports during a stop", ADDRESSES=f"{ROUTER}:53")
     remedy = re.search("To stay off: (.*)", home.sh("systemctl stop dnsproxy; dnsproxy firewall off"))[1]
     assert "warning" not in home.sh(remedy)
     assert not home.reaches("tv", VIDEO), "no query starts the daemon"
@@ -265,7 +265,7 @@ def test_the_host_guide(home):
     home.reboot()
     assert "closed for enforced machines" in home.journal("dnsproxy-boot")
     home.assert_restricted("host")
-    home.assert_ends_well("boot.md", *BEFORE_THE_NETWORK)
+    home.assert_ends_well("troubleshooting.md", *BEFORE_THE_NETWORK)
 
 
 def test_with_a_typing_error_the_host_boots_closed(home):

@@ -1,4 +1,4 @@
-"""The image, built from the Dockerfile and started under a real Docker as docs/image.md says."""
+"""The image, built from the Dockerfile and started under a real Docker as docs/install.md says."""
 
 import json
 import re
@@ -11,7 +11,7 @@ from system.box import Box, wait_for
 from system.docker import Docker
 from system.image import BUSYBOX, IMAGE, TREE, busybox_image, project_image
 
-RUN = re.search(r"^docker run (.*\\\n)*.*", (TREE / "docs" / "image.md").read_text(), re.MULTILINE)[0]
+RUN = re.search(r"^docker run (.*\\\n)*.*", (TREE / "docs" / "install.md").read_text(), re.MULTILINE)[0]
 SETTINGS = f"""
 listen: ["172.17.0.1:53"]
 policy: {{private: [{internet.SERVERS}]}}
@@ -63,7 +63,7 @@ def test_an_allowed_name_passes_and_all_else_is_refused(docker):
     assert "bad address" in fetch(docker, "bad.example")
     assert "refused" in fetch(docker, internet.BAD)
     assert json.loads(docker("exec", "dnsproxy", "dnsproxy", "status", "-o", "json"))["state"] == "enforcing"
-    docker.assert_ends_well("image.md")
+    docker.assert_ends_well("install.md")
 
 
 def test_the_page_is_served(docker):

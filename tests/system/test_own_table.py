@@ -90,10 +90,10 @@ def get_through_a_bad_day(server):
         assert not re.search("(?m)^ |systemctl|nft |switched on again", said)
 
     assert_only_names_the_table(server.sh("dnsproxy firewall off --all"))
-    server.follow("install.md", "Switch off without Python")
-    server.sh(re.search("`(nft 'insert rule.*)`", (TREE / "docs/install.md").read_text())[1])
+    server.follow("troubleshooting.md", "Switch off without Python")
+    server.sh(re.search("`(nft 'insert rule.*)`", (TREE / "docs/troubleshooting.md").read_text())[1])
     assert server.reaches(OTHER, SITES[OTHER]) == [True, True]
-    assert_only_names_the_table(server.follow("install.md", "Switch on again after init sets"))
+    assert_only_names_the_table(server.follow("troubleshooting.md", "Switch on again after init sets"))
     server.sh("systemctl reload nftables")
     server.assert_restricted(USUAL)
 

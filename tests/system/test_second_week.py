@@ -4,7 +4,7 @@ import re
 from contextlib import contextmanager
 
 import pytest
-from helpers.guides.sets_guide import RESTRICT, block, blocks
+from helpers.guides.sets_guide import RESTRICT, block
 from system import packages
 from system.alerts import ask_admin, assert_alerts
 from system.box import Box, wait_for
@@ -86,10 +86,10 @@ def replacement(old, directory, kind, release=None):
 
     With a `release`, the archive is made by the script of that release's manual.
     """
-    old.follow("install.md", "Move to another machine")
+    old.follow("operations.md", "Move to another machine")
     assert (old.show("ActiveState"), old.show("UnitFileState")) == ("inactive", "disabled")
     if release is None:
-        old.follow("install.md", "Back up")
+        old.follow("operations.md", "Back up")
     else:
         old.sh((TREE / "tests/releases" / release / "backup.sh").read_text())
     old.copy(ROOT + ARCHIVE, directory)
@@ -177,22 +177,22 @@ def suffer_outages(host):
 def back_up_and_go_back(host):
     process = host.show("MainPID")
     host.sh(f"touch {ARCHIVE}; chmod 644 {ARCHIVE}")
-    assert host.follow("install.md", "Back up") == ""
+    assert host.follow("operations.md", "Back up") == ""
     assert (host.show("MainPID"), host.sh(f"stat -c %a {ARCHIVE}")) == (process, "600\n")
 
     host.sh("rm /var/lib/dnsproxy/saved.d/*")
     host.save_policy("more", block(RESTRICT, "yaml").replace("names", "more").replace(LISTED, VIDEO))
     assert host.reaches(VIDEO, LATER) == [True, False]
-    host.follow("install.md", "Restore")
+    host.follow("operations.md", "Restore")
     host.sh("systemctl start dnsproxy")
     assert host.reaches(VIDEO, LATER) == [False, True]
     host.await_record()
-    host.assert_ends_well("install.md")
+    host.assert_ends_well("operations.md")
 
 
 def move_in(host):
     host.lift_spacing_of_updates()
-    host.follow("install.md", "Restore")
+    host.follow("operations.md", "Restore")
     policies = host.sh("grep -r . /etc/dnsproxy/policies.d")
     host.sh(commands_after("Then point this machine at the proxy", host.step("1. Start")))
     host.init("dyndns --fqdn home.example.de")
@@ -207,7 +207,7 @@ def move_in(host):
     host.sh(ROTATE)
     host.assert_logs("friday.example.com")
     host.await_record()
-    host.assert_ends_well("install.md")
+    host.assert_ends_well("operations.md")
     host.reboot()
     host.assert_restricted(SITES[MATCHED], LISTED)
     host.await_record()
@@ -233,7 +233,7 @@ def test_a_restricted_service_and_a_router_move_too(box, tmp_path):
     wait_for(lambda: USUAL in old.sh("dnsproxy learn job"), "the record")
     old.sh("dnsproxy learn job --apply")
     with replacement(old, tmp_path, Operated) as new:
-        new.follow("install.md", "Restore")
+        new.follow("operations.md", "Restore")
         set_up(new)
         assert "default/tv" in new.sh("dnsproxy endpoints list")
         in_slice = "systemd-run", "--wait", "--pipe", f"--slice={new.show('Slice', 'job')}"
@@ -263,8 +263,8 @@ class Managed(Host):
 def test_the_playbook_restarts_if_it_must_and_a_failed_start_ends_it(box):
     host = Managed(box)
     host.init("host")
-    playbook, paths = blocks("With Ansible", "yaml", TREE / "docs/rollout.md")
-    host.write("/root/playbook.yaml", playbook)
+    paths = block("With Ansible", "yaml", TREE / "docs/operations.md")
+    host.write("/root/playbook.yaml", (TREE / "config/ansible/playbook.yaml").read_text())
     host.sh(f"""
         sed -i '/^policy:/a\\{paths.splitlines()[1]}' {SETTINGS}; systemctl restart dnsproxy
         cp {SETTINGS} /root; cp -r /etc/dnsproxy/policies.d /root/repository; cd /root/repository

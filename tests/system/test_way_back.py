@@ -66,7 +66,7 @@ class Site(Debian13):
         script = "mkfifo /run/session; cat /run/session; rm /run/session"
         session = self.box.start("ssh", *ssh.split(), "-n", WAN, script)
         wait_for(lambda: self.succeeds("test", "-p", "/run/session"), "the login", 30)
-        said = self.follow("install.md", heading)
+        said = self.follow("troubleshooting.md", heading)
         assert self.reaching(ADDRESS) == FIVE
         wait_for(lambda: self.reaching(NAME) == FIVE, "answers for all", 20)
         self.run("sh", "-c", "echo >/run/session")
