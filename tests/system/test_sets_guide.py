@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from helpers.guides.sets_guide import ADMIT, RESTRICT, VPN, blocks
+from helpers.guides.sets_guide import ADMIT, GUIDE, RESTRICT, VPN, blocks
 from system import packages
 from system.box import wait_for
 from system.sets_host import (
@@ -24,7 +24,8 @@ from system.sets_host import (
     commands_after,
 )
 
-NATIVE, CILIUM = blocks(RESTRICT, "yaml")
+(NATIVE,) = blocks(RESTRICT, "yaml")
+(CILIUM,) = blocks("Annotations", "yaml", GUIDE.with_name("cilium.md"))
 # Like an SSH session, this connection is older than the rules, and this side speaks first after them.
 SESSION = (
     f"exec 3<>/dev/tcp/{SITES[OTHER]}/7; systemctl enable --now dnsproxy-rules; echo hi >&3; read -t 20 <&3"
