@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from helpers import needs
 from helpers.engine.tls_hello import server_hello
-from helpers.guides.guide_end import DOCS
+from helpers.guides.sections import section
 from helpers.patience import PATIENCE, wait_for
 from helpers.router.checked_site import (
     ALLOWED,
@@ -89,9 +89,10 @@ def test_curl_loads_the_allowed_site_and_the_other_is_refused_and_named(place, w
 
 
 def test_the_guide_to_tightening_a_policy(fresh):
-    guide = (DOCS / "tighten.md").read_text()
+    guide = section("policy.md", "The long form") + section("policy.md", "Tighten a policy")
     guide = guide.replace("example.com", "open.test").replace("app: build", "app: test")
-    loose, tight = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
+    # Each block begins with an Endpoint, and the test's client has one already.
+    loose, tight = re.findall(r"```yaml\n.*?\n---\n(.*?)```", guide, re.DOTALL)
     policy = fresh.policies / "policy.yaml"
     policy.write_text(loose)
     fresh.start()
@@ -103,7 +104,7 @@ def test_the_guide_to_tightening_a_policy(fresh):
     await_queues(fresh)
     assert curl(fresh.client, GOOD, SERVER)
     assert not curl(fresh.client, BAD, SERVER)
-    fresh.assert_ends_well("tighten.md")
+    fresh.assert_ends_well("policy.md")
 
 
 def test_chromium_loads_only_the_allowed_site(place, tmp_path):
