@@ -1,7 +1,6 @@
 """A sandbox while it runs: its log, entries from outside and published ports; and its results for CI."""
 
 import json
-import re
 import shlex
 import subprocess
 from pathlib import Path
@@ -99,8 +98,7 @@ def test_a_refusal_fails_only_a_command_that_succeeds(host, script, code):
 
 def test_the_job_of_the_guide_passes_actionlint_and_its_step_writes_a_summary(host, tmp_path):
     require("actionlint")
-    guide = (Path(__file__).parents[3] / "docs/exec.md").read_text()
-    (workflow,) = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
+    workflow = (Path(__file__).parents[3] / "config/github/build.yaml").read_text()
     (tmp_path / "build.yml").write_text(workflow)
     assert run("actionlint", tmp_path / "build.yml").stdout == ""
     step = " ".join(workflow.partition("dnsproxy exec")[2].replace("\\\n", "").split())

@@ -1,10 +1,11 @@
-"""docs/tutorial.md from its first command to its last, in one shell of an ordinary user."""
+"""All commands under "First steps" in docs/exec.md, in one shell of an ordinary user."""
 
 import os
 import re
 import shutil
 from pathlib import Path
 
+from helpers.guides.sections import section
 from helpers.sandbox.exec_host import USER, Host
 from system.box import require, run
 
@@ -27,7 +28,7 @@ def install(host, command):
 
 def test_each_step_prints_what_the_tutorial_shows():
     require("pipx", "curl", "setpriv")
-    page = (TREE / "docs/tutorial.md").read_text()
+    page = section("exec.md", "First steps")
     (_, installation), *blocks = re.findall(r"```(sh|console)\n(.*?)```", page, re.DOTALL)
     script = ["exec 2>&1; export PATH=~/.local/bin:$PATH CURL_CA_BUNDLE=~/ca.pem"]
     shown = []
