@@ -1,4 +1,4 @@
-# The service `app` reaches only the names in dnsproxy/policies.d/names.yaml. See docs/devcontainer.md of dnsproxy.
+# The service `app` reaches only the names in dnsproxy/policies.d/names.yaml. See docs/containers.md of dnsproxy.
 # Add no `restart` policy: the engine ignores `depends_on`, and could leave `app` without a network or the rules.
 services:
   app:

@@ -111,7 +111,7 @@ def image_on(node):
 
 def follow_guide(cluster, heading):
     """Run the first commands below a heading of the guide, with the test's image and settings."""
-    section = (TREE / "docs/helm.md").read_text().partition(f"# {heading}\n")[2]
+    section = (TREE / "docs/kubernetes.md").read_text().partition(f"# {heading}\n")[2]
     commands = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
     cluster.box.write("/run/guide/values.yaml", yaml.safe_dump(VALUES))
     script = f"cd /run/guide; ln -sfn {shlex.quote(str(TREE / 'config'))} config; set -o pipefail\n{commands}"
@@ -445,7 +445,7 @@ def test_rendered_manifests_install_and_only_the_guides_removal_frees_the_pods(c
     cluster.apply(ONE_SITE)
     wait_for_agents(cluster)
     expect(cluster, *RESTRICTED)
-    assert_guide_ends_well(cluster, "helm.md")
+    assert_guide_ends_well(cluster, "kubernetes.md")
 
     cluster.kubectl(*SYSTEM, "delete", "daemonset/dnsproxy-agent", "--cascade=foreground")
     expect(cluster, "good:80", "bad:80")

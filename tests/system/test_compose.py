@@ -3,14 +3,15 @@
 import re
 import shlex
 
+from helpers.guides.sections import section
 from system import internet
 from system.box import require, wait_for
 from system.containers import fetch
 from system.docker import Docker
 from system.image import BUSYBOX, TREE, busybox_image, project_image
 
-GUIDE = (TREE / "docs" / "containers.md").read_text().replace("docker compose", "docker-compose")
-BLOCKS = re.findall(r"(?s)```sh\n(.*?)```", GUIDE)
+GUIDE = section("containers.md", "Start") + section("containers.md", "Learn the labels")
+BLOCKS = re.findall(r"(?s)```sh\n(.*?)```", GUIDE.replace("docker compose", "docker-compose"))
 START, REMOVE, LEARN = (block.splitlines() for block in BLOCKS if "docker-compose" in block)
 
 

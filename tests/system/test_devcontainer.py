@@ -1,4 +1,4 @@
-"""config/devcontainer, run with the commands of docs/devcontainer.md. All programs in `app` run as root."""
+"""config/devcontainer, run with the commands of docs/containers.md. All programs in `app` run as root."""
 
 import json
 import re
@@ -6,6 +6,7 @@ import shlex
 
 import pytest
 from helpers.guides.guide_end import assert_ends_well
+from helpers.guides.sections import section
 from system import internet
 from system.box import Box, wait_for
 from system.containers import fetch
@@ -20,7 +21,7 @@ from system.devcontainer import (
 )
 from system.image import TREE
 
-GUIDE = (TREE / "docs" / "devcontainer.md").read_text()
+GUIDE = section("containers.md", "A dev container")
 (BUILD, *COPY), START, ALLOW = (block.splitlines() for block in re.findall(r"(?s)```sh\n(.*?)```", GUIDE))
 NOTICE = "refused for the first time"
 DEVCONTAINER_UP, COMPOSE_UP = START[0].split("# or: ")
@@ -102,7 +103,7 @@ class Project:
         return name in self.box.log("dns")
 
     def assert_ends_well(self):
-        assert_ends_well("devcontainer.md", self.dnsproxy, self.sh("docker compose logs dnsproxy"), [NOTICE])
+        assert_ends_well("containers.md", self.dnsproxy, self.sh("docker compose logs dnsproxy"), [NOTICE])
 
     def allow(self, entry):
         self.sh(f"echo '  - {entry}' >>{POLICY}")

@@ -1,4 +1,4 @@
-"""docs/sidecar.md, word for word, on two real nodes without the agent."""
+"""The sidecar of docs/kubernetes.md, word for word, on two real nodes without the agent."""
 
 import re
 import time
@@ -14,7 +14,7 @@ from system.pods import BAD, NODES, TREE, cluster_with_pods, wrong
 
 from dnsproxy import __version__
 
-GUIDE = TREE / "docs/sidecar.md"
+GUIDE = TREE / "docs/kubernetes.md"
 ALLOWED = GUIDE_SITES["example.com"][0]
 IN_GUIDE = "cd /run/guide"
 
@@ -27,7 +27,8 @@ def cluster(tmp_path_factory):
         for node in cluster.nodes.values():
             node.sh(f"{images} tag $({images} ls -q | grep {IMAGE}) localhost/dnsproxy:{__version__}")
         cluster.box.sh(f"mkdir /run/guide; {IN_GUIDE}; ln -s {TREE}/config")
-        cluster.resolv_conf, cluster.said = (follow(cluster, each) for each in blocks("Start", "sh", GUIDE))
+        steps = blocks("Start the sidecar", "sh", GUIDE)
+        cluster.resolv_conf, cluster.said = (follow(cluster, each) for each in steps)
         yield cluster
 
 
@@ -78,7 +79,7 @@ def test_the_guide_finds_the_values_of_the_manifest_and_ends_well(cluster):
     assert "example.org is denied" in cluster.said
     log = cluster.kubectl("logs", "deploy/app", "-c", "dnsproxy")
     assert_ends_well(
-        "sidecar.md", lambda *words: in_sidecar(cluster, *words), log, ["refused for the first time"]
+        "kubernetes.md", lambda *words: in_sidecar(cluster, *words), log, ["refused for the first time"]
     )
 
 
