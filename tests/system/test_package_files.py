@@ -74,7 +74,9 @@ def test_the_manual_page_has_the_commands_and_their_options(unpacked):
 def test_the_manual_is_where_its_page_says_and_has_no_dead_link(unpacked):
     page = gzip.decompress((unpacked / "usr/share/man/man1/dnsproxy.1.gz").read_bytes()).decode()
     manual = unpacked / re.search(r"/(usr/share/doc/\S+/docs)", page.replace("\\-", "-"))[1]
-    assert (manual / "sets.md").read_text() == (TREE / "docs/sets.md").read_text()
+    assert {file.name for file in manual.rglob("*.md")} == {file.name for file in TREE.glob("docs/*.md")}
+    assert (manual / "tour.md").read_text() == (TREE / "docs/tour.md").read_text()
+    assert "design (`docs/design/README.md` in the source code)" in (manual / "README.md").read_text()
     for file in manual.parent.rglob("*.md"):
         for target in re.findall(r"\]\(([^)#:]+)[)#]", file.read_text()):
             assert (file.parent / target).exists(), f"{file.name} links to {target}"

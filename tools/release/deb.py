@@ -38,6 +38,10 @@ COMPLETIONS = {
     ZshComplete: "usr/share/zsh/vendor-completions/_dnsproxy",
     FishComplete: "usr/share/fish/vendor_completions.d/dnsproxy.fish",
 }
+# The manual links to these folders, but only those who change the code need them.
+DESIGN_NOTES = "docs/design"
+ONLY_IN_THE_SOURCE = DESIGN_NOTES, "bench"
+LINK = re.compile(r"\[(?P<text>[^][]+)\]\((?P<path>[^)#:]+)(#[^)]*)?\)")
 LICENCE_FILE = re.compile("LICEN[CS]E|COPYING|NOTICE|AUTHORS")
 COMMON_LICENCES = {
     "Apache-2.0": r"Apache License\s+Version 2.0, January 2004",
@@ -141,10 +145,25 @@ def _copy_manual(source: Path, documents: Path) -> None:
     """Copy the manual with the files that it links to, each under the path that it has in a clone."""
     for name in "docs", "config":
         shutil.copytree(source / name, documents / name, ignore=shutil.ignore_patterns(".git*"))
+    shutil.rmtree(documents / DESIGN_NOTES)
     for page in source.glob("*.md"):
         shutil.copy(page, documents)
+    for page in documents.rglob("*.md"):
+        _replace_links_into_the_source(page, documents)
     _link(documents / "LICENSE", "copyright")
     _link(documents / "dnsproxy", f"../../../lib/{NAME}/site/dnsproxy")
+
+
+def _replace_links_into_the_source(page: Path, documents: Path) -> None:
+    """Where a page links to a file that the package leaves out, name that file instead."""
+
+    def replacement(link: re.Match[str]) -> str:
+        target = Path(os.path.relpath(page.parent / link["path"], documents))
+        if any(target.is_relative_to(folder) for folder in ONLY_IN_THE_SOURCE):
+            return f"{link['text']} (`{target}` in the source code)"
+        return link[0]
+
+    page.write_text(LINK.sub(replacement, page.read_text(encoding="utf-8")), encoding="utf-8")
 
 
 def _take_licences(site: Path) -> str:
