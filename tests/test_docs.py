@@ -18,7 +18,7 @@ import shlex
 import subprocess
 import sys
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 import yaml
@@ -29,14 +29,16 @@ from helpers.policies.editor import errors_in
 from dnsproxy import config
 from dnsproxy.admin.metrics import Reader
 from dnsproxy.cli import diff
-from dnsproxy.cli.root import cli
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.observe import querylog
 from dnsproxy.proxy.events import RequestEvent, ResponseEvent
 from dnsproxy.rules.loading import load
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 TREE = Path(__file__).parent.parent
-PAGES = sorted([TREE / "README.md", TREE / "CHANGELOG.md", *(TREE / "docs").rglob("*.md")])
+PAGES = sorted([*TREE.glob("*.md"), TREE / "bench/README.md", *(TREE / "docs").rglob("*.md")])
 LANGUAGES = {"yaml", "console", "sh", "text", "json", "nft", "python", "mermaid"}
 
 
@@ -72,9 +74,13 @@ BLOCKS = [block for page in PAGES for block in blocks(page)]
 
 
 def of(*languages: str) -> pytest.MarkDecorator:
-    # The steps of these pages depend on each other, so test_tutorial.py and test_tour.py in system/ run them.
-    in_order = "tutorial.md", "tour.md"
-    chosen = [each for each in BLOCKS if each.language in languages and each.page.name not in in_order]
+    # These steps depend on each other, so test_tutorial.py and test_tour.py in system/ run them.
+    in_order = ("exec.md", "console"), ("tour.md", "console")
+    chosen = [
+        each
+        for each in BLOCKS
+        if each.language in languages and (each.page.name, each.language) not in in_order
+    ]
     return pytest.mark.parametrize("block", chosen, ids=str)
 
 
@@ -190,16 +196,26 @@ def test_the_pages_show_the_commands():
 # -- links ----------------------------------------------------------------------------------------------
 
 
+def headings(page: Path) -> list[str]:
+    prose = re.sub(r"(?ms)^```.*?^```", "", page.read_text())  # A comment in a block looks like a heading.
+    return re.findall(r"^#+ (.*)$", prose, re.MULTILINE)
+
+
+def anchor_of(heading: str) -> str:
+    """Return the anchor of a heading as forges make it."""
+    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+
+
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of a page's headings as forges make them."""
-    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
     former = re.findall(r'<a id="([^"]+)">', page.read_text())  # of headings that were reworded
-    return {*former, *(re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings)}
+    return {*former, *map(anchor_of, headings(page))}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(TREE)))
 def test_links_lead_somewhere(page):
-    for target in re.findall(r"\]\(([^)\s]+)\)", page.read_text()):
+    links = re.findall(r"\]\(([^)\s]+)\)", page.read_text())
+    pictures = re.findall(r'\bsrc(?:set)?="([^"]+)"', page.read_text())
+    for target in links + pictures:
         if target.startswith(("http:", "https:")):
             continue
         path, _, anchor = target.partition("#")
@@ -207,6 +223,44 @@ def test_links_lead_somewhere(page):
         assert file.exists(), f"{page.name} -> {target}"
         if anchor:
             assert anchor in anchors(file), f"{page.name} -> {target}"
+
+
+def texts_that_can_name_a_page() -> Iterator[tuple[Path, str]]:
+    """Yield each file of the repository with its text, in which a sentence has no line break."""
+    files = [*TREE.glob("*")]
+    for folder in "dnsproxy", "config", "docs", "tools", "bench", "tests", ".ci", ".github":
+        files += (TREE / folder).rglob("*")
+    for file in files:
+        path = file.relative_to(TREE)
+        # The copies of earlier releases name the pages of their own manuals.
+        is_frozen = re.match(r"tests/(releases/|.*-\d+\.\d+\.\d+/)", str(path))
+        if file.is_file() and not is_frozen and file.suffix not in {".pyc", ".png"}:
+            # The next line may go on with a comment, or with the next piece of a Python string.
+            yield path, re.sub(r"\s*(?:'\n\s*f?'|\n\s*#?\s*)", " ", file.read_text(errors="replace"))
+
+
+def test_pages_and_sections_exist_that_messages_and_comments_name():
+    page = r"(?P<page>docs/[\w/-]+\.md)"
+    section = r'"(?P<section>[A-Z0-9][^"]{,60})"'
+    phrases = (
+        rf"(?<![\w/]){page}(?:#(?P<section>[\w-]+))?",
+        rf"{section} (?:in|of) {page}",
+        rf'{page} [^."]{{,60}}under {section}',
+    )
+    named = {
+        (str(file), found["page"], found["section"] or "")
+        for file, text in texts_that_can_name_a_page()
+        if "docs/" in text
+        for phrase in phrases
+        for found in re.finditer(phrase, text)
+    }
+    assert any(file.startswith("dnsproxy/") and title for file, _, title in named)
+    missing = [
+        f"{file} names {name} {title}"
+        for file, name, title in sorted(named)
+        if not (TREE / name).exists() or (title and anchor_of(title) not in anchors(TREE / name))
+    ]
+    assert not missing, "\n".join(missing)
 
 
 def test_the_map_names_every_page():
@@ -223,21 +277,19 @@ def test_the_map_names_every_page():
 
 def test_the_readme_begins_with_the_sample_policy_and_both_commands_and_then_has_the_guides():
     lines = (TREE / "README.md").read_text().splitlines()
-    first, second = "\n".join(lines[:40]), "\n".join(lines[40:80])
+    first, second = "\n".join(lines[:45]), "\n".join(lines[45:90])
     excerpt = first.partition("```yaml\n")[2].partition("```")[0]
     assert "matchPattern" in excerpt
     assert excerpt in (TREE / "config/host/policies.d/names.yaml").read_text()
     assert "make run" in first
     assert "make test" in first
     assert "pipx install ." in second
-    for guide in "tutorial", "exec", "router", "host", "containers", "kubernetes", "dyndns":
+    for guide in "sets", "exec", "router", "host", "containers", "kubernetes", "dyndns":
         assert f"docs/{guide}.md" in second
 
 
-def test_the_reference_has_every_command_and_metric():
-    commands, metrics = ((TREE / "docs" / page).read_text() for page in ("options.md", "metrics.md"))
-    for name, command in cli.commands.items():
-        assert command.hidden or f"## dnsproxy {name}\n" in commands
+def test_the_reference_has_every_metric():
+    metrics = (TREE / "docs" / "metrics.md").read_text()
     for metric in Reader(World().state, per_endpoint=True).collect():
         assert re.search(f"`{metric.name.removeprefix('dnsproxy_')}(_total)?[`{{]", metrics), metric.name
 

@@ -24,10 +24,10 @@ def host():
         yield Host(lab)
 
 
-def test_the_readmes_example_prints_what_it_shows(host):
+def test_the_first_example_of_the_guide_prints_what_it_shows(host):
     needs.programs("curl")
-    readme = (Path(__file__).parents[2] / "README.md").read_text()
-    shown = readme.partition("```text\n")[2].partition("```")[0]
+    guide = (Path(__file__).parents[2] / "docs/exec.md").read_text()
+    shown = guide.partition("```text\n")[2].partition("```")[0]
     script = f'dnsproxy() {{ {host.quoted_python} -m dnsproxy "$@" 2>&1; }}; export CURL_CA_BUNDLE=ca.pem; '
     printed = ""
     for line in shown.splitlines():
