@@ -11,10 +11,12 @@ VPN, ADMIT = "Route some names through a VPN", "Admit a DynDNS name"
 
 
 def blocks(heading, language, guide=GUIDE):
-    """Return the blocks of a section, with those of its subsections."""
+    """Return the blocks of a section and its subsections, and then the recipes' files that it links to."""
     _, rank, rest = re.split(f"\n(##+) {re.escape(heading)}\n", guide.read_text())
     section = re.split(f"\n#{{2,{len(rank)}}} ", rest)[0]
-    return re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)
+    written = re.findall(f"```{language}\n(.*?)```", section, re.DOTALL)
+    linked = re.findall(rf"\]\((\.\./config/recipes/[\w-]+\.{language})\)", section)
+    return written + [(guide.parent / path).read_text() for path in linked]
 
 
 def block(heading, language, guide=GUIDE):
