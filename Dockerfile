@@ -35,6 +35,7 @@ RUN apt-get update \
     && install -d -o dnsproxy -g dnsproxy -m 0700 /var/lib/dnsproxy \
     && install -d -o dnsproxy -g dnsproxy -m 0755 /run/dnsproxy
 COPY --from=dependencies /opt/dnsproxy /opt/dnsproxy
+# A tmpfs over /run/dnsproxy must belong to user 999, because runc before 1.1.8 ignores its mode.
 VOLUME /var/lib/dnsproxy
 ENV PATH=/opt/dnsproxy/sbin:/opt/dnsproxy/bin:$PATH PYTHONDONTWRITEBYTECODE=1 DNSPROXY_IMAGE=1
 USER 999:999
