@@ -5,14 +5,12 @@ from pathlib import Path
 
 import pytest
 import trustme
-from helpers.guides.sections import section
+from helpers.guides.agents_guide import CLAUDE, CODEX, OPTIONS_FILE
 from helpers.sandbox.exec_host import PUBLIC, Project
 from system.box import require, run
 from system.cache import cached
 from system.sandbox import model_api
 
-GUIDE = section("exec.md", "A coding agent")
-OPTIONS_FILE, CLAUDE, CODEX = re.findall(r"```sh\n(.*?)\n```", GUIDE, re.DOTALL)[:3]
 PACKAGES = "@anthropic-ai/claude-code@2.1.358", "@openai/codex@0.177.3"
 HOSTS = re.findall(r"--allow (\S+):443", CLAUDE + CODEX)
 TO_STAND_IN = f"""table ip agents {{ chain c {{

@@ -8,12 +8,10 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from helpers.guides.sections import section
+from helpers.guides.agents_guide import GPG_AGENT, KEYBOXD, OPTIONS_FILE
 from system.box import require, run
 from system.cache import cached
 
-GUIDE = section("exec.md", "A coding agent")
-OPTIONS_FILE, *_, GPG_AGENT, KEYBOXD = re.findall(r"```sh\n(.*?)\n```", GUIDE, re.DOTALL)
 FROM_NPM = "husky@9.1.7", "lint-staged@15.5.2"
 FROM_CONDA = "git=2.56", "gnupg>=2.4"
 USER = f"""
