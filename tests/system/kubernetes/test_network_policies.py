@@ -115,7 +115,8 @@ def test_why_names_the_network_policy_and_its_advice_opens_one_way_for_one_workl
 
 def test_the_network_policy_of_the_guide_leaves_the_names_to_our_policy(cluster):
     guide = (TREE / "docs/kubernetes.md").read_text()
-    ours, theirs = re.findall(r"<<EOF\n(.*?)EOF", guide.replace("github.com", "good.example"), re.DOTALL)
+    (ours,) = re.findall(r"<<EOF\n(.*?)EOF", guide.replace("github.com", "good.example"), re.DOTALL)
+    theirs = (TREE / "config/networkpolicy.yaml").read_text()
     cluster.kubectl("delete", "networkpolicy", "-n", "shop", "closed")
     cluster.apply(
         ours.replace("443", "80").replace("5432", "8081"), theirs.replace("443", "80").replace("5432", "81")
