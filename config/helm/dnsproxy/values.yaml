@@ -11,7 +11,7 @@ imagePullSecrets: []
 audit: false
 
 # Let the chart create the missing CRDs of the enabled components, and upgrade those that it has
-# installed. CRDs of other programs are not changed. Use this together with Helm's --skip-crds.
+# installed. It deletes none, and changes none of other programs. Use this together with Helm's --skip-crds.
 # Without both, `helm install` creates all CRDs of the chart, and `helm upgrade` changes none. If the
 # cluster then has a different CRD of the same name, even from another version of this chart, Helm 3
 # leaves it alone. Helm 4 fails with a conflict, or replaces the CRD if Helm 4 had installed it.
