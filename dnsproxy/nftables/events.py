@@ -5,7 +5,8 @@ of a commit, in any table, until that commit ends. Reloading a blocklist would t
 sockets join the group here, and a thread takes them out for as long as such a commit lasts.
 
 A commit raises the generation of the ruleset before it makes its events, and announces that generation after
-the last one. It is *long* if the announcement is late. docs/design/netlink.md has the reasons and the limits.
+the last one. It is *long* if the announcement is late. An *absence* is the time in which we therefore do not
+listen. docs/design/netlink.md has the reasons and the limits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Actions: the bytes to send, and where to. Code without sockets returns them, and a transport sends."""
+"""Actions: the bytes to send, and where to. Code without sockets returns them, and a transport sends.
+
+The *sink* of an action is the socket that sends it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes a sender's queries wait while its answers pile up in front of the sets.
+"""*Backpressure* makes a sender's queries wait while its answers pile up in front of the sets.
 
 Forwarding a query and writing its addresses compete for the same core. If forwarding always won, the held
 replies of all senders would reach their deadline. So the excess stays in fair_queue.py instead,

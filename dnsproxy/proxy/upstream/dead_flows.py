@@ -1,4 +1,4 @@
-"""Finds UDP sockets whose datagrams no longer reach their server.
+"""Finds *dead flows*: UDP sockets whose datagrams no longer reach their server.
 
 A NAT keeps the translation of a source port for as long as that port is used, even if it leads to a pod that
 has gone. Only a new port helps then. But each further port of a query is a further chance for a forger, and
