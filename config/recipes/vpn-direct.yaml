@@ -3,7 +3,8 @@
 #
 # - An upstream server inside, such as a Pi-hole, needs the label for all its addresses. Otherwise its queries come
 #   back to it in a loop. But a filter that forwards to the proxy must not have it, since its queries are those of
-#   your devices.
+#   your devices. For the queries that pass the proxy, an upstream Pi-hole sees the router in place of the device,
+#   so the device's groups no longer apply.
 # - A device that has to ask another DNS server needs it, such as a work laptop, because the queries of all selected
 #   devices go to the proxy.
 # - Guests whose lookups should fill no set need it too. vpn.nft still routes their traffic to an address that is in
