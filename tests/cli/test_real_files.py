@@ -12,6 +12,7 @@ import yaml
 from helpers.commands.command_line import TREE
 from helpers.patience import until
 
+from dnsproxy.cli.client import connect
 from dnsproxy.daemon.build import UpstreamSource
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.daemon.resolvconf import default_servers
@@ -407,6 +408,19 @@ def test_another_encoding_does_not_hide_a_policy_with_a_wrong_name(site, name, e
     site.write("app.yaml", POLICY)
     (site.folder / name).write_text(yaml.safe_dump(SHORT_POLICY), encoding)
     assert f"{name}: not read" in site.run("check", "--config", site.file, code=3)
+
+
+def test_a_list_in_utf_16_that_begins_without_ascii_is_an_error_with_its_cure(site):
+    site.write("first.yaml", "clients: [192.0.2.7]\ndeny: [{file: names.txt}]\nallow: ['*']\n")
+    (site.folder / "names.txt").write_text("中华人民共和国教育部.中国\nads.test\n", "utf-16")
+    assert ICONV in site.run("check", code=3)
+
+
+@OTHER_ENCODINGS
+def test_settings_in_another_encoding_do_not_lead_a_command_to_the_default_socket(site, encoding):
+    site.file.write_text("admin: {socket: other.sock}\n", encoding)
+    with pytest.raises(DocumentError, match=ICONV):
+        connect(None, site.file)
 
 
 @OTHER_ENCODINGS
