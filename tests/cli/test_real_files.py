@@ -6,6 +6,7 @@ import io
 import json
 import subprocess
 import sys
+import tarfile
 
 import pytest
 import yaml
@@ -421,6 +422,13 @@ def test_settings_in_another_encoding_do_not_lead_a_command_to_the_default_socke
     site.file.write_text("admin: {socket: other.sock}\n", encoding)
     with pytest.raises(DocumentError, match=ICONV):
         connect(None, site.file)
+
+
+def test_an_archive_of_the_policies_is_no_policy_in_another_encoding(site):
+    site.write("app.yaml", POLICY)
+    with tarfile.open(site.folder / "backup.tar", "w", format=tarfile.GNU_FORMAT) as archive:
+        archive.add(site.folder / "app.yaml", "app.yaml")
+    site.run("check")
 
 
 @OTHER_ENCODINGS
