@@ -76,7 +76,7 @@ def _nameservers(config: Config) -> list[str]:
     addresses: list[str] = []
     for path in host_files(config):
         try:
-            servers, _ = resolv_conf(files.read_text(path, errors="replace"), str(path), (), ())
+            servers, _ = resolv_conf(files.read_foreign(path), str(path), (), ())
         except DocumentError:
             return []
         addresses = [server.address for server in servers]
@@ -140,10 +140,10 @@ def default_servers(
     if resolver.kept:
         note = config.problem(("upstream", "resolv_conf"), describe(config, resolver))
         return DefaultServers(resolver.kept, [note])
-    servers, notes = upstreams_of(config, files.read_text(paths[0], errors="replace"), str(paths[0]), local)
+    servers, notes = upstreams_of(config, files.read_foreign(paths[0]), str(paths[0]), local)
     has_stub = any(from_text(server.address) in RESOLVED_STUBS for server in servers)
     if has_stub and config.firewall.host and RESOLVED.exists():
-        servers, notes = resolv_conf(files.read_text(RESOLVED), str(RESOLVED), config.listen, local)
+        servers, notes = resolv_conf(files.read_foreign(RESOLVED), str(RESOLVED), config.listen, local)
         return DefaultServers(servers, notes, of_resolved=True)
     return DefaultServers(servers, notes)
 
@@ -151,7 +151,7 @@ def default_servers(
 def absence(path: Path) -> str:
     """Return the sentence that says what the daemon waits for, while a resolv.conf gives it no server."""
     try:
-        has_servers = bool(resolver_file.parse(files.read_text(path, errors="replace")).nameservers)
+        has_servers = bool(resolver_file.parse(files.read_foreign(path)).nameservers)
         reason = "lists none that the proxy can ask" if has_servers else "lists none"
     except DocumentError:
         reason = "is missing or cannot be read"

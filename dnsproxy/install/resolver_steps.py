@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.linux import nss
 from dnsproxy.util import resolver_file
-from dnsproxy.util.files import read_text
+from dnsproxy.util.files import read_foreign
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -97,7 +97,7 @@ def from_proxy(root: Path) -> list[str]:
 
 def text_of(path: Path) -> str:
     """Return the text of another program's file, or "" if there is no such file."""
-    return read_text(path, errors="replace") if path.is_file() else ""
+    return read_foreign(path) if path.is_file() else ""
 
 
 def _nameservers(path: Path) -> list[str]:

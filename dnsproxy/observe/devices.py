@@ -46,7 +46,7 @@ REMEMBERED: Final = 4_096  # results of lookups
 
 def _text_of(file: Path) -> str:
     try:
-        return files.read_text(file, errors="replace")
+        return files.read_foreign(file)
     except DocumentError:  # most of the usual files do not exist
         return ""
 

@@ -431,6 +431,12 @@ def test_an_archive_of_the_policies_is_no_policy_in_another_encoding(site):
     site.run("check")
 
 
+def test_zeros_that_a_power_cut_has_left_in_resolv_conf_hide_no_server(site):
+    site.file.write_text("upstream: {resolv_conf: resolv.conf}\n")
+    site.file.with_name("resolv.conf").write_bytes(bytes(30) + b"\nnameserver 192.0.2.1\n")
+    assert [server.address for server in default_servers(site.settings, ()).servers] == ["192.0.2.1"]
+
+
 @OTHER_ENCODINGS
 async def test_a_password_in_another_encoding_is_not_sent(tmp_path, encoding):
     octets = "sesame\r\n".encode(encoding)

@@ -92,6 +92,11 @@ async def test_a_backup_of_another_lease_file_is_not_read(tmp_path):
     assert await named(DeviceNames([tmp_path / "leases"]), {"10.0.0.1": ""}) == {}
 
 
+async def test_zeros_that_a_power_cut_has_left_hide_no_other_lease(tmp_path):
+    (tmp_path / "leases").write_text("\0" * 30 + "\n" + DNSMASQ)
+    assert await named(DeviceNames([tmp_path / "leases"]), {"10.0.0.1": TV}) == {"10.0.0.1": "tv"}
+
+
 async def test_a_changed_file_is_read_again_and_names_are_short_and_printable(tmp_path):
     file = tmp_path / "leases"
     file.write_text(DNSMASQ)

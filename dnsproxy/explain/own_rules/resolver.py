@@ -27,7 +27,7 @@ def bypass(settings: Config, local: Collection[bytes]) -> str:
     if path is None:
         return ""
     try:
-        servers, _ = resolv_conf(files.read_text(path, errors="replace"), str(path), (), ())
+        servers, _ = resolv_conf(files.read_foreign(path), str(path), (), ())
     except DocumentError:
         return ""
     for server in servers:
