@@ -47,12 +47,17 @@ class Sharing:
         return self._tenure is Tenure.HANDED_OVER
 
     def begin(self) -> None:
-        """Note that another instance uses the sets too, or that one has failed to take over the chains."""
+        """Note that another instance uses the sets too."""
         self._tenure = Tenure.SHARING
 
     def hand_over(self) -> None:
         """Leave the chains to the other instance."""
         self._tenure = Tenure.HANDED_OVER
+
+    def take_back(self) -> None:
+        """Keep the chains again, if they were handed over. The other instance may have failed before that."""
+        if self._tenure is Tenure.HANDED_OVER:
+            self._tenure = Tenure.SHARING
 
     def end(self) -> None:
         """Note that the other instance has gone. That changes nothing if a third one has taken over since."""

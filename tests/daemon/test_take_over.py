@@ -22,7 +22,7 @@ from dnsproxy.cache.aliases import Aliases
 from dnsproxy.cache.lookups import LookupCache
 from dnsproxy.daemon import app, build
 from dnsproxy.daemon.embedding import beside_block
-from dnsproxy.daemon.handover import Succession
+from dnsproxy.daemon.handover import Handover, Succession
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.errors import DocumentError
 from dnsproxy.proxy.records import seen_rows
@@ -285,3 +285,17 @@ async def test_a_successor_that_is_stopped_leaves_the_former_daemon_running(
         query = dns.message.make_query("localhost", "A")
         assert await dns.asyncquery.udp(query, "127.0.0.1", PATIENCE, site.port)
         assert await site.former.keeper.flush()
+
+
+async def test_a_successor_that_ends_before_its_first_step_changes_no_state(tmp_path, monkeypatch):
+    site = Site(tmp_path, 0)
+    async with site.running():
+        manager = site.former.manager
+        has_resumed, may_go_on = hold_calls(monkeypatch, Keeper, "resume")
+        may_go_on.set()
+        monkeypatch.setattr(manager.sharing, "note_repair", lambda: None)  # A repair would hide the change.
+        collecting = manager._collect_requests.ask()
+        (await asyncio.to_thread(Handover, site.settings.state.directory)).close()
+        await soon(has_resumed.wait())
+        assert not manager.sharing.adopts  # Otherwise an element that was added by hand would get a lease.
+        await soon(collecting)
