@@ -15,15 +15,17 @@ def after_repair(took=1.0, *, complete=True):
 
 def next_repair(agenda, since=100.0):
     """Return when the next repair is due, to the hundredth of a second."""
-    return next(since + step / 100 for step in range(100_000) if agenda.due(since + step / 100) == "repair")
+    return next(
+        since + step / 100 for step in range(100_000) if agenda.slow_job(since + step / 100) == "repair"
+    )
 
 
 def test_the_first_repair_is_due_at_once_and_the_first_collection_later():
     agenda = Agenda(100.0)
-    assert agenda.due(100.0) == "repair"
+    assert agenda.slow_job(100.0) == "repair"
     agenda.repair_begins(130.0)
-    assert agenda.due(159.9) == "look"
-    assert agenda.due(160.0) == "collect"
+    assert agenda.slow_job(159.9) == "look"
+    assert agenda.slow_job(160.0) == "collect"
 
 
 def test_a_repair_comes_once_a_minute():
@@ -50,7 +52,7 @@ def test_a_change_by_others_during_a_repair_waits_for_the_rest_too():
 def test_a_repair_that_cannot_wait_does_not():
     agenda = after_repair()
     agenda.repair_now()
-    assert agenda.due(101.0) == "repair"
+    assert agenda.slow_job(101.0) == "repair"
 
 
 def test_pauses_after_failures_double_up_to_a_limit():
@@ -87,9 +89,9 @@ def test_no_collection_is_due_while_collecting_is_off():
     agenda.collect_now()
     assert agenda.slow_job(101.0, collects=False) is None
     assert agenda.next_at(collects=False) > 101.0
-    assert agenda.due(101.0) == "collect"
+    assert agenda.slow_job(101.0) == "collect"
     agenda.collect_begins(101.0)
-    assert agenda.due(101.0) is None
+    assert agenda.slow_job(101.0) is None
 
 
 def test_the_caches_are_looked_at_once_a_second():
