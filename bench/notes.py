@@ -12,10 +12,13 @@ import time
 from contextlib import ExitStack
 from ipaddress import ip_address
 from statistics import median
+from unittest.mock import patch
 
 from page import print_if_missed
 
 from dnsproxy.demo.lab import Lab
+from dnsproxy.firewall import usage
+from dnsproxy.firewall.chains import ACCEPT
 from dnsproxy.firewall.ruleset import wanted
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.namemanager.elements import Element, endpoint_set, key_suffix
@@ -38,7 +41,7 @@ POLICY = """{apiVersion: dnsproxy/v1, kind: EgressPolicy, metadata: {name: all},
 class Router:
     """A client, a router with the firewall, and a server."""
 
-    def __init__(self, stack: ExitStack, *, notes_use: bool) -> None:
+    def __init__(self, stack: ExitStack) -> None:
         lab = stack.enter_context(Lab())
         self.client, router, server = map(lab.namespace, ("client", "router", "server"))
         lab.link(self.client, router, [f"{address}/24" for address in CLIENTS.values()], ["10.0.0.1/24"])
@@ -49,14 +52,13 @@ class Router:
         router.forward()
         self.sets = router.call(NftSets)
         self.firewall = NftFirewall(self.sets, TABLE)
-        self._settings = Settings(inside=("client",), notes_use=notes_use)
         self._listener = stack.enter_context(server.call(lambda: socket.create_server(SERVER)))
 
     async def enforce(self) -> None:
         """Load the firewall, with the server's address learned."""
         documents = [(name, ENDPOINT.format(name, address)) for name, address in CLIENTS.items()]
         endpoints, policy = load([*documents, ("policy", POLICY)])
-        await self.firewall.enforce(wanted(InForce(policy, endpoints), self._settings))
+        await self.firewall.enforce(wanted(InForce(policy, endpoints), Settings(inside=("client",))))
         await self.learn("one", [ip_address(SERVER[0]).packed], socket.IPPROTO_TCP)
 
     async def learn(self, name: str, addresses: list[bytes], protocol: int) -> None:
@@ -128,9 +130,11 @@ async def print_reading(router: Router) -> None:
 async def main() -> None:
     """Print all figures."""
     with ExitStack() as stack:
-        plain, noting = Router(stack, notes_use=False), Router(stack, notes_use=True)
-        for router in (plain, noting):
-            await router.enforce()
+        plain, noting = Router(stack), Router(stack)
+        # No setting turns the notes off, so this router accepts where it would go to the chain of the notes.
+        with patch.object(usage, "THEN_ACCEPT", ACCEPT):
+            await plain.enforce()
+        await noting.enforce()
         print_packets(plain, noting)
         await print_reading(noting)
         for router in (plain, noting):

@@ -61,8 +61,6 @@ class Home(Idle):
             source = addresses.from_text(MODEL.address(device))
             self.act(self.exchange.query(wire, source, self.client, "peer", self.now, stream=False))
         self._answer_all()
-        if not self.renewer.has_backlog:
-            return 0
         self.renewer.ask_due()
         return self._answer_all()
 
