@@ -1,7 +1,7 @@
 """The HTTP API, the metrics and the page of the running proxy. Read `api.py` first.
 
 - Serving: `server.py`, `connections.py` and `http.py`. `api.py` lists the calls, `parameters.py` checks them,
-  and `openapi.py` describes them. `state.py` is their view of the daemon.
+  and `openapi.py` describes them. `state.py` has what is kept between requests.
 - Health: `status.py` and `metrics.py`; `finders.py` collects the findings.
 - Policies, caches and sets: `endpoints.py`, `rules.py`, `names.py`, `lookups.py`, `address.py` and `sets.py`.
 - What clients did: `seen.py`, `answers.py`, `askers.py`, `clients.py`, `workloads.py` and `uses.py`.

@@ -1,1 +1,1 @@
-"""`dnsproxy demo`: private namespaces, a zone server, a walk through the product. Read `walk.py` first."""
+"""`dnsproxy demo`: a walk through the product, in private namespaces. Read `walk.py` first."""

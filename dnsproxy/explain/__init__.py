@@ -1,1 +1,4 @@
-"""Why something is refused, and which rule would allow it. Read `why/causes.py` first."""
+"""What `why`, `status`, `learn`, `diff` and `check` tell people, with a folder for each command.
+
+Read `daemon.py` first: it is their view of the running daemon.
+"""

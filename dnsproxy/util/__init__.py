@@ -1,1 +1,1 @@
-"""Helpers that know neither policies nor DNS messages. Each file stands alone; most use `files.py`."""
+"""Helpers that know neither policies nor DNS messages, such as those for files, times and YAML."""

@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from dnsproxy.dyndns import documents
+from dnsproxy.dyndns.domain import Documents, Domain
 from dnsproxy.dyndns.outcomes import Code, Found, Known, NotManaged, Reply, Unavailable, Why
 from dnsproxy.dyndns.plan import RULES, Kind
 from dnsproxy.dyndns.states import Clocks
@@ -25,7 +26,7 @@ V4, OTHER, THIRD, V6 = "93.184.216.34", "93.184.216.35", "93.184.216.36", "2a01:
 PASSWORD = "hunter2-geheim"
 
 
-def domain(name: str = "www", *, password: str = PASSWORD, **spec: object) -> documents.Domain:
+def domain(name: str = "www", *, password: str = PASSWORD, **spec: object) -> Domain:
     """A record `NAME.example.de` whose password is in a Secret."""
     secret = (
         f"apiVersion: v1\nkind: Secret\nmetadata: {{name: s}}\nstringData: {{password: '{password}'}}\n---\n"
@@ -207,7 +208,7 @@ class World:
         return asyncio.get_running_loop().create_task(self.sync.run())
 
     def update(self, *domains, faults=()) -> None:
-        self.sync.update(documents.Documents(domains, faults=faults))
+        self.sync.update(Documents(domains, faults=faults))
 
     @asynccontextmanager
     async def running(self, *domains, **more) -> AsyncIterator[Sync]:

@@ -204,7 +204,7 @@ def test_a_missing_cidr_group_is_reported(cluster):
 
 
 def test_verdicts_hold_when_the_interface_of_ipvs_comes_and_goes(cluster):
-    """IPVS itself needs another kernel: see tests/system/ipvs.py."""
+    """IPVS itself needs another kernel: see tests/system/test_kube_proxy.py."""
 
     def judged_late():
         return ["dnsproxy/ipvs" in node.sh("nft list chains inet") for node in cluster.nodes.values()]
