@@ -2,8 +2,9 @@
 
 A document that a cluster accepts is accepted here too, with the parts that are not enforced
 (`cilium_reader.py` makes notes on those). A document that a cluster refuses, by its schema or by the checks
-of the agent, is refused with the reason. Two faults are refused here and accepted there: a port with a
-leading zero (Cilium reads it as octal) and a name that is too long for DNS (no query can match it).
+of the agent, is refused with the reason, apart from invalid labels, GRE with a port, and names with letters
+outside ASCII. Two faults are refused here and accepted there: a port with a leading zero (Cilium reads it as
+octal) and a name that is too long for DNS (no query can match it).
 """
 
 from __future__ import annotations
