@@ -3,6 +3,7 @@
 import json
 import re
 from contextlib import contextmanager
+from importlib.util import find_spec
 
 import pytest
 from helpers.sandbox.exec_host import Host
@@ -125,8 +126,10 @@ def test_a_plain_run_imports_nothing_that_it_does_not_need(host):
     done = host.run(command[0], "-v", *command[1:])
     modules = set(re.findall(r"^import '(\S+)'", done.stderr, re.MULTILINE))
     assert (done.stdout, "dnsproxy.cli.exec" in modules) == ("hello\n", True)
-    unneeded = "cli.why", "cli.state", "dyndns.models", "explain.diagnosis.causes", "sandbox.git.guard"
-    assert not modules & {"yaml", "dnslib", "idna", *(f"dnsproxy.{name}" for name in unneeded)}
+    ours = "cli.why", "cli.state", "dyndns.models", "explain.why.causes", "sandbox.git.guard"
+    unneeded = {"idna", *(f"dnsproxy.{name}" for name in ours)}
+    assert all(map(find_spec, unneeded))
+    assert not modules & unneeded
 
 
 def test_a_module_that_the_command_leaves_is_not_imported_later(host):

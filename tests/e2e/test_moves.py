@@ -397,9 +397,9 @@ def transact(*arguments, real=Connection.transact, steps=itertools.count(1)):
     if next(steps) == {step}:
         os.kill(os.getpid(), signal.SIGKILL)
 
-def now(self, real=Reloader.now):
+def now(self, real=Reloader.now, **options):
     Connection.transact = transact
-    return real(self)
+    return real(self, **options)
 
 Reloader.now, Reloader.tell = now, lambda *_: None
 """
