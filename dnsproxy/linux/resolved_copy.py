@@ -11,7 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dnsproxy.util import files
+from dnsproxy.errors import DocumentError
+from dnsproxy.util import files, resolver_file
 from dnsproxy.util.watching import FileWatcher
 
 UNIT: Final = "dnsproxy-resolv.service"
@@ -24,10 +25,17 @@ async def follow() -> None:
     originals = [ORIGINAL / "stub-resolv.conf", ORIGINAL / "resolv.conf"]
     copied = files.signature(originals)
     _copy(originals)
-    # At a boot, services may start right after systemd-resolved has written its files for the first time.
-    watcher = FileWatcher(lambda: originals, are_edited=False, is_awaited=lambda: not originals[0].exists())
+    # At a boot, services may start right after systemd-resolved has learned its servers and search domains.
+    watcher = FileWatcher(lambda: originals, are_edited=False, is_awaited=_lacks_server)
     async for _ in watcher.changes(copied):
         _copy(originals)
+
+
+def _lacks_server() -> bool:
+    try:
+        return not resolver_file.parse(files.read_foreign(COPY / "resolv.conf")).nameservers
+    except DocumentError:  # systemd-resolved has not run yet.
+        return True
 
 
 def _copy(originals: list[Path]) -> None:
