@@ -35,7 +35,7 @@ class Home(Idle):
 
     def __init__(self) -> None:
         self._forwarded: list[tuple[Channel, bytes]] = []
-        super().__init__(backs_off=True)
+        super().__init__()
         self.now = 10.0**7  # The stored times lie up to a week before this.
         with TemporaryDirectory() as folder, closing(Store(Path(folder))) as store:
             MODEL.store(Path(folder))

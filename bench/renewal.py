@@ -38,7 +38,7 @@ class Stopwatch:
 
 def measure(label: str, query_types: tuple[str, ...]) -> list[str]:
     """Return the row for an endpoint that has looked its names up once."""
-    idle = Idle("  allow: ['*.example.com:443']", backs_off=True)
+    idle = Idle("  allow: ['*.example.com:443']")
     for number in range(NAMES):
         name = f"n{number}.example.com"
         idle.zone[name] = f"A 93.184.{number // 250}.{number % 250}, AAAA 2606:2800::{number + 1:x}"
