@@ -7,9 +7,7 @@ from typing import TYPE_CHECKING
 
 from dnsproxy.errors import Problem
 from dnsproxy.linux.host import link_of
-from dnsproxy.rules.destinations import (
-    is_selected,
-)
+from dnsproxy.rules.destinations import is_selected
 from dnsproxy.wire.addresses import DNS_PORT, from_text, to_text
 
 if TYPE_CHECKING:
