@@ -411,6 +411,23 @@ def test_another_encoding_does_not_hide_a_policy_with_a_wrong_name(site, name, e
     assert f"{name}: not read" in site.run("check", "--config", site.file, code=3)
 
 
+@pytest.mark.parametrize(
+    "content",
+    [
+        yaml.safe_dump(SHORT_POLICY | {"allow": [f"n{n}.test" for n in range(5000)]}).encode("utf-16"),
+        bytes(200),
+    ],
+    ids=["its clients come late", "zeros after a power cut"],
+)
+def test_an_unreadable_policy_in_a_subfolder_is_not_taken_for_another_programs_file(site, content):
+    site.file.write_text(SETTINGS + "policy: {recursive: true}")
+    site.write("apps/first.yaml", POLICY)
+    (site.folder / "apps/second.yaml").write_bytes(content)
+    assert "second.yaml: is not UTF-8 text" in site.run("check", code=3)
+    with pytest.raises(DocumentError, match=ICONV):
+        load_documents(site.settings)
+
+
 def test_a_list_in_utf_16_that_begins_without_ascii_is_an_error_with_its_cure(site):
     site.write("first.yaml", "clients: [192.0.2.7]\ndeny: [{file: names.txt}]\nallow: ['*']\n")
     (site.folder / "names.txt").write_text("中华人民共和国教育部.中国\nads.test\n", "utf-16")
@@ -437,9 +454,14 @@ def test_zeros_that_a_power_cut_has_left_in_resolv_conf_hide_no_server(site):
     assert [server.address for server in default_servers(site.settings, ()).servers] == ["192.0.2.1"]
 
 
-@OTHER_ENCODINGS
-async def test_a_password_in_another_encoding_is_not_sent(tmp_path, encoding):
-    octets = "sesame\r\n".encode(encoding)
+@pytest.mark.parametrize(
+    "octets",
+    [
+        *("sesame\r\n".encode(encoding) for encoding in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
+        "秘密".encode("utf-16"),  # It has no zero, but a byte order mark.
+    ],
+)
+async def test_a_password_in_another_encoding_is_not_sent(tmp_path, octets):
     (tmp_path / "password").write_bytes(octets)
     found = await Passwords().read(PasswordPlace("file", str(tmp_path / "password")))
     assert ICONV in found.reason
