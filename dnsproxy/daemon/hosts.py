@@ -112,6 +112,9 @@ class HostsNames:
             verdict = place.view.verdict(name)
             if not (verdict.allowed and verdict.grants.grants):
                 continue
+            # The user's sets may admit the addresses of a followed name, so only DNS may say what they are.
+            if verdict.grants.is_followed and not plan.governs(place.view.endpoint):
+                continue
             for address in self._table.addresses[name]:
                 if not plan.permits(verdict.grants, address):
                     continue

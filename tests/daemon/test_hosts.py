@@ -1,6 +1,7 @@
 """Leases from /etc/hosts, on virtual time. tests/e2e/test_learn_services.py has the packets."""
 
 import asyncio
+from textwrap import dedent
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ from helpers.router.local_programs import documents
 from dnsproxy.daemon import hosts
 from dnsproxy.linux import hosts_file
 from dnsproxy.namemanager.elements import address_of
+from dnsproxy.wire.names import from_text
 
 pytestmark = pytest.mark.virtual
 
@@ -34,6 +36,22 @@ async def test_a_line_stays_open_for_a_week_and_only_for_this_host(tmp_path, mon
             await asyncio.sleep(3601)
             opened = {address_of(key) for content in writer.in_kernel().values() for key in content}
             assert opened == {bytes([21, 0, 0, 1])}
+
+
+async def test_under_the_users_rules_a_followed_name_gets_no_address_from_the_file(tmp_path, monkeypatch):
+    (tmp_path / "hosts").write_text("21.0.0.1 home.test\n21.0.0.2 db.test\n")
+    monkeypatch.setattr(hosts_file, "HOSTS", tmp_path / "hosts")
+    policy = """
+        clients: [host]
+        mode: sets
+        set: "4#inet#admit#home4"
+        allow: [{name: home.test, follow: true}, db.test]
+    """
+    writer = Writer(dedent(policy))
+    hosts.HostsNames(writer.plan, writer.manager).follow_rules()
+    cache = writer.plan.places["default/host"].cache
+    assert cache.addresses(from_text("db.test"))
+    assert not cache.addresses(from_text("home.test"))
 
 
 def test_a_blocklist_hides_neither_later_lines_nor_a_change(tmp_path, monkeypatch):
