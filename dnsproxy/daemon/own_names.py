@@ -5,20 +5,25 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dnsproxy.errors import FormError
+from dnsproxy.config import resolv_conf
+from dnsproxy.errors import DocumentError, FormError
 from dnsproxy.linux import hosts_file
 from dnsproxy.proxy.own_lookups.lookup import end_of_question
 from dnsproxy.proxy.reader import AAAA, A
 from dnsproxy.rules.pattern import is_sayable
+from dnsproxy.util import files
 from dnsproxy.wire import message, names
-from dnsproxy.wire.addresses import to_text
+from dnsproxy.wire.addresses import TAILSCALE, to_text
 
 if TYPE_CHECKING:
     from dnsproxy.dyndns.lookup import AskDns
     from dnsproxy.namemanager.plan import Plan
 
+_RESOLV_CONF: Final = Path("/etc/resolv.conf")
 _QUERY_TYPES: Final[dict[int, tuple[int, ...]]] = {socket.AF_INET: (A,), socket.AF_INET6: (AAAA,)}
 
 
@@ -30,6 +35,9 @@ async def look_up(plan: Plan, ask_upstream: AskDns, hostname: str, family: int) 
     # An allowed name takes the usual way, and so fills its sets. Rules that accept our mark only on port 53
     # depend on that.
     if plan.policy.view(plan.force.endpoints.host).verdict(name).allowed:
+        return []
+    # Another server may know names that the upstream servers do not, or have otherwise, such as fritz.box.
+    if await _asks_other_machines(plan):
         return []
     lines = await asyncio.to_thread(hosts_file.cached_lines)
     if any(hostname.lower() in aliases for _, aliases in lines):  # The system sends no query for these.
@@ -43,3 +51,21 @@ async def look_up(plan: Plan, ask_upstream: AskDns, hostname: str, family: int) 
                 packed, *_ = message.read_answer(answer, end_of_question(name), name)
                 addresses += map(to_text, packed)
     return addresses
+
+
+async def _asks_other_machines(plan: Plan) -> bool:
+    """Tell whether the system sends our lookups only to other machines, so that the proxy never sees them."""
+    host = plan.force.endpoints.host
+    # Our own firewall exempts the daemon, but the user's rules may redirect its queries.
+    if plan.policy.selection(host).deciding and not plan.governs(host):
+        return False
+    try:
+        text = await asyncio.to_thread(files.read_foreign, _RESOLV_CONF)
+    except DocumentError:
+        return False
+    servers, _ = resolv_conf(text, str(_RESOLV_CONF), (), ())
+    for server in servers:
+        address = ip_address(server.address)
+        if address.is_loopback or server.address in TAILSCALE or plan.force.is_local(address.packed):
+            return False
+    return bool(servers)  # Without any, the system asks this host.

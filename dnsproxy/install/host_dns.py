@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from dnsproxy.config import socket_address
 from dnsproxy.daemon.resolvconf import RESOLVED
 from dnsproxy.install.errors import ChoiceError
-from dnsproxy.install.resolvers import TAILSCALE
+from dnsproxy.wire.addresses import TAILSCALE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -11,8 +11,6 @@ from typing import Final
 from dnsproxy.config import socket_address
 from dnsproxy.wire.addresses import DNS_PORT
 
-# These look like another machine's addresses. But tailscaled answers there, and forwards from this host.
-TAILSCALE: Final = "100.100.100.100", "fd7a:115c:a1e0::53"
 BEFORE_TAILSCALE: Final = Path("/etc/resolv.pre-tailscale-backup.conf")  # the servers that it forwards to
 # One of these may be behind the server on port 53, as Unbound on port 5335 is behind many a Pi-hole.
 PROGRAMS: Final = "unbound", "named", "kresd", "pdns_recursor", "stubby", "dnscrypt-proxy"

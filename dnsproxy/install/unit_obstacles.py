@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.install import service
 from dnsproxy.install.errors import ChoiceError
-from dnsproxy.install.resolvers import TAILSCALE
 from dnsproxy.linux import ip_filter, nss, systemd, unit_commands
 from dnsproxy.rules import units
 from dnsproxy.sources import unit_work
+from dnsproxy.wire.addresses import TAILSCALE
 
 if TYPE_CHECKING:
     from dnsproxy.install.machine import Machine

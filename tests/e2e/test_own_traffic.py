@@ -120,3 +120,22 @@ def test_such_rules_get_advice_and_learn_adds_the_names(host):
         return "`meta mark 53 accept`" in run(host, "domains", "show", "home.example.com")
 
     wait_for(explains, "the advice")
+
+
+@pytest.mark.parametrize("has_policy", [True, False], ids=["under our firewall", "enforcement always"])
+def test_a_host_that_asks_another_server_keeps_its_inner_names(group, host, has_policy):
+    """The upstream server has other addresses for them, as a public one has for fritz.box."""
+    (host.directory / "resolv.conf").write_text("nameserver 192.0.2.53\n")
+    zone = host.directory / "outside.zone"
+    records = "".join(f"{name}. 60 A 203.0.113.99\n" for name in NAMES)
+    zone.write_text(f"$ORIGIN example.com.\n@ 60 SOA ns hostmaster 1 60 60 60 60\n{records}")
+    host.write(
+        (ENFORCED if has_policy else "") + DOMAIN,
+        listen=["127.0.0.1:53"],
+        upstream={"servers": [], "zone": str(zone)},
+        firewall={"host": has_policy},
+    )
+    host.amend(policy={"enforcement": "default" if has_policy else "always"})
+    load(host, SETS)
+    host.start(group)
+    wait_for(lambda: {"/ip", "/nic/update"} <= host.paths, "the requests of DynDNS")
