@@ -1,6 +1,7 @@
-"""Stores the MAC addresses that the daemon has found for restricted endpoints (sources/machines.py).
+"""Stores what only the daemon knows about the devices, so that the rules of a boot can close them too.
 
-After a boot the neighbour table is empty, so the next daemon and the rules of the boot begin with these.
+That is the MAC addresses that it has found (sources/machines.py), and the endpoints that were added by a
+command (sources/api.py). After a boot the neighbour table is empty, so the next daemon needs the former too.
 """
 
 from __future__ import annotations
@@ -8,37 +9,62 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dnsproxy.errors import DocumentError
+from dnsproxy.firewall.closed import is_enforced
 from dnsproxy.linux.systemd import request_saving_boot_rules
-from dnsproxy.util.files import open_untrusted
+from dnsproxy.sources.api import read_endpoint
+from dnsproxy.util.files import LARGEST, open_untrusted
 from dnsproxy.util.replacing import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.policy import Policy
+
 FILE: Final = "last-machines.json"  # in `state.directory`
 VERSION: Final = 1
-_LARGEST: Final = 1 << 20  # characters
+_DAMAGE: Final = ValueError, LookupError, TypeError, RecursionError
 
 
-def load(directory: Path | None) -> dict[bytes, bytes]:
-    """Return the MAC address of each packed IP address. A missing or damaged file has none."""
-    if directory is None:
-        return {}
-    with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
-        with open_untrusted(directory / FILE) as file:
-            stored = json.loads(file.read(_LARGEST))
-        if stored["version"] == VERSION:
-            macs = {ip_address(address).packed: bytes.fromhex(mac) for address, mac in stored["macs"]}
-            return {address: mac for address, mac in macs.items() if len(mac) == 6}
-    return {}
+class KnownMachines(NamedTuple):
+    """The content of the file."""
+
+    macs: Mapping[bytes, bytes]  # by packed IP address
+    added: Mapping[str, bool]  # each Endpoint document as JSON, and whether it was added only for a time
+
+    def added_endpoints(self, policy: Policy) -> list[Endpoint]:
+        """Return the added endpoints that count at a boot. A damaged document spoils no others."""
+        endpoints = []
+        for text, is_timed in self.added.items():
+            with suppress(DocumentError, *_DAMAGE):
+                endpoint = read_endpoint(json.loads(text))
+                # The rules of a boot have no clock, so they could free an endpoint whose time is long over.
+                if not is_timed or is_enforced(policy, endpoint):
+                    endpoints.append(endpoint)
+        return endpoints
 
 
-def store(directory: Path | None, macs: Mapping[bytes, bytes]) -> None:
+def load(directory: Path | None) -> KnownMachines:
+    """Return what a state directory knows. A missing or damaged file knows nothing."""
+    if directory is not None:
+        with suppress(OSError, *_DAMAGE):
+            with open_untrusted(directory / FILE) as file:
+                stored = json.loads(file.read(LARGEST))
+            if stored["version"] == VERSION:
+                macs = {ip_address(address).packed: bytes.fromhex(mac) for address, mac in stored["macs"]}
+                whole_macs = {address: mac for address, mac in macs.items() if len(mac) == 6}
+                return KnownMachines(whole_macs, dict(stored["added"]))
+    return KnownMachines({}, {})
+
+
+def store(directory: Path | None, known: KnownMachines) -> None:
     """Bring the file in a state directory up to date. OSError if it cannot be written."""
-    if directory is not None and macs != load(directory):
-        rows = [(str(ip_address(address)), mac.hex()) for address, mac in macs.items()]
-        replace_file(directory / FILE, json.dumps({"version": VERSION, "macs": rows}).encode(), 0o600)
+    if directory is not None and known != load(directory):
+        macs = [(str(ip_address(address)), mac.hex()) for address, mac in known.macs.items()]
+        content = {"version": VERSION, "macs": macs, "added": known.added}
+        replace_file(directory / FILE, json.dumps(content).encode(), 0o600)
         request_saving_boot_rules()

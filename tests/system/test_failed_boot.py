@@ -177,6 +177,23 @@ def test_root_does_not_wait_for_a_pipe_in_the_place_of_the_last_policies(router)
 
 
 @pytest.mark.long
+def test_an_added_endpoint_is_closed_until_it_is_removed(router):
+    def reboot_without_daemon(order):
+        before = router.sh(f"sha256sum {RULES}/40-machines.nft")
+        router.sh(f"dnsproxy endpoints {order}")
+        wait_for(lambda: router.sh(f"sha256sum {RULES}/40-machines.nft") != before, "the saved rules", 60)
+        router.sh(f"echo 'typo: [' >>{SETTINGS}")
+        router.reboot()
+        assert router.show("ActiveState") != "active"
+        free_clients = router.free_clients()
+        router.sh(f"sed -i /^typo/d {SETTINGS}; systemctl start dnsproxy")
+        return free_clients
+
+    assert reboot_without_daemon(f"add guest {DEVICES['laptop']} --label restricted=yes") == ["alice"]
+    assert reboot_without_daemon("remove guest") == ["alice", "laptop"]
+
+
+@pytest.mark.long
 def test_the_daemon_remembers_a_mac_address_although_it_starts_before_the_network(router):
     def at_the_television(script):
         router._box.run("ip", "netns", "exec", "tv", "sh", "-ec", script)

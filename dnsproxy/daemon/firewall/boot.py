@@ -25,6 +25,7 @@ from dnsproxy.firewall import closed, ruleset
 from dnsproxy.firewall.chains import InSlice
 from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.endpoints import EndpointTable
+from dnsproxy.rules.listed_endpoints import with_all_sources
 from dnsproxy.rules.units import SLICES, instance_name
 from dnsproxy.sources import folder
 from dnsproxy.sources.files import no_documents
@@ -98,14 +99,17 @@ def has_clients(config: Config) -> bool:
 def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Connections]]:
     """Return all endpoints, and the rules of those that are enforced. DocumentError for faulty policies."""
     loaded = last_rules.load_files(config)
-    subordinates = subordinate_ids(loaded.endpoints.local)
+    added = last_machines.load(config.state.directory).added_endpoints(loaded.policy)
+    this_host, *others = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements)
+    table = EndpointTable((), this_host).beside(others)
+    subordinates = subordinate_ids(table.local)
     endpoints, enforced = [], {}
-    for listed in loaded.endpoints.endpoints:
+    for listed in table.endpoints:
         endpoint = replace(listed, subordinate_ids=subordinates[listed.key]) if listed.is_local else listed
         endpoints.append(endpoint)
         if closed.is_enforced(loaded.policy, listed):
             enforced[endpoint] = loaded.policy.connections(listed)
-    return EndpointTable(endpoints, loaded.endpoints.host), enforced
+    return EndpointTable(endpoints, table.host), enforced
 
 
 def _for_machines(
@@ -118,7 +122,8 @@ def _for_machines(
         host=config.firewall.host and config.kubernetes is None,
         resolver_users=resolvconf.resolver_users(config),
     )
-    return closed.for_machines(settings, endpoints, enforced, last_machines.load(config.state.directory))
+    found_macs = last_machines.load(config.state.directory).macs
+    return closed.for_machines(settings, endpoints, enforced, found_macs)
 
 
 def machines_firewall(config: Config) -> ruleset.Firewall:

@@ -29,10 +29,11 @@ async def follow_machines(rules: Rulebook, state_directory: Path | None) -> None
             started = clock()
             with suppress(DnsproxyError):  # The manager reports rules that it cannot load, and tries again.
                 await rules.update_machines()
-            if (bindings := rules.found_machines.bindings) != stored:
+            known = last_machines.KnownMachines(rules.found_machines.bindings, rules.added.documents())
+            if known != stored:
                 with suppress(OSError):  # `status` reports a full disk, and the next update tries again.
-                    await asyncio.to_thread(last_machines.store, state_directory, bindings)
-                    stored = bindings
+                    await asyncio.to_thread(last_machines.store, state_directory, known)
+                    stored = known
             await asyncio.sleep(_RESTS * (clock() - started))
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RECHECK if rules.found_machines.gaps else None):
