@@ -114,6 +114,22 @@ async def test_a_grant_outlives_a_restart_but_not_its_end(boot, clock, wall, lef
     assert (await after.allow("new.example.com")).number == number + 1
 
 
+@pytest.mark.parametrize("name", ["api.example.com", AUDIT])
+@pytest.mark.parametrize("ends_while_running", [False, True])
+async def test_a_grant_that_was_over_does_not_return_with_an_earlier_clock(name, ends_while_running):
+    world = World()
+    await world.allow(name)
+    await world.allow("long.example.com", seconds=9000)
+    if ends_while_running:
+        world.clock += 700
+    else:
+        world = World(world.memo, "2", 10, 5700)
+    task = asyncio.ensure_future(world.grants.run())
+    await asyncio.sleep(2)
+    task.cancel()
+    assert World(world.memo, "3", 10, 5100).names() == ["long.example.com"]
+
+
 async def test_an_unknown_boot_is_not_the_same_boot():
     before = World(boot="")
     await before.allow()
