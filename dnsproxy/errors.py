@@ -57,7 +57,9 @@ class Problem:
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}:{self.column}" if self.line else self.file
-        return f"{where}: {self.path}: {self.message}" if self.path else f"{where}: {self.message}"
+        # Further lines are indented, which tells them from the next problem in the text of an error.
+        message = self.message.replace("\n", "\n  ")
+        return f"{where}: {self.path}: {message}" if self.path else f"{where}: {message}"
 
 
 def distinct(problems: Iterable[Problem]) -> list[Problem]:

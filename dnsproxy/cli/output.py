@@ -171,6 +171,12 @@ def room() -> float:
     return os.get_terminal_size(sys.stdout.fileno()).columns or inf
 
 
+def table_row(value: str, indent: int) -> str:
+    """Return a text for the terminal whose further lines, its own and wrapped ones, start at `indent`."""
+    first, *further = map(printable, value.split("\n"))
+    return "\n".join([wrapped(first, indent), *(" " * indent + line for line in further)])
+
+
 def wrapped(value: str, indent: int = 0, most: float | None = None) -> str:
     """Return a text whose lines are broken between words to fit the terminal, further parts indented.
 

@@ -12,7 +12,7 @@ from dnsproxy import config
 from dnsproxy.admin.finders import findings
 from dnsproxy.daemon.last_servers import LastServers
 from dnsproxy.daemon.resolvconf import HostResolver
-from dnsproxy.errors import Cause, Finding, Problem, SetError
+from dnsproxy.errors import Cause, DocumentError, Finding, Problem, SetError
 from dnsproxy.explain.own_rules.report import Judgement, Report
 from dnsproxy.explain.status.findings import CLOSED, OPEN
 from dnsproxy.explain.status.outsiders import Outsider
@@ -331,11 +331,21 @@ def test_the_fix_for_an_error_of_a_source_fits_the_installation(settings, step):
     assert step in only_finding(world).fix
 
 
-def test_each_line_of_a_fault_is_a_finding_with_the_kinds_of_files_that_have_it():
+def test_each_problem_is_a_finding_with_the_kinds_of_files_that_have_it():
     world = healthy()
     world.files.faults = {"settings": "first\nsecond", "policies": "first\nsecond", "upstreams": "third"}
     subjects = [finding.subject for finding in findings(world.state)]
     assert subjects == ["settings and policies", "settings and policies", "upstreams"]
+
+
+def test_a_problem_of_several_lines_is_one_finding():
+    world = healthy()
+    with pytest.raises(DocumentError) as caught:
+        load([("a.yaml", "allow: [a.test]"), ("b.yaml", "allow: [b.test]")])
+    world.files.faults = {"policies": str(caught.value)}
+    first, second = findings(world.state)
+    assert first.message.endswith('write:\n  clients: [host]\n  allow:\n    - "a.test"')
+    assert "b.yaml:1:1" in second.message
 
 
 def test_skipped_lines_of_a_list():
