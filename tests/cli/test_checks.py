@@ -342,3 +342,14 @@ def test_all_checks_are_made_and_an_error_is_a_failure(case, monkeypatch):
     monkeypatch.setattr(checks, "CHECKS", {"a": fails, "b": lambda _: iter([passed("x")])})
     assert [(name, found.severity) for name, found in checks.examine(case)] == [("a", FAIL), ("b", OK)]
     assert inputs.local_addresses(case.settings) == frozenset()
+
+
+def test_a_new_address_of_the_metrics_needs_only_a_restart(folder, write, monkeypatch):
+    write(folder, "dnsproxy.yaml", "upstream: {servers: [192.0.2.53]}\nmetrics: {listen: 127.0.0.1:5302}")
+    case = Case(folder / "dnsproxy.yaml", lambda: None)
+    list(checks.settings(case))
+    case.status = STATUS
+    monkeypatch.setattr(probes, "bind_error", lambda *_, **__: None)
+    first, *_, last = checks.ports(case)
+    assert "dnsproxy.socket" in first.fix
+    assert last.fix == "restart dnsproxy after a change of `metrics.listen`"

@@ -60,3 +60,18 @@ def test_exec_is_tried_only_without_an_installation_or_for_programs(dnsproxy, mo
     (tmp_path / "dnsproxy.yaml").touch()
     assert dnsproxy(*doctor)[1] == ""
     assert json.loads(dnsproxy(*doctor, "-o", "json")[1])[0]["check"] == "exec"
+
+
+@pytest.mark.parametrize("content", [b"# B\xfcro\n", "{}".encode("utf-16"), b"socket: ["])
+def test_settings_that_hide_the_socket_are_no_failure_of_the_daemon(dnsproxy, monkeypatch, tmp_path, content):
+    monkeypatch.setattr(checks, "CHECKS", {"settings": checks.settings, "daemon": checks.daemon})
+    (tmp_path / "dnsproxy.yaml").write_bytes(content)
+    rows = json.loads(dnsproxy("doctor", "--config", tmp_path / "dnsproxy.yaml", "-o", "json")[1])
+    assert [row["check"] for row in rows if row["result"] == "fail"] == ["settings"]
+    assert (rows[-1]["check"], rows[-1]["result"]) == ("daemon", "warn")
+    assert "--socket" in rows[-1]["fix"]
+
+
+def test_the_further_lines_of_a_message_stand_below_its_first(dnsproxy, finds):
+    finds(failure("write:\n  clients: [host]\x1b", ""))
+    assert dnsproxy("doctor")[1] == f"FAIL   look        write:\n{'':21}clients: [host]\\x1b\n"

@@ -116,6 +116,10 @@ def daemon(case: Case) -> Iterator[Finding]:
     except RightsError as error:
         yield failure(str(error), "run `dnsproxy doctor` as root")
         return
+    except DocumentError:  # The check of the settings has reported it, and a daemon may well be running.
+        message = "not checked, because admin.socket cannot be read from the settings"
+        yield warning(message, "fix the settings, or name the socket with --socket")
+        return
     except DnsproxyError as error:
         hint = "check `systemctl status dnsproxy`, or start the daemon"
         yield failure(str(error), hint if _has_service(case) else "start it with `dnsproxy run`")
@@ -225,29 +229,31 @@ def ports(case: Case) -> Iterator[Finding]:
     if case.settings is None:
         return
     wanted = [
-        (f"{protocol} {listener}", listener, stream)
+        (f"{protocol} {listener}", "listen", listener, stream)
         for listener in case.settings.listen
         for stream, protocol in probes.TRANSPORTS.items()
     ]
     admin, metrics = case.settings.admin, case.settings.metrics
-    others = {"admin": admin.listen, "metrics": metrics.listen}
+    others = {"admin.listen": admin.listen, "metrics.listen": metrics.listen}
     if admin.token_file is None:
-        del others["admin"]  # it opens with the first link to the page
+        del others["admin.listen"]  # it opens with the first link to the page
     wanted += [
-        (f"TCP {listener} ({key}.listen)", listener, True) for key, listener in others.items() if listener
+        (f"TCP {listener} ({key})", key, listener, True) for key, listener in others.items() if listener
     ]
-    for where, listener, stream in wanted:
-        error = probes.bind_error(*listener, stream=stream)
-        yield _port(case, where, error, listener, stream=stream)
+    for where, setting, listener, stream in wanted:
+        yield _port(case, where, setting, listener, stream=stream)
 
 
-def _port(case: Case, where: str, error: OSError | None, listener: SocketAddress, *, stream: bool) -> Finding:
+def _port(case: Case, where: str, setting: str, listener: SocketAddress, *, stream: bool) -> Finding:
+    error = probes.bind_error(*listener, stream=stream)
     if error is None and case.status:
-        return failure(
-            f"nothing listens on {where}, although the daemon is running",
-            "restart dnsproxy after a change of `listen`. If you use dnsproxy.socket, write the addresses "
-            "there too; then stop both units, and start them again",
-        )
+        hint = f"restart dnsproxy after a change of `{setting}`"
+        if setting == "listen":
+            hint += (
+                ". If you use dnsproxy.socket, write the addresses there too; then stop both units, and "
+                "start them again"
+            )
+        return failure(f"nothing listens on {where}, although the daemon is running", hint)
     if error is None:
         return passed(f"{where} is free")
     if error.errno == errno.EADDRINUSE:
@@ -256,7 +262,7 @@ def _port(case: Case, where: str, error: OSError | None, listener: SocketAddress
         return warning(
             f"user {os.geteuid()} is not permitted to bind {where}", _rerun_with("NET_BIND_SERVICE")
         )
-    hint = "`ip address` lists this host's addresses; see `listen` in the settings"
+    hint = f"`ip address` lists this host's addresses; see `{setting}` in the settings"
     return failure(f"cannot bind {where}: {error.strerror}", hint)
 
 
