@@ -151,8 +151,11 @@ def default_servers(
 def absence(path: Path) -> str:
     """Return the sentence that says what the daemon waits for, while a resolv.conf gives it no server."""
     try:
-        has_servers = bool(resolver_file.parse(files.read_foreign(path)).nameservers)
-        reason = "lists none that the proxy can ask" if has_servers else "lists none"
+        text = files.read_foreign(path)
+        if resolver_file.parse(text).nameservers:
+            reason = "lists none that the proxy can ask"
+        else:
+            reason = files.NOT_UTF8 if "\0" in text else "lists none"
     except DocumentError:
         reason = "is missing or cannot be read"
     return f"waiting for a DNS server, because {path} {reason}; if the network is up, set `upstream.servers`"

@@ -20,7 +20,7 @@ from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from dnsproxy.dyndns.agreement import is_publishable
 from dnsproxy.dyndns.outcomes import SOURCE, Password
-from dnsproxy.util.files import NOT_UTF8, looks_like_utf16
+from dnsproxy.util.files import NOT_UTF8, is_utf8_text
 from dnsproxy.util.yaml.yamldoc import CamelModel, FaultError, KubernetesObject, Namespace, ObjectName, Unit
 from dnsproxy.wire.addresses import Network, from_text
 
@@ -356,7 +356,7 @@ class SecretDocument(KubernetesObject):
             return f"has no key {KEY!r}"
         if not password:
             return f"has an empty value for the key {KEY!r}"
-        if looks_like_utf16(password.reveal()):
+        if not is_utf8_text(password.reveal()):
             return f"has a value for the key {KEY!r} that {NOT_UTF8}"
         if re.search(rb"[\r\n]", password.reveal()):
             return f"has a line break in the key {KEY!r}: store only the password, on one line"

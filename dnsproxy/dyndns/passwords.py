@@ -17,7 +17,7 @@ from dnsproxy.dyndns.domain import Missing, PasswordPlace
 from dnsproxy.dyndns.models import stripped
 from dnsproxy.dyndns.outcomes import Password
 from dnsproxy.dyndns.password_steps import password_steps
-from dnsproxy.util.files import NOT_UTF8, looks_like_utf16
+from dnsproxy.util.files import NOT_UTF8, is_utf8_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -51,7 +51,7 @@ class Passwords:
             return found
         password = stripped(Password(found))
         octets = password.reveal()
-        if looks_like_utf16(octets):
+        if not is_utf8_text(octets):
             return Missing(f"{place.kind} {place.name}: {NOT_UTF8}")
         if b"\n" in octets:
             return Missing(f"{place.kind} {place.name}: has several lines; it must contain only the password")

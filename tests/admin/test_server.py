@@ -117,9 +117,10 @@ def test_a_port_that_is_taken_is_said():
 # -- the token ------------------------------------------------------------------------------------------
 
 
-def test_a_token_is_one_line_that_others_cannot_read(tmp_path):
+@pytest.mark.parametrize("content", [TOKEN + b"\n", b"\xef\xbb\xbf" + TOKEN + b"\r\n"])
+def test_a_token_is_one_line_that_others_cannot_read(tmp_path, content):
     file = tmp_path / "token"
-    file.write_bytes(TOKEN + b"\n")
+    file.write_bytes(content)
     file.chmod(0o640)
     assert server.read_token(file) == TOKEN
 
@@ -132,7 +133,8 @@ def test_a_token_is_one_line_that_others_cannot_read(tmp_path):
         (TOKEN + b"\n" + TOKEN, 0o600, "invalid token"),
         (TOKEN + b" x", 0o600, "invalid token"),
         ("grüngrüngrüngrün".encode(), 0o600, "invalid token"),
-        (b"\xff" * 20, 0o600, "cannot be read: it is not text"),
+        (TOKEN + b"\xe4", 0o600, "save the file as UTF-8"),
+        (TOKEN.decode().encode("utf-16"), 0o600, "iconv -f UTF-16 -t UTF-8"),
         (TOKEN, 0o604, "can be read or written by every user of this host; chmod 600 it"),
     ],
 )

@@ -31,7 +31,7 @@ POLICY = document(
 )
 async def test_a_name_is_completed_only_if_a_program_has_found_it_so(tmp_path, text, search, subject, client):
     file = tmp_path / "resolv.conf"
-    file.write_text(f"nameserver 127.0.0.1\nsearch {search}\n")
+    file.write_text(f"# Büro\nnameserver 127.0.0.1\nsearch {search}\n", "latin-1")
     world = World(POLICY)
     world.state.settings = config.read(f'upstream: {{resolv_conf: "{file}"}}', "dnsproxy.yaml")
     world.learn(HOST, "db.shop.svc.test", "93.184.216.34")

@@ -4,6 +4,7 @@ import asyncio
 import base64
 import io
 import json
+import os
 import subprocess
 import sys
 import tarfile
@@ -16,7 +17,7 @@ from helpers.patience import until
 from dnsproxy.cli.client import connect
 from dnsproxy.daemon.build import UpstreamSource
 from dnsproxy.daemon.reload import Reloader
-from dnsproxy.daemon.resolvconf import default_servers
+from dnsproxy.daemon.resolvconf import absence, default_servers
 from dnsproxy.dyndns.domain import PasswordPlace
 from dnsproxy.dyndns.models import SecretDocument
 from dnsproxy.dyndns.passwords import Passwords
@@ -441,6 +442,41 @@ def test_settings_in_another_encoding_do_not_lead_a_command_to_the_default_socke
         connect(None, site.file)
 
 
+@pytest.mark.parametrize("command", [["check"], ["status"], ["reload"], ["why", "a.test"]])
+def test_each_command_has_the_same_cure_for_settings_in_latin_1(site, command):
+    site.file.write_text("# Büro\nadmin: {socket: other.sock}\n", "latin-1")
+    assert "dnsproxy.yaml: byte 4 is not valid UTF-8; save the file as UTF-8" in site.run(*command, code=3)
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("name", ["second.txt", "second", "more/second.txt"])
+def test_a_comment_in_another_encoding_does_not_hide_a_policy_with_a_wrong_name(site, name, encoding):
+    site.write("app.yaml", POLICY)
+    site.write(name, "")
+    (site.folder / name).write_text("clients: [192.0.2.8]\n# “Büro”\nallow: [a.test]\n", encoding)
+    assert f"{name.partition('/')[0]}: not read" in site.run("check", code=3)
+
+
+def test_files_with_byte_order_marks_can_be_joined(site):
+    site.write("app.yaml", f"\ufeff{CLIENT}\ufeff---\n{POLICY}\ufeff  deny: [{{file: names.txt}}]\n")
+    site.write("client.yaml", "# moved\n")
+    site.write("names.txt", "\ufeffads.test\r\n\ufeffmore.test\r\n")
+    site.run("check")
+    site.assert_enforced()
+    assert "names.txt:2" in site.run("why", "more.test", "--files", code=1)
+
+
+@OTHER_ENCODINGS
+def test_a_resolv_conf_in_another_encoding_is_an_error_with_its_cure(site, encoding):
+    site.write("app.yaml", POLICY)
+    site.file.write_text("upstream: {resolv_conf: resolv.conf}\n")
+    file = site.file.with_name("resolv.conf")
+    file.write_text("nameserver 192.0.2.1\n", encoding)
+    for message in site.run("check", code=3), absence(file):
+        assert "resolv.conf is not UTF-8 text" in message
+        assert ICONV in message
+
+
 def test_an_archive_of_the_policies_is_no_policy_in_another_encoding(site):
     site.write("app.yaml", POLICY)
     with tarfile.open(site.folder / "backup.tar", "w", format=tarfile.GNU_FORMAT) as archive:
@@ -459,15 +495,20 @@ def test_zeros_that_a_power_cut_has_left_in_resolv_conf_hide_no_server(site):
     [
         *("sesame\r\n".encode(encoding) for encoding in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
         "秘密".encode("utf-16"),  # It has no zero, but a byte order mark.
+        "gehäim\n".encode("latin-1"),
     ],
 )
 async def test_a_password_in_another_encoding_is_not_sent(tmp_path, octets):
     (tmp_path / "password").write_bytes(octets)
-    found = await Passwords().read(PasswordPlace("file", str(tmp_path / "password")))
-    assert ICONV in found.reason
+    passwords = Passwords({"CREDENTIALS_DIRECTORY": str(tmp_path), "password": os.fsdecode(octets)})
+    places = ("file", str(tmp_path / "password")), ("credential", "password"), ("env", "password")
+    reasons = [(await passwords.read(PasswordPlace(*place))).reason for place in places]
     data = {"password": base64.b64encode(octets).decode()}
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "strato"}, "data": data}
-    assert ICONV in SecretDocument.model_validate(secret).problem
+    for reason in *reasons, SecretDocument.model_validate(secret).problem:
+        assert "is not UTF-8 text: save it as UTF-8" in reason
+        assert ICONV in reason
+        assert "geh" not in reason
 
 
 @pytest.mark.parametrize(

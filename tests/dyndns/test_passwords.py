@@ -21,7 +21,7 @@ async def read(kind: str, name: object, **environment: str) -> Password | Missin
         (b"geheim\n", b"geheim"),
         (b" ge heim \r\n", b" ge heim "),
         (b"geheim\n\n", b"geheim"),
-        (b"geh\xe4im", b"geh\xe4im"),
+        ("gehäim".encode(), "gehäim".encode()),
         (b"\xef\xbb\xbfgeheim\r\n", b"geheim"),
         (b"x" * (LONGEST_PASSWORD - 1) + b"\n", b"x" * (LONGEST_PASSWORD - 1)),
     ],

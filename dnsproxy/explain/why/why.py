@@ -103,7 +103,7 @@ def _as_host_has_found(state: Daemon, target: Target) -> Target:
         return target
     with_private_address = names_with_private_address(state, place.key)
     with suppress(OSError, ValueError):  # The file is missing, or has an invalid domain.
-        for domain in " ".join(_search_lines(resolv_conf.read_text())).split():
+        for domain in " ".join(_search_lines(resolv_conf.read_text(errors="replace"))).split():
             name = target.name.removesuffix(names.ROOT) + names.from_text(domain)
             verdict = place.view.verdict(name)
             was_found = addresses_of(place, name) or name in with_private_address

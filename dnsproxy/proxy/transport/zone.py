@@ -23,6 +23,7 @@ from dnslib import EDNS0 as OPT
 from dnsproxy.config import SocketAddress, socket_address
 from dnsproxy.errors import DnsproxyError, DocumentError
 from dnsproxy.proxy.transport.sockets import bound
+from dnsproxy.util import files
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -175,7 +176,7 @@ class ZoneServer:
         self._path = path
         self._say = say
         self._report = report
-        self._text = self._read()
+        self._text = files.read_text(self._path)
         self._zone = read(self._text, str(path))
         self._complained = False
         self._open: set[asyncio.BaseTransport] = set()
@@ -213,7 +214,7 @@ class ZoneServer:
     def _refresh(self) -> None:
         """Read the zone again if the text differs; `stat` can miss the second of two quick changes."""
         try:
-            text = self._read()
+            text = files.read_text(self._path)
             if text != self._text:
                 self._text = text
                 self._zone = read(text, str(self._path))
@@ -223,12 +224,6 @@ class ZoneServer:
             self._complained = True
         else:
             self._complained = False
-
-    def _read(self) -> str:
-        try:
-            return self._path.read_text()
-        except (OSError, UnicodeDecodeError) as error:
-            raise DocumentError.of(self._path, f"cannot be read: {error}") from error
 
 
 def _question(reply: bytes) -> str:

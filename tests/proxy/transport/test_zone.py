@@ -278,3 +278,13 @@ def test_the_zone_of_the_demo_reads():
 def test_an_unknown_edns_version_gets_badvers(name, version):
     reply = ask(name, use_edns=version)
     assert (reply.rcode(), reply.edns, reply.answer, reply.authority) == (dns.rcode.BADVERS, 0, [], [])
+
+
+async def test_a_zone_is_read_like_every_other_file(tmp_path):
+    path = tmp_path / "zone"
+    path.write_text(TEXT, "utf-8-sig")
+    _, server = await zone.serve(path, "127.0.0.1", 0)
+    server.close()
+    path.write_text(TEXT, "utf-16")
+    with pytest.raises(DocumentError, match="iconv -f UTF-16 -t UTF-8"):
+        await zone.serve(path, "127.0.0.1", 0)
