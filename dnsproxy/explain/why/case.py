@@ -951,10 +951,11 @@ class Case:
         if name and self._asked_server:
             yield describing.asked_server(self._asked_server, is_replaced=not self._server)
         yield from describing.translation(path.translated)
-        yield from describing.audit(self._verdict())
+        yield from describing.audit(verdict := self._verdict())
         if name:
             yield from rule_evidence(state.plan.policy, self._endpoint, name)
-        if name and not (facts.near_set and facts.free):  # Then a lease opens nothing, and fills no set.
+        # A lease is left out if it opens nothing and fills no set, as after an edit has denied its name.
+        if verdict and (verdict.allowed or verdict.audited) and not (facts.near_set and facts.free):
             yield from describing.leases(place, name, state.clock())
         yield from describing.after_lease(state, place, self._view, name, address)
         if address:  # A denied name has no address, and the elements of other names say nothing about it.
