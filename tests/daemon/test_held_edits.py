@@ -1,4 +1,4 @@
-"""A save confirms only its own edit, and not another one that would leave an endpoint without a policy."""
+"""Only a reload confirms an edit that would leave an endpoint without a policy: no save, and no start."""
 
 import json
 import signal
@@ -43,7 +43,26 @@ class Home:
             "admin": {"socket": "admin.sock"},
         }
         self.config.write_text(json.dumps(settings))
-        self.process = Program("run", "--config", str(self.config), output=folder / "out", error=self.log)
+        self.process = self._launch()
+
+    def _launch(self, *options):
+        self.log.unlink(missing_ok=True)
+        return Program(
+            "run", "--config", str(self.config), *options, output=self.folder / "out", error=self.log
+        )
+
+    def await_start(self):
+        wait_for(lambda: '"ready"' in self.log.read_text(), "the start")
+        wait_for((self.folder / "state/last-rules.jsonl").exists, "the copy of the policies")
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait(PATIENCE)
+
+    def start(self, *options):
+        former, self.process = self.process, self._launch(*options)
+        self.await_start()
+        former.wait(PATIENCE)
 
     def cut_off(self):
         (self.policies / "camera.yaml").write_text(document("Endpoint", "camera", addresses=[CAMERA]))
@@ -66,11 +85,10 @@ class Home:
 def home(tmp_path):
     home = Home(tmp_path)
     try:
-        wait_for(lambda: '"ready"' in home.log.read_text(), "the start")
+        home.await_start()
         yield home
     finally:
-        home.process.terminate()
-        home.process.wait(PATIENCE)
+        home.stop()
 
 
 @pytest.mark.parametrize("is_noticed", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
@@ -137,6 +155,67 @@ def test_a_reload_confirms_what_a_save_has_not(home, way):
     else:
         home.post("/v1/reload")
     wait_for(lambda: home.resolves(CAMERA), "the confirmed edit")
+
+
+@pytest.mark.parametrize("is_added", [False, True], ids=["endpoint of a file", "added endpoint"])
+def test_a_start_does_not_confirm_a_file_that_a_power_cut_has_shortened(home, is_added):
+    client, file = CAMERA, home.policies / "camera.yaml"
+    rest = document("Endpoint", "camera", addresses=[CAMERA])
+    if is_added:
+        client, rest = "127.0.0.9", file.read_text()
+        file.write_text(rest + native("job", "www.test:443"))
+        assert home.run("reload").returncode == 0
+        assert home.run("endpoints", "add", "job", client, "--label", "app=job").returncode == 0
+    home.stop()
+    file.write_text(rest)
+
+    for _ in range(2):
+        home.start()
+        assert not home.resolves(client)
+        assert "To apply the change, run: dnsproxy reload" in " ".join(home.run("status").stdout.split())
+        home.stop()
+
+    home.start()
+    assert (home.run("reload").returncode, home.resolves(client)) == (0, True)
+    home.stop()
+    home.start()
+    assert (home.resolves(client), "no longer restricts" in home.run("status").stdout) == (True, False)
+
+
+def test_a_start_applies_an_edit_that_frees_nobody_and_a_deletion(home):
+    home.stop()
+    (home.policies / "tv.yaml").write_text(device("tv", TV).replace("www.test", "new.test"))
+    (home.policies / "guests.yaml").write_text(document("Endpoint", "all", addresses=["127.0.0.0/8"]))
+    (home.policies / "guests.yaml").rename(home.policies / "all.yaml")
+    home.start()
+    assert [home.resolves(client) for client in (TV, GUEST, CAMERA)] == [True, True, False]
+
+
+def test_a_take_over_does_not_confirm_a_held_edit(home):
+    home.cut_off()
+    refused = home.run("run", "--take-over")
+    assert (refused.returncode, "no longer restricts default/camera" in refused.stderr) == (3, True)
+    assert not home.resolves(CAMERA)
+
+
+@pytest.mark.parametrize("is_take_over", [False, True], ids=["restart", "take-over"])
+def test_the_next_daemon_does_not_apply_a_cut_list(home, is_take_over):
+    denied = home.policies / "denied.txt"
+    denied.write_text("".join(f"ads{number}.test\n" for number in range(200)) + "new.test\n")
+    policy = document("EgressPolicy", "ads", endpointSelector={}, deny=[{"file": denied.name}])
+    (home.policies / "ads.yaml").write_text(document("Endpoint", "pc", addresses=["127.0.0.9"]) + policy)
+    assert home.run("reload").returncode == 0
+    wait_for(lambda: "ads199" in (home.folder / "state/last-rules.jsonl").read_text(), "the copy of the list")
+    denied.write_text("ads0.test\n")
+
+    if is_take_over:
+        home.start("--take-over")
+    else:
+        home.stop()
+        home.start()
+    assert not home.resolves("127.0.0.9")
+    assert "has lost 200 of its 201 names" in " ".join(home.run("status").stdout.split())
+    assert (home.run("reload").returncode, home.resolves("127.0.0.9")) == (0, True)
 
 
 async def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):
