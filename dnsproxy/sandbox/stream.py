@@ -122,6 +122,9 @@ class Direction:
     def flush(self) -> int:
         """Move data of a broken connection, but not its end. Return the octets that can still arrive."""
         if self.sink.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == _TCP_CLOSE:
+            # Nobody takes this data any more, but its sender may read ours only once it is rid of its own.
+            with suppress(OSError):
+                self.source.recv_into(_BUFFER, 0, _DISCARD)
             return 0
         if self._piped or _queued(self.source, FIONREAD):
             with suppress(OSError):

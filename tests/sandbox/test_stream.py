@@ -82,3 +82,21 @@ async def test_a_reset_does_not_overtake_data_that_was_acknowledged(ends):
     poller.dispatch()
     data, end = await read_all(client)
     assert (len(data), end) == (400_000, "reset")
+
+
+async def test_a_server_that_writes_before_it_reads_gets_the_data_from_before_a_reset(ends):
+    client, inner, outer, server = ends
+    loop, poller = asyncio.get_running_loop(), Poller()
+    server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
+    outer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+    Stream(poller, inner, outer, None, lambda _: None)
+    await loop.sock_sendall(client, bytes(400_000))
+    while _queued(client, TIOCOUTQ):
+        poller.dispatch()
+        await asyncio.sleep(0)
+    reset_on_close(client)
+    client.close()
+    poller.dispatch()
+    await loop.sock_sendall(server, bytes(1_000_000))
+    data, end = await read_all(server)
+    assert (len(data), end) == (400_000, "reset")
