@@ -6,6 +6,7 @@ import os
 import shlex
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -281,3 +282,14 @@ def test_a_freed_service_is_told_of_the_policy_of_the_host(run):
 def test_now_prints_a_brief_status(capfd):
     assert steps.run(Setup({}, ["dnsproxy status"]), ["echo"])
     assert capfd.readouterr().out == "+ dnsproxy status\nstatus --brief\n"
+
+
+def test_a_restart_is_followed_by_a_reload_since_it_applies_no_held_edit(tmp_path, monkeypatch):
+    machine = Mock()
+    machine._ask_daemon.return_value.returncode = 0
+    for name in "systemctl", "_ask_daemon", "boot", "switching", "inputs":
+        monkeypatch.setattr(undoing, name, getattr(machine, name))
+    monkeypatch.setattr(undoing, "service", Mock(SERVICES=["dnsproxy.service"]))
+    undoing._put_in_force(undoing.Changes(settings="{}"), tmp_path / SETTINGS)
+    commands = [call.args[0] for call in machine.mock_calls if call[0] in ("systemctl", "_ask_daemon")]
+    assert commands == ["daemon-reload", "restart", "reload"]
