@@ -2,6 +2,8 @@
 
 import json
 import signal
+from contextlib import closing
+from ipaddress import ip_address
 from unittest.mock import Mock
 
 import dns.message
@@ -14,7 +16,8 @@ from helpers.router.sites import ask_admin
 
 from dnsproxy import config
 from dnsproxy.daemon.reload import Reloader
-from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.files import load_documents, opened
+from dnsproxy.sources.rulebook import Rulebook
 
 pytestmark = pytest.mark.network
 
@@ -216,6 +219,23 @@ def test_the_next_daemon_does_not_apply_a_cut_list(home, is_take_over):
     assert not home.resolves("127.0.0.9")
     assert "has lost 200 of its 201 names" in " ".join(home.run("status").stdout.split())
     assert (home.run("reload").returncode, home.resolves("127.0.0.9")) == (0, True)
+
+
+@pytest.mark.parametrize("removed", ["policy.yaml", "everybody.yaml"])
+async def test_a_mac_address_that_was_only_found_holds_no_removal_of_a_file(tmp_path, removed):
+    settings = config.read("policy: {directory: .}", str(tmp_path / "settings"))
+    devices = (document("Endpoint", name, addresses=[at]) for name, at in (("tv", TV), ("pc", GUEST)))
+    (tmp_path / "devices.yaml").write_text("".join(devices))
+    (tmp_path / "everybody.yaml").write_text(document("Endpoint", "everybody", addresses=["::/0"]))
+    (tmp_path / "policy.yaml").write_text(native("tv", "www.test:443"))
+    before, macs = load_documents(settings), {ip_address(TV).packed: b"\2" * 6}
+    host_addresses = [ip_address("2001:db8::1").packed]
+    with closing(
+        Rulebook(settings.policy, before, host_addresses, inside_links=["x0"], known_macs=macs)
+    ) as rules:
+        assert rules.force.endpoints.named("default/tv").macs
+        (tmp_path / removed).unlink()
+        assert opened(rules.beside_others(before), rules.beside_others(load_documents(settings))) == []
 
 
 async def test_an_edit_during_a_save_does_not_count_as_its_own(tmp_path):
