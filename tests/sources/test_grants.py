@@ -23,6 +23,8 @@ class World:
     def __init__(self, memo=None, boot="1", clock=1000.0, wall=5000.0):
         self.memo = {} if memo is None else memo
         self.clock, self.wall, self.seen = clock, wall, []
+        self.is_disk_working = asyncio.Event()
+        self.is_disk_working.set()
         self.grants = TimedGrants(
             self.enforce,
             self.remember,
@@ -37,6 +39,7 @@ class World:
         self.seen.append(self.names())
 
     async def remember(self, key, value):
+        await self.is_disk_working.wait()
         self.memo[key] = value
 
     def names(self):
@@ -128,6 +131,19 @@ async def test_a_grant_that_was_over_does_not_return_with_an_earlier_clock(name,
     await asyncio.sleep(2)
     task.cancel()
     assert World(world.memo, "3", 10, 5100).names() == ["long.example.com"]
+
+
+async def test_a_stalled_disk_keeps_no_grant_from_ending():
+    world = World()
+    await world.allow(seconds=600)
+    await world.allow("long.example.com", seconds=1200)
+    world.is_disk_working.clear()
+    task = asyncio.ensure_future(world.grants.run())
+    for _ in range(2):
+        world.clock += 700
+        await asyncio.sleep(2)
+    task.cancel()
+    assert world.seen[-2:] == [["long.example.com"], []]
 
 
 async def test_an_unknown_boot_is_not_the_same_boot():
