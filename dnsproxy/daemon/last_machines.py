@@ -12,10 +12,9 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
-from dnsproxy.firewall.closed import is_enforced
 from dnsproxy.linux.systemd import request_saving_boot_rules
 from dnsproxy.sources.api import read_endpoint
-from dnsproxy.util.files import LARGEST, open_untrusted
+from dnsproxy.util.files import read_untrusted
 from dnsproxy.util.replacing import replace_file
 
 if TYPE_CHECKING:
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.rules.endpoints import Endpoint
-    from dnsproxy.rules.policy import Policy
 
 FILE: Final = "last-machines.json"  # in `state.directory`
 VERSION: Final = 1
@@ -36,15 +34,14 @@ class KnownMachines(NamedTuple):
     macs: Mapping[bytes, bytes]  # by packed IP address
     added: Mapping[str, bool]  # each Endpoint document as JSON, and whether it was added only for a time
 
-    def added_endpoints(self, policy: Policy) -> list[Endpoint]:
-        """Return the added endpoints that count at a boot. A damaged document spoils no others."""
-        endpoints = []
+    def added_endpoints(self) -> dict[Endpoint, bool]:
+        """Return each added endpoint, and whether it is timed. A damaged document spoils no others."""
+        endpoints = {}
         for text, is_timed in self.added.items():
             with suppress(DocumentError, *_DAMAGE):
                 endpoint = read_endpoint(json.loads(text))
-                # The rules of a boot have no clock, so they could free an endpoint whose time is long over.
-                if not is_timed or is_enforced(policy, endpoint):
-                    endpoints.append(endpoint)
+                if not endpoint.is_local:  # No command adds units or users, so such a document is forged.
+                    endpoints[endpoint] = is_timed
         return endpoints
 
 
@@ -52,8 +49,7 @@ def load(directory: Path | None) -> KnownMachines:
     """Return what a state directory knows. A missing or damaged file knows nothing."""
     if directory is not None:
         with suppress(OSError, *_DAMAGE):
-            with open_untrusted(directory / FILE) as file:
-                stored = json.loads(file.read(LARGEST))
+            stored = json.loads(read_untrusted(directory / FILE))
             if stored["version"] == VERSION:
                 macs = {ip_address(address).packed: bytes.fromhex(mac) for address, mac in stored["macs"]}
                 whole_macs = {address: mac for address, mac in macs.items() if len(mac) == 6}

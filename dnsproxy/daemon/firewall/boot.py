@@ -28,16 +28,19 @@ from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.listed_endpoints import with_all_sources
 from dnsproxy.rules.units import SLICES, instance_name
 from dnsproxy.sources import folder
-from dnsproxy.sources.files import no_documents
+from dnsproxy.sources.files import no_documents, refuse_freeing
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
 from dnsproxy.sources.units import subordinate_ids
 from dnsproxy.util.files import read_text
 from dnsproxy.util.replacing import replace_file
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Connections
+    from dnsproxy.sources.files import Loaded
 
 FILE: Final = "boot.json"  # in `state.directory`; it has the form of the settings
 VERSION: Final = 1  # A file without the key `version` has this one.
@@ -99,9 +102,14 @@ def has_clients(config: Config) -> bool:
 def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Connections]]:
     """Return all endpoints, and the rules of those that are enforced. DocumentError for faulty policies."""
     loaded = last_rules.load_files(config)
-    added = last_machines.load(config.state.directory).added_endpoints(loaded.policy)
-    this_host, *others = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements)
-    table = EndpointTable((), this_host).beside(others)
+    added = last_machines.load(config.state.directory).added_endpoints()
+    if loaded.fallback is not None:
+        refuse_freeing(config, _beside(loaded.fallback, added), _beside(loaded, added))
+    # The rules of a boot have no clock, so they could free an endpoint whose time is long over.
+    counted = (
+        each for each, is_timed in added.items() if not is_timed or closed.is_enforced(loaded.policy, each)
+    )
+    table = _beside(loaded, counted).endpoints
     subordinates = subordinate_ids(table.local)
     endpoints, enforced = [], {}
     for listed in table.endpoints:
@@ -110,6 +118,12 @@ def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Conne
         if closed.is_enforced(loaded.policy, listed):
             enforced[endpoint] = loaded.policy.connections(listed)
     return EndpointTable(endpoints, table.host), enforced
+
+
+def _beside(loaded: Loaded, added: Iterable[Endpoint]) -> Loaded:
+    """Return the documents together with some added endpoints, as the daemon combines them."""
+    this_host, *others = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements)
+    return loaded._replace(endpoints=EndpointTable((), this_host).beside(others))
 
 
 def _for_machines(
