@@ -134,6 +134,8 @@ class Home(Site):
         """Put a policy and settings in force, starting the proxy if it does not run."""
         self.configure(policy, **settings)
         if self.proxy is None or self.proxy.poll() is not None:
+            # A start would keep the stored policy of an earlier test, if this one restricts fewer clients.
+            (self.directory / "state/last-rules.jsonl").unlink(missing_ok=True)
             self.start()
         else:
             self.admin("POST", "/v1/reload")
