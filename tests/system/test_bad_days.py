@@ -227,6 +227,6 @@ def test_the_policy_is_pruned(box):
     said = wait_for(lambda: "*.cdn.example.com" in (said := unused()) and said, "some watched time", 30)
     assert LISTED not in said
     assert "more than a week" in said
-    assert "v4.ident.me is unused, but dnsproxy itself can need it" in " ".join(said.split())
+    assert "ident.me" not in said, "DynDNS needs no entry"
     assert host.reaches(MATCHED) == [True]
     assert "*.cdn.example.com" not in unused()

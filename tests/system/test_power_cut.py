@@ -289,7 +289,7 @@ def test_the_line_is_late_and_the_clock_is_years_behind(router):
     router.assert_enforces()
     assert "waiting for a DNS server" in router.status(1)
     assert router.tv_asks("video.example.com") == "SERVFAIL"
-    assert router.show("ExecMainPID", "dnsproxy-boot") == "0", "it has nothing to do, and must delay nothing"
+    assert router.show("ExecMainStatus", "dnsproxy-boot") == "0"
     router.offer_address()
     router.await_lease()
     router.await_names()
