@@ -218,7 +218,7 @@ def test_the_policy_is_pruned(box):
     host.start()
     host.step("3. Add a DynDNS record", editor="echo secret >")
     host.step("4. List the names")
-    host.save_policy("names", block(RESTRICT, "yaml"))
+    host.save_policy("names", block(RESTRICT, "yaml") + "\n  - v4.ident.me\n")  # Some rules need that entry.
     assert host.reaches(LISTED) == [True]
     assert "no firewall is known to restrict" in " ".join(unused().split())
     assert watched() == 0, "no rules restrict the host yet"
@@ -227,6 +227,6 @@ def test_the_policy_is_pruned(box):
     said = wait_for(lambda: "*.cdn.example.com" in (said := unused()) and said, "some watched time", 30)
     assert LISTED not in said
     assert "more than a week" in said
-    assert "ident.me" not in said, "DynDNS needs no entry"
+    assert "v4.ident.me is unused, but dnsproxy itself can need it" in " ".join(said.split())
     assert host.reaches(MATCHED) == [True]
     assert "*.cdn.example.com" not in unused()
