@@ -133,7 +133,7 @@ def haproxy(network, server, scheme="", size=512):
               server-template slot 50 {target} resolvers dns resolve-prefer ipv4 init-addr none
         """)
         network.serve(address, ["haproxy", "-db", "-f", settings], port=80)
-        state = wait_for(lambda: _settled_state(address), "the lookups of HAProxy")
+        state = wait_for(lambda: _settled_state(address), f"the lookups of HAProxy for {name}")
         network.kill(address)
         return Result(frozenset(re.findall(r" slot\d+ ([\da-f.:]{7,}) ", state)))
 
