@@ -224,7 +224,8 @@ def test_the_policy_is_pruned(box):
     assert watched() == 0, "no rules restrict the host yet"
 
     host.step("5. Load your rules")
-    said = wait_for(lambda: "*.cdn.example.com" in (said := unused()) and said, "some watched time", 30)
+    said = wait_for(lambda: "Last used" in (said := unused()) and said, "some watched time", 30)
+    assert "*.cdn.example.com" in said
     assert LISTED not in said
     assert "more than a week" in said
     assert "v4.ident.me is unused, but dnsproxy itself can need it" in " ".join(said.split())
