@@ -77,8 +77,9 @@ def loaded_by(*arguments: object) -> set[str]:
 HEAVY = {"asyncio", "dnslib", "pydantic", "pyroute2", "rich", "structlog", "uvloop", "yaml"}
 
 
-def test_help_of_a_command_loads_nothing_heavy():
-    assert not loaded_by("why", "--help") & HEAVY
+@pytest.mark.parametrize("words", ["--help", "why --help"])
+def test_help_loads_nothing_heavy(words):
+    assert not loaded_by(*words.split()) & HEAVY
 
 
 def test_a_command_that_reads_files_loads_neither_loops_nor_netlink(folder, write):

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dnsproxy.errors import DocumentError, Problem
 from dnsproxy.install.doctor import hooks
 from dnsproxy.sources import inputs
-from dnsproxy.sources.name_checks import uncheckable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -35,7 +34,7 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
     from dnsproxy.firewall import capacity
     from dnsproxy.install import service
     from dnsproxy.rules.statements import lists_of
-    from dnsproxy.sources import files, folder, units
+    from dnsproxy.sources import files, folder, name_checks, units
 
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
@@ -52,7 +51,7 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
         raise DocumentError(list(dict.fromkeys([*faults, *error.problems]))) from None
     if settings:
         faults += unit_faults(settings, table)
-        faults += uncheckable(settings, table.host, policy)
+        faults += name_checks.uncheckable(settings, table.host, policy)
         loaded = files.Loaded(table, policy, records, notes=())
         faults += files.meant_for_host(settings, loaded)
         if files.selecting_nobody(loaded):  # Otherwise `check` can do without this slow import.
