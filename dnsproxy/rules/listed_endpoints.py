@@ -2,42 +2,19 @@
 
 from __future__ import annotations
 
-import json
-from dataclasses import replace
-from functools import cache
-from itertools import count, islice
-from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from itertools import count
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from dnsproxy.errors import DocumentError
 from dnsproxy.rules.clients import enclosing, prefix_lengths
-from dnsproxy.rules.endpoints import CLIENT_LABEL, HOST_KEY, Endpoint, built_in_host
-from dnsproxy.rules.selection import Outline, StatementFinder
+from dnsproxy.rules.endpoints import CLIENT_LABEL, HOST_KEY, Endpoint
 from dnsproxy.rules.statements import ENDPOINT_LABEL
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Sequence
 
     from dnsproxy.rules.clients import Client
     from dnsproxy.rules.statements import Statement
-
-
-_LONG_FORM: Final = """\
-{name} would lose the restrictions of {place}, if it is now a part of {former}.
-If that policy has `clients`, list it there too. Otherwise give it an Endpoint with labels that both
-policies select, and write this policy in long form:
-apiVersion: dnsproxy/v1
-kind: Endpoint
-metadata: {{name: {name}, labels: {{app: {name}}}}}
-spec: {spec}
----
-apiVersion: dnsproxy/v1
-kind: EgressPolicy
-metadata: {{name: {name}}}
-spec:
-  endpointSelector: {{matchLabels: {{app: {name}}}}}
-  allow: []   # and the other keys of this file"""
 
 # Endpoints are compared by identity, so a reload has to yield the same object for an unchanged one.
 _added: WeakValueDictionary[str, Endpoint] = WeakValueDictionary()
@@ -55,7 +32,7 @@ def added_endpoints(declared: Sequence[Endpoint], stated: Iterable[Statement]) -
             listed_by.setdefault(client, []).append(statement)
     if not listed_by:
         return {}
-    owners = _owners(declared)
+    owners = first_owners(declared)
     lengths = prefix_lengths((*owners, *listed_by))
 
     groups: dict[tuple[Statement, Endpoint | None, frozenset[Statement]], list[Client]] = {}
@@ -85,7 +62,7 @@ def with_all_sources(endpoints: Sequence[Endpoint], stated: Iterable[Statement])
     return others + listed
 
 
-def _owners(endpoints: Sequence[Endpoint]) -> dict[Client, Endpoint]:
+def first_owners(endpoints: Sequence[Endpoint]) -> dict[Client, Endpoint]:
     """Return the first endpoint of each network and MAC address."""
     return {client: each for each in reversed(endpoints) for client in (*each.prefixes, *each.macs)}
 
@@ -101,7 +78,7 @@ def _endpoint(name: str, members: Sequence[Client], former: Endpoint | None, fil
     """Return the endpoint of some clients. With the labels of their `former` one, they keep its policies."""
     labels = dict(former.labels if former else {})
     # Learned and saved policies select by this label, and so outlast a renaming of the file.
-    labels[CLIENT_LABEL] = ",".join(map(_text, members))
+    labels[CLIENT_LABEL] = ",".join(map(as_text, members))
     if former and former.source == "api":  # No error in a file could protect the policies for its name.
         labels[ENDPOINT_LABEL] = former.name
     endpoint = Endpoint(
@@ -117,52 +94,8 @@ def _endpoint(name: str, members: Sequence[Client], former: Endpoint | None, fil
     return _added.setdefault(repr(endpoint), endpoint)
 
 
-def _text(client: Client) -> str:
+def as_text(client: Client) -> str:
+    """Return a client as it is written in `clients`."""
     if isinstance(client, bytes):
         return client.hex(":")
     return str(client.network_address if client.num_addresses == 1 else client)
-
-
-def refuse_if_freed(
-    added: Mapping[Endpoint, Statement], endpoints: Sequence[Endpoint], stated: Iterable[Statement]
-) -> None:
-    """Raise DocumentError if an added endpoint lacks a restriction of an endpoint that had its clients."""
-    restricting = {each: Outline.of(each) for each in stated if each.refuses or each.query_limits}
-    restrictions_of = cache(StatementFinder(restricting, built_in_host()).selecting)
-    owners = _owners([endpoint for endpoint in endpoints if not endpoint.is_local])
-    lengths = prefix_lengths(owners)
-
-    @cache
-    def needed(formers: frozenset[Endpoint], *, is_enforced: bool) -> dict[Statement, Endpoint]:
-        # Allowed names only add up, so a list of them is no loss while another one is enforced.
-        return {
-            statement: former
-            for former in sorted(formers, key=attrgetter("key"))
-            for statement in restrictions_of(former)
-            if statement.denials or statement.denied_names or statement.query_limits or not is_enforced
-        }
-
-    by_address = frozenset(endpoint for endpoint in owners.values() if endpoint.prefixes)
-    for endpoint, listing in added.items():
-        # The files do not tell which address a machine has, so it may come from any endpoint with one.
-        formers = by_address if endpoint.macs else frozenset(_owners_around(endpoint, owners, lengths))
-        kept = restrictions_of(endpoint)
-        for statement, former in needed(formers, is_enforced=any(each.enforces for each in kept)).items():
-            if statement not in kept:
-                raise DocumentError([replace(listing.place, message=_advice(endpoint, statement, former))])
-
-
-def _owners_around(
-    endpoint: Endpoint, owners: Mapping[Client, Endpoint], lengths: Sequence[int]
-) -> Iterator[Endpoint]:
-    """Yield for each network of an endpoint the owner of the narrowest network around it."""
-    for prefix in endpoint.prefixes:
-        _, *wider = enclosing([prefix], lengths)
-        yield from islice((owners[network] for network in wider if network in owners), 1)
-
-
-def _advice(endpoint: Endpoint, lost: Statement, former: Endpoint) -> str:
-    members = {"addresses": endpoint.prefixes, "macs": endpoint.macs}
-    spec = {key: list(map(_text, clients)) for key, clients in members.items() if clients}
-    place = f"{lost.place.file}:{lost.place.line}"
-    return _LONG_FORM.format(name=endpoint.name, place=place, former=former.key, spec=json.dumps(spec))

@@ -21,7 +21,8 @@ from dnsproxy.rules.endpoints import (
 )
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
-from dnsproxy.rules.listed_endpoints import added_endpoints, refuse_if_freed
+from dnsproxy.rules.listed_endpoints import added_endpoints
+from dnsproxy.rules.listed_losses import lost_restrictions
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.util.yaml.yamldoc import parse
@@ -101,7 +102,8 @@ def joined(files: Sequence[ParsedFile]) -> Content:
         raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
     if added := added_endpoints(content.endpoints, content.statements):
         content.endpoints += added
-        refuse_if_freed(added, content.endpoints, content.statements)
+        if errors := lost_restrictions(added, content.endpoints, content.statements):
+            raise DocumentError(errors)
     return content
 
 

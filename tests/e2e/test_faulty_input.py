@@ -168,6 +168,42 @@ def test_a_typo_does_not_free_an_added_endpoint_in_the_next_daemon(site, change)
     assert command(site, "status").returncode == 0
 
 
+def test_listing_its_mac_address_does_not_free_an_added_endpoint(site):
+    write(site, {"endpoints.yaml": EVERYBODY})
+    start(site)
+    assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
+    write(site, {"screen.yaml": f"clients: ['{sites.mac_of(site.client)}']\ndeny: [ads.test]"})
+    assert "would lose the restrictions" in " ".join(command(site, "reload").stderr.split())
+    assert is_restricted(site)
+    site.stop()
+    site.start()
+    assert is_restricted(site)
+
+
+def test_a_start_without_the_copy_takes_the_files_beside_an_added_endpoint(site):
+    screen = "clients: ['52:54:00:12:34:56']\ndeny: [ads.test]"
+    write(site, {"endpoints.yaml": EVERYBODY, "screen.yaml": screen})
+    start(site)
+    assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
+    site.stop()
+    (site.directory / "state/last-rules.jsonl").unlink()
+    site.start()
+    assert is_restricted(site)
+
+
+def test_a_start_does_not_let_an_address_fall_to_a_free_added_endpoint(site):
+    write(site, {"endpoints.yaml": document("Endpoint", "tv", addresses=["10.1.0.6", "10.1.0.5"])})
+    start(site)
+    assert command(site, "endpoints", "add", "guests", "10.1.0.0/24").returncode == 0
+    assert is_restricted(site)
+    site.stop()
+    write(site, {"endpoints.yaml": document("Endpoint", "tv", addresses=["10.1.0.6"])})
+    site.start()
+    assert is_restricted(site)
+    assert command(site, "reload").returncode == 0
+    assert not is_restricted(site)
+
+
 @pytest.mark.parametrize("rest", exhaustive_after(1, ["", "# After a change: dnsproxy ch"]))
 def test_lost_settings_leave_the_rules_in_the_kernel(site, rest):
     start(site)

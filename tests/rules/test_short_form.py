@@ -11,7 +11,7 @@ from helpers.router.home import document, native
 
 from dnsproxy import Policies
 from dnsproxy._api.endpoints import refuse_conflicts
-from dnsproxy.config import PolicySection
+from dnsproxy.config import Config, PolicySection
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.entries import homes
 from dnsproxy.rules.clients import Clients
@@ -20,6 +20,7 @@ from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox.policy import read_policies, selected_by
 from dnsproxy.sources import folder, saved
+from dnsproxy.sources.files import Loaded, wrong_selectors
 from dnsproxy.sources.rulebook import _combined
 from dnsproxy.sources.source import Contribution
 from dnsproxy.wire import names
@@ -233,6 +234,62 @@ def test_a_client_keeps_its_learned_policy_when_it_parts_from_the_others(edit):
     table, policy = load((files | edit).items())
     assert not policy.selection(table.find(from_text("10.1.0.6"))).audited
     assert allowed(files | edit, "10.1.0.6") == ["db"]
+
+
+def errors_of_edit(before, after):
+    """Return why a reload refuses to go from some endpoints and their policy to others."""
+    return [
+        each.message
+        for each in wrong_selectors(Config(), *(Loaded(*rules, None, ()) for rules in (before, after)))
+    ]
+
+
+SHARED = {
+    "home.yaml": "clients: [10.1.0.5, 10.1.0.6, 10.1.0.7]\nmode: audit\nallow: []",
+    "learned.yaml": homes.egress_policy(
+        "learned", "default", {"reserved:client": "10.1.0.5,10.1.0.6"}, allow="[db]"
+    ),
+}
+
+
+@pytest.mark.parametrize("parting", ["10.1.0.7", "10.1.0.5, 10.1.0.6"])
+def test_an_edit_is_refused_if_a_later_client_of_a_file_would_lose_the_learned_policy(parting):
+    assert allowed(SHARED, "10.1.0.7") == ["db"]
+    edited = SHARED | {"more.yaml": f"clients: [{parting}]\ndeny: [b.test]"}
+    (error,) = errors_of_edit(load(SHARED.items()), load(edited.items()))
+    assert error.startswith("10.1.0.7 would lose this policy")
+
+    edited["learned.yaml"] = edited["learned.yaml"].replace('"10.1.0.6"', '"10.1.0.6", "10.1.0.7"')
+    assert not errors_of_edit(load(SHARED.items()), load(edited.items()))
+    assert allowed(edited, "10.1.0.7") == ["db"]
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {
+            "home.yaml": "clients: [10.1.0.5, 10.1.0.6]\nallow: []",
+            "b.yaml": "clients: [10.1.0.7]\ndeny: [db]",
+        },
+        {"b.yaml": "clients: [10.1.0.5]\ndeny: [b.test]"},
+        {"learned.yaml": NETWORK},
+    ],
+    ids=["it leaves the file", "it stays with a client of the policy", "the policy is deleted"],
+)
+def test_other_edits_of_shared_clients_are_accepted(edit):
+    assert not errors_of_edit(load(SHARED.items()), load((SHARED | edit).items()))
+
+
+@pytest.mark.parametrize(
+    ("own", "is_refused"), [("deny: [b.test]", True), ("mode: audit\nallow: []", True), ("allow: []", False)]
+)
+def test_a_new_machine_must_keep_the_restrictions_of_an_endpoint_of_the_api(own, is_refused):
+    files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"])}
+    before = with_endpoint_of_api(files, "lan", "10.1.0.0/16")
+    after = with_endpoint_of_api(files | {"tv.yaml": f"clients: ['{MAC}']\n{own}"}, "lan", "10.1.0.0/16")
+    errors = errors_of_edit(before, after)
+    assert ["would lose the restrictions of lan.yaml" in error for error in errors] == [True] * is_refused
+    assert not errors_of_edit(after, after), "a machine that was listed first holds up no later edit"
 
 
 def test_a_file_for_each_device_is_not_compared_with_every_other(monkeypatch):
