@@ -180,6 +180,20 @@ def test_listing_its_mac_address_does_not_free_an_added_endpoint(site):
     assert is_restricted(site)
 
 
+def test_a_later_client_of_a_file_keeps_the_learned_policy(site):
+    selector = {"matchLabels": {"reserved:client": "10.2.0.9"}}
+    learned = document("EgressPolicy", "learned", endpointSelector=selector, allow=["n0.open.test"])
+    home = "clients: [10.2.0.9, 10.1.0.5]\nmode: audit\nallow: []"
+    write(site, {"endpoints.yaml": None, "policy.yaml": learned, "home.yaml": home})
+    start(site)
+    refusals = [command(site, "endpoints", "add", "guests", "10.1.0.0/24")]
+    write(site, {"tv.yaml": "clients: [10.1.0.5]\ndeny: [ads.test]"})
+    refusals += command(site, "check"), command(site, "reload")
+    for refused in refusals:
+        assert "10.1.0.5 would lose this policy" in " ".join(refused.stderr.split()), refused
+    assert is_restricted(site)
+
+
 def test_a_start_without_the_copy_takes_the_files_beside_an_added_endpoint(site):
     screen = "clients: ['52:54:00:12:34:56']\ndeny: [ads.test]"
     write(site, {"endpoints.yaml": EVERYBODY, "screen.yaml": screen})

@@ -20,7 +20,7 @@ from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox.policy import read_policies, selected_by
 from dnsproxy.sources import folder, saved
-from dnsproxy.sources.files import Loaded, wrong_selectors
+from dnsproxy.sources.files import Loaded, mistakes_of_edit
 from dnsproxy.sources.rulebook import _combined
 from dnsproxy.sources.source import Contribution
 from dnsproxy.wire import names
@@ -240,7 +240,7 @@ def errors_of_edit(before, after):
     """Return why a reload refuses to go from some endpoints and their policy to others."""
     return [
         each.message
-        for each in wrong_selectors(Config(), *(Loaded(*rules, None, ()) for rules in (before, after)))
+        for each in mistakes_of_edit(Config(), *(Loaded(*rules, None, ()) for rules in (before, after)))
     ]
 
 
@@ -278,6 +278,34 @@ def test_an_edit_is_refused_if_a_later_client_of_a_file_would_lose_the_learned_p
 )
 def test_other_edits_of_shared_clients_are_accepted(edit):
     assert not errors_of_edit(load(SHARED.items()), load((SHARED | edit).items()))
+
+
+SEVENTH = {"more.yaml": "clients: [10.1.0.7]\ndeny: [b.test]"}
+
+
+@pytest.mark.parametrize(
+    ("edit", "advice"),
+    [
+        (SEVENTH | {"home.yaml": SHARED["home.yaml"].replace("10.1.0.6, ", "")}, "out of home.yaml"),
+        (SEVENTH | {"home.yaml": NETWORK, "z.yaml": SHARED["home.yaml"]}, "out of z.yaml"),
+        ({"tv.yaml": document("Endpoint", "tv", addresses=["10.1.0.5"])}, "give default/tv its own policy"),
+    ],
+    ids=["another client leaves", "another file lists them", "it gets an Endpoint"],
+)
+def test_the_error_of_a_parting_client_has_advice_that_fits(edit, advice):
+    (error,) = errors_of_edit(load(SHARED.items()), load((SHARED | edit).items()))
+    assert advice in error
+
+
+def test_a_client_may_part_if_it_stays_enforced_or_never_had_the_policy():
+    enforced = SHARED | {"home.yaml": SHARED["home.yaml"].replace("audit", "enforce")}
+    assert not errors_of_edit(load(enforced.items()), load((enforced | SEVENTH).items()))
+    assert not errors_of_edit(load([("home.yaml", SHARED["home.yaml"])]), load((SHARED | SEVENTH).items()))
+
+
+def test_a_new_machine_is_no_reason_against_the_first_policy_of_an_endpoint_of_the_api():
+    files = {"lan.yaml": selecting({"app": "lan"}, allow=[]), "tv.yaml": f"clients: ['{MAC}']\ndeny: [db]"}
+    assert not errors_of_edit(*(with_endpoint_of_api(each, "lan", "10.1.0.0/16") for each in ({}, files)))
 
 
 @pytest.mark.parametrize(

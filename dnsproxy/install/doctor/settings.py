@@ -54,10 +54,10 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
         faults += name_checks.uncheckable(settings, table.host, policy)
         loaded = files.Loaded(table, policy, records, notes=())
         faults += files.meant_for_host(settings, loaded)
-        if files.selecting_nobody(loaded):  # Otherwise `check` can do without this slow import.
-            from dnsproxy.daemon import last_rules
+        if files.may_have_mistakes(settings, loaded):
+            from dnsproxy.daemon import last_rules  # This import is slow, and most checks do without it.
 
-            faults += files.wrong_selectors(settings, last_rules.last_in_force(settings), loaded)
+            faults += files.mistakes_of_edit(settings, last_rules.last_in_force(settings), loaded)
         if lists := lists_of(policy.statements):
             faults += service.problems(file, settings, [(path, "") for path in sorted(lists)])
     faults += units.unknown_users(table)

@@ -16,7 +16,7 @@ def _private_gate(tmp_path, monkeypatch):
 
 def test_only_foreign_files_stay(tmp_path, monkeypatch):
     monkeypatch.setattr(uninstall.firewall, "remove", lambda config: None)
-    for name in ("state.db", "state.db-wal", "boot.json", "kubeconfig"):
+    for name in ("state.db", "state.db-wal", "boot.json", "reserve", "kubeconfig"):
         (tmp_path / name).touch()
     uninstall.clean_node(Config.model_validate({"state": {"directory": str(tmp_path)}}))
     assert [path.name for path in tmp_path.iterdir()] == ["kubeconfig"]
