@@ -40,7 +40,7 @@ spec:
   allow: []   # and the other keys of this file"""
 
 
-class Rules(NamedTuple):
+class Side(NamedTuple):
     """The endpoints of all sources and their policy, on one side of a change."""
 
     endpoints: EndpointTable
@@ -75,7 +75,7 @@ def lost_restrictions(
     return []
 
 
-def lost_by_new_machines(before: Rules, after: Rules) -> list[Problem]:
+def lost_by_new_machines(before: Side, after: Side) -> list[Problem]:
     """Return an error if a newly listed MAC address may take its machine out of an endpoint of the API."""
     known_macs = {mac for endpoint in before.endpoints.endpoints for mac in endpoint.written_macs}
     listings = {
@@ -90,35 +90,60 @@ def lost_by_new_machines(before: Rules, after: Rules) -> list[Problem]:
     return lost_restrictions(listings, of_api, after.policy.statements)
 
 
-def restricts_by_client(statement: Statement) -> bool:
-    """Tell whether a statement restricts listed clients that it names, as a learned one does."""
-    return statement.refuses and any(term.key == CLIENT_LABEL for term in statement.requirements)
+def restricted_clients(statement: Statement) -> frozenset[str]:
+    """Return the listed clients that a statement restricts by naming them, as a learned one does."""
+    terms = (each for each in statement.requirements if each.key == CLIENT_LABEL and each.operator == "In")
+    return frozenset(value for term in terms for value in term.values or () if statement.refuses)
 
 
-def lost_by_parting(before: Rules, after: Rules) -> list[Problem]:
-    """Return an error for each client that would lose a policy which it has by sharing an endpoint.
+def lost_by_parting(before: Side, after: Side) -> list[Problem]:
+    """Return an error for each client that would lose a policy which it has through its endpoint.
 
     A learned policy names the clients that a file had at that time. A later client of the file gets it too,
-    until their endpoint is split, as by another file that lists only some of them.
+    until their endpoint is split, as by another file that lists only some of them. A policy is known by the
+    clients that it names, since whoever changes these means to change who has it.
     """
-    by_client = {each.title: each for each in after.policy.statements if restricts_by_client(each)}
-    split = list(_split_endpoints(before.endpoints, after.endpoints)) if by_client else []
-    if not split:
+    by_clients: dict[frozenset[str], list[Statement]] = {}
+    for statement in after.policy.statements:
+        if clients := restricted_clients(statement):
+            by_clients.setdefault(clients, []).append(statement)
+    changed = list(_changed_endpoints(before.endpoints, after.endpoints)) if by_clients else []
+    if not changed:
         return []
-    had, has = _restriction_finder(before.policy.statements), _restriction_finder(after.policy.statements)
-    errors = []
-    for former, heirs in split:
-        for statement in (by_client[each.title] for each in had(former) if each.title in by_client):
-            keeping = {client for client, heir in heirs.items() if statement in has(heir)}
-            for client, heir in heirs.items():
-                is_enforced = any(each.enforces for each in has(heir))
-                if client in keeping or not _is_needed(statement, is_enforced=is_enforced):
-                    continue
-                # Without such a file, the user has moved the client away from the others on purpose.
-                if file := _file_with_both(client, keeping, after.policy.statements):
-                    message = _advice_on_parting(client, heir, former, file)
-                    errors.append(replace(statement.place, message=message))
+    restrictions_before = _restriction_finder(before.policy.statements)
+    parting = _Parting(
+        _listing_files(before), _listing_files(after), _restriction_finder(after.policy.statements)
+    )
+    errors: list[Problem] = []
+    for former, heirs in changed:
+        for clients in dict.fromkeys(map(restricted_clients, restrictions_before(former))):
+            for statement in by_clients.get(clients, ()):
+                errors += parting.losses(statement, former, heirs)
     return errors
+
+
+class _Parting(NamedTuple):
+    """What decides whether a client loses a policy by accident."""
+
+    files_before: Mapping[Client, set[str]]
+    files_after: Mapping[Client, set[str]]
+    restrictions_after: Callable[[Endpoint], tuple[Statement, ...]]
+
+    def losses(
+        self, statement: Statement, former: Endpoint, heirs: Mapping[Client, Endpoint]
+    ) -> Iterator[Problem]:
+        """Yield an error for each client of a former endpoint that would miss a statement."""
+        keeping = {client for client, heir in heirs.items() if statement in self.restrictions_after(heir)}
+        files_with_policy = {file for client in keeping for file in self.files_after.get(client, ())}
+        for client, heir in heirs.items():
+            is_enforced = any(each.enforces for each in self.restrictions_after(heir))
+            if client in keeping or not _is_needed(statement, is_enforced=is_enforced):
+                continue
+            # A client that is in none of these files any more was moved away from the others on purpose.
+            for file in sorted(self.files_after.get(client, ())):
+                if file in files_with_policy or file in self.files_before.get(client, ()):
+                    yield replace(statement.place, message=_advice_on_parting(client, heir, former, file))
+                    break
 
 
 def _restriction_finder(stated: Iterable[Statement]) -> Callable[[Endpoint], tuple[Statement, ...]]:
@@ -132,25 +157,28 @@ def _is_needed(statement: Statement, *, is_enforced: bool) -> bool:
     return bool(statement.denials or statement.denied_names or statement.query_limits) or not is_enforced
 
 
-def _split_endpoints(
+def _changed_endpoints(
     before: EndpointTable, after: EndpointTable
 ) -> Iterator[tuple[Endpoint, dict[Client, Endpoint]]]:
-    """Yield each listed endpoint whose clients are now in several ones, with the new endpoint of each."""
+    """Yield each listed endpoint whose labels or namespace change, with the new endpoint of each client."""
     for former in before.endpoints:
         if former.is_listed:
             clients: list[Client] = [*former.prefixes, *former.written_macs]
             heirs = {client: after.claims[client] for client in clients if client in after.claims}
-            if len(set(heirs.values())) > 1:
+            if any(
+                (new.namespace, new.labels) != (former.namespace, former.labels)
+                for new in set(heirs.values())
+            ):
                 yield former, heirs
 
 
-def _file_with_both(client: Client, others: set[Client], stated: Iterable[Statement]) -> str | None:
-    """Return a file that lists a client together with one of some others."""
-    for statement in stated:
-        listed = statement.clients.listed if statement.clients else ()
-        if client in listed and not others.isdisjoint(listed):
-            return statement.place.file
-    return None
+def _listing_files(side: Side) -> dict[Client, set[str]]:
+    """Return the files that list each client."""
+    files: dict[Client, set[str]] = {}
+    for statement in side.policy.statements:
+        for client in statement.clients.listed if statement.clients else ():
+            files.setdefault(client, set()).add(statement.place.file)
+    return files
 
 
 def _owners_around(
@@ -170,8 +198,8 @@ def _advice(endpoint: Endpoint, lost: Statement, former: Endpoint) -> str:
 
 
 def _advice_on_parting(client: Client, heir: Endpoint, former: Endpoint, file: str) -> str:
-    cure = f"add it to the values of {CLIENT_LABEL}" if heir.is_listed else f"give {heir.key} its own policy"
-    return (
-        f"{as_text(client)} would lose this policy, since it no longer shares the endpoint {former.key}: "
-        f"{cure}, or take it out of {file}"
-    )
+    if heir.is_listed and heir.namespace == former.namespace:
+        cure = f"add it to the values of {CLIENT_LABEL}, or take it out of {file}"
+    else:
+        cure = f"give {heir.key} its own enforced policy, and take it out of {file}"
+    return f"{as_text(client)} would lose this policy, which it has as a part of {former.key}: {cure}"

@@ -186,6 +186,7 @@ def test_a_later_client_of_a_file_keeps_the_learned_policy(site):
     home = "clients: [10.2.0.9, 10.1.0.5]\nmode: audit\nallow: []"
     write(site, {"endpoints.yaml": None, "policy.yaml": learned, "home.yaml": home})
     start(site)
+    assert "choose another name" in command(site, "endpoints", "add", "home", "10.1.0.0/24").stderr
     refusals = [command(site, "endpoints", "add", "guests", "10.1.0.0/24")]
     write(site, {"tv.yaml": "clients: [10.1.0.5]\ndeny: [ads.test]"})
     refusals += command(site, "check"), command(site, "reload")

@@ -281,6 +281,8 @@ def test_other_edits_of_shared_clients_are_accepted(edit):
 
 
 SEVENTH = {"more.yaml": "clients: [10.1.0.7]\ndeny: [b.test]"}
+NAMED_CLIENTS = "clients: [10.1.0.5, 10.1.0.6]\nmode: audit\nallow: []"
+TV = {"tv.yaml": document("Endpoint", "tv", addresses=["10.1.0.5"])}
 
 
 @pytest.mark.parametrize(
@@ -288,13 +290,44 @@ SEVENTH = {"more.yaml": "clients: [10.1.0.7]\ndeny: [b.test]"}
     [
         (SEVENTH | {"home.yaml": SHARED["home.yaml"].replace("10.1.0.6, ", "")}, "out of home.yaml"),
         (SEVENTH | {"home.yaml": NETWORK, "z.yaml": SHARED["home.yaml"]}, "out of z.yaml"),
-        ({"tv.yaml": document("Endpoint", "tv", addresses=["10.1.0.5"])}, "give default/tv its own policy"),
+        (SEVENTH | {"learned.yaml": SHARED["learned.yaml"].replace("learned", "kids")}, "out of home.yaml"),
+        (
+            {"home.yaml": "clients: [10.1.0.7]\ndeny: [b.test]", "z.yaml": NAMED_CLIENTS},
+            "10.1.0.7 would lose",
+        ),
+        (TV, "give default/tv its own enforced policy, and take it out of home.yaml"),
     ],
-    ids=["another client leaves", "another file lists them", "it gets an Endpoint"],
+    ids=[
+        "another client leaves",
+        "another file lists them",
+        "the policy is renamed",
+        "the named clients leave",
+        "it gets an Endpoint",
+    ],
 )
 def test_the_error_of_a_parting_client_has_advice_that_fits(edit, advice):
     (error,) = errors_of_edit(load(SHARED.items()), load((SHARED | edit).items()))
     assert advice in error
+
+
+def test_the_only_client_of_a_file_does_not_lose_the_learned_policy_to_an_endpoint():
+    files = SHARED | {f"{host}.yaml": f"clients: [10.1.0.{host}]\ndeny: [b.test]" for host in (5, 6)}
+    del files["home.yaml"]
+    (error,) = errors_of_edit(load(files.items()), load((files | TV).items()))
+    assert error.startswith("10.1.0.5 would lose this policy")
+
+    del files["5.yaml"]
+    assert not errors_of_edit(load(files.items()), load((files | TV).items()))
+
+
+def test_a_client_may_part_if_the_same_edit_exempts_it():
+    def exempting(*clients):
+        term = {"key": "reserved:client", "operator": "NotIn", "values": clients}
+        policy = document("EgressPolicy", "all", endpointSelector={"matchExpressions": [term]}, allow=[])
+        return SHARED | {"learned.yaml": policy}
+
+    before, after = exempting("10.9.0.9"), exempting("10.9.0.9", "10.1.0.7") | SEVENTH
+    assert not errors_of_edit(load(before.items()), load(after.items()))
 
 
 def test_a_client_may_part_if_it_stays_enforced_or_never_had_the_policy():
