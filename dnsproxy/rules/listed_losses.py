@@ -40,7 +40,7 @@ spec:
   allow: []   # and the other keys of this file"""
 
 
-class Side(NamedTuple):
+class EndpointsAndPolicy(NamedTuple):
     """The endpoints of all sources and their policy, on one side of a change."""
 
     endpoints: EndpointTable
@@ -75,7 +75,7 @@ def lost_restrictions(
     return []
 
 
-def lost_by_new_machines(before: Side, after: Side) -> list[Problem]:
+def lost_by_new_machines(before: EndpointsAndPolicy, after: EndpointsAndPolicy) -> list[Problem]:
     """Return an error if a newly listed MAC address may take its machine out of an endpoint of the API."""
     known_macs = {mac for endpoint in before.endpoints.endpoints for mac in endpoint.written_macs}
     listings = {
@@ -96,28 +96,25 @@ def restricted_clients(statement: Statement) -> frozenset[str]:
     return frozenset(value for term in terms for value in term.values or () if statement.refuses)
 
 
-def lost_by_parting(before: Side, after: Side) -> list[Problem]:
+def lost_by_parting(before: EndpointsAndPolicy, after: EndpointsAndPolicy) -> list[Problem]:
     """Return an error for each client that would lose a policy which it has through its endpoint.
 
     A learned policy names the clients that a file had at that time. A later client of the file gets it too,
     until their endpoint is split, as by another file that lists only some of them. A policy is known by the
     clients that it names, since whoever changes these means to change who has it.
     """
-    by_clients: dict[frozenset[str], list[Statement]] = {}
-    for statement in after.policy.statements:
-        if clients := restricted_clients(statement):
-            by_clients.setdefault(clients, []).append(statement)
-    changed = list(_changed_endpoints(before.endpoints, after.endpoints)) if by_clients else []
+    has_learned_policies = any(map(restricted_clients, after.policy.statements))
+    changed = list(_changed_endpoints(before.endpoints, after.endpoints)) if has_learned_policies else []
     if not changed:
         return []
     restrictions_before = _restriction_finder(before.policy.statements)
-    parting = _Parting(
-        _listing_files(before), _listing_files(after), _restriction_finder(after.policy.statements)
-    )
+    restrictions_after = _restriction_finder(after.policy.statements)
+    parting = _Parting(_listing_files(before), _listing_files(after), restrictions_after)
     errors: list[Problem] = []
     for former, heirs in changed:
-        for clients in dict.fromkeys(map(restricted_clients, restrictions_before(former))):
-            for statement in by_clients.get(clients, ()):
+        named_before = set(map(restricted_clients, restrictions_before(former)))
+        for statement in restrictions_after(former):
+            if (named := restricted_clients(statement)) and named in named_before:
                 errors += parting.losses(statement, former, heirs)
     return errors
 
@@ -172,7 +169,7 @@ def _changed_endpoints(
                 yield former, heirs
 
 
-def _listing_files(side: Side) -> dict[Client, set[str]]:
+def _listing_files(side: EndpointsAndPolicy) -> dict[Client, set[str]]:
     """Return the files that list each client."""
     files: dict[Client, set[str]] = {}
     for statement in side.policy.statements:
@@ -198,8 +195,10 @@ def _advice(endpoint: Endpoint, lost: Statement, former: Endpoint) -> str:
 
 
 def _advice_on_parting(client: Client, heir: Endpoint, former: Endpoint, file: str) -> str:
-    if heir.is_listed and heir.namespace == former.namespace:
-        cure = f"add it to the values of {CLIENT_LABEL}, or take it out of {file}"
-    else:
+    if not heir.is_listed:
         cure = f"give {heir.key} its own enforced policy, and take it out of {file}"
+    elif heir.namespace != former.namespace:
+        cure = f"keep all clients of {file} in one namespace, together with this policy"
+    else:
+        cure = f"add it to the values of {CLIENT_LABEL}, or take it out of {file}"
     return f"{as_text(client)} would lose this policy, which it has as a part of {former.key}: {cure}"

@@ -320,6 +320,13 @@ def test_the_only_client_of_a_file_does_not_lose_the_learned_policy_to_an_endpoi
     assert not errors_of_edit(load(files.items()), load((files | TV).items()))
 
 
+def test_a_client_cannot_lose_a_policy_that_names_it_in_another_namespace():
+    clients = {"reserved:client": "10.1.0.5,10.1.0.6"}
+    files = SHARED | {"lab.yaml": homes.egress_policy("lab", "lab", clients, allow="[]") + "\n  deny: [db]"}
+    edited = files | {"home.yaml": SHARED["home.yaml"].replace("10.1.0.7", "10.1.0.7, 10.1.0.8")}
+    assert not errors_of_edit(load(files.items()), load(edited.items()))
+
+
 def test_a_client_may_part_if_the_same_edit_exempts_it():
     def exempting(*clients):
         term = {"key": "reserved:client", "operator": "NotIn", "values": clients}
