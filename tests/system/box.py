@@ -48,6 +48,8 @@ class Box:
 
     def __enter__(self):
         require("unshare", "nsenter", "ip", "tini")
+        if any(map(SCRIPT.is_relative_to, ("/var", "/run"))):
+            pytest.fail("a box has its own /var and /run, so it cannot see this checkout: move it elsewhere")
         pid = self.directory / "pid"
         pid.unlink(missing_ok=True)
         # Process 1 ends with its input, so the box ends also if the tests are killed.
