@@ -83,7 +83,7 @@ def test_the_daemon_survives_two_reloads_and_repairs_what_they_flush(site, conne
     if setup == "audit":
         (site.directory / "policies.d/dyndns.yaml").unlink()
         with (site.directory / "policies.d/names.yaml").open("a") as policy:
-            policy.write("  mode: audit\n")
+            policy.write("mode: audit\n")
     if setup == "firewall":
         inside = site.router.run("ip", "-brief", "address", "show", "to", "10.1.0.1").stdout.partition("@")[0]
         site.amend(listen=["127.0.0.1:53", "10.1.0.1:53"], firewall={"inside": [inside]})
