@@ -92,8 +92,10 @@ def lost_by_new_machines(before: EndpointsAndPolicy, after: EndpointsAndPolicy) 
 
 def restricted_clients(statement: Statement) -> frozenset[str]:
     """Return the listed clients that a statement restricts by naming them, as a learned one does."""
+    if not statement.refuses:
+        return frozenset()
     terms = (each for each in statement.requirements if each.key == CLIENT_LABEL and each.operator == "In")
-    return frozenset(value for term in terms for value in term.values or () if statement.refuses)
+    return frozenset(value for term in terms for value in term.values or ())
 
 
 def lost_by_parting(before: EndpointsAndPolicy, after: EndpointsAndPolicy) -> list[Problem]:
@@ -162,10 +164,8 @@ def _changed_endpoints(
         if former.is_listed:
             clients: list[Client] = [*former.prefixes, *former.written_macs]
             heirs = {client: after.claims[client] for client in clients if client in after.claims}
-            if any(
-                (new.namespace, new.labels) != (former.namespace, former.labels)
-                for new in set(heirs.values())
-            ):
+            as_selected = [(heir.namespace, heir.labels) for heir in set(heirs.values())]
+            if any(each != (former.namespace, former.labels) for each in as_selected):
                 yield former, heirs
 
 
@@ -173,8 +173,9 @@ def _listing_files(side: EndpointsAndPolicy) -> dict[Client, set[str]]:
     """Return the files that list each client."""
     files: dict[Client, set[str]] = {}
     for statement in side.policy.statements:
-        for client in statement.clients.listed if statement.clients else ():
-            files.setdefault(client, set()).add(statement.place.file)
+        if statement.clients:
+            for client in statement.clients.listed:
+                files.setdefault(client, set()).add(statement.place.file)
     return files
 
 
