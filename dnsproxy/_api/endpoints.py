@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
+from dnsproxy.rules.listed_endpoints import with_all_sources
+from dnsproxy.rules.listed_losses import lost_by_machines
 from dnsproxy.rules.parsing import endpoint_of
 from dnsproxy.util.yaml.yamldoc import Document, check
 
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
     from dnsproxy.rules import endpoints as internal
+    from dnsproxy.sources.files import Loaded
 
 SOURCE: Final = "program"
 
@@ -67,6 +70,14 @@ def refuse_conflicts(endpoints: Iterable[internal.Endpoint], others: Iterable[in
     claims = {claim: other for other in others if not other.is_listed for claim in other.claims}
     if conflict := next(conflicts(endpoints, claims), None):
         raise DocumentError.of(f"endpoint {conflict.second.name!r}", str(conflict))
+
+
+def refuse_mismatch(endpoints: Sequence[internal.Endpoint], loaded: Loaded) -> None:
+    """Raise DocumentError if the program's endpoints and some documents cannot be in force together."""
+    refuse_conflicts(endpoints, loaded.endpoints.endpoints)
+    table = with_all_sources([*loaded.endpoints.endpoints, *endpoints], loaded.policy.statements)
+    if errors := lost_by_machines(table, loaded.policy):
+        raise DocumentError(errors)
 
 
 def _as_texts(values: Sequence[object]) -> object:

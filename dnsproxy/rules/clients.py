@@ -28,7 +28,7 @@ class Clients:
             return self.has_host
         if endpoint.is_local:  # The addresses of units and users are only internal.
             return False
-        return not self._as_set.isdisjoint(enclosing((*endpoint.prefixes, *endpoint.macs), self._lengths))
+        return not self._as_set.isdisjoint(enclosing(endpoint.clients, self._lengths))
 
     @cached_property
     def _as_set(self) -> frozenset[Client]:

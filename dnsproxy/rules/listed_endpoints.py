@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from dnsproxy.rules.clients import enclosing, prefix_lengths
-from dnsproxy.rules.endpoints import CLIENT_LABEL, HOST_KEY, Endpoint
+from dnsproxy.rules.endpoints import CLIENT_LABEL, HOST_KEY, Endpoint, EndpointTable
 from dnsproxy.rules.statements import ENDPOINT_LABEL
 
 if TYPE_CHECKING:
@@ -51,15 +51,17 @@ def added_endpoints(declared: Sequence[Endpoint], stated: Iterable[Statement]) -
     return added
 
 
-def with_all_sources(endpoints: Sequence[Endpoint], stated: Iterable[Statement]) -> list[Endpoint]:
-    """Return the endpoints of all sources, with the listed ones last, so that they take nobody's address."""
+def with_all_sources(endpoints: Sequence[Endpoint], stated: Iterable[Statement]) -> EndpointTable:
+    """Return the table for the endpoints of all sources, of which the first is the host."""
     listed = [endpoint for endpoint in endpoints if endpoint.is_listed]
     others = [endpoint for endpoint in endpoints if not endpoint.is_listed]
     # The files know nothing of the endpoints of the API, which may have a listed client or a file's name.
     declared = [endpoint for endpoint in others if not endpoint.managed]
     if listed and any(endpoint.source != "files" for endpoint in declared):
         listed = list(added_endpoints(declared, stated))
-    return others + listed
+    this_host, *unlisted = others
+    # The listed endpoints come last, so that they take nobody's address.
+    return EndpointTable((), this_host).beside(unlisted + listed)
 
 
 def first_owners(endpoints: Sequence[Endpoint]) -> dict[Client, Endpoint]:

@@ -75,19 +75,33 @@ def lost_restrictions(
     return []
 
 
-def lost_by_new_machines(before: EndpointsAndPolicy, after: EndpointsAndPolicy) -> list[Problem]:
-    """Return an error if a newly listed MAC address may take its machine out of an endpoint of the API."""
-    known_macs = {mac for endpoint in before.endpoints.endpoints for mac in endpoint.written_macs}
-    listings = {
-        endpoint: next(statement for statement in after.policy.selecting(endpoint) if statement.clients)
-        for endpoint in after.endpoints.endpoints
-        if endpoint.is_listed and not known_macs.issuperset(endpoint.written_macs)
-    }
-    if not listings:
+def may_lose_restrictions(table: EndpointTable, policy: Policy) -> bool:
+    """Tell from the files alone whether `lost_by_machines` or `lost_by_parting` could find anything."""
+    return bool(listed_machines(table)) or any(map(restricted_clients, policy.statements))
+
+
+def listed_machines(table: EndpointTable) -> list[Endpoint]:
+    """Return the endpoints for the MAC addresses in the `clients` of policies."""
+    return [endpoint for endpoint in table.endpoints if endpoint.is_listed and endpoint.written_macs]
+
+
+def lost_by_machines(table: EndpointTable, policy: Policy) -> list[Problem]:
+    """Return an error if a listed MAC address may take its machine out of an endpoint that no file has.
+
+    A container needs no such check: its MAC addresses are known, so it keeps them and gets both policies.
+    """
+    machines = listed_machines(table)
+    if not machines:
         return []
-    restrictions_of = _restriction_finder(before.policy.statements)
-    of_api = [each for each in before.endpoints.endpoints if each.source == "api" and restrictions_of(each)]
-    return lost_restrictions(listings, of_api, after.policy.statements)
+    first_listing = {
+        client: statement
+        for statement in reversed(policy.statements)
+        if statement.clients
+        for client in statement.clients.listed
+    }
+    listings = {endpoint: first_listing[endpoint.written_macs[0]] for endpoint in machines}
+    added = [endpoint for endpoint in table.endpoints if endpoint.source != "files" and not endpoint.managed]
+    return lost_restrictions(listings, added, policy.statements)
 
 
 def restricted_clients(statement: Statement) -> frozenset[str]:

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+from dataclasses import replace
 
 import dns.asyncquery
 import dns.message
@@ -132,6 +133,23 @@ async def test_invalid_endpoints_change_nothing(settings, endpoints, message):
     async with serve(settings, endpoints=[JOB]) as proxy:
         with pytest.raises(DocumentError, match=message):
             await proxy.set_endpoints(endpoints)
+        assert await allowed(proxy) == ["one"]
+
+
+async def test_a_listed_mac_address_cannot_escape_an_endpoint_of_the_program(settings, tmp_path):
+    (tmp_path / "policies.d" / "tv.yaml").write_text("clients: ['52:54:00:12:34:56']\ndeny: [two.test]")
+    refusal = pytest.raises(DocumentError, match=r"tv would lose the restrictions of \S*ci.yaml")
+    with refusal:
+        await serve(settings, endpoints=[JOB]).__aenter__()
+    async with serve(settings) as proxy:
+        with refusal:
+            await proxy.set_endpoints([JOB])
+        await proxy.set_endpoints([replace(JOB, macs=["52:54:00:12:34:56"])])
+        with refusal:
+            await proxy.set_endpoints([JOB])
+    async with serve(settings, policies=Policies.from_text(allowing("one")), endpoints=[JOB]) as proxy:
+        with refusal:
+            await proxy.set_policies(Policies.from_files(tmp_path / "policies.d"))
         assert await allowed(proxy) == ["one"]
 
 

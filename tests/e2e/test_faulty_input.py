@@ -195,15 +195,38 @@ def test_a_later_client_of_a_file_keeps_the_learned_policy(site):
     assert is_restricted(site)
 
 
-def test_a_start_without_the_copy_takes_the_files_beside_an_added_endpoint(site):
-    screen = "clients: ['52:54:00:12:34:56']\ndeny: [ads.test]"
+def test_an_endpoint_is_not_added_if_a_listed_mac_address_would_escape_it(site):
+    screen = f"clients: ['{sites.mac_of(site.client)}']\ndeny: [ads.test]"
     write(site, {"endpoints.yaml": EVERYBODY, "screen.yaml": screen})
+    start(site)
+    refused = command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv")
+    assert refused.returncode != 0
+    assert "screen would lose the restrictions" in " ".join(refused.stderr.split())
+    assert "default/tv" not in command(site, "endpoints").stdout
+    assert command(site, "endpoints", "add", "free", "10.1.0.6").returncode == 0
+
+
+def test_a_start_does_not_take_a_policy_that_a_listed_mac_address_would_escape(site):
+    screen = f"clients: ['{sites.mac_of(site.client)}']\ndeny: [ads.test]"
+    write(site, {"endpoints.yaml": EVERYBODY, "screen.yaml": screen, "policy.yaml": None})
+    start(site)
+    assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
+    site.stop()
+    write(site, {"policy.yaml": policy()})
+    site.start()
+    assert "screen would lose the restrictions" in " ".join(command(site, "status").stdout.split())
+
+
+def test_a_start_without_the_copy_takes_the_files_beside_an_added_endpoint(site):
+    write(site, {"endpoints.yaml": EVERYBODY})
     start(site)
     assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
     site.stop()
     (site.directory / "state/last-rules.jsonl").unlink()
+    write(site, {"screen.yaml": "clients: ['52:54:00:12:34:56']\ndeny: [ads.test]"})
     site.start()
     assert is_restricted(site)
+    assert "screen would lose the restrictions" in " ".join(command(site, "status").stdout.split())
 
 
 def test_a_start_does_not_let_an_address_fall_to_a_free_added_endpoint(site):

@@ -343,21 +343,15 @@ def test_a_client_may_part_if_it_stays_enforced_or_never_had_the_policy():
     assert not errors_of_edit(load([("home.yaml", SHARED["home.yaml"])]), load((SHARED | SEVENTH).items()))
 
 
-def test_a_new_machine_is_no_reason_against_the_first_policy_of_an_endpoint_of_the_api():
-    files = {"lan.yaml": selecting({"app": "lan"}, allow=[]), "tv.yaml": f"clients: ['{MAC}']\ndeny: [db]"}
-    assert not errors_of_edit(*(with_endpoint_of_api(each, "lan", "10.1.0.0/16") for each in ({}, files)))
-
-
+@pytest.mark.parametrize("first", ["lan.yaml", "tv.yaml"])
 @pytest.mark.parametrize(
     ("own", "is_refused"), [("deny: [b.test]", True), ("mode: audit\nallow: []", True), ("allow: []", False)]
 )
-def test_a_new_machine_must_keep_the_restrictions_of_an_endpoint_of_the_api(own, is_refused):
-    files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"])}
-    before = with_endpoint_of_api(files, "lan", "10.1.0.0/16")
-    after = with_endpoint_of_api(files | {"tv.yaml": f"clients: ['{MAC}']\n{own}"}, "lan", "10.1.0.0/16")
-    errors = errors_of_edit(before, after)
+def test_a_machine_must_keep_the_restrictions_of_an_endpoint_of_the_api(first, own, is_refused):
+    files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"]), "tv.yaml": f"clients: ['{MAC}']\n{own}"}
+    before = with_endpoint_of_api({first: files[first]}, "lan", "10.1.0.0/16")
+    errors = errors_of_edit(before, with_endpoint_of_api(files, "lan", "10.1.0.0/16"))
     assert ["would lose the restrictions of lan.yaml" in error for error in errors] == [True] * is_refused
-    assert not errors_of_edit(after, after), "a machine that was listed first holds up no later edit"
 
 
 def test_a_file_for_each_device_is_not_compared_with_every_other(monkeypatch):

@@ -87,6 +87,21 @@ def test_the_label_deny_wins_over_allow_and_works_alone(host):
     )
 
 
+def test_a_container_whose_mac_address_is_listed_has_both_policies(host):
+    host.serve("app", "--label=dnsproxy.allow=*.example:80", NET)
+    host.serve("closed", "--label=dnsproxy.allow=", NET)
+    assert host.fetch("app", *TARGETS) == FREE
+    macs = [host.engine("exec", name, "cat", "/sys/class/net/eth0/address") for name in ("app", "closed")]
+    file = "/etc/dnsproxy/policies.d/listed.yaml"
+    host.box.write(file, f"clients: {json.dumps(macs)}\ndeny: [bad.example]")
+    try:
+        host.dnsproxy("reload")
+        assert host.fetch("app", "good.example", "bad.example") == ["ok", "denied"]
+        assert host.fetch("closed", *TARGETS) == CLOSED
+    finally:
+        host.box.sh(f"rm {file}; dnsproxy reload")
+
+
 def test_of_two_sites_on_one_address_only_the_allowed_one_loads(host):
     def load(label, *urls, more=()):
         curl = [f"--volume={folder}:{folder}:ro" for folder in CURL_FOLDERS]

@@ -122,8 +122,8 @@ def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Conne
 
 def _beside(loaded: Loaded, added: Iterable[Endpoint]) -> Loaded:
     """Return the documents together with some added endpoints, as the daemon combines them."""
-    this_host, *others = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements)
-    return loaded._replace(endpoints=EndpointTable((), this_host).beside(others))
+    table = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements)
+    return loaded._replace(endpoints=table)
 
 
 def _for_machines(

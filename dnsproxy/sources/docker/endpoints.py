@@ -63,7 +63,7 @@ class Translator:
             ]
             # The caveat needs the original container, which still has the networks that we cannot filter.
             caveat = networks.caveat(inventory.containers[container.id], inventory, here, self._settings.dns)
-            places = [(port.addresses, port.link) for port in container.attachments]
+            places = [(port.addresses, port.link, port.mac) for port in container.attachments]
             resolution = self._resolution(container, inventory, here)
             inputs = (
                 container.name,
@@ -154,6 +154,7 @@ def _endpoint(
     }
     inherited = {key: given.pop(key) for key in container.inherited.intersection(given)}
     links = tuple(attachment.link for attachment in container.attachments)
+    macs = (attachment.mac for attachment in container.attachments if attachment.mac)
     return Endpoint(
         SOURCE,
         container.name,
@@ -168,5 +169,6 @@ def _endpoint(
         caveat=caveat,
         published=container.published,
         container_id=container.id,
+        interface_macs=tuple(bytes.fromhex(mac.replace(":", "")) for mac in macs),
         **resolution._asdict(),
     )

@@ -43,6 +43,7 @@ class Attachment:
     link: int = field(default=0, compare=False)
     bridge: str = field(default="", compare=False)
     subnets: tuple[str, ...] = ()
+    mac: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,14 +167,16 @@ def read_attachments(reply: Mapping[str, Any]) -> Iterator[Attachment]:
                 for address, length in _SUBNET_KEYS
                 if entry.get(address) and entry.get(length)
             )
-            yield Attachment(name, addresses, gateways, tuple(entry.get("Aliases") or ()), subnets=subnets)
+            aliases = tuple(entry.get("Aliases") or ())
+            yield Attachment(name, addresses, gateways, aliases, subnets=subnets, mac=_mac(entry))
 
 
 def read_build_steps(reply: Mapping[str, Any]) -> Iterator[Container]:
     """Yield the members of `/networks/bridge` with an ID of BuildKit. That of a container has 64 digits."""
     for key, entry in sorted((reply.get("Containers") or {}).items()):
         if re.fullmatch("[0-9a-z]{25}", key):
-            attachment = Attachment(DEFAULT_NETWORK, _addresses(entry, "IPv4Address", "IPv6Address"))
+            addresses = _addresses(entry, "IPv4Address", "IPv6Address")
+            attachment = Attachment(DEFAULT_NETWORK, addresses, mac=_mac(entry))
             yield Container(key, f"buildkit-{key[:12]}", started="unknown", attachments=(attachment,))
 
 
@@ -181,7 +184,13 @@ def read_gateway_attachment(reply: Mapping[str, Any], container_id: str) -> Atta
     """Return a container's place in `/networks/docker_gwbridge`. Its own description leaves that out."""
     entry = (reply.get("Containers") or {}).get(container_id) or {}
     addresses = _addresses(entry, "IPv4Address", "IPv6Address")
-    return Attachment(GATEWAY_NETWORK, addresses, read_network(reply).gateways) if addresses else None
+    if not addresses:
+        return None
+    return Attachment(GATEWAY_NETWORK, addresses, read_network(reply).gateways, mac=_mac(entry))
+
+
+def _mac(entry: Mapping[str, Any]) -> str:
+    return entry.get("MacAddress") or ""
 
 
 def _addresses(entry: Mapping[str, Any], *keys: str) -> tuple[str, ...]:
