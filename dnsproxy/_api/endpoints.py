@@ -9,7 +9,7 @@ from dnsproxy.errors import DocumentError
 from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
 from dnsproxy.rules.listed_endpoints import with_all_sources
-from dnsproxy.rules.listed_losses import lost_by_machines
+from dnsproxy.rules.listed_losses import EndpointsAndPolicy, lost_by_machines
 from dnsproxy.rules.parsing import endpoint_of
 from dnsproxy.util.yaml.yamldoc import Document, check
 
@@ -73,10 +73,10 @@ def refuse_conflicts(endpoints: Iterable[internal.Endpoint], others: Iterable[in
 
 
 def refuse_mismatch(endpoints: Sequence[internal.Endpoint], loaded: Loaded) -> None:
-    """Raise DocumentError if the program's endpoints and some documents cannot be in force together."""
+    """Raise DocumentError if a proxy cannot start with the program's endpoints and some documents."""
     refuse_conflicts(endpoints, loaded.endpoints.endpoints)
     table = with_all_sources([*loaded.endpoints.endpoints, *endpoints], loaded.policy.statements)
-    if errors := lost_by_machines(table, loaded.policy):
+    if errors := lost_by_machines(EndpointsAndPolicy(table, loaded.policy)):
         raise DocumentError(errors)
 
 

@@ -17,7 +17,17 @@ from typing import TYPE_CHECKING, Final
 
 from dnsproxy.firewall.chains import ACCEPT, DROP, Chain, Hook, Lookup, Mark, Match, Rule
 from dnsproxy.firewall.endpoint import IP
-from dnsproxy.firewall.maps import HAIRPIN, LINKED, LINKS, OPEN_LINKS, PUBLISHED, SINGLE, TAKEN_DNS, Key
+from dnsproxy.firewall.maps import (
+    HAIRPIN,
+    LINKED,
+    LINKS,
+    LISTED_MACS,
+    OPEN_LINKS,
+    PUBLISHED,
+    SINGLE,
+    TAKEN_DNS,
+    Key,
+)
 from dnsproxy.rules.compiled import version_of
 from dnsproxy.rules.destinations import host_is_judged, is_selected
 from dnsproxy.rules.groups import socket_key
@@ -96,6 +106,14 @@ def newcomers(interfaces: Iterable[ManagedInterface], verdict: Verdict) -> Itera
     return ((Mark(_NEWCOMER), arrives(interface), verdict) for interface in holding)
 
 
+def linked_senders(interfaces: tuple[ManagedInterface, ...], maps: Mapping[int, str]) -> Iterator[Rule]:
+    """Yield the rules that find pods and containers by address, even if their MAC address is listed."""
+    is_listed = Lookup(("ether saddr",), LISTED_MACS)
+    for version, ip in IP.items() if interfaces else ():
+        sender = (f"{ip} saddr",)
+        yield is_listed, Lookup(sender, LINKED[version]), Lookup(sender, maps[version], verdicts=True)
+
+
 def taken_dns(interfaces: tuple[ManagedInterface, ...], keep: Verdict) -> Iterator[Rule]:
     """Yield the rules for queries of containers that must come to the proxy, though others like them pass.
 
@@ -162,8 +180,9 @@ def _taken_servers(force: InForce, endpoint: Endpoint) -> tuple[bytes, ...]:
 
 @lru_cache(1)
 def link_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
-    """Return the sets of the addresses that are bound to links, alone and with their links."""
+    """Return the sets of the addresses that are bound to links, and LISTED_MACS, which yield to them."""
     sets: dict[str, dict[Key, str]] = {name: {} for name in (*LINKED.values(), *LINKS.values())}
+    sets[LISTED_MACS] = {(mac, b""): "" for each in endpoints if each.is_listed for mac in each.macs}
     for endpoint in endpoints:
         for link in endpoint.links:
             for prefix in endpoint.prefixes:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.clients import enclosing, prefix_lengths
 from dnsproxy.rules.endpoints import CLIENT_LABEL, built_in_host
-from dnsproxy.rules.listed_endpoints import as_text, first_owners
+from dnsproxy.rules.listed_endpoints import added_endpoints, as_text, first_owners
 from dnsproxy.rules.selection import Outline, StatementFinder
 
 if TYPE_CHECKING:
@@ -47,61 +47,100 @@ class EndpointsAndPolicy(NamedTuple):
     policy: Policy
 
 
+class _LostRestriction(NamedTuple):
+    """A statement that a listed endpoint lacks, although the `former` endpoint of its clients has it."""
+
+    endpoint: Endpoint
+    listing: Statement
+    lost: Statement
+    former: Endpoint
+
+    @property
+    def macs_and_policy(self) -> set[tuple[bytes, str]]:
+        """What identifies the loss of each machine, also after an edit of either policy."""
+        return {(mac, self.lost.title) for mac in self.endpoint.macs}
+
+    def as_error(self) -> Problem:
+        """Return the error at the policy that lists the clients."""
+        endpoint = self.endpoint
+        members = {"addresses": endpoint.prefixes, "macs": endpoint.macs}
+        spec = json.dumps({key: list(map(as_text, clients)) for key, clients in members.items() if clients})
+        place = f"{self.lost.place.file}:{self.lost.place.line}"
+        message = _LONG_FORM.format(name=endpoint.name, place=place, former=self.former.key, spec=spec)
+        return replace(self.listing.place, message=message)
+
+
 def lost_restrictions(
-    added: Mapping[Endpoint, Statement], endpoints: Sequence[Endpoint], stated: Iterable[Statement]
+    listings: Mapping[Endpoint, Statement], formers: Sequence[Endpoint], stated: Iterable[Statement]
 ) -> list[Problem]:
-    """Return the first error of an added endpoint that lacks a restriction of its clients' former one."""
+    """Return the first error of a listed endpoint that lacks a restriction of its clients' former one."""
+    return [loss.as_error() for loss in islice(_losses(listings, formers, stated), 1)]
+
+
+def _losses(
+    listings: Mapping[Endpoint, Statement], formers: Sequence[Endpoint], stated: Iterable[Statement]
+) -> Iterator[_LostRestriction]:
     restrictions_of = _restriction_finder(stated)
-    owners = first_owners([endpoint for endpoint in endpoints if not endpoint.is_local])
+    owners = first_owners([endpoint for endpoint in formers if not endpoint.is_local])
     lengths = prefix_lengths(owners)
 
     @cache
-    def needed(formers: frozenset[Endpoint], *, is_enforced: bool) -> dict[Statement, Endpoint]:
+    def needed(origins: frozenset[Endpoint], *, is_enforced: bool) -> dict[Statement, Endpoint]:
         return {
             statement: former
-            for former in sorted(formers, key=attrgetter("key"))
+            for former in sorted(origins, key=attrgetter("key"))
             for statement in restrictions_of(former)
             if _is_needed(statement, is_enforced=is_enforced)
         }
 
-    by_address = frozenset(endpoint for endpoint in owners.values() if endpoint.prefixes)
-    for endpoint, listing in added.items():
-        # The files do not tell which address a machine has, so it may come from any endpoint with one.
-        formers = by_address if endpoint.macs else frozenset(_owners_around(endpoint, owners, lengths))
+    # The files do not tell which address a machine has, so it may come from any endpoint with one.
+    by_address = frozenset(
+        endpoint
+        for endpoint in owners.values()
+        if not all(prefix.is_loopback for prefix in endpoint.prefixes)
+    )
+    for endpoint, listing in listings.items():
+        origins = by_address if endpoint.macs else frozenset(_owners_around(endpoint, owners, lengths))
         kept = restrictions_of(endpoint)
-        for statement, former in needed(formers, is_enforced=any(each.enforces for each in kept)).items():
+        for statement, former in needed(origins, is_enforced=any(each.enforces for each in kept)).items():
             if statement not in kept:
-                return [replace(listing.place, message=_advice(endpoint, statement, former))]
-    return []
+                yield _LostRestriction(endpoint, listing, statement, former)
 
 
-def may_lose_restrictions(table: EndpointTable, policy: Policy) -> bool:
+def may_lose_restrictions(endpoints: Iterable[Endpoint], stated: Iterable[Statement]) -> bool:
     """Tell from the files alone whether `lost_by_machines` or `lost_by_parting` could find anything."""
-    return bool(listed_machines(table)) or any(map(restricted_clients, policy.statements))
+    return lists_machines(endpoints) or any(map(restricted_clients, stated))
 
 
-def listed_machines(table: EndpointTable) -> list[Endpoint]:
-    """Return the endpoints for the MAC addresses in the `clients` of policies."""
-    return [endpoint for endpoint in table.endpoints if endpoint.is_listed and endpoint.written_macs]
+def lists_machines(endpoints: Iterable[Endpoint]) -> bool:
+    """Tell whether the `clients` of a policy have a MAC address that no Endpoint has."""
+    return any(endpoint.is_listed and endpoint.macs for endpoint in endpoints)
 
 
-def lost_by_machines(table: EndpointTable, policy: Policy) -> list[Problem]:
+def lost_by_machines(after: EndpointsAndPolicy, before: EndpointsAndPolicy | None = None) -> list[Problem]:
     """Return an error if a listed MAC address may take its machine out of an endpoint that no file has.
 
-    A container needs no such check: its MAC addresses are known, so it keeps them and gets both policies.
+    A loss that was there `before` is no error, or it would hold up every other change.
     """
-    machines = listed_machines(table)
-    if not machines:
-        return []
-    first_listing = {
-        client: statement
-        for statement in reversed(policy.statements)
-        if statement.clients
-        for client in statement.clients.listed
-    }
-    listings = {endpoint: first_listing[endpoint.written_macs[0]] for endpoint in machines}
-    added = [endpoint for endpoint in table.endpoints if endpoint.source != "files" and not endpoint.managed]
-    return lost_restrictions(listings, added, policy.statements)
+    known = (
+        {pair for loss in _losses_of_machines(before) for pair in loss.macs_and_policy} if before else set()
+    )
+    new = (loss for loss in _losses_of_machines(after) if not known.issuperset(loss.macs_and_policy))
+    return [loss.as_error() for loss in islice(new, 1)]
+
+
+def _losses_of_machines(side: EndpointsAndPolicy) -> Iterator[_LostRestriction]:
+    # Pods and containers lose nothing, since their addresses come before a listed MAC address.
+    declared = [each for each in side.endpoints.endpoints if not (each.is_listed or each.managed)]
+    if all(each.source == "files" for each in declared):
+        return
+    stated = side.policy.statements
+    listed = {client for statement in stated if statement.clients for client in statement.clients.listed}
+    # An added endpoint can expire, which nobody can refuse. Its listed MAC addresses are on their own then.
+    lasting = [each for each in declared if each.source != "api" or listed.isdisjoint(each.macs)]
+    machines = {each: listing for each, listing in added_endpoints(lasting, stated).items() if each.macs}
+    if machines:
+        yield from _losses(machines, [each for each in lasting if each.source != "files"], stated)
 
 
 def restricted_clients(statement: Statement) -> frozenset[str]:
@@ -200,13 +239,6 @@ def _owners_around(
     for prefix in endpoint.prefixes:
         _, *wider = enclosing([prefix], lengths)
         yield from islice((owners[network] for network in wider if network in owners), 1)
-
-
-def _advice(endpoint: Endpoint, lost: Statement, former: Endpoint) -> str:
-    members = {"addresses": endpoint.prefixes, "macs": endpoint.macs}
-    spec = {key: list(map(as_text, clients)) for key, clients in members.items() if clients}
-    place = f"{lost.place.file}:{lost.place.line}"
-    return _LONG_FORM.format(name=endpoint.name, place=place, former=former.key, spec=json.dumps(spec))
 
 
 def _advice_on_parting(client: Client, heir: Endpoint, former: Endpoint, file: str) -> str:

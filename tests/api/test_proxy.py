@@ -139,15 +139,16 @@ async def test_invalid_endpoints_change_nothing(settings, endpoints, message):
 async def test_a_listed_mac_address_cannot_escape_an_endpoint_of_the_program(settings, tmp_path):
     (tmp_path / "policies.d" / "tv.yaml").write_text("clients: ['52:54:00:12:34:56']\ndeny: [two.test]")
     refusal = pytest.raises(DocumentError, match=r"tv would lose the restrictions of \S*ci.yaml")
+    both = [JOB, device := Endpoint("device", addresses=["10.1.0.5"], labels=JOB.labels)]
     with refusal:
-        await serve(settings, endpoints=[JOB]).__aenter__()
-    async with serve(settings) as proxy:
+        await serve(settings, endpoints=both).__aenter__()
+    async with serve(settings, endpoints=[JOB]) as proxy:  # No machine has a loopback address.
         with refusal:
-            await proxy.set_endpoints([JOB])
-        await proxy.set_endpoints([replace(JOB, macs=["52:54:00:12:34:56"])])
+            await proxy.set_endpoints(both)
+        await proxy.set_endpoints([replace(device, macs=["52:54:00:12:34:56"])])
         with refusal:
-            await proxy.set_endpoints([JOB])
-    async with serve(settings, policies=Policies.from_text(allowing("one")), endpoints=[JOB]) as proxy:
+            await proxy.set_endpoints([device])
+    async with serve(settings, policies=Policies.from_text(allowing("one")), endpoints=both) as proxy:
         with refusal:
             await proxy.set_policies(Policies.from_files(tmp_path / "policies.d"))
         assert await allowed(proxy) == ["one"]

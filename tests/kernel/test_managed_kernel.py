@@ -47,7 +47,7 @@ def pod(bridged):
         ip("link delete pod0")
 
 
-async def enforce(hold, others=None):
+async def enforce(hold, others=None, beside=()):
     """Let the present pod connect to port 80 of the node, and to the world."""
     (link,) = veths.scan()
     assert link.addresses == {socket.inet_aton(POD)}
@@ -58,13 +58,13 @@ async def enforce(hold, others=None):
     )
     statement = Statement(
         Problem("", 0, 0, "", ""),
-        None,
+        "default",
         False,
         (),
         opened=[Access(Rule("", "", "", "", 0, False), EVERY_PORT, peers)],
     )
     table = EndpointTable(
-        [Endpoint("default", "pod", {}, (ip_network(POD),), managed=True, links=(link.number,))],
+        [Endpoint("default", "pod", {}, (ip_network(POD),), managed=True, links=(link.number,)), *beside],
         built_in_host(),
     )
     force = InForce(
@@ -102,6 +102,18 @@ def test_the_next_owner_of_an_address_is_unknown(bridged, hold):
             assert (connect(first, 80), connect(first, 81)) == ("passes", "refused")
         with pod(bridged) as second:
             assert connect(second, 80, 1.2) == "dropped" if hold else connect(second, 81) == "passes"
+
+
+@pytest.mark.parametrize("bridged", [False, True])
+@pytest.mark.parametrize(("is_listed", "result"), [(True, "refused"), (False, "passes")])
+def test_a_pod_leaves_its_endpoint_only_for_a_document_with_its_mac_address(bridged, is_listed, result):
+    machine = Endpoint("free", "machine", {}, (), macs=(bytes.fromhex("020000000002"),), is_listed=is_listed)
+    with network_namespace(), socket.create_server(("", 80)), socket.create_server(("", 81)):
+        if bridged:
+            ip("link add pods up type bridge", f"address add {NODE}/24 dev pods")
+        with pod(bridged) as namespace:
+            asyncio.run(enforce(hold=True, beside=[machine]))
+            assert (connect(namespace, 80), connect(namespace, 81)) == ("passes", result)
 
 
 def test_the_rules_for_an_engine_can_be_saved_and_loaded():

@@ -38,6 +38,7 @@ SENDERS = ["127.0.0.1", "10.1.0.5", "10.1.0.6", "10.2.0.9", "fd00::7"]
 FILE = "clients: [host, 10.1.0.0/24]\nallow:\n  - a.test\n"
 NETWORK = document("Endpoint", "lan", addresses=["10.1.0.0/16"])
 MAC = "52:54:00:12:34:56"
+PACKED_MAC = bytes.fromhex(MAC.replace(":", ""))
 
 
 def selecting(labels, name="policy", **spec):
@@ -134,7 +135,7 @@ def test_a_machine_keeps_the_denials_of_a_file_that_lists_it_too():
     with pytest.raises(DocumentError, match="list it there too"):
         load([("lan.yaml", "clients: [10.1.0.0/16]\ndeny: [db]"), own])
     table, policy = load([("lan.yaml", f"clients: [10.1.0.0/16, '{MAC}']\ndeny: [db]"), own])
-    view = policy.view(table.claims[bytes.fromhex(MAC.replace(":", ""))])
+    view = policy.view(table.claims[PACKED_MAC])
     assert [view.verdict(names.from_text(name)).allowed for name in ("a.test", "db")] == [True, False]
 
 
@@ -352,6 +353,59 @@ def test_a_machine_must_keep_the_restrictions_of_an_endpoint_of_the_api(first, o
     before = with_endpoint_of_api({first: files[first]}, "lan", "10.1.0.0/16")
     errors = errors_of_edit(before, with_endpoint_of_api(files, "lan", "10.1.0.0/16"))
     assert ["would lose the restrictions of lan.yaml" in error for error in errors] == [True] * is_refused
+
+
+def test_a_loss_that_is_in_force_holds_up_only_further_losses():
+    files = {
+        "lan.yaml": selecting({"app": "lan"}, allow=["db"]),
+        "tv.yaml": f"clients: ['{MAC}']\ndeny: [db]",
+    }
+
+    def errors(edit):
+        return errors_of_edit(
+            *(with_endpoint_of_api(each, "lan", "10.1.0.0/16") for each in (files, files | edit))
+        )
+
+    assert not errors({"lan.yaml": selecting({"app": "lan"}, allow=[])})
+    (error,) = errors({"webcam.yaml": "clients: ['52:54:00:00:00:07']\ndeny: [db]"})
+    assert error.startswith("webcam would lose")
+
+
+def test_a_machine_must_keep_its_restrictions_when_its_added_endpoint_expires():
+    def beside_added(files):
+        table, policy = load(files.items())
+        lan = Endpoint("default", "lan", {"app": "lan"}, (ip_network("10.1.0.0/16"),), source="api")
+        box = Endpoint("default", "box", {"app": "lan"}, (), macs=(PACKED_MAC,), source="api")
+        return _combined(
+            [Contribution(table.endpoints, policy.statements), Contribution((lan, box))], policy, None
+        )
+
+    files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"])}
+    listed = files | {"tv.yaml": f"clients: ['{MAC}']\ndeny: [db]"}
+    (error,) = errors_of_edit(beside_added(files), beside_added(listed))
+    assert error.startswith("tv would lose the restrictions of lan.yaml")
+
+
+def test_a_container_and_a_device_with_one_listed_mac_address_both_get_its_policy():
+    table, policy = load([("tv.yaml", f"clients: ['{MAC}']\nallow: []")])
+    container = Endpoint(
+        "docker",
+        "app",
+        {},
+        (ip_network("172.17.0.2"),),
+        managed=True,
+        links=(7,),
+        interface_macs=(PACKED_MAC,),
+    )
+    table, policy = _combined(
+        [Contribution(table.endpoints, policy.statements), Contribution((container,))], policy, None
+    )
+    neighbours = dict.fromkeys(map(from_text, ("172.17.0.2", "10.1.0.5")), PACKED_MAC)
+    found = list(map(table.on_host((), neighbours).find, neighbours))
+    assert [(each.key, policy.restricts(each)) for each in found] == [
+        ("docker/app", True),
+        ("default/tv", True),
+    ]
 
 
 def test_a_file_for_each_device_is_not_compared_with_every_other(monkeypatch):
