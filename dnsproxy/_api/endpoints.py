@@ -72,7 +72,7 @@ def refuse_conflicts(endpoints: Iterable[internal.Endpoint], others: Iterable[in
         raise DocumentError.of(f"endpoint {conflict.second.name!r}", str(conflict))
 
 
-def refuse_mismatch(endpoints: Sequence[internal.Endpoint], loaded: Loaded) -> None:
+def refuse_conflicts_and_losses(endpoints: Sequence[internal.Endpoint], loaded: Loaded) -> None:
     """Raise DocumentError if a proxy cannot start with the program's endpoints and some documents."""
     refuse_conflicts(endpoints, loaded.endpoints.endpoints)
     table = with_all_sources([*loaded.endpoints.endpoints, *endpoints], loaded.policy.statements)

@@ -22,6 +22,7 @@ from dnsproxy.firewall.maps import (
     LINKED,
     LINKS,
     LISTED_MACS,
+    MANAGED,
     OPEN_LINKS,
     PUBLISHED,
     SINGLE,
@@ -106,12 +107,12 @@ def newcomers(interfaces: Iterable[ManagedInterface], verdict: Verdict) -> Itera
     return ((Mark(_NEWCOMER), arrives(interface), verdict) for interface in holding)
 
 
-def linked_senders(interfaces: tuple[ManagedInterface, ...], maps: Mapping[int, str]) -> Iterator[Rule]:
+def before_listed_macs(interfaces: tuple[ManagedInterface, ...], maps: Mapping[int, str]) -> Iterator[Rule]:
     """Yield the rules that find pods and containers by address, even if their MAC address is listed."""
     is_listed = Lookup(("ether saddr",), LISTED_MACS)
     for version, ip in IP.items() if interfaces else ():
         sender = (f"{ip} saddr",)
-        yield is_listed, Lookup(sender, LINKED[version]), Lookup(sender, maps[version], verdicts=True)
+        yield is_listed, Lookup(sender, MANAGED[version]), Lookup(sender, maps[version], verdicts=True)
 
 
 def taken_dns(interfaces: tuple[ManagedInterface, ...], keep: Verdict) -> Iterator[Rule]:
@@ -180,15 +181,26 @@ def _taken_servers(force: InForce, endpoint: Endpoint) -> tuple[bytes, ...]:
 
 @lru_cache(1)
 def link_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
-    """Return the sets of the addresses that are bound to links, and LISTED_MACS, which yield to them."""
+    """Return the sets of the addresses that are bound to links, alone and with their links."""
     sets: dict[str, dict[Key, str]] = {name: {} for name in (*LINKED.values(), *LINKS.values())}
-    sets[LISTED_MACS] = {(mac, b""): "" for each in endpoints if each.is_listed for mac in each.macs}
     for endpoint in endpoints:
         for link in endpoint.links:
             for prefix in endpoint.prefixes:
                 address = prefix.network_address.packed
                 sets[LINKED[prefix.version]][address, b""] = ""
                 sets[LINKS[prefix.version]][address + link.to_bytes(4, sys.byteorder), b""] = ""
+    return sets
+
+
+@lru_cache(1)
+def listed_mac_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
+    """Return the MAC addresses of the endpoints for `clients`, and the addresses to which they yield."""
+    sets: dict[str, dict[Key, str]] = {name: {} for name in MANAGED.values()}
+    sets[LISTED_MACS] = {(mac, b""): "" for each in endpoints if each.is_listed for mac in each.macs}
+    if sets[LISTED_MACS]:
+        for endpoint in endpoints:
+            for address in endpoint.single_addresses if endpoint.managed else ():
+                sets[MANAGED[version_of(address)]][address, b""] = ""
     return sets
 
 

@@ -56,9 +56,11 @@ class _LostRestriction(NamedTuple):
     former: Endpoint
 
     @property
-    def macs_and_policy(self) -> set[tuple[bytes, str]]:
+    def identities(self) -> set[tuple[bytes, str, str]]:
         """What identifies the loss of each machine, also after an edit of either policy."""
-        return {(mac, self.lost.title) for mac in self.endpoint.macs}
+        # A machine loses nothing to an endpoint that has its MAC address: it stays there.
+        leaving = (mac for mac in self.endpoint.macs if mac not in self.former.macs)
+        return {(mac, self.lost.title, self.former.key) for mac in leaving}
 
     def as_error(self) -> Problem:
         """Return the error at the policy that lists the clients."""
@@ -85,13 +87,14 @@ def _losses(
     lengths = prefix_lengths(owners)
 
     @cache
-    def needed(origins: frozenset[Endpoint], *, is_enforced: bool) -> dict[Statement, Endpoint]:
-        return {
-            statement: former
-            for former in sorted(origins, key=attrgetter("key"))
-            for statement in restrictions_of(former)
-            if _is_needed(statement, is_enforced=is_enforced)
-        }
+    def needed(origins: frozenset[Endpoint], *, is_enforced: bool) -> dict[Statement, list[Endpoint]]:
+        """Return the statements that a client of these endpoints must keep, each with those that have it."""
+        found: dict[Statement, list[Endpoint]] = {}
+        for former in sorted(origins, key=attrgetter("key")):
+            for statement in restrictions_of(former):
+                if _is_needed(statement, is_enforced=is_enforced):
+                    found.setdefault(statement, []).append(former)
+        return found
 
     # The files do not tell which address a machine has, so it may come from any endpoint with one.
     by_address = frozenset(
@@ -102,9 +105,9 @@ def _losses(
     for endpoint, listing in listings.items():
         origins = by_address if endpoint.macs else frozenset(_owners_around(endpoint, owners, lengths))
         kept = restrictions_of(endpoint)
-        for statement, former in needed(origins, is_enforced=any(each.enforces for each in kept)).items():
+        for statement, holders in needed(origins, is_enforced=any(each.enforces for each in kept)).items():
             if statement not in kept:
-                yield _LostRestriction(endpoint, listing, statement, former)
+                yield from (_LostRestriction(endpoint, listing, statement, former) for former in holders)
 
 
 def may_lose_restrictions(endpoints: Iterable[Endpoint], stated: Iterable[Statement]) -> bool:
@@ -117,22 +120,22 @@ def lists_machines(endpoints: Iterable[Endpoint]) -> bool:
     return any(endpoint.is_listed and endpoint.macs for endpoint in endpoints)
 
 
-def lost_by_machines(after: EndpointsAndPolicy, before: EndpointsAndPolicy | None = None) -> list[Problem]:
+def lost_by_machines(after: EndpointsAndPolicy, *, before: EndpointsAndPolicy | None = None) -> list[Problem]:
     """Return an error if a listed MAC address may take its machine out of an endpoint that no file has.
 
     A loss that was there `before` is no error, or it would hold up every other change.
     """
-    known = (
-        {pair for loss in _losses_of_machines(before) for pair in loss.macs_and_policy} if before else set()
-    )
-    new = (loss for loss in _losses_of_machines(after) if not known.issuperset(loss.macs_and_policy))
-    return [loss.as_error() for loss in islice(new, 1)]
+    old_losses = _losses_of_machines(before) if before else ()
+    known = {identity for loss in old_losses for identity in loss.identities}
+    new_losses = (loss for loss in _losses_of_machines(after) if loss.identities - known)
+    return [loss.as_error() for loss in islice(new_losses, 1)]
 
 
 def _losses_of_machines(side: EndpointsAndPolicy) -> Iterator[_LostRestriction]:
     # Pods and containers lose nothing, since their addresses come before a listed MAC address.
     declared = [each for each in side.endpoints.endpoints if not (each.is_listed or each.managed)]
-    if all(each.source == "files" for each in declared):
+    added = [each for each in declared if each.source != "files"]
+    if not added:
         return
     stated = side.policy.statements
     listed = {client for statement in stated if statement.clients for client in statement.clients.listed}
@@ -140,7 +143,7 @@ def _losses_of_machines(side: EndpointsAndPolicy) -> Iterator[_LostRestriction]:
     lasting = [each for each in declared if each.source != "api" or listed.isdisjoint(each.macs)]
     machines = {each: listing for each, listing in added_endpoints(lasting, stated).items() if each.macs}
     if machines:
-        yield from _losses(machines, [each for each in lasting if each.source != "files"], stated)
+        yield from _losses(machines, added, stated)
 
 
 def restricted_clients(statement: Statement) -> frozenset[str]:

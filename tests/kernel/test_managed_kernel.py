@@ -47,7 +47,7 @@ def pod(bridged):
         ip("link delete pod0")
 
 
-async def enforce(hold, others=None, beside=()):
+async def enforce(hold, others=None, beside=(), has_link=True):
     """Let the present pod connect to port 80 of the node, and to the world."""
     (link,) = veths.scan()
     assert link.addresses == {socket.inet_aton(POD)}
@@ -64,7 +64,17 @@ async def enforce(hold, others=None, beside=()):
         opened=[Access(Rule("", "", "", "", 0, False), EVERY_PORT, peers)],
     )
     table = EndpointTable(
-        [Endpoint("default", "pod", {}, (ip_network(POD),), managed=True, links=(link.number,)), *beside],
+        [
+            Endpoint(
+                "default",
+                "pod",
+                {},
+                (ip_network(POD),),
+                managed=True,
+                links=(link.number,) if has_link else (),
+            ),
+            *beside,
+        ],
         built_in_host(),
     )
     force = InForce(
@@ -104,15 +114,15 @@ def test_the_next_owner_of_an_address_is_unknown(bridged, hold):
             assert connect(second, 80, 1.2) == "dropped" if hold else connect(second, 81) == "passes"
 
 
-@pytest.mark.parametrize("bridged", [False, True])
+@pytest.mark.parametrize(("bridged", "has_link"), [(False, True), (True, True), (True, False)])
 @pytest.mark.parametrize(("is_listed", "result"), [(True, "refused"), (False, "passes")])
-def test_a_pod_leaves_its_endpoint_only_for_a_document_with_its_mac_address(bridged, is_listed, result):
+def test_only_a_document_takes_a_pod_by_its_mac_address(bridged, has_link, is_listed, result):
     machine = Endpoint("free", "machine", {}, (), macs=(bytes.fromhex("020000000002"),), is_listed=is_listed)
     with network_namespace(), socket.create_server(("", 80)), socket.create_server(("", 81)):
         if bridged:
             ip("link add pods up type bridge", f"address add {NODE}/24 dev pods")
         with pod(bridged) as namespace:
-            asyncio.run(enforce(hold=True, beside=[machine]))
+            asyncio.run(enforce(hold=True, beside=[machine], has_link=has_link))
             assert (connect(namespace, 80), connect(namespace, 81)) == ("passes", result)
 
 

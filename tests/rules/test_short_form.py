@@ -371,41 +371,57 @@ def test_a_loss_that_is_in_force_holds_up_only_further_losses():
     assert error.startswith("webcam would lose")
 
 
-def test_a_machine_must_keep_its_restrictions_when_its_added_endpoint_expires():
-    def beside_added(files):
-        table, policy = load(files.items())
-        lan = Endpoint("default", "lan", {"app": "lan"}, (ip_network("10.1.0.0/16"),), source="api")
-        box = Endpoint("default", "box", {"app": "lan"}, (), macs=(PACKED_MAC,), source="api")
-        return _combined(
-            [Contribution(table.endpoints, policy.statements), Contribution((lan, box))], policy, None
-        )
+def beside(files, *endpoints):
+    table, policy = load(files.items())
+    return _combined(
+        [Contribution(table.endpoints, policy.statements), Contribution(endpoints)], policy, None
+    )
 
+
+def added(name, network=None, macs=()):
+    prefixes = (ip_network(network),) if network else ()
+    return Endpoint("default", name, {"app": "lan"}, prefixes, macs=macs, source="api")
+
+
+@pytest.mark.parametrize(
+    ("endpoints", "clients", "is_refused"),
+    [
+        ([added("lan", "10.1.0.0/16"), added("box", macs=(PACKED_MAC,))], [MAC], True),
+        ([added("lan", "10.1.0.0/16", (PACKED_MAC,))], [MAC, "52:54:00:00:00:07"], True),
+        ([added("lan", "10.1.0.0/16", (PACKED_MAC,))], [MAC], False),
+    ],
+    ids=["its endpoint may expire", "another machine", "its own endpoint"],
+)
+def test_listing_the_mac_address_of_an_added_endpoint(endpoints, clients, is_refused):
     files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"])}
-    listed = files | {"tv.yaml": f"clients: ['{MAC}']\ndeny: [db]"}
-    (error,) = errors_of_edit(beside_added(files), beside_added(listed))
-    assert error.startswith("tv would lose the restrictions of lan.yaml")
+    listed = files | {"tv.yaml": f"clients: {clients}\ndeny: [db]"}
+    errors = errors_of_edit(beside(files, *endpoints), beside(listed, *endpoints))
+    assert [each.startswith("tv would lose the restrictions of lan.yaml") for each in errors] == [
+        True
+    ] * is_refused
 
 
-def test_a_container_and_a_device_with_one_listed_mac_address_both_get_its_policy():
-    table, policy = load([("tv.yaml", f"clients: ['{MAC}']\nallow: []")])
-    container = Endpoint(
-        "docker",
-        "app",
-        {},
-        (ip_network("172.17.0.2"),),
-        managed=True,
-        links=(7,),
-        interface_macs=(PACKED_MAC,),
-    )
-    table, policy = _combined(
-        [Contribution(table.endpoints, policy.statements), Contribution((container,))], policy, None
-    )
+def test_a_loss_in_one_added_endpoint_excuses_none_in_another():
+    files = {
+        "lan.yaml": selecting({"app": "lan"}, allow=["db"]),
+        "tv.yaml": f"clients: ['{MAC}']\ndeny: [db]",
+    }
+    old, new = added("old", "10.5.0.1"), added("lan", "10.1.0.0/24")
+    (error,) = errors_of_edit(beside(files, old), beside(files, old, new))
+    assert "a part of default/lan" in error
+
+
+@pytest.mark.parametrize("key", ["docker/app", "default/tv"])
+def test_a_container_and_a_device_with_one_listed_mac_address_both_get_its_policy(key):
+    prefixes = (ip_network("172.17.0.2"),)
+    container = Endpoint(*key.split("/"), {}, prefixes, managed=True, interface_macs=(PACKED_MAC,))
+    table, policy = beside({"tv.yaml": f"clients: ['{MAC}']\nallow: []"}, container)
     neighbours = dict.fromkeys(map(from_text, ("172.17.0.2", "10.1.0.5")), PACKED_MAC)
-    found = list(map(table.on_host((), neighbours).find, neighbours))
-    assert [(each.key, policy.restricts(each)) for each in found] == [
-        ("docker/app", True),
-        ("default/tv", True),
-    ]
+    of_container, of_device = map(table.on_host((), neighbours).find, neighbours)
+    assert of_container is container
+    assert of_device.is_listed
+    assert policy.restricts(of_container)
+    assert policy.restricts(of_device)
 
 
 def test_a_file_for_each_device_is_not_compared_with_every_other(monkeypatch):
