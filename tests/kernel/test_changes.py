@@ -179,7 +179,7 @@ async def table_of(router):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, 40))]
+    "seed", [pytest.param(seed, marks=() if seed in (0, 1, 8) else pytest.mark.deep) for seed in range(40)]
 )
 def test_after_any_changes_the_kernel_has_what_a_fresh_start_writes(router, seed):
     rng = random.Random(seed)
