@@ -109,8 +109,10 @@ def newcomers(interfaces: Iterable[ManagedInterface], verdict: Verdict) -> Itera
 
 def before_listed_macs(interfaces: tuple[ManagedInterface, ...], maps: Mapping[int, str]) -> Iterator[Rule]:
     """Yield the rules that find pods and containers by address, even if their MAC address is listed."""
+    if not interfaces:
+        return
     is_listed = Lookup(("ether saddr",), LISTED_MACS)
-    for version, ip in IP.items() if interfaces else ():
+    for version, ip in IP.items():
         sender = (f"{ip} saddr",)
         yield is_listed, Lookup(sender, MANAGED[version]), Lookup(sender, maps[version], verdicts=True)
 
@@ -196,10 +198,13 @@ def link_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]
 def listed_mac_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
     """Return the MAC addresses of the endpoints for `clients`, and the addresses to which they yield."""
     sets: dict[str, dict[Key, str]] = {name: {} for name in MANAGED.values()}
-    sets[LISTED_MACS] = {(mac, b""): "" for each in endpoints if each.is_listed for mac in each.macs}
-    if sets[LISTED_MACS]:
-        for endpoint in endpoints:
-            for address in endpoint.single_addresses if endpoint.managed else ():
+    listed = (endpoint for endpoint in endpoints if endpoint.is_listed)
+    sets[LISTED_MACS] = {(mac, b""): "" for endpoint in listed for mac in endpoint.macs}
+    if not sets[LISTED_MACS]:  # No rule reads the addresses then, so a new pod need not write them.
+        return sets
+    for endpoint in endpoints:
+        if endpoint.managed:
+            for address in endpoint.single_addresses:
                 sets[MANAGED[version_of(address)]][address, b""] = ""
     return sets
 
