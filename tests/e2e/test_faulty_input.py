@@ -202,8 +202,9 @@ def test_an_endpoint_is_not_added_if_a_listed_mac_address_would_escape_it(site):
     refused = command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv")
     assert refused.returncode != 0
     assert "screen would lose the restrictions" in " ".join(refused.stderr.split())
-    assert "default/tv" not in command(site, "endpoints").stdout
     assert command(site, "endpoints", "add", "free", "10.1.0.6").returncode == 0
+    listing = command(site, "endpoints", "list").stdout
+    assert ("10.1.0.5" in listing, "10.1.0.6" in listing) == (False, True)
 
 
 def test_a_start_does_not_take_a_policy_that_a_listed_mac_address_would_escape(site):
