@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from dataclasses import replace
+from math import inf
 
 import dns.asyncquery
 import dns.message
@@ -152,6 +153,57 @@ async def test_a_listed_mac_address_cannot_escape_an_endpoint_of_the_program(set
         with refusal:
             await proxy.set_policies(Policies.from_files(tmp_path / "policies.d"))
         assert await allowed(proxy) == ["one"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [("reload", "add"), ("reload", "set_endpoints"), ("set_policies", "add"), ("add", "reload")],
+)
+async def test_of_two_overlapping_changes_that_cause_a_loss_the_second_is_refused(
+    settings, tmp_path, monkeypatch, first, second
+):
+    folder, device = tmp_path / "policies.d", Endpoint("device", addresses=["10.1.0.5"], labels=JOB.labels)
+    document = {
+        "apiVersion": "dnsproxy/v1",
+        "kind": "Endpoint",
+        "metadata": {"name": "device", "labels": JOB.labels},
+        "spec": {"addresses": ["10.1.0.5"]},
+    }
+    entered, proceed = asyncio.Event(), asyncio.Event()
+
+    async def pause(*_):
+        entered.set()
+        await proceed.wait()
+
+    policies = Policies.from_files(folder) if first == "set_policies" else None
+    async with serve(settings, policies=policies) as proxy:
+        daemon = proxy._daemon
+
+        async def reload():
+            if await daemon.reloader.now():
+                raise DocumentError(daemon.reloader.problems)
+
+        changes = {
+            "reload": reload,
+            "set_policies": lambda: proxy.set_policies(Policies.from_files(folder)),
+            "add": lambda: daemon.rules.add(document, inf),
+            "set_endpoints": lambda: proxy.set_endpoints([device]),
+        }
+        # Each first change pauses between its check and its effect.
+        if first == "add":
+            monkeypatch.setattr(daemon.keeper, "remember", pause)
+        else:
+            monkeypatch.setattr(daemon.rules.units, "prepare", pause)
+        write_whole(folder / "tv.yaml", "clients: ['52:54:00:12:34:56']\ndeny: [two.test]")
+        accepted = asyncio.ensure_future(changes[first]())
+        await soon(entered.wait())
+        refused = asyncio.ensure_future(changes[second]())
+        if first == "add":  # Otherwise the endpoint could be in force before the files are read.
+            await soon(asyncio.wait([refused]))
+        proceed.set()
+        await soon(accepted)
+        with pytest.raises(DocumentError, match="tv would lose the restrictions"):
+            await soon(refused)
 
 
 @pytest.mark.parametrize("key", ["directory", "saved"])
