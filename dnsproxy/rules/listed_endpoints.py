@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 _added: WeakValueDictionary[str, Endpoint] = WeakValueDictionary()
 
 
-def added_endpoints(declared: Sequence[Endpoint], stated: Iterable[Statement]) -> dict[Endpoint, Statement]:
+def endpoints_for_clients(
+    declared: Sequence[Endpoint], stated: Iterable[Statement]
+) -> dict[Endpoint, Statement]:
     """Return endpoints for the listed clients that have none of their own, each with its first policy.
 
     The clients of a file share an endpoint, so that a lookup over IPv4 also opens an address for IPv6. They
@@ -58,8 +60,10 @@ def with_all_sources(endpoints: Sequence[Endpoint], stated: Iterable[Statement])
     # The files know nothing of the endpoints of the API, which may have a listed client or a file's name.
     declared = [endpoint for endpoint in others if not endpoint.managed]
     if listed and any(endpoint.source != "files" for endpoint in declared):
-        listed = list(added_endpoints(declared, stated))
-    this_host, *unlisted = others
+        listed = list(endpoints_for_clients(declared, stated))
+    # A policy may select a listed endpoint by its name, so a pod of that name is the one to get another.
+    listed_keys = {endpoint.key for endpoint in listed}
+    this_host, *unlisted = (each.renamed if each.key in listed_keys else each for each in others)
     # The listed endpoints come last, so that they take nobody's address.
     return EndpointTable((), this_host).beside(unlisted + listed)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dnsproxy.rules.clients import enclosing, prefix_lengths
 from dnsproxy.rules.endpoints import CLIENT_LABEL, built_in_host
-from dnsproxy.rules.listed_endpoints import added_endpoints, as_text, first_owners
+from dnsproxy.rules.listed_endpoints import as_text, endpoints_for_clients, first_owners
 from dnsproxy.rules.selection import Outline, StatementFinder
 
 if TYPE_CHECKING:
@@ -141,7 +141,9 @@ def _losses_of_machines(side: EndpointsAndPolicy) -> Iterator[_LostRestriction]:
     listed = {client for statement in stated if statement.clients for client in statement.clients.listed}
     # An added endpoint can expire, which nobody can refuse. Its listed MAC addresses are on their own then.
     lasting = [each for each in declared if each.source != "api" or listed.isdisjoint(each.macs)]
-    machines = {each: listing for each, listing in added_endpoints(lasting, stated).items() if each.macs}
+    machines = {
+        each: listing for each, listing in endpoints_for_clients(lasting, stated).items() if each.macs
+    }
     if machines:
         yield from _losses(machines, added, stated)
 

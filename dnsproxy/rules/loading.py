@@ -21,7 +21,7 @@ from dnsproxy.rules.endpoints import (
 )
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
-from dnsproxy.rules.listed_endpoints import added_endpoints
+from dnsproxy.rules.listed_endpoints import endpoints_for_clients
 from dnsproxy.rules.listed_losses import lost_restrictions
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
@@ -100,7 +100,7 @@ def joined(files: Sequence[ParsedFile]) -> Content:
         errors += _repetitions(files)
     if errors:
         raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
-    if added := added_endpoints(content.endpoints, content.statements):
+    if added := endpoints_for_clients(content.endpoints, content.statements):
         content.endpoints += added
         if errors := lost_restrictions(added, content.endpoints, content.statements):
             raise DocumentError(errors)
