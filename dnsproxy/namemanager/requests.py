@@ -19,6 +19,7 @@ class Requests:
 
     def __init__(self) -> None:
         self._futures: list[asyncio.Future[None]] = []
+        self._is_cancelled = False
 
     def __bool__(self) -> bool:
         return bool(self._futures)
@@ -26,7 +27,10 @@ class Requests:
     def ask(self) -> asyncio.Future[None]:
         """Return a future that ends with the job, or with its error."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._futures.append(future)
+        if self._is_cancelled:
+            future.cancel()
+        else:
+            self._futures.append(future)
         return future
 
     @contextmanager
@@ -56,6 +60,7 @@ class Requests:
             raise error
 
     def cancel(self) -> None:
-        """End all requests: the job will not be done any more."""
+        """End all requests, also later ones: the job will not be done any more."""
+        self._is_cancelled = True
         for each in self._futures:
             each.cancel()

@@ -91,6 +91,17 @@ async def test_the_folder_is_in_force_and_can_be_read_again(settings, tmp_path, 
         await proxy.set_endpoints([])
 
 
+async def test_a_change_that_still_waits_when_the_proxy_stops_ends_with_an_error(settings):
+    async with serve(settings) as proxy:
+        reloading = proxy._daemon.rules.editing
+        await reloading.acquire()
+        change = asyncio.ensure_future(proxy.set_endpoints([JOB]))
+        assert await allowed(proxy) == ["one", "two"]  # The client is still a part of the host.
+    reloading.release()
+    with pytest.raises(DnsproxyError, match="has stopped"):
+        await soon(change)
+
+
 async def test_an_empty_selector_selects_the_endpoints_of_the_program(settings, tmp_path):
     for_all = allowing("two").replace("{matchLabels: {role: ci}}", "{}")
     (tmp_path / "policies.d" / "ci.yaml").write_text(for_all)
