@@ -418,7 +418,7 @@ def test_a_container_and_a_device_with_one_listed_mac_address_both_get_its_polic
     table, policy = beside({"tv.yaml": f"clients: ['{MAC}']\nallow: []"}, container)
     neighbours = dict.fromkeys(map(from_text, ("172.17.0.2", "10.1.0.5")), PACKED_MAC)
     of_container, of_device = map(table.on_host((), neighbours).find, neighbours)
-    assert of_container.interface_macs == container.interface_macs
+    assert of_container is (container.renamed if key == "default/tv" else container)
     assert (of_device.key, of_device.is_listed) == ("default/tv", True)
     assert table.on_host((), neighbours).neighbours_of(of_device) == [from_text("10.1.0.5")]
     assert policy.restricts(of_container)

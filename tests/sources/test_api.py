@@ -46,7 +46,7 @@ class World:
         self.memo = {**self.memo, key: value} if value else {k: v for k, v in self.memo.items() if k != key}
 
     def keys(self):
-        return [each.key for each in self.added.beside(DECLARED).endpoints[2:]]
+        return [each.key for each in DECLARED.beside(self.added.current()).endpoints[2:]]
 
 
 async def test_an_endpoint_is_there_until_its_time_is_over():
@@ -54,7 +54,7 @@ async def test_an_endpoint_is_there_until_its_time_is_over():
     task = asyncio.ensure_future(world.added.run())
     await world.added.add(document(), 600, DECLARED)
     await world.added.add(document("forever", "192.0.2.10"), inf, DECLARED)
-    assert world.added.beside(DECLARED).find(address("192.0.2.9")).labels == {"app": "ci"}
+    assert DECLARED.beside(world.added.current()).find(address("192.0.2.9")).labels == {"app": "ci"}
     await asyncio.sleep(599)
     assert world.keys() == ["default/ci", "default/forever"]
     await asyncio.sleep(2)
@@ -113,7 +113,8 @@ async def test_a_document_that_comes_later_wins():
     world = World()
     await world.added.add(document(where="192.0.2.77"), inf, DECLARED)
     later, _ = load([("a.yaml", json.dumps(document("new", "192.0.2.77")))])
-    assert [each.key for each in world.added.beside(later).endpoints] == ["default/host", "default/new"]
+    table = later.beside(world.added.current())
+    assert [each.key for each in table.endpoints] == ["default/host", "default/new"]
 
 
 async def test_an_endpoint_that_a_document_has_replaced_is_in_nobodys_way():
