@@ -41,14 +41,19 @@ SETTINGS = {
 def documents(
     name: str, address: str, *servers: str, allow: Sequence[str] = ("*.test:443",)
 ) -> list[dict[str, object]]:
-    """Return an endpoint and a policy that names these servers."""
+    """Return an endpoint, its policy, and a second policy if it names any servers."""
     head = {"apiVersion": "dnsproxy/v1", "metadata": {"name": name, "labels": {"app": name}}}
-    entries = [*allow, *(f"{server}:53" for server in servers)]
-    policy = {"endpointSelector": {"matchLabels": {"app": name}}, "allow": entries}
-    return [
+    selector = {"endpointSelector": {"matchLabels": {"app": name}}}
+    found: list[dict[str, object]] = [
         head | {"kind": "Endpoint", "spec": {"addresses": [address]}},
-        head | {"kind": "EgressPolicy", "spec": policy},
+        head | {"kind": "EgressPolicy", "spec": selector | {"allow": list(allow)}},
     ]
+    if servers:  # An entry `ADDRESS:53` would open a server instead, and its answers would not be cached.
+        port = {"ports": [{"port": "53", "protocol": "ANY"}], "rules": {"dns": [{"matchPattern": "*.test"}]}}
+        rule = {"toCIDR": [f"{server}/32" for server in servers], "toPorts": [port]}
+        cilium = {"apiVersion": "cilium.io/v2", "kind": "CiliumNetworkPolicy"}
+        found.append(head | cilium | {"spec": selector | {"egress": [rule]}})
+    return found
 
 
 def network(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import socket
@@ -17,11 +18,12 @@ from load import Load
 from measure import Tree
 
 from dnsproxy.demo.lab import wait_for
+from dnsproxy.errors import DnsproxyError
 
 if TYPE_CHECKING:
     from contextlib import ExitStack
 
-    from dnsproxy.demo.lab import Lab
+    from dnsproxy.demo.lab import Lab, Namespace
 
 PODS = tuple(f"10.1.0.{last}" for last in range(10, 120))
 QUERIES = tuple(query(number, f"n{number}.test") for number in range(20))
@@ -47,6 +49,15 @@ class Node:
         self._sockets = [stack.enter_context(clients.call(partial(client, pod, server))) for pod in PODS]
         for wire in QUERIES * 2:
             self._ask_all(wire)
+        self._require_cache(program, router)
+
+    def _require_cache(self, program: str, router: Namespace) -> None:
+        """Fail if the program forwards the known names, since the figure is that of its cache."""
+        before = _packets_to_server(router)
+        for wire in QUERIES:
+            self._ask_all(wire)
+        if _packets_to_server(router) - before >= len(QUERIES):
+            raise DnsproxyError(f"{program} does not answer the node's clients from its cache")
 
     def ask(self, seconds: float) -> Load:
         """Let all clients ask at once, again and again."""
@@ -64,6 +75,11 @@ class Node:
             with suppress(TimeoutError):
                 answered += sock.recv(512)[3] & 15 == 0
         return answered
+
+
+def _packets_to_server(router: Namespace) -> int:
+    (link,) = json.loads(router.run("ip", "-json", "-stats", "link", "show", "world").stdout)
+    return int(link["stats64"]["tx"]["packets"])
 
 
 def client(source: str, server: str, kind: int = socket.SOCK_DGRAM) -> socket.socket:
