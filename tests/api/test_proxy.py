@@ -102,6 +102,28 @@ async def test_a_change_that_still_waits_when_the_proxy_stops_ends_with_an_error
         await soon(change)
 
 
+async def test_an_added_endpoint_has_its_address_while_it_waits_for_the_disk(settings, monkeypatch):
+    document = {"apiVersion": "dnsproxy/v1", "kind": "Endpoint", "metadata": {"name": "added"}}
+    entered, proceed = asyncio.Event(), asyncio.Event()
+
+    async def slow_disk(*_):
+        entered.set()
+        await proceed.wait()
+
+    async with serve(settings) as proxy:
+        monkeypatch.setattr(proxy._daemon.keeper, "remember", slow_disk)
+        adding = asyncio.ensure_future(
+            proxy._daemon.rules.add(document | {"spec": {"addresses": [CLIENT]}}, inf)
+        )
+        await soon(entered.wait())
+        try:
+            with pytest.raises(DocumentError, match="default/added and default/job both use"):
+                await proxy.set_endpoints([JOB])
+        finally:
+            proceed.set()
+        await soon(adding)
+
+
 async def test_an_empty_selector_selects_the_endpoints_of_the_program(settings, tmp_path):
     for_all = allowing("two").replace("{matchLabels: {role: ci}}", "{}")
     (tmp_path / "policies.d" / "ci.yaml").write_text(for_all)

@@ -76,6 +76,11 @@ def test_endpoints_that_are_added_keep_every_address_that_no_document_claims():
     assert [name_at(both, text) for text in asked] == ["one", "ci", "box", "box", "everybody"]
 
 
+def test_a_later_endpoint_does_not_merge_into_a_pod_of_its_name():
+    both = table(endpoint("a", "10.0.0.1", managed=True)).beside([endpoint("a", "10.0.0.2")])
+    assert [name_at(both, text) for text in ("10.0.0.1", "10.0.0.2")] == ["a", "a_files"]
+
+
 def test_the_same_prefix_twice_in_one_endpoint_is_no_conflict():
     assert list(conflicts([endpoint("a", "10.0.0.1", "10.0.0.1/32")])) == []
 
