@@ -54,9 +54,9 @@ class Node:
     def _require_cache(self, program: str, router: Namespace) -> None:
         """Fail if the program forwards the known names, since the figure is that of its cache."""
         before = _packets_to_server(router)
-        for wire in QUERIES:
-            self._ask_all(wire)
-        if _packets_to_server(router) - before >= len(QUERIES):
+        answered = sum(map(self._ask_all, QUERIES))
+        forwarded = _packets_to_server(router) - before
+        if answered < len(QUERIES) * len(PODS) or forwarded >= len(QUERIES):
             raise DnsproxyError(f"{program} does not answer the node's clients from its cache")
 
     def ask(self, seconds: float) -> Load:
