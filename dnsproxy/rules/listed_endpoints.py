@@ -61,9 +61,10 @@ def with_all_sources(endpoints: Sequence[Endpoint], stated: Iterable[Statement])
     declared = [endpoint for endpoint in others if not endpoint.managed]
     if listed and any(endpoint.source != "files" for endpoint in declared):
         listed = list(endpoints_for_clients(declared, stated))
+    this_host, *unlisted = others
     # A policy may select a listed endpoint by its name, so a pod of that name is the one to get another.
     listed_keys = {endpoint.key for endpoint in listed}
-    this_host, *unlisted = (each.renamed if each.key in listed_keys else each for each in others)
+    unlisted = [each.renamed if each.key in listed_keys else each for each in unlisted]
     # The listed endpoints come last, so that they take nobody's address.
     return EndpointTable((), this_host).beside(unlisted + listed)
 
