@@ -6,10 +6,9 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from dnsproxy.errors import DocumentError
+from dnsproxy.rules.arrangement import as_written
 from dnsproxy.rules.documents import EndpointDocument
 from dnsproxy.rules.endpoints import conflicts
-from dnsproxy.rules.listed_endpoints import with_all_sources
-from dnsproxy.rules.listed_losses import EndpointsAndPolicy, lost_by_machines
 from dnsproxy.rules.parsing import endpoint_of
 from dnsproxy.util.yaml.yamldoc import Document, check
 
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
     from dnsproxy.rules import endpoints as internal
-    from dnsproxy.sources.files import Loaded
 
 SOURCE: Final = "program"
 
@@ -67,17 +65,9 @@ def convert_all(
 def refuse_conflicts(endpoints: Iterable[internal.Endpoint], others: Iterable[internal.Endpoint]) -> None:
     """Raise DocumentError if an endpoint has the name or an address of an earlier one, or of `others`."""
     # An endpoint for `clients` of a policy gives way, and that policy selects the new one.
-    claims = {claim: other for other in others if not other.is_listed for claim in other.claims}
+    claims = {claim: other for other in as_written(others) for claim in other.claims}
     if conflict := next(conflicts(endpoints, claims), None):
         raise DocumentError.of(f"endpoint {conflict.second.name!r}", str(conflict))
-
-
-def refuse_conflicts_and_losses(endpoints: Sequence[internal.Endpoint], loaded: Loaded) -> None:
-    """Raise DocumentError if a proxy cannot start with the program's endpoints and some documents."""
-    refuse_conflicts(endpoints, loaded.endpoints.endpoints)
-    table = with_all_sources([*loaded.endpoints.endpoints, *endpoints], loaded.policy.statements)
-    if errors := lost_by_machines(EndpointsAndPolicy(table, loaded.policy)):
-        raise DocumentError(errors)
 
 
 def _as_texts(values: Sequence[object]) -> object:

@@ -43,6 +43,7 @@ class EndpointRow(Row):
     workload_id: str | None = field(default=None, kw_only=True)
     units: list[str] = field(default_factory=list, kw_only=True)
     users: list[str] = field(default_factory=list, kw_only=True)
+    files: list[str] = field(default_factory=list, kw_only=True)  # the names of the short files that it gets
 
 
 @dataclass
@@ -105,4 +106,5 @@ def row(state: State, each: Endpoint) -> EndpointRow:
         workload_id=state.exchange.seen.workloads.keys.get(each.key),
         units=list(each.units),
         users=[user.name for user in each.users],
+        files=sorted(statement.name for statement in state.plan.policy.selecting(each) if statement.clients),
     )

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import suppress
+from ipaddress import ip_address
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -50,6 +52,7 @@ DETAILS: Columns = {
     "endpoint-id": "endpoint-id",
     "addresses": _addresses,
     "labels": lambda row: [f"{key}={value}" if value else key for key, value in row["labels"].items()],
+    "files": lambda row: row.get("files"),
     "restricted": "restricted",
     "audited": lambda row: row["timed-audit"] or row["audited"],
     **{key: key for key in ("deny", "names", "ips", "zombies", "evicted", "sets")},
@@ -223,8 +226,11 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     \b
       dnsproxy endpoints show default/ci-runner
       dnsproxy endpoints show ci-runner
+      dnsproxy endpoints show 10.1.0.5
       dnsproxy endpoints show ci-runner --unused 30d
     """
+    with suppress(ValueError):
+        endpoint = _key_of_address(admin, str(ip_address(endpoint)))
     if unused is not None:
         found = _for_output(admin, output, *_parts(admin, endpoint), "unused", seconds=int(unused))
         if output == "table":
@@ -244,6 +250,11 @@ def endpoints_show(admin: Admin, endpoint: str, output: str, unused: float | Non
     uses = {entry_of(use): use for use in found["uses"]}
     rules = [{**uses.get(entry_of(rule), {}), **rule} for rule in _joined(found["rules"])]
     show(rules, {**RULE_COLUMNS, **USE_COLUMNS}, output)
+
+
+def _key_of_address(admin: Admin, address: str) -> str:
+    (row,) = admin.get("/v1/endpoints", endpoint=address)
+    return str(row["endpoint-id"])
 
 
 def _for_output(admin: Admin, output: str, *parts: str, **query: object) -> Any:  # noqa: ANN401 - JSON

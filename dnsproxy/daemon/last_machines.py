@@ -1,19 +1,24 @@
-"""Stores what only the daemon knows about the devices, so that the rules of a boot can close them too.
+"""Stores what only the daemon knows about the devices, for the rules of a boot and for the commands.
 
-That is the MAC addresses that it has found (sources/machines.py), and the endpoints that were added by a
-command (sources/api.py). After a boot the neighbour table is empty, so the next daemon needs the former too.
+That is what it has seen on its links (sources/machines.py), and the endpoints that were added by a command
+(sources/api.py). After a boot the neighbour table is empty, so the next daemon needs the former too.
 """
 
 from __future__ import annotations
 
 import json
 from contextlib import suppress
-from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final, NamedTuple
+from ipaddress import ip_address, ip_network
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dnsproxy.errors import DocumentError
 from dnsproxy.linux.systemd import request_saving_boot_rules
+from dnsproxy.rules.arrangement import with_all_sources
+from dnsproxy.rules.clients import as_text
+from dnsproxy.rules.whereabouts import NOWHERE, Link, Sighting, Whereabouts
 from dnsproxy.sources.api import read_endpoint
+from dnsproxy.sources.machines import MachineMemory
+from dnsproxy.sources.shared_macs import Proof
 from dnsproxy.util.files import read_untrusted
 from dnsproxy.util.replacing import replace_file
 
@@ -21,7 +26,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.config import Config
+    from dnsproxy.rules.endpoints import Endpoint, EndpointTable
+    from dnsproxy.rules.policy import Policy
 
 FILE: Final = "last-machines.json"  # in `state.directory`
 VERSION: Final = 1
@@ -33,6 +40,17 @@ class KnownMachines(NamedTuple):
 
     macs: Mapping[bytes, bytes]  # by packed IP address
     added: Mapping[str, bool]  # each Endpoint document as JSON, and whether it was added only for a time
+    whereabouts: Whereabouts = NOWHERE
+    shared: Mapping[bytes, Proof] = {}  # by packed MAC address
+
+    @classmethod
+    def of(cls, memory: MachineMemory, added: Mapping[str, bool]) -> KnownMachines:
+        """Return the content for the daemon's knowledge of its links, and for its added endpoints."""
+        return cls(memory.macs, added, memory.whereabouts, memory.shared)
+
+    def memory(self) -> MachineMemory:
+        """Return what the last daemon knew of its links."""
+        return MachineMemory(self.macs, self.whereabouts, self.shared)
 
     def added_endpoints(self) -> dict[Endpoint, bool]:
         """Return each added endpoint, and whether it is timed. A damaged document spoils no others."""
@@ -53,8 +71,37 @@ def load(directory: Path | None) -> KnownMachines:
             if stored["version"] == VERSION:
                 macs = {ip_address(address).packed: bytes.fromhex(mac) for address, mac in stored["macs"]}
                 whole_macs = {address: mac for address, mac in macs.items() if len(mac) == 6}
-                return KnownMachines(whole_macs, dict(stored["added"]))
+                known = KnownMachines(whole_macs, dict(stored["added"]))
+                with suppress(*_DAMAGE):  # 0.13.0 has none of these keys.
+                    known = known._replace(whereabouts=_read_whereabouts(stored), shared=_read_shared(stored))
+                return known
     return KnownMachines({}, {})
+
+
+def as_in_daemon(table: EndpointTable, policy: Policy, config: Config) -> EndpointTable:
+    """Return the endpoints of the files that a command has read, with what only the daemon knows."""
+    known = load(config.state.directory)
+    return with_all_sources(
+        [*table.endpoints, *known.added_endpoints()], policy.statements, known.whereabouts
+    )
+
+
+def _read_whereabouts(stored: Mapping[str, Any]) -> Whereabouts:
+    def read_link(prefixes: list[str]) -> Link:
+        return Link(tuple(map(ip_network, prefixes)))
+
+    sightings = (
+        (bytes.fromhex(mac), Sighting(read_link(prefixes), frozenset(map(ip_network, addresses))))
+        for mac, prefixes, addresses in stored["sightings"]
+    )
+    return Whereabouts(tuple(map(read_link, stored["links"])), frozenset(sightings))
+
+
+def _read_shared(stored: Mapping[str, Any]) -> dict[bytes, Proof]:
+    return {
+        bytes.fromhex(mac): Proof(tuple(ip_address(address).packed for address in addresses), float(time))
+        for mac, addresses, time in stored["shared"]
+    }
 
 
 def store(directory: Path | None, known: KnownMachines) -> None:
@@ -62,5 +109,14 @@ def store(directory: Path | None, known: KnownMachines) -> None:
     if directory is not None and known != load(directory):
         macs = [(str(ip_address(address)), mac.hex()) for address, mac in known.macs.items()]
         content = {"version": VERSION, "macs": macs, "added": known.added}
+        content["links"] = [list(map(str, link.prefixes)) for link in known.whereabouts.links]
+        content["sightings"] = [
+            (mac.hex(), list(map(str, link.prefixes)), sorted(map(as_text, addresses)))
+            for mac, (link, addresses) in known.whereabouts.sightings
+        ]
+        content["shared"] = [
+            (mac.hex(), [str(ip_address(address)) for address in proof.addresses], proof.time)
+            for mac, proof in known.shared.items()
+        ]
         replace_file(directory / FILE, json.dumps(content).encode(), 0o600)
         request_saving_boot_rules()

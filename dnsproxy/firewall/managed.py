@@ -198,7 +198,7 @@ def link_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]
 def listed_mac_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
     """Return the MAC addresses of the endpoints for `clients`, and the addresses to which they yield."""
     sets: dict[str, dict[Key, str]] = {name: {} for name in MANAGED.values()}
-    listed = (endpoint for endpoint in endpoints if endpoint.is_listed)
+    listed = (endpoint for endpoint in endpoints if endpoint.short_file)
     sets[LISTED_MACS] = {(mac, b""): "" for endpoint in listed for mac in endpoint.macs}
     if not sets[LISTED_MACS]:  # No rule reads the addresses then, so a new pod need not write them.
         return sets

@@ -125,6 +125,18 @@ def routes(link: int) -> list[Route]:
         return [_parse_route(*entry) for entry in dump(reader, RTM_GETROUTE, _RTMSG.size, filters)]
 
 
+def routed_networks(link: int) -> list[tuple[bytes, int, Route]]:
+    """Return the `routes` that lead away from this host, each with its packed network and prefix length."""
+    found = []
+    with open_netlink() as reader:
+        for head, attributes in dump(reader, RTM_GETROUTE, _RTMSG.size, _filter_by(reader, _RTA_OIF, link)):
+            family, prefix_length, route = head[0], head[1], _parse_route(head, attributes)
+            if family in IP_FAMILIES and route.link:
+                everything = bytes(4 if family == socket.AF_INET else 16)  # A default route names no network.
+                found.append((attributes.get(_RTA_DST, everything), prefix_length, route))
+    return found
+
+
 def route_to(address: bytes, *, source: bytes = b"", link: int = 0, mark: int = 0) -> Route:
     """Return the route that a packet to a packed address would take.
 

@@ -6,8 +6,8 @@
 - Endpoints: `endpoints.py`, `containers.py` and `units.py`; `successions.py` follows clients through an edit.
 - Compiling: `statements.py` gives all policies one shape, with `grants.py`, `peers.py` and `ports.py`.
   `readers.py` makes statements: `native_reader.py` from our policies, and `cilium_reader.py` from Cilium's.
-  For the short form, `clients.py` selects endpoints, and `listed_endpoints.py` adds the missing ones.
-  `listed_losses.py` makes sure that this frees nobody.
+- The `clients` of the short form: `arrangement.py` has the rule, and builds on `surroundings.py`,
+  `whereabouts.py` and `clients.py`.
   `selection.py` joins those of an endpoint, and `compiled.py` makes the clauses for the firewall.
 - Matching names: `pattern.py`, `matcher.py` and `name_index.py`.
 - Verdicts: `policy.py`, narrowed by `denials.py`, `private_addresses.py`, `checks.py` and `query_limits.py`.

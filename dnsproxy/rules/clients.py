@@ -1,42 +1,48 @@
-"""Which endpoints the key `clients` of a policy in short form selects."""
+"""The key `clients` of a policy in short form, and the values of the label `reserved:client`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar, cast
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Container, Iterable, Iterator, Sequence
 
-    from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.wire.addresses import Network
 
 Client: TypeAlias = "Network | bytes"  # a network, or a packed MAC address
 
+_C = TypeVar("_C", bound=Client)
+
+FILE_PREFIX: Final = "file:"
+
 
 @dataclass(frozen=True)
 class Clients:
-    """The value of `clients`. `listed` has all of them but this host."""
+    """The value of `clients`. `machines` has all of them but this host."""
 
     has_host: bool
-    listed: tuple[Client, ...]
+    machines: tuple[Client, ...]
 
-    def select(self, endpoint: Endpoint) -> bool:
-        """Tell whether an endpoint is listed, or has an address inside a listed network."""
-        if endpoint.is_host:
-            return self.has_host
-        if endpoint.is_local:  # The addresses of units and users are only internal.
-            return False
-        return not self._as_set.isdisjoint(enclosing(endpoint.clients, self._lengths))
+    def __hash__(self) -> int:
+        return hash(self._as_set)  # A set remembers its hash, and each selected endpoint asks for it.
+
+    def have_any(self, clients: Iterable[Client]) -> bool:
+        """Tell whether one of some clients is among these."""
+        return not self._as_set.isdisjoint(clients)
+
+    def include_any(self, clients: Iterable[Client]) -> bool:
+        """Tell whether one of some clients is among these, or inside one of their networks."""
+        return self.have_any(enclosing(clients, self._lengths))
 
     @cached_property
     def _as_set(self) -> frozenset[Client]:
-        return frozenset(self.listed)
+        return frozenset(self.machines)
 
     @cached_property
     def _lengths(self) -> list[int]:
-        return prefix_lengths(self.listed)
+        return prefix_lengths(self.machines)
 
 
 def prefix_lengths(clients: Iterable[Client]) -> list[int]:
@@ -50,3 +56,28 @@ def enclosing(clients: Iterable[Client], lengths: Sequence[int]) -> Iterator[Cli
         yield client
         if not isinstance(client, bytes):
             yield from (client.supernet(new_prefix=length) for length in lengths if length < client.prefixlen)
+
+
+def narrowest(client: _C, known: Container[Client], lengths: Sequence[int]) -> _C | None:
+    """Return a client itself if it is `known`, or else the narrowest known network around it."""
+    return cast("_C | None", next((each for each in enclosing([client], lengths) if each in known), None))
+
+
+# Saved policies have the results of the next three functions in their selectors, so the spelling is fixed.
+
+
+def as_text(client: Client) -> str:
+    """Return a client as it is written in `clients`."""
+    if isinstance(client, bytes):
+        return client.hex(":")
+    return str(client.network_address if client.num_addresses == 1 else client)
+
+
+def file_value(name: str) -> str:
+    """Return the value of `reserved:client` for all machines that get the short file with this name."""
+    return FILE_PREFIX + name
+
+
+def only_value(client: Client) -> str:
+    """Return the value of `reserved:client` for one client, without the others of its file."""
+    return f"only:{as_text(client)}"

@@ -9,6 +9,7 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from dnsproxy.errors import DocumentError, Problem, distinct
+from dnsproxy.rules.arrangement import with_short_files
 from dnsproxy.rules.documents import EndpointDocument, Object, read
 from dnsproxy.rules.endpoints import (
     HOST_KEY,
@@ -21,8 +22,6 @@ from dnsproxy.rules.endpoints import (
 )
 from dnsproxy.rules.grants import has_user_set
 from dnsproxy.rules.list_reader import LIST_ERROR
-from dnsproxy.rules.listed_endpoints import endpoints_for_clients
-from dnsproxy.rules.listed_losses import lost_restrictions
 from dnsproxy.rules.parsing import Content, FileParser, ParsedFile, endpoint_of
 from dnsproxy.rules.policy import Enforcement, Policy
 from dnsproxy.util.yaml.yamldoc import parse
@@ -100,10 +99,7 @@ def joined(files: Sequence[ParsedFile]) -> Content:
         errors += _repetitions(files)
     if errors:
         raise DocumentError(list(dict.fromkeys(errors)))  # Several policies can name one faulty list.
-    if added := endpoints_for_clients(content.endpoints, content.statements):
-        content.endpoints += added
-        if errors := lost_restrictions(added, content.endpoints, content.statements):
-            raise DocumentError(errors)
+    content.endpoints = with_short_files(content.endpoints, content.statements)
     return content
 
 

@@ -73,8 +73,8 @@ def native_statement(source: Object, policy: EgressPolicy, lists: Lists | None =
         place, policy.namespace, node=False, requirements=requirements, audit=audit, allow_line=line
     )
     if isinstance(spec, ShortSpec):  # Its clients can be in any namespace, as containers are.
-        listed = tuple(client for client in spec.clients if client != "host")
-        statement.clients, statement.namespace = Clients("host" in spec.clients, listed), None
+        machines = tuple(client for client in spec.clients if client != "host")
+        statement.clients, statement.namespace = Clients("host" in spec.clients, machines), None
     statement.query_limits = policy.metadata.query_limits
     statement.title = source.title
     statement.lists = tuple(path_of(document.file, name) for name in spec.list_files)

@@ -173,9 +173,25 @@ def _read(
     if problems:
         raise DocumentError([_with_hint(problem) for problem in problems])
     policies, notes = statements(objects, server_names=server_names, lists=Lists(ListFiles(list_files.read)))
-    policies = [_for_command(policy) for policy in policies if not policy.only_sets]
+    policies = [policy for policy in policies if not policy.only_sets]
+    _refuse_other_clients(policies)
+    policies = list(map(_for_command, policies))
     missing = {name for _, text in selection.texts for name in missing_names(text)}
     return policies, distinct([*selection.unread, *selection.notes, *notes]), missing
+
+
+def _refuse_other_clients(policies: Iterable[Statement]) -> None:
+    """Raise DocumentError unless some client gets all short files. Together they would allow more."""
+    files = [(policy.place, policy.clients) for policy in policies if policy.clients]
+    # If the files have a client in common, one of them lists it, since networks lie inside each other.
+    candidates = {client for _, clients in files for client in clients.machines}
+    has_host = True
+    for place, clients in files:
+        has_host = has_host and clients.has_host
+        candidates = {client for client in candidates if clients.include_any([client])}
+        if not (has_host or candidates):
+            message = "has no client in common with the files before it: pass those of one client"
+            raise DocumentError([replace(place, message=message)])
 
 
 def _for_command(policy: Statement) -> Statement:

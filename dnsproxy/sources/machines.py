@@ -1,110 +1,299 @@
-"""Finds the MAC addresses of restricted endpoints that name only IP addresses.
+"""All that the rules need to know of this host's links: their prefixes, their routes and their neighbours.
 
-A device whose Endpoint has only its IPv4 address would get out over IPv6, as a part of an unrestricted
-network such as `everybody`. So would one that has taken a new IPv6 address. The neighbour table tells which
-machine has the endpoint's address, and the endpoint gets that machine as if its document had `macs`.
-
-A MAC address proves nothing if it stands for several machines, as that of a repeater or a router does.
+The rules use that in two places. Before they are compiled, a MAC address that a file or an Endpoint has is
+*located* on a link (sightings.py). Afterwards, an endpoint that has only IP addresses gets the MAC addresses
+that were *found* for them (other_version.py).
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from ipaddress import ip_address, ip_network
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+import asyncio
+import time
+from contextlib import suppress
+from ipaddress import ip_address
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dnsproxy.rules.compiled import version_of
+from dnsproxy.linux import routes, rtnetlink
+from dnsproxy.rules.whereabouts import NOWHERE, Whereabouts
+from dnsproxy.sources.other_version import Exposure, FoundMachines, with_additions
+from dnsproxy.sources.shared_macs import SharedMacs
+from dnsproxy.sources.sightings import NeighbourEntry, possibly_outdated, read_links, updated_sightings
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
+    from dnsproxy.linux.neighbours import Neighbours
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
+    from dnsproxy.rules.surroundings import ClientDirectory
+    from dnsproxy.rules.whereabouts import Link
+    from dnsproxy.sources.shared_macs import Proof
 
-_Owners: TypeAlias = "Mapping[bytes, Endpoint | None]"  # the endpoint of each address of one MAC address
-
-_REMEMBERED: Final = 1_024  # addresses that the neighbour table has forgotten
-_ALL_OF_IPV6: Final = ip_network("::/0")
-
-
-class FoundMachines(NamedTuple):
-    """What the neighbour table says about the restricted endpoints."""
-
-    macs: Mapping[Endpoint, tuple[bytes, ...]] = {}
-    gaps: tuple[str, ...] = ()  # why an enforced endpoint is free in the other IP version
-    bindings: Mapping[bytes, bytes] = {}  # the addresses that have led to `macs`, each with its MAC address
-    shared: tuple[bytes, ...] = ()  # the addresses behind shared MAC addresses; some may be outdated
+_REMEMBERED: Final = 1_024  # found addresses that the neighbour table has forgotten
+_SEARCH_PAUSE: Final = 1.0  # seconds between two searches for the same addresses
+_SEARCHES_PER_SECOND: Final = 50  # Each one is a broadcast, so many addresses make that pause longer.
 
 
-class Exposure:
-    """The restricted `endpoints` whose machines could send from an address that no policy restricts."""
+class MachineMemory(NamedTuple):
+    """What outlives the daemon, since the neighbour table is empty after a boot."""
 
-    def __init__(self, table: EndpointTable, policy: Policy, host_addresses: Collection[bytes]) -> None:
-        self._table = table
-        # An audited endpoint counts too, or its record would lack what it needs over the other IP version.
-        restricted = set(filter(policy.restricts, table.endpoints))
-        self._enforced = {each for each in restricted if not policy.selection(each).audited}
-        self._free_networks = {each for each in table.endpoints if each.is_wide} - self._enforced
+    macs: Mapping[bytes, bytes] = {}  # those that were found, by the packed address that has led to them
+    whereabouts: Whereabouts = NOWHERE
+    shared: Mapping[bytes, Proof] = {}
 
-        addresses = map(ip_address, host_addresses)
-        routed = {each.version for each in addresses if not (each.is_link_local or each.is_loopback)}
-        self._free_versions = routed & {version for each in self._free_networks for version in each.versions}
-        self.endpoints = set(filter(self._is_exposed, restricted))
 
-    def _is_exposed(self, endpoint: Endpoint) -> bool:
-        if endpoint.managed or endpoint.is_local or endpoint.is_host or not endpoint.prefixes:
-            return False
-        if 6 in self._free_versions and _ALL_OF_IPV6 not in endpoint.prefixes:
-            return True
-        return 4 in self._free_versions and 4 not in endpoint.versions
+class Machines:
+    """The links of `firewall.inside`, or else all links. The neighbour table is followed only if needed.
 
-    def machines(
-        self, neighbours: Mapping[bytes, bytes], gateways: frozenset[bytes], former: FoundMachines
-    ) -> FoundMachines:
-        """Return the machines of the endpoints. `neighbours` has the MAC address of each packed address."""
-        # The kernel forgets an idle address, although its machine may be busy in the other IP version.
-        remembered = dict(list(former.bindings.items())[-_REMEMBERED:])
-        by_mac: dict[bytes, dict[bytes, Endpoint | None]] = defaultdict(dict)
-        for address, mac in {**remembered, **neighbours}.items():
-            if mac not in self._table.claims:
-                by_mac[mac][address] = self._table.find(address)
+    `macs` is that table, as `EndpointTable` takes it. `news` is set when `investigate` has something to do,
+    and `neighbours_changed` when the table has changed.
+    """
 
-        macs: dict[Endpoint, tuple[bytes, ...]] = defaultdict(tuple)
-        bindings: dict[bytes, bytes] = {}
-        gaps: set[str] = set()
-        shared: list[bytes] = []
-        for mac, owners in sorted(by_mac.items()):
-            endpoint = self._only_owner(owners) if gateways.isdisjoint(owners) else None
-            if endpoint is not None:
-                macs[endpoint] += (mac,)
-                bindings |= {address: mac for address, owner in owners.items() if owner is endpoint}
-            elif self.endpoints.intersection(owners.values()):
-                present = {address: owner for address, owner in owners.items() if address in neighbours}
-                gaps.update(self._gaps(mac, present, gateways))
-                shared += present
-        return FoundMachines(dict(macs), tuple(sorted(gaps)), bindings, tuple(shared))
+    def __init__(self, inside: Sequence[str] = (), memory: MachineMemory | None = None) -> None:
+        memory = memory or MachineMemory()
+        self.inside = inside
+        self.macs: dict[bytes, bytes] = {}
+        self.news = asyncio.Event()
+        self.neighbours_changed = asyncio.Event()
+        self.on_new_owner: Callable[[bytes], None] = lambda _address: None
+        self.on_sighting: Callable[[], None] = lambda: None  # A machine of a file or Endpoint has shown up.
+        self._neighbours: Neighbours | None = None
+        self._links: dict[int, Link] | None = None  # by number, once they are read
+        self._routes: list[routes.InsideRoute] | None = None  # the same
 
-    def _only_owner(self, owners: _Owners) -> Endpoint | None:
-        """Return the exposed endpoint of a MAC address, if that belongs to a single machine."""
-        named = {owner for owner in owners.values() if owner and owner not in self._free_networks}
-        candidates = named or self.endpoints.intersection(owners.values())  # The latter are audited networks.
-        if len(candidates) != 1 or not candidates <= self.endpoints:
+        self._directory: ClientDirectory | None = None  # of the rules in force
+        self._located = NOWHERE  # as far as it matters to these rules
+        self._sightings = dict(memory.whereabouts.sightings)
+
+        self._exposure: Exposure | None = None  # of the rules in force
+        self.found = FoundMachines(bindings=memory.macs)
+        self._completed: dict[Endpoint, Endpoint] = {}  # the endpoints in force that have `found.additions`
+        self._shared = SharedMacs(memory.shared)
+        self._searched: set[bytes] = set()  # the addresses and the MAC addresses at the last search
+        self._next_search = 0.0  # monotonic seconds
+
+    # -- the neighbour table ----------------------------------------------------------------------------
+
+    def follow(self) -> None:
+        """Begin to follow the neighbour table, unless that has happened. OSError if it cannot be read."""
+        from dnsproxy.linux.neighbours import Neighbours  # noqa: PLC0415 - most do without
+
+        if self._neighbours is None:
+            neighbours = Neighbours(self.macs, self._changed, self._answered)
+            neighbours.start()
+            self._neighbours = neighbours
+
+    def close(self) -> None:
+        """Let go of the neighbour table."""
+        if self._neighbours is not None:
+            self._neighbours.close()
+
+    def _changed(self, address: bytes) -> None:
+        self.neighbours_changed.set()
+        self.news.set()
+        self.on_new_owner(address)
+        is_followed = self._neighbours is not None  # It is not while the table is read for the first time.
+        if is_followed and self._directory and self.macs.get(address) in self._directory.macs:
+            self.on_sighting()
+
+    def _answered(self, address: bytes, mac: bytes) -> None:
+        if self._shared.note_answer(address, mac):
+            self.news.set()
+
+    def ask(self, address: bytes, then: Callable[[float], None]) -> bool:
+        """Call back with the time when the machine of an address is known; False if it will not be."""
+        return self._neighbours is not None and self._neighbours.ask(address, then)
+
+    def verify(self, address: bytes) -> None:
+        """Find out whether an address has gone to another machine."""
+        if self._neighbours is not None:
+            self._neighbours.verify(address)
+
+    def mac_of(self, address: bytes) -> bytes | None:
+        """Return the MAC address that the kernel has for an address at this very moment."""
+        if self._neighbours is not None:
+            self._neighbours.catch_up()
+        return self.macs.get(address)
+
+    def present(self) -> dict[bytes, bytes]:
+        """Return the Ethernet address of each neighbour; none unless some endpoint needs them."""
+        # The table also has b"" for an address on another link, and NOBODY for one that no machine has.
+        # `diff` calls this in a thread, so it needs the copy.
+        return {address: mac for address, mac in self.macs.copy().items() if len(mac) == 6}
+
+    def _entries(self) -> list[NeighbourEntry]:
+        """Return the neighbours with their interfaces, the latest last."""
+        if self._neighbours is None:  # Rules that are not in force yet may be the first to need them.
+            oldest_first = sorted(rtnetlink.neighbours(), key=lambda entry: -entry.age)
+            return [NeighbourEntry(each.address, each.mac, each.link) for each in oldest_first if each.mac]
+        macs, arrivals = self.present(), self._neighbours.arrivals.copy()
+        known = sorted(macs.keys() & arrivals.keys(), key=lambda address: arrivals[address].time)
+        return [NeighbourEntry(address, macs[address], arrivals[address].interface) for address in known]
+
+    # -- links and routes -------------------------------------------------------------------------------
+
+    def forget_links(self) -> None:
+        """Note that this host has other addresses."""
+        self._links = None
+        self.forget_routes()
+
+    def forget_routes(self) -> None:
+        """Note that a route may have come or gone."""
+        self._routes = None
+        self.news.set()
+
+    def _read_links(self) -> dict[int, Link]:
+        if (links := self._links) is None:
+            links = {}
+            with suppress(OSError):  # The daemon reports that it cannot read the host's addresses.
+                links = self._links = read_links(self.inside)
+        return links
+
+    def _read_routes(self) -> list[routes.InsideRoute]:
+        if (found := self._routes) is None:
+            found = self._routes = routes.inside_routes(self.inside)
+        return found
+
+    # -- where the machines of files and Endpoints are --------------------------------------------------
+
+    def whereabouts(self, directory: ClientDirectory | None) -> Whereabouts:
+        """Return where the machines of a directory are now."""
+        if directory is None:
+            return NOWHERE
+        links, sightings = self._read_links(), self._sightings
+        if directory.macs:
+            with suppress(OSError):  # `follow` fails for the same reason, and reports it.
+                sightings = updated_sightings(self._sightings, self._entries(), links, directory.macs)
+        return Whereabouts(tuple(dict.fromkeys(links.values())), frozenset(sightings.items()))
+
+    def locate(self, directory: ClientDirectory | None) -> Whereabouts:
+        """Return the `whereabouts` for rules that come into force, and watch their machines from now on."""
+        self._directory = directory
+        self._located = self._look_around()
+        return self._located
+
+    def have_moved(self) -> bool:
+        """Tell whether a machine has come under other files or Endpoints since `locate`."""
+        return self._look_around() != self._located
+
+    def _look_around(self) -> Whereabouts:
+        whereabouts = self.whereabouts(self._directory)
+        self._sightings = self._sightings | whereabouts.by_mac  # A thread may be reading the former one.
+        return self._directory.relevant_part(whereabouts) if self._directory else NOWHERE
+
+    # -- the machines of endpoints that have only IP addresses ------------------------------------------
+
+    def with_found(self, table: EndpointTable, policy: Policy, local: Collection[bytes]) -> EndpointTable:
+        """Return some endpoints with the machines that they would get. `local` are this host's addresses."""
+        found = self._find(self._exposure_of(table, policy, local))
+        return with_additions(table, self._complete(found))
+
+    def expose(self, table: EndpointTable, policy: Policy, local: Collection[bytes]) -> EndpointTable:
+        """Return `with_found` for rules that come into force, and look for their machines from now on."""
+        self._exposure = self._exposure_of(table, policy, local)
+        if self._exposure is not None:
+            self.follow()
+        found = self._find(self._exposure)
+        self._completed, self.found = self._complete(found), found
+        self.news.set()
+        return with_additions(table, self._completed)
+
+    def _exposure_of(self, table: EndpointTable, policy: Policy, local: Collection[bytes]) -> Exposure | None:
+        if not self.inside:
             return None
-        (endpoint,) = candidates
-        # One machine has many IPv6 addresses, but a second IPv4 address is a sign of a second machine.
-        in_ipv4 = [owner for address, owner in owners.items() if version_of(address) == 4]
-        if 4 in endpoint.versions:
-            return endpoint if all(owner is endpoint for owner in in_ipv4) else None
-        return endpoint if len(in_ipv4) <= 1 else None
+        addresses = map(ip_address, local)
+        versions = {each.version for each in addresses if not (each.is_link_local or each.is_loopback)}
+        exposure = Exposure(table, policy, versions, self._read_links().values())
+        return exposure if exposure.endpoints else None
 
-    def _gaps(self, mac: bytes, owners: _Owners, gateways: frozenset[bytes]) -> Iterator[str]:
-        """Yield a sentence for each enforced endpoint behind a shared MAC address that can get out."""
-        enforced = {address: owner for address, owner in owners.items() if owner in self._enforced}
-        for address, endpoint in enforced.items():
-            if endpoint not in self.endpoints or (endpoint.is_wide and address in gateways):
-                continue  # The router of a network is not one of its clients.
-            for version in self._free_versions.difference(endpoint.versions, map(version_of, enforced)):
-                yield (
-                    f"{endpoint.key} is unrestricted over IPv{version}, since other machines send with its "
-                    f"MAC address {mac.hex(':')} too: connect it directly, or add its IPv{version} addresses"
-                )
+    def _find(self, exposure: Exposure | None) -> FoundMachines:
+        if exposure is None:
+            # This host lacks its addresses during a boot and a shutdown, which must not make us forget.
+            return FoundMachines(bindings=self.found.bindings)
+        present, shared = self.present(), set(self._shared.proofs)
+        forgotten = (binding for binding in self.found.bindings.items() if binding[0] not in present)
+        remembered = dict(islice(forgotten, _REMEMBERED))
+        return exposure.machines(present, self._read_routes(), remembered=remembered, shared=shared)
+
+    def _complete(self, found: FoundMachines) -> dict[Endpoint, Endpoint]:
+        """Return the endpoints with their additions. Unchanged ones stay the objects that are in force."""
+        completed, in_force = {}, self._completed
+        for endpoint, additions in found.additions.items():
+            is_unchanged = endpoint in in_force and self.found.additions.get(endpoint) == additions
+            completed[endpoint] = in_force[endpoint] if is_unchanged else additions.given_to(endpoint)
+        return completed
+
+    # -- keeping up -------------------------------------------------------------------------------------
+
+    def investigate(self) -> bool:
+        """Ask the links what is still unclear. Return whether the exposed endpoints have other machines."""
+        if self._neighbours is None:
+            return False
+        if self._exposure is not None:
+            self._search(self._neighbours, self._exposure)
+            self._shared.update(self.found.suspects, self.present(), self._exposure.owner_of, time.time())
+        # The kernel keeps the address that a machine had before, for ever.
+        for address in self._doubtful_addresses():
+            self._neighbours.verify(address)
+
+        found = self._find(self._exposure)
+        if (found.additions, found.gaps) != (self.found.additions, self.found.gaps):
+            return True
+        if found.suspects != self.found.suspects:
+            self.news.set()
+        self.found = found
+        return False
+
+    def _doubtful_addresses(self) -> list[bytes]:
+        """Return the addresses of the machines that seem to be in two places at once."""
+        doubtful = [address for addresses in self.found.suspects.values() for address in addresses]
+        if self._directory is None or not self._directory.macs:
+            return doubtful
+        watched = [entry for entry in self._entries() if entry.mac in self._directory.macs]
+        return doubtful + possibly_outdated(watched, self._located.by_mac)
+
+    def _search(self, neighbours: Neighbours, exposure: Exposure) -> None:
+        """Look for the addresses of the exposed endpoints, which may never send anything to this host."""
+        present, now = self.present(), time.monotonic()
+        wanted = {address for each in exposure.endpoints for address in each.single_addresses}
+        wanted.update(route.gateway for route in self._read_routes() if route.gateway)
+        new_addresses, missing = wanted - self._searched, wanted - present.keys()
+        self._searched |= new_addresses
+        # A machine that has just come may have one of the missing addresses, and use only the other version.
+        if not self._searched.issuperset(present.values()) and now >= self._next_search:
+            new_addresses |= missing
+            self._searched = wanted.union(present.values())
+            self._next_search = now + max(_SEARCH_PAUSE, len(missing) / _SEARCHES_PER_SECOND)
+        for address in new_addresses:
+            neighbours.search(address)
+
+    def seconds_until_search(self) -> float | None:
+        """Return when `investigate` can make a search that it had to put off, if there is one."""
+        if self._exposure is None or self._searched.issuperset(self.present().values()):
+            return None
+        return max(0.0, self._next_search - time.monotonic())
+
+    @property
+    def exposed(self) -> Collection[Endpoint]:
+        """The endpoints whose machines are looked for."""
+        return self._exposure.endpoints if self._exposure else ()
+
+    def is_on_link(self, address: bytes) -> bool:
+        """Tell whether a packed address was last known to be in the network of a link, and not behind it."""
+        direct = (route for route in self._routes or () if route.has_neighbours)
+        return any(ip_address(address) in route.network for route in direct)
+
+    @property
+    def are_watched(self) -> bool:
+        """Whether the rules depend on the links."""
+        return self._exposure is not None or bool(self._directory and self._directory.macs)
+
+    def memory(self) -> MachineMemory:
+        """Return what the next daemon, the rules of a boot and the commands need."""
+        whereabouts = NOWHERE
+        if self._directory is not None or self._exposure is not None:
+            macs = self._directory.macs if self._directory else ()
+            sightings = frozenset(entry for entry in self._sightings.items() if entry[0] in macs)
+            whereabouts = Whereabouts(tuple(self._read_links().values()), sightings)
+        return MachineMemory(self.found.bindings, whereabouts, dict(self._shared.proofs))

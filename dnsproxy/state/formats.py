@@ -16,6 +16,8 @@ VERSIONS: Final = {
     "audits": 1,
     "dyndns": 1,
     "endpoint": 1,
+    "endpoint-names": 1,
+    "grant-clients": 1,
     "grant-holders": 1,
     "grants": 1,
     "history": 1,

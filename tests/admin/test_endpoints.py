@@ -19,6 +19,7 @@ def test_endpoints_with_what_they_have_learned(world):
     assert list(found) == [HOST, CI, WEB]
     assert found[CI] == {
         "units": [],
+        "files": [],
         "users": [],
         "caveat": None,
         "audited": False,

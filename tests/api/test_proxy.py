@@ -6,14 +6,14 @@ import os
 import socket
 import subprocess
 import sys
-from dataclasses import replace
 from math import inf
 
 import dns.asyncquery
 import dns.message
 import pytest
 from helpers.commands.program import free_port
-from helpers.patience import PATIENCE, soon
+from helpers.patience import PATIENCE, hold_calls, soon
+from helpers.router.home import document
 from structlog.testing import capture_logs
 
 from dnsproxy import DnsproxyError, DocumentError, Endpoint, Policies, serve
@@ -91,13 +91,13 @@ async def test_the_folder_is_in_force_and_can_be_read_again(settings, tmp_path, 
         await proxy.set_endpoints([])
 
 
-async def test_a_change_that_still_waits_when_the_proxy_stops_ends_with_an_error(settings):
+async def test_a_change_that_still_waits_when_the_proxy_stops_ends_with_an_error(settings, monkeypatch):
     async with serve(settings) as proxy:
-        reloading = proxy._daemon.rules.editing
-        await reloading.acquire()
+        waits, goes_on = hold_calls(monkeypatch, proxy._daemon.rules, "publish")
         change = asyncio.ensure_future(proxy.set_endpoints([JOB]))
+        await soon(waits.wait())
         assert await allowed(proxy) == ["one", "two"]  # The client is still a part of the host.
-    reloading.release()
+    goes_on.set()
     with pytest.raises(DnsproxyError, match="has stopped"):
         await soon(change)
 
@@ -170,73 +170,17 @@ async def test_invalid_endpoints_change_nothing(settings, endpoints, message):
         assert await allowed(proxy) == ["one"]
 
 
-async def test_a_listed_mac_address_cannot_escape_an_endpoint_of_the_program(settings, tmp_path):
-    (tmp_path / "policies.d" / "tv.yaml").write_text("clients: ['52:54:00:12:34:56']\ndeny: [two.test]")
-    refusal = pytest.raises(DocumentError, match=r"tv would lose the restrictions of \S*ci.yaml")
-    both = [JOB, device := Endpoint("device", addresses=["10.1.0.5"], labels=JOB.labels)]
-    with refusal:
-        await serve(settings, endpoints=both).__aenter__()
-    async with serve(settings, endpoints=[JOB]) as proxy:  # No machine has a loopback address.
-        with refusal:
-            await proxy.set_endpoints(both)
-        await proxy.set_endpoints([replace(device, macs=["52:54:00:12:34:56"])])
-        with refusal:
-            await proxy.set_endpoints([device])
-    async with serve(settings, policies=Policies.from_text(allowing("one")), endpoints=both) as proxy:
-        with refusal:
-            await proxy.set_policies(Policies.from_files(tmp_path / "policies.d"))
-        assert await allowed(proxy) == ["one"]
-
-
-@pytest.mark.parametrize(
-    ("first", "second"),
-    [("reload", "add"), ("reload", "set_endpoints"), ("set_policies", "add"), ("add", "reload")],
-)
-async def test_of_two_overlapping_changes_that_cause_a_loss_the_second_is_refused(
-    settings, tmp_path, monkeypatch, first, second
-):
-    folder, device = tmp_path / "policies.d", Endpoint("device", addresses=["10.1.0.5"], labels=JOB.labels)
-    document = {
-        "apiVersion": "dnsproxy/v1",
-        "kind": "Endpoint",
-        "metadata": {"name": "device", "labels": JOB.labels},
-        "spec": {"addresses": ["10.1.0.5"]},
-    }
-    entered, proceed = asyncio.Event(), asyncio.Event()
-
-    async def pause(*_):
-        entered.set()
-        await proceed.wait()
-
-    policies = Policies.from_files(folder) if first == "set_policies" else None
-    async with serve(settings, policies=policies) as proxy:
-        daemon = proxy._daemon
-
-        async def reload():
-            if await daemon.reloader.now():
-                raise DocumentError(daemon.reloader.problems)
-
-        changes = {
-            "reload": reload,
-            "set_policies": lambda: proxy.set_policies(Policies.from_files(folder)),
-            "add": lambda: daemon.rules.add(document, inf),
-            "set_endpoints": lambda: proxy.set_endpoints([device]),
-        }
-        # Each first change pauses between its check and its effect.
-        if first == "add":
-            monkeypatch.setattr(daemon.keeper, "remember", pause)
-        else:
-            monkeypatch.setattr(daemon.rules.units, "prepare", pause)
-        write_whole(folder / "tv.yaml", "clients: ['52:54:00:12:34:56']\ndeny: [two.test]")
-        accepted = asyncio.ensure_future(changes[first]())
-        await soon(entered.wait())
-        refused = asyncio.ensure_future(changes[second]())
-        if first == "add":  # Otherwise the endpoint could be in force before the files are read.
-            await soon(asyncio.wait([refused]))
-        proceed.set()
-        await soon(accepted)
-        with pytest.raises(DocumentError, match="tv would lose the restrictions"):
-            await soon(refused)
+async def test_the_program_cannot_free_a_client_from_the_policy_of_its_file(settings, tmp_path):
+    folder = tmp_path / "policies.d"
+    selector = {"matchLabels": {"reserved:client": "10.1.0.5"}}
+    (folder / "learned.yaml").write_text(
+        document("EgressPolicy", "learned", endpointSelector=selector, allow=[])
+    )
+    (folder / "home.yaml").write_text("clients: [10.1.0.5, 10.1.0.6]\nmode: audit\nallow: []")
+    async with serve(settings, policies=Policies.from_files(folder)) as proxy:
+        (folder / "more.yaml").write_text("clients: [10.1.0.6]\ndeny: [two.test]")
+        with pytest.raises(DocumentError, match=r"10\.1\.0\.6 would lose this policy"):
+            await proxy.set_policies(Policies.from_files(folder))
 
 
 @pytest.mark.parametrize("key", ["directory", "saved"])

@@ -17,6 +17,7 @@ from helpers.router.sites import ask_admin
 from dnsproxy import config
 from dnsproxy.daemon.reload import Reloader
 from dnsproxy.sources.files import load_documents, opened
+from dnsproxy.sources.machines import MachineMemory, Machines
 from dnsproxy.sources.rulebook import Rulebook
 
 pytestmark = pytest.mark.network
@@ -230,9 +231,8 @@ async def test_a_mac_address_that_was_only_found_holds_no_removal_of_a_file(tmp_
     (tmp_path / "policy.yaml").write_text(native("tv", "www.test:443"))
     before, macs = load_documents(settings), {ip_address(TV).packed: b"\2" * 6}
     host_addresses = [ip_address("2001:db8::1").packed]
-    with closing(
-        Rulebook(settings.policy, before, host_addresses, inside_links=["x0"], known_macs=macs)
-    ) as rules:
+    with closing(Machines(["x0"], MachineMemory(macs))) as machines:
+        rules = Rulebook(settings.policy, before, host_addresses, machines=machines)
         assert rules.force.endpoints.named("default/tv").macs
         (tmp_path / removed).unlink()
         assert opened(rules.beside_others(before), rules.beside_others(load_documents(settings))) == []

@@ -315,9 +315,8 @@ def test_live_and_the_totals_have_only_the_lookups_of_clients(board):
 
 
 def test_a_device_keeps_the_denials_of_its_network_and_returns_to_it(board):
-    board.start(
-        policy(app="guests", allow=["*.open.test:443"], deny=["ads.shut.test", f"{WWW}:8883"]), GUESTS
-    )
+    denials = f"clients: [10.1.0.0/24]\ndeny: [ads.shut.test, '{WWW}:8883']\n"
+    board.start(denials + policy(app="guests", allow=["*.open.test:443"]), GUESTS)
     assert not board.reaches("www.shut.test")
     page = board.open()
     board.button("clients", "kitchen", "Make an endpoint").tap()
@@ -338,6 +337,17 @@ def test_a_device_keeps_the_denials_of_its_network_and_returns_to_it(board):
     assert (board.reaches("www.shut.test"), board.reaches("new.open.test")) == (False, True)
 
 
+def test_the_page_says_that_no_audit_starts_in_a_network_that_a_short_file_restricts(board):
+    board.start("clients: [10.1.0.0/24]\nallow: ['*.open.test:443']\n", GUESTS)
+    assert board.reaches("www.open.test")
+    page = board.open()
+    board.button("clients", "kitchen", "Make an endpoint").tap()
+    page.get_by_text("No audit starts, because").wait_for()
+    page.locator("#name").press("Enter")
+    page.get_by_text("is in effect").wait_for()
+    assert (board.reaches("www.open.test"), board.reaches("www.shut.test")) == (True, False)
+
+
 @pytest.mark.deep
 def test_a_device_gets_no_endpoint_that_would_lose_a_block_list(board):
     (board.site.policies / "ads.txt").write_text("ads.shut.test\n")
@@ -348,8 +358,7 @@ def test_a_device_gets_no_endpoint_that_would_lose_a_block_list(board):
     page.get_by_text("would lose the denials").wait_for()
     assert not page.locator("#act").is_visible()
 
-    for_all = document("EgressPolicy", "ads", endpointSelector={}, deny=[{"file": "ads.txt"}])
-    (board.site.policies / "policy.yaml").write_text(for_all)
+    (board.site.policies / "policy.yaml").write_text("clients: [10.1.0.0/24]\ndeny: [{file: ads.txt}]\n")
     board.site.admin("POST", "/v1/reload")
     page.locator("#name").press("Enter")
     board.row("audited", "kitchen").wait_for()

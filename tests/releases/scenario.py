@@ -22,7 +22,8 @@ from helpers.router.sites import ask_admin
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/state.db.gz"))
-# Only the last release has its code and its chart here, for the tests of an upgrade and of the way back.
+# This release has its code and its chart here, for the tests of an upgrade and of the way back. 0.13.0 has
+# its code too, for the names that it gave to the clients of short files.
 LAST_RELEASE, LAST_VERSION = "6f84f1fd", "0.12.0"
 
 FILES = {
@@ -86,11 +87,16 @@ def unpack_last_code(folder):
     extract(HERE / LAST_RELEASE / "source.tar.xz", folder)
 
 
+def with_code_of(release, folder):
+    """Return the patch with which `site.start` runs a release that has its code here."""
+    extract(HERE / release / "source.tar.xz", folder)
+    return f"import sys; sys.path.insert(0, {str(folder)!r})"
+
+
 def with_last_code(site, folder):
     """Prepare a site for the last release, and return the patch with which `site.start` runs that release."""
-    unpack_last_code(folder)
     site.amend(defaults=LAST_VERSION)  # Without this line, it would behave as 0.2.0 did.
-    first_in_path = f"import sys; sys.path.insert(0, {str(folder)!r})"
+    first_in_path = with_code_of(LAST_RELEASE, folder)
     return f"{first_in_path}; import dnsproxy; assert dnsproxy.__version__ == {LAST_VERSION!r}"
 
 

@@ -2,6 +2,7 @@
 
 import json
 import random
+from contextlib import nullcontext
 from ipaddress import ip_network
 
 import pytest
@@ -9,20 +10,19 @@ import yaml
 from helpers.engine.core import Core
 from helpers.router.home import document, native
 
-from dnsproxy import Policies
+from dnsproxy import Policies, config
 from dnsproxy._api.endpoints import refuse_conflicts
 from dnsproxy.config import Config, PolicySection
 from dnsproxy.errors import DocumentError
 from dnsproxy.explain.entries import homes
+from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.clients import Clients
 from dnsproxy.rules.endpoints import Endpoint, EndpointTable, built_in_host
 from dnsproxy.rules.loading import load
 from dnsproxy.rules.policy import Policy
 from dnsproxy.sandbox.policy import read_policies, selected_by
-from dnsproxy.sources import folder, saved
+from dnsproxy.sources import folder, host_addresses, saved
 from dnsproxy.sources.files import Loaded, mistakes_of_edit
-from dnsproxy.sources.rulebook import _combined
-from dnsproxy.sources.source import Contribution
 from dnsproxy.wire import names
 from dnsproxy.wire.addresses import from_text
 
@@ -113,32 +113,6 @@ def test_a_listed_address_of_this_host_keeps_the_policy_of_the_host():
     assert allowed(files, "10.1.0.1", ["10.1.0.1"]) == ["db"]
 
 
-@pytest.mark.parametrize(
-    ("former", "own"),
-    [
-        (selecting({"reserved:endpoint": "lan"}, deny=["db"]), "clients: [10.1.0.5]\nallow: [db]"),
-        (selecting({"reserved:endpoint": "lan"}, allow=[]), "clients: [10.1.0.5]\ndeny: [db]"),
-        (selecting({"app": "lan"}, deny=["db"]), f"clients: ['{MAC}']\nallow: [db]"),
-        (native("lan"), f"clients: ['{MAC}']\nmode: audit\nallow: []"),
-    ],
-)
-def test_a_file_that_would_free_a_client_is_an_error_that_shows_the_long_form(former, own):
-    with pytest.raises(DocumentError, match="would lose the restrictions of lan") as caught:
-        load([("lan.yaml", NETWORK + former), ("tv.yaml", own)])
-    _, _, long = caught.value.problems[0].message.partition("long form:\n")
-    table, policy = load([("tv.yaml", long)])
-    assert policy.restricts(table.named("tv"))
-
-
-def test_a_machine_keeps_the_denials_of_a_file_that_lists_it_too():
-    own = "tv.yaml", f"clients: ['{MAC}']\nallow: ['*']"
-    with pytest.raises(DocumentError, match="list it there too"):
-        load([("lan.yaml", "clients: [10.1.0.0/16]\ndeny: [db]"), own])
-    table, policy = load([("lan.yaml", f"clients: [10.1.0.0/16, '{MAC}']\ndeny: [db]"), own])
-    view = policy.view(table.claims[PACKED_MAC])
-    assert [view.verdict(names.from_text(name)).allowed for name in ("a.test", "db")] == [True, False]
-
-
 def test_a_machine_is_listed_beside_a_list_of_denials_for_everybody():
     table, policy = load(
         [("lan.yaml", NETWORK + selecting({}, deny=["db"])), ("tv.yaml", f"clients: ['{MAC}']\nallow: ['*']")]
@@ -191,8 +165,7 @@ def test_the_python_api_and_exec_read_it(tmp_path):
 def test_a_listed_container_keeps_its_own_endpoint_and_gets_the_policy():
     table, policy = load([("a.yaml", "clients: [10.88.0.2]\ndeny: [b.test]")])
     container = Endpoint("docker", "web", {}, (ip_network("10.88.0.2"),), source="docker", managed=True)
-    sources = [Contribution(table.endpoints, policy.statements), Contribution((container,))]
-    table, policy = _combined(sources, policy, None)
+    table = with_all_sources([*table.endpoints, container], policy.statements)
     assert table.find(from_text("10.88.0.2")) is container
     assert not policy.view(container).verdict(names.from_text("b.test")).allowed
 
@@ -200,7 +173,7 @@ def test_a_listed_container_keeps_its_own_endpoint_and_gets_the_policy():
 def with_endpoint_of_api(files, name, network):
     table, policy = load(files.items())
     added = Endpoint("default", name, {"app": name}, (ip_network(network),), source="api")
-    return _combined([Contribution(table.endpoints, policy.statements), Contribution((added,))], policy, None)
+    return with_all_sources([*table.endpoints, added], policy.statements), policy
 
 
 @pytest.mark.parametrize("label", ["app", "reserved:endpoint"])
@@ -287,16 +260,13 @@ TV = {"tv.yaml": document("Endpoint", "tv", addresses=["10.1.0.5"])}
 
 
 @pytest.mark.parametrize(
-    ("edit", "advice"),
+    "edit",
     [
-        (SEVENTH | {"home.yaml": SHARED["home.yaml"].replace("10.1.0.6, ", "")}, "out of home.yaml"),
-        (SEVENTH | {"home.yaml": NETWORK, "z.yaml": SHARED["home.yaml"]}, "out of z.yaml"),
-        (SEVENTH | {"learned.yaml": SHARED["learned.yaml"].replace("learned", "kids")}, "out of home.yaml"),
-        (
-            {"home.yaml": "clients: [10.1.0.7]\ndeny: [b.test]", "z.yaml": NAMED_CLIENTS},
-            "10.1.0.7 would lose",
-        ),
-        (TV, "give default/tv its own enforced policy, and take it out of home.yaml"),
+        SEVENTH | {"home.yaml": SHARED["home.yaml"].replace("10.1.0.6, ", "")},
+        SEVENTH | {"home.yaml": NETWORK, "z.yaml": SHARED["home.yaml"]},
+        SEVENTH | {"learned.yaml": SHARED["learned.yaml"].replace("learned", "kids")},
+        {"home.yaml": "clients: [10.1.0.7]\ndeny: [b.test]", "z.yaml": NAMED_CLIENTS},
+        {"tv.yaml": document("Endpoint", "tv", addresses=["10.1.0.7"])},
     ],
     ids=[
         "another client leaves",
@@ -306,19 +276,19 @@ TV = {"tv.yaml": document("Endpoint", "tv", addresses=["10.1.0.5"])}
         "it gets an Endpoint",
     ],
 )
-def test_the_error_of_a_parting_client_has_advice_that_fits(edit, advice):
+def test_no_other_edit_frees_a_later_client_of_a_file(edit):
     (error,) = errors_of_edit(load(SHARED.items()), load((SHARED | edit).items()))
-    assert advice in error
+    assert error.startswith("10.1.0.7 would lose this policy")
 
 
-def test_the_only_client_of_a_file_does_not_lose_the_learned_policy_to_an_endpoint():
-    files = SHARED | {f"{host}.yaml": f"clients: [10.1.0.{host}]\ndeny: [b.test]" for host in (5, 6)}
-    del files["home.yaml"]
-    (error,) = errors_of_edit(load(files.items()), load((files | TV).items()))
-    assert error.startswith("10.1.0.5 would lose this policy")
+def test_a_named_client_keeps_its_learned_policy_with_an_endpoint():
+    assert not errors_of_edit(load(SHARED.items()), load((SHARED | TV).items()))
+    assert allowed(SHARED | TV, "10.1.0.5") == ["db"]
 
-    del files["5.yaml"]
-    assert not errors_of_edit(load(files.items()), load((files | TV).items()))
+
+def test_a_later_client_keeps_the_learned_policy_in_an_added_endpoint():
+    table, policy = with_endpoint_of_api(SHARED, "job", "10.1.0.7")
+    assert policy.selection(table.named("job")).is_enforced
 
 
 def test_a_client_cannot_lose_a_policy_that_names_it_in_another_namespace():
@@ -344,71 +314,9 @@ def test_a_client_may_part_if_it_stays_enforced_or_never_had_the_policy():
     assert not errors_of_edit(load([("home.yaml", SHARED["home.yaml"])]), load((SHARED | SEVENTH).items()))
 
 
-@pytest.mark.parametrize("first", ["lan.yaml", "tv.yaml"])
-@pytest.mark.parametrize(
-    ("own", "is_refused"), [("deny: [b.test]", True), ("mode: audit\nallow: []", True), ("allow: []", False)]
-)
-def test_a_machine_must_keep_the_restrictions_of_an_endpoint_of_the_api(first, own, is_refused):
-    files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"]), "tv.yaml": f"clients: ['{MAC}']\n{own}"}
-    before = with_endpoint_of_api({first: files[first]}, "lan", "10.1.0.0/16")
-    errors = errors_of_edit(before, with_endpoint_of_api(files, "lan", "10.1.0.0/16"))
-    assert ["would lose the restrictions of lan.yaml" in error for error in errors] == [True] * is_refused
-
-
-def test_a_loss_that_is_in_force_holds_up_only_further_losses():
-    files = {
-        "lan.yaml": selecting({"app": "lan"}, allow=["db"]),
-        "tv.yaml": f"clients: ['{MAC}']\ndeny: [db]",
-    }
-
-    def errors(edit):
-        return errors_of_edit(
-            *(with_endpoint_of_api(each, "lan", "10.1.0.0/16") for each in (files, files | edit))
-        )
-
-    assert not errors({"lan.yaml": selecting({"app": "lan"}, allow=[])})
-    (error,) = errors({"webcam.yaml": "clients: ['52:54:00:00:00:07']\ndeny: [db]"})
-    assert error.startswith("webcam would lose")
-
-
 def beside(files, *endpoints):
     table, policy = load(files.items())
-    return _combined(
-        [Contribution(table.endpoints, policy.statements), Contribution(endpoints)], policy, None
-    )
-
-
-def added(name, network=None, macs=()):
-    prefixes = (ip_network(network),) if network else ()
-    return Endpoint("default", name, {"app": "lan"}, prefixes, macs=macs, source="api")
-
-
-@pytest.mark.parametrize(
-    ("endpoints", "clients", "is_refused"),
-    [
-        ([added("lan", "10.1.0.0/16"), added("box", macs=(PACKED_MAC,))], [MAC], True),
-        ([added("lan", "10.1.0.0/16", (PACKED_MAC,))], [MAC, "52:54:00:00:00:07"], True),
-        ([added("lan", "10.1.0.0/16", (PACKED_MAC,))], [MAC], False),
-    ],
-    ids=["its endpoint may expire", "another machine", "its own endpoint"],
-)
-def test_listing_the_mac_address_of_an_added_endpoint(endpoints, clients, is_refused):
-    files = {"lan.yaml": selecting({"app": "lan"}, allow=["db"])}
-    listed = files | {"tv.yaml": f"clients: {clients}\ndeny: [db]"}
-    errors = errors_of_edit(beside(files, *endpoints), beside(listed, *endpoints))
-    assert [each.startswith("tv would lose the restrictions of lan.yaml") for each in errors] == [
-        True
-    ] * is_refused
-
-
-def test_a_loss_in_one_added_endpoint_excuses_none_in_another():
-    files = {
-        "lan.yaml": selecting({"app": "lan"}, allow=["db"]),
-        "tv.yaml": f"clients: ['{MAC}']\ndeny: [db]",
-    }
-    old, new = added("old", "10.5.0.1"), added("lan", "10.1.0.0/24")
-    (error,) = errors_of_edit(beside(files, old), beside(files, old, new))
-    assert "a part of default/lan" in error
+    return with_all_sources([*table.endpoints, *endpoints], policy.statements), policy
 
 
 @pytest.mark.parametrize("key", ["docker/app", "default/tv"])
@@ -419,15 +327,15 @@ def test_a_container_and_a_device_with_one_listed_mac_address_both_get_its_polic
     neighbours = dict.fromkeys(map(from_text, ("172.17.0.2", "10.1.0.5")), PACKED_MAC)
     of_container, of_device = map(table.on_host((), neighbours).find, neighbours)
     assert of_container is (container.renamed if key == "default/tv" else container)
-    assert (of_device.key, of_device.is_listed) == ("default/tv", True)
+    assert (of_device.key, of_device.short_file) == ("default/tv", "tv")
     assert table.on_host((), neighbours).neighbours_of(of_device) == [from_text("10.1.0.5")]
     assert policy.restricts(of_container)
     assert policy.restricts(of_device)
 
 
 def test_a_file_for_each_device_is_not_compared_with_every_other(monkeypatch):
-    compared, select = [], Clients.select
-    monkeypatch.setattr(Clients, "select", lambda *pair: compared.append(pair) or select(*pair))
+    compared, select = [], Clients.include_any
+    monkeypatch.setattr(Clients, "include_any", lambda *pair: compared.append(pair) or select(*pair))
     device = "clients: [10.1.0.{0}, '52:54:00:00:00:{0}']\nallow: [db]"
     table, policy = load((f"{number}.yaml", device.format(number)) for number in range(10, 60))
     assert all(map(policy.restricts, table.endpoints[1:]))
@@ -445,6 +353,51 @@ def test_exec_fills_none_of_the_sets_of_a_file(tmp_path):
         policy.view(command).grants(names.from_text(name)).grants for name in ("a.test", "b.test", "db")
     )
     assert not policy.sets
+
+
+@pytest.mark.parametrize(
+    ("clients", "is_refused"),
+    [
+        (["10.1.0.5", "10.1.0.6"], True),
+        (["host", "10.1.0.6"], True),
+        (["10.1.0.5, 10.1.0.6", "10.1.0.6, 10.1.0.7", "10.1.0.7, 10.1.0.5"], True),
+        (["10.1.0.0/24", "10.1.0.6"], False),
+        (["host, 10.1.0.5", "host"], False),
+        ([f"'{MAC}', 10.1.0.5", f"'{MAC}'"], False),
+    ],
+)
+def test_exec_refuses_files_that_have_no_client_in_common(tmp_path, clients, is_refused):
+    for number, text in enumerate(clients):
+        (tmp_path / f"{number}.yaml").write_text(f"clients: [{text}]\nallow: [db]")
+    refusal = pytest.raises(DocumentError, match=rf"{len(clients) - 1}\.yaml:1:1: has no client in common")
+    with refusal if is_refused else nullcontext():
+        assert len(read_policies([tmp_path])[0]) == len(clients)
+
+
+LOOPBACK_ONLY = "listen: ['127.0.0.1:53']"
+
+
+@pytest.mark.parametrize(
+    ("settings", "clients", "is_error"),
+    [
+        (LOOPBACK_ONLY, "0.0.0.0/0", True),
+        (LOOPBACK_ONLY, f"10.1.0.0/24, '{MAC}'", True),
+        (LOOPBACK_ONLY, "127.0.0.1, '::1'", True),
+        (LOOPBACK_ONLY, "127.0.0.0/8", True),
+        (LOOPBACK_ONLY, "127.0.0.2", False),
+        (LOOPBACK_ONLY, "host, 0.0.0.0/0", False),
+        (LOOPBACK_ONLY + "\nfirewall: {inside: [br0]}", "0.0.0.0/0", False),
+        (LOOPBACK_ONLY + "\ndocker: {}", "10.88.0.0/24", False),
+        ("listen: ['10.1.0.1:53']", "10.1.0.1", True),
+        ("listen: ['10.1.0.1:53']", "10.1.0.1, 10.1.0.5", False),
+        ("listen: ['10.1.0.1:53']", "10.1.0.0/24", False),
+    ],
+)
+def test_a_file_that_can_only_mean_this_host_has_to_say_host(settings, clients, is_error):
+    _, policy = load([("a.yaml", f"clients: [{clients}]\nallow: [db]")])
+    local = list(map(from_text, ("127.0.0.1", "::1", "10.1.0.1")))
+    errors = host_addresses.errors(config.read(settings, "settings"), policy.statements, local)
+    assert ["write `clients: [host]`" in error.message for error in errors] == [True] * is_error
 
 
 def test_an_endpoint_of_a_program_may_have_a_listed_address():

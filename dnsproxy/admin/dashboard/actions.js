@@ -157,7 +157,7 @@ function nextStep(asked, {entry, advice}) {
 }
 
 // A file is shown first, and written only after a click.
-function offer(path, asked, {file, text, entry, writable, instruction, caution, obstacle}, dialog) {
+function offer(path, asked, {file, text, entry, writable, instruction, caution, note, obstacle}, dialog) {
   const write = async isWanted => {
     await ask("POST", path, {...asked, entry});
     // Only now may the daemon ask for a name that was denied, and so learn that its address is private.
@@ -170,7 +170,7 @@ function offer(path, asked, {file, text, entry, writable, instruction, caution, 
   const confirm = () => openDialog({about: file, answer: "Stop restricting this device?", lead: caution, act: "Stop restricting it", done: write});
   const action = writable ? {act: "Save", done: caution ? confirm : write}
     : {act: "Copy", done: () => copy(text, instruction || `Save it as ${file}.`), advice: instruction || `Save this file as root.\n${obstacle}`};
-  openDialog({about: file, text, notes: caution ? [caution] : [], ...action, ...dialog});
+  openDialog({about: file, text, notes: [caution, note].filter(Boolean), ...action, ...dialog});
 }
 
 const draft = async key => draftFor(question(shownRefusals.get(key)), newTurn());

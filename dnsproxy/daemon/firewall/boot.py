@@ -24,12 +24,14 @@ from dnsproxy.errors import DnsproxyError, DocumentError, RightsError
 from dnsproxy.firewall import closed, ruleset
 from dnsproxy.firewall.chains import InSlice
 from dnsproxy.firewall.settings import Settings
+from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.endpoints import EndpointTable
-from dnsproxy.rules.listed_endpoints import with_all_sources
 from dnsproxy.rules.units import SLICES, instance_name
 from dnsproxy.sources import folder
 from dnsproxy.sources.files import no_documents, refuse_freeing
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
+from dnsproxy.sources.other_version import Exposure, with_additions
+from dnsproxy.sources.sightings import read_links
 from dnsproxy.sources.units import subordinate_ids
 from dnsproxy.util.files import read_text
 from dnsproxy.util.replacing import replace_file
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Connections
+    from dnsproxy.rules.whereabouts import Whereabouts
     from dnsproxy.sources.files import Loaded
 
 FILE: Final = "boot.json"  # in `state.directory`; it has the form of the settings
@@ -102,14 +105,21 @@ def has_clients(config: Config) -> bool:
 def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Connections]]:
     """Return all endpoints, and the rules of those that are enforced. DocumentError for faulty policies."""
     loaded = last_rules.load_files(config)
-    added = last_machines.load(config.state.directory).added_endpoints()
+    known = last_machines.load(config.state.directory)
+    added, whereabouts = known.added_endpoints(), _with_present_links(known.whereabouts, config)
     if loaded.fallback is not None:
-        refuse_freeing(config, _beside(loaded.fallback, added), _beside(loaded, added))
+        before, after = (_beside(each, added, whereabouts) for each in (loaded.fallback, loaded))
+        refuse_freeing(config, before, after)
     # The rules of a boot have no clock, so they could free an endpoint whose time is long over.
     counted = (
         each for each, is_timed in added.items() if not is_timed or closed.is_enforced(loaded.policy, each)
     )
-    table = _beside(loaded, counted).endpoints
+    table = _beside(loaded, counted, whereabouts).endpoints
+    if config.firewall.inside:
+        # This host may have no addresses yet, so both IP versions count.
+        exposure = Exposure(table, loaded.policy, (4, 6), whereabouts.links)
+        additions = exposure.machines({}, remembered=known.macs, shared=known.shared).additions
+        table = with_additions(table, {each: more.given_to(each) for each, more in additions.items()})
     subordinates = subordinate_ids(table.local)
     endpoints, enforced = [], {}
     for listed in table.endpoints:
@@ -120,9 +130,20 @@ def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Conne
     return EndpointTable(endpoints, table.host), enforced
 
 
-def _beside(loaded: Loaded, added: Iterable[Endpoint]) -> Loaded:
+def _with_present_links(stored: Whereabouts, config: Config) -> Whereabouts:
+    """Return what the daemon has stored, with the links that it does not know, as before its first start."""
+    known = {prefix for link in stored.links for prefix in link.prefixes}
+    with suppress(OSError):
+        present = read_links(config.firewall.inside).values()
+        return replace(
+            stored, links=(*stored.links, *(each for each in present if known.isdisjoint(each.prefixes)))
+        )
+    return stored
+
+
+def _beside(loaded: Loaded, added: Iterable[Endpoint], whereabouts: Whereabouts) -> Loaded:
     """Return the documents together with some added endpoints, as the daemon combines them."""
-    table = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements)
+    table = with_all_sources([*loaded.endpoints.endpoints, *added], loaded.policy.statements, whereabouts)
     return loaded._replace(endpoints=table)
 
 
@@ -136,8 +157,7 @@ def _for_machines(
         host=config.firewall.host and config.kubernetes is None,
         resolver_users=resolvconf.resolver_users(config),
     )
-    found_macs = last_machines.load(config.state.directory).macs
-    return closed.for_machines(settings, endpoints, enforced, found_macs)
+    return closed.for_machines(settings, endpoints, enforced)
 
 
 def machines_firewall(config: Config) -> ruleset.Firewall:

@@ -337,13 +337,13 @@ class Plane:
 
         `answer` gives the proxy a query that the firewall has dropped, and tells whether it was taken.
         """
-        self._machines = rules.machines
+        self._machines = rules.machines.present
 
         def report(packet: Refused, now: float) -> None:
-            if packet.query and rules.machine_of(packet.source) == packet.mac and answer(packet, now):
+            if packet.query and rules.machines.mac_of(packet.source) == packet.mac and answer(packet, now):
                 return  # the address has a new owner, whose query was faster than our sets
             if packet.sender == "forged":  # or the address has a new owner that has not said so by ARP
-                rules.verify_machine(packet.source)
+                rules.machines.verify(packet.source)
             refused.add(packet, now)
 
         async def repair() -> None:
@@ -420,10 +420,10 @@ class Plane:
     async def _bind(self, rules: Rulebook, manager: NameManager) -> None:
         """Give the kernel the neighbour table by which the proxy tells machines apart."""
         while True:
-            await rules.neighbours_changed.wait()
-            rules.neighbours_changed.clear()
+            await rules.machines.neighbours_changed.wait()
+            rules.machines.neighbours_changed.clear()
             async with self._writing:
-                former, self._macs = self._macs, rules.machines()
+                former, self._macs = self._macs, rules.machines.present()
                 if self._force is not None and former != self._macs and not manager.sharing.is_handed_over:
                     await self._kept.enforce(self._goal(self._force))
 

@@ -178,7 +178,7 @@ class _Steps:
         review_path: Path | None,
     ) -> None:
         self.settings, self.endpoint, self.parsed = settings, endpoint, parsed
-        self.is_timed, self.review_path = is_timed, review_path
+        self.is_timed, self.review_path, self.running = is_timed, review_path, running
         self.home = homes.home_of(endpoint)
         self.edits_policy = is_timed and self.home is Home.FILE
         self.texts = (
@@ -312,9 +312,7 @@ class _Steps:
         if self.review_path is None:
             brought_back = left_out.brought_back(self.texts, self.policy, policy, endpoint)
             found += (f"Warning: {text}." for text in brought_back)
-        others = [key for key in homes.alike(endpoint, self.table.endpoints) if key != endpoint.key]
-        if others and not (self.edits_policy or self.review_path):
-            found.append(f"Endpoints with the same labels get the same policy: {', '.join(others)}")
+        found += self._about_other_policies(policy)
         changing = list(changing_ports.find(chosen.allowable, chosen.wanted, policy, endpoint))
         found += _port_warnings(changing, endpoint, "the review" if self.review_path else "--apply")
         portless = {f"{proposal.subject}." for proposal in chosen.proposals if proposal.ports == ()}
@@ -328,6 +326,22 @@ class _Steps:
         # every name, because allowed lookups are not recorded.
         may_miss_sets = not governed and (bool(sets.obstacle) or policy.may_ask_everything(endpoint))
         return found, not (unmet or chosen.replaced_servers or changing or unconnected or may_miss_sets)
+
+    def _about_other_policies(self, policy: Policy) -> Iterator[str]:
+        """Yield who else gets the new `policy`, and which files stop allowing the endpoint anything."""
+        endpoint = self.endpoint
+        # Only the daemon knows which MAC addresses are in a network.
+        candidates = self.running() if endpoint.is_derived else self.table.endpoints
+        others = [key for key in homes.alike(endpoint, candidates) if key != endpoint.key]
+        if others and endpoint.is_derived and not self.edits_policy:
+            yield f"These endpoints are among its clients, and get the same policy: {', '.join(others)}"
+        elif others and not (self.edits_policy or self.review_path):
+            yield f"Endpoints with the same labels get the same policy: {', '.join(others)}"
+        withheld_before = {statement.title for statement in self.policy.withheld(endpoint)}
+        for statement in policy.withheld(endpoint):
+            if statement.title not in withheld_before:
+                yield f"Warning: {statement.place.file} is for its address, and then allows it nothing."
+                yield "  To keep those names, add its MAC address to `clients` there."
 
 
 def _variant_lines(

@@ -90,6 +90,7 @@ def _of_firewall(daemon: Daemon, *, endpoint_gaps: bool) -> Enforcement:
     policy, gaps = daemon.plan.policy, daemon.plan.force.gaps
     if gaps and not endpoint_gaps:
         ignored = set(policy.caveats(daemon.endpoints().endpoints, gaps=True))
+        ignored.update(daemon.rulebook.machines.found.gaps.values())
         gaps = tuple(gap for gap in gaps if gap not in ignored)
     if gaps:
         return Enforcement(Mode.NOT_ENFORCING, "; ".join(gaps[:_GAPS_SHOWN]), gaps)

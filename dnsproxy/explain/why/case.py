@@ -56,6 +56,7 @@ from dnsproxy.explain.why.facts import (
     policy_facts,
 )
 from dnsproxy.explain.why.firewall_commands import Scope
+from dnsproxy.explain.why.machines import gap_lines, withheld_lines
 from dnsproxy.explain.why.refusals import (
     RECENT,
     SHOWN,
@@ -225,6 +226,8 @@ class Case:
             *missing_annotations(state.plan.policy, endpoint, governed=state.plan.governs(endpoint)),
             *await guest_dns.exempt_senders(state.settings.firewall.resolver_users, senders),
             *on_private,
+            *(() if explanation.fine else withheld_lines(state, endpoint, self._name)),
+            *gap_lines(state, endpoint),
             *self._evidence(facts, path),
             *describing.other_causes(facts, path.obstacles),
         ]

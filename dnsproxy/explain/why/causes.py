@@ -251,7 +251,7 @@ def unknown_client(policy: Policy, address: str, *, sets_only: bool) -> Facts:
         statement for statement in policy.statements if statement.clients and statement.default_deny
     ]
     # A policy that lists other machines is likelier to suit it than one for this host alone.
-    for_machines = [each for each in restricting if each.clients and each.clients.listed]
+    for_machines = [each for each in restricting if each.clients and each.clients.machines]
     files = (statement.place.file for statement in for_machines or restricting)
     return Facts(client=address, known=False, sets_only=sets_only, place=next(files, ""))
 

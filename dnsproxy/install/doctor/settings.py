@@ -33,8 +33,9 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
     from dnsproxy.dyndns import documents
     from dnsproxy.firewall import capacity
     from dnsproxy.install import service
+    from dnsproxy.linux import host
     from dnsproxy.rules.statements import lists_of
-    from dnsproxy.sources import files, folder, name_checks, units
+    from dnsproxy.sources import files, folder, host_addresses, name_checks, units
 
     faults, notes = checked_settings(settings) if settings else ([], [])
     try:
@@ -54,6 +55,9 @@ def checked_files(file: Path, settings: Config | None, paths: Sequence[Path] = (
         faults += name_checks.uncheckable(settings, table.host, policy)
         loaded = files.Loaded(table, policy, records, notes=())
         faults += files.meant_for_host(settings, loaded)
+        local = host.read()
+        faults += host_addresses.errors(settings, policy.statements, local)
+        notes += host_addresses.notes(policy.statements, local)
         if files.may_have_mistakes(settings, loaded):
             from dnsproxy.daemon import last_rules  # This import is slow, and most checks do without it.
 

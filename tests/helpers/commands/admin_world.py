@@ -29,6 +29,7 @@ from dnsproxy.observe.refused import RefusedConnections
 from dnsproxy.observe.sampling import SampledExchange
 from dnsproxy.proxy.upstream.servers import Server
 from dnsproxy.sources.files import Loaded
+from dnsproxy.sources.machines import Machines
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.util.histogram import Histogram
 from dnsproxy.wire import addresses, names
@@ -125,8 +126,8 @@ class Files:
         return sorted(self.faults.values())
 
 
-class RulebookWithoutNeighbours(Rulebook):
-    def _follow_neighbours(self):
+class MachinesWithoutNeighbours(Machines):
+    def follow(self):
         """Leave the kernel's table alone, which belongs to the machine that runs the tests."""
 
 
@@ -144,7 +145,9 @@ class World(Core):
 
         self.files = Files(Config(), Loaded(self.endpoints, self.policy, Documents(), notes=()))
         self.configure(directory=Path("/proc/nowhere"))  # Not even root can make it.
-        self.rulebook = RulebookWithoutNeighbours(self.files.config.policy, self.files.loaded, local=())
+        self.rulebook = Rulebook(
+            self.files.config.policy, self.files.loaded, (), machines=MachinesWithoutNeighbours()
+        )
         self.rulebook.force = self.force
         self.rulebook.connect(self)
         self.grants = self.rulebook.grants

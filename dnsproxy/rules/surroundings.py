@@ -1,0 +1,225 @@
+"""Finds the short files and the Endpoint documents that are *around* a client. It gets their policies.
+
+A file is around the clients that it lists, and around all that lies inside its networks. An Endpoint is
+around the clients of files for which it has the longest prefix. A client of an Endpoint document has no other
+Endpoint around it.
+
+A MAC address lies in the networks of the link on which it was last seen, and its machine cannot get out of
+those by taking another address. So they are *certain*. What is around the addresses that the machine has
+now is only *chosen*:
+
+    the link is 192.168.1.0/24        ads.yaml lists 192.168.1.0/24       certain
+    the machine has 192.168.1.5       office.yaml lists 192.168.1.0/28    chosen
+
+selection.py gives a machine both, unless it is restricted by its MAC address. Then the chosen policies only
+add their restrictions. A machine that was never seen may turn up anywhere, so it has chosen every link.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_network
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dnsproxy.rules.clients import (
+    as_text,
+    enclosing,
+    file_value,
+    narrowest,
+    only_value,
+    prefix_lengths,
+)
+from dnsproxy.rules.endpoints import Choice, Surroundings
+from dnsproxy.rules.whereabouts import Sighting, Whereabouts
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable, Iterable, Mapping, Sequence
+
+    from dnsproxy.rules.clients import Client, Clients
+    from dnsproxy.rules.endpoints import Endpoint
+    from dnsproxy.rules.whereabouts import Link
+    from dnsproxy.wire.addresses import Network
+
+_EVERYBODY: Final = ip_network("0.0.0.0/0"), ip_network("::/0")
+
+
+class ShortFile(NamedTuple):
+    """A policy in short form, without its entries. So an edit of those leaves the endpoints alone."""
+
+    name: str
+    path: str
+    clients: Clients
+    only_denies: bool
+
+
+class PolicySources(NamedTuple):
+    """What gives the clients in some surroundings their policies. Equal sources mean equal policies."""
+
+    files: frozenset[str]  # by name
+    endpoints: tuple[Endpoint, ...]
+    selectors: frozenset[frozenset[str]]  # those that name one of the clients, each as its values
+
+    @property
+    def names(self) -> frozenset[str]:
+        """The names of the files and the Endpoints."""
+        return self.files.union(endpoint.name for endpoint in self.endpoints)
+
+
+class ClientDirectory:
+    """Knows who has each client. `selectors` has the values of each term on the label `reserved:client`."""
+
+    def __init__(
+        self, documents: Sequence[Endpoint], files: Sequence[ShortFile], selectors: frozenset[frozenset[str]]
+    ) -> None:
+        self.documents = documents
+        self._owners = {client: each for each in documents for client in (*each.prefixes, *each.macs)}
+        self._files: dict[Client, list[ShortFile]] = {}  # those that list exactly this client
+        for file in files:
+            for client in dict.fromkeys(file.clients.machines):
+                self._files.setdefault(client, []).append(file)
+        shortest_files = _shortest_files(files)
+        self.holders: dict[Client, Endpoint | ShortFile] = {**shortest_files, **self._owners}
+        self._lengths = prefix_lengths(self.holders)
+        self.macs = frozenset(client for client in self.holders if isinstance(client, bytes))
+        self.block_lists = frozenset(file.name for file in files if file.only_denies)
+
+        self._selectors: dict[str, list[frozenset[str]]] = {}  # by each of their values
+        for selector in selectors:
+            for value in selector:
+                self._selectors.setdefault(value, []).append(selector)
+
+        # These are the values of `reserved:client` that each client gives to all that lies inside it.
+        self._values: dict[Client, set[str]] = {}
+        for client, listing in self._files.items():
+            self._values[client] = {as_text(client), *(file_value(file.name) for file in listing)}
+        if selectors:
+            self._share_named_clients(shortest_files)
+            for client in self.holders:
+                if (value := only_value(client)) in self._selectors:
+                    self._values.setdefault(client, set()).add(value)
+
+    def _share_named_clients(self, shortest_files: Mapping[Client, ShortFile]) -> None:
+        """Give a policy that names a client to the others of its file too, if the files treat them alike.
+
+        A learned policy names the clients that its file had at the time. One that was added since must not be
+        free.
+        """
+        groups: dict[Hashable, list[Client]] = {}
+        # Added endpoints do not count, since they come and go without an edit that could be refused.
+        in_files = {client: owner for client, owner in self._owners.items() if owner.source == "files"}
+        for client, file in shortest_files.items():
+            claim = narrowest(client, in_files, self._lengths)
+            owner, files = in_files[claim] if claim else None, self._around([client], owners_of=()).files
+            groups.setdefault((file.name, files, owner, claim == client), []).append(client)
+        for members in groups.values():
+            texts = sorted(map(as_text, members))
+            # One named client is enough for each selector, and a file may have thousands.
+            examples = {selector: text for text in texts for selector in self._selectors.get(text, ())}
+            for client in members:
+                self._values[client].update(examples.values())
+
+    def files_with(self, client: Client) -> frozenset[str]:
+        """Return the names of the files that list exactly this client."""
+        return frozenset(file.name for file in self._files.get(client, ()))
+
+    def sources_of(self, surroundings: Surroundings) -> PolicySources:
+        """Return what gives policies to the clients in some surroundings."""
+        values = surroundings.client_values
+        selectors = (selector for value in values for selector in self._selectors.get(value, ()))
+        return PolicySources(surroundings.files, surroundings.endpoints, frozenset(selectors))
+
+    def around_networks(self, networks: Sequence[Network], links: Iterable[Link]) -> Surroundings:
+        """Return what is around some networks that have the same holder, and count as the same machines."""
+        # A policy that covers the IPv4 of a link covers its IPv6 too.
+        in_ipv6 = [network for network in networks if network.version == 6]
+        of_links = [link.ipv4 for link in links if link.ipv4 and any(map(link.has, in_ipv6))]
+        owned = networks if len(in_ipv6) < len(networks) else [*networks, *of_links]
+        return self._around_holder(networks[0], [*networks, *of_links], owners_of=owned)
+
+    def around_machine(self, mac: bytes, whereabouts: Whereabouts) -> tuple[Surroundings, Choice | None]:
+        """Return what is certainly around a MAC address, and what its addresses change about that."""
+        sighting = whereabouts.by_mac.get(mac)
+        links = [sighting.link] if sighting else whereabouts.links
+        on_links = [network for link in links for network in link.networks]
+        unavoidable = [*_EVERYBODY, *on_links] if len(links) == 1 else _EVERYBODY
+        certain = self._around_holder(mac, unavoidable, owners_of=unavoidable)
+
+        if sighting is None:
+            chosen = [prefix for link in links for prefix in link.prefixes]
+        else:
+            chosen = list(sighting.addresses)
+        # The Endpoint of an address replaces that of the link, as it would without the MAC address.
+        versions = {network.version for network in chosen}
+        owned = [*chosen, *(network for network in unavoidable if network.version not in versions)]
+        present = self._around_holder(mac, [*unavoidable, *chosen], owners_of=owned)
+
+        if self.sources_of(present) == self.sources_of(certain):
+            return certain, None
+        return certain, Choice(by_mac=self._around_holder(mac, (), owners_of=()), present=present)
+
+    def relevant_part(self, whereabouts: Whereabouts) -> Whereabouts:
+        """Return whereabouts that stay equal for as long as every machine has the same surroundings."""
+        sightings = set()
+        for mac, (link, addresses) in whereabouts.sightings:
+            if mac in self.macs:
+                known = (narrowest(address, self.holders, self._lengths) for address in addresses)
+                of_link = set(enclosing(link.networks, self._lengths))
+                chosen = frozenset(network for network in known if network and network not in of_link)
+                sightings.add((mac, Sighting(link, chosen)))
+        return Whereabouts(whereabouts.links, frozenset(sightings))
+
+    def _around_holder(
+        self, client: Client, networks: Iterable[Network], *, owners_of: Iterable[Client]
+    ) -> Surroundings:
+        """Return what is around a client that lies in some networks."""
+        document = self._owners.get(client)
+        if document is None:
+            return self._around([client, *networks], owners_of=owners_of)
+        # All that a document has beside a MAC address counts as one machine.
+        written = document.clients if document.macs else [client]
+        return self._around([*written, *networks], owners_of=[client])
+
+    def _around(self, clients: Iterable[Client], *, owners_of: Iterable[Client]) -> Surroundings:
+        """Return the files around some clients, and the Endpoints that have those of `owners_of`."""
+        values: set[str] = set()
+        for each in enclosing(clients, self._lengths):
+            values.update(self._values.get(each, ()))
+
+        claims = {claim for client in owners_of if (claim := narrowest(client, self._owners, self._lengths))}
+        # An Endpoint that has a machine in one IP version replaces a wider one in the other version too.
+        claims = {claim for claim in claims if not self._is_replaced(claim, claims)} or claims
+        endpoints = sorted({self._owners[claim] for claim in claims}, key=lambda endpoint: endpoint.key)
+        return Surroundings(frozenset(values), tuple(endpoints))
+
+    def _is_replaced(self, claim: Client, claims: Iterable[Client]) -> bool:
+        """Tell whether the Endpoint of a claim is `everybody`, or is around one of the other version."""
+        if isinstance(claim, bytes) or claim in _EVERYBODY:
+            return claim in _EVERYBODY
+        owner = self._owners[claim]
+        others = by_version(claims).get(4 if claim.version == 6 else 6, ())
+        inner = [other for other in others if self._owners[other] is not owner]
+        return any(self._owners.get(wider) is owner for wider in enclosing(inner, self._lengths))
+
+
+def by_version(clients: Iterable[Client]) -> dict[int, list[Network]]:
+    """Return the networks among some clients by their IP version."""
+    networks: dict[int, list[Network]] = {}
+    for client in clients:
+        if not isinstance(client, bytes):
+            networks.setdefault(client.version, []).append(client)
+    return networks
+
+
+def _shortest_files(files: Iterable[ShortFile]) -> dict[Client, ShortFile]:
+    """Return for each client the shortest file that lists it, since that says the most about it."""
+    ranks: dict[Client, tuple[int, bool, int, str]] = {}
+    shortest: dict[Client, ShortFile] = {}
+    for file in files:
+        clients = dict.fromkeys(file.clients.machines)
+        networks = by_version(clients)
+        for client in clients:
+            # Addresses count by IP version, so that a file with both addresses of a device keeps both.
+            length = len(clients) if isinstance(client, bytes) else len(networks[client.version])
+            rank = length, file.only_denies, -len(clients), file.name
+            if client not in ranks or rank < ranks[client]:
+                ranks[client], shortest[client] = rank, file
+    return shortest

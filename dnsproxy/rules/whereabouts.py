@@ -1,0 +1,66 @@
+"""What no file says about a machine: the link that its MAC address is on, and the addresses that it uses."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from dnsproxy.wire.addresses import Network
+
+
+@dataclass(frozen=True)
+class Link:
+    """An interface of this host behind which clients can be, known by its prefixes."""
+
+    prefixes: tuple[Network, ...]
+
+    def has(self, network: Network) -> bool:
+        """Tell whether a network lies inside one of its prefixes."""
+        narrow_enough = (prefix for prefix in self.prefixes if network.prefixlen >= prefix.prefixlen)
+        return any(network.network_address in prefix for prefix in narrow_enough)
+
+    @cached_property
+    def ipv4(self) -> Network | None:
+        """The narrowest network around all its IPv4 prefixes. Among several, a machine can choose."""
+        prefixes = [prefix for prefix in self.prefixes if prefix.version == 4]
+        if not prefixes:
+            return None
+        network = min(prefixes, key=lambda prefix: prefix.prefixlen)
+        while not all(prefix.network_address in network for prefix in prefixes):
+            network = network.supernet()
+        return network
+
+    @cached_property
+    def ipv6(self) -> tuple[Network, ...]:
+        """Its IPv6 prefixes. A machine usually has an address in each of them."""
+        return tuple(prefix for prefix in self.prefixes if prefix.version == 6)
+
+    @cached_property
+    def networks(self) -> tuple[Network, ...]:
+        """The networks that every machine on the link is in, whatever addresses it takes."""
+        return (self.ipv4, *self.ipv6) if self.ipv4 else self.ipv6
+
+
+class Sighting(NamedTuple):
+    """Where a MAC address was last seen, and which addresses it had there."""
+
+    link: Link
+    addresses: frozenset[Network]
+
+
+@dataclass(frozen=True)
+class Whereabouts:
+    """The links of this host, and the sighting of each packed MAC address that has been seen."""
+
+    links: tuple[Link, ...] = ()
+    sightings: frozenset[tuple[bytes, Sighting]] = frozenset()
+
+    @cached_property
+    def by_mac(self) -> dict[bytes, Sighting]:
+        """The sighting of each MAC address."""
+        return dict(self.sightings)
+
+
+NOWHERE: Final = Whereabouts()

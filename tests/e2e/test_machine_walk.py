@@ -1,0 +1,20 @@
+"""The walk of sources/test_machine_walk.py, with the real daemon, its commands and real packets."""
+
+import pytest
+from helpers.policies.machine_walk import Walk
+from helpers.router.two_links import two_links
+
+pytestmark = pytest.mark.kernel
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(2, 12))])
+def test_queries_and_connections_agree_with_the_model(seed):
+    walk = Walk(seed)
+    with two_links() as router:
+        for machine in walk.machines:
+            if machine.is_on:
+                router.place(machine)
+        router.edit(walk.files())
+        walk.take(router, steps=25)
+        assert "Traceback" not in router.log.read_text()

@@ -1,0 +1,268 @@
+"""A random life of a router with two links and a tunnel, and a model of the policies that its machines get.
+
+Nothing here uses the package. A machine with the number 5 on link 1 has 10.1.0.5 and fd00:1::5.
+"""
+
+import json
+import random
+from dataclasses import dataclass, field
+from ipaddress import ip_network
+
+NAMES = ["a.test", "b.test", "c.test"]
+LINKS, TUNNEL = (1, 2), 3
+
+
+@dataclass
+class Machine:
+    name: str
+    link: int
+    number: int
+    mac: str | None  # None in the tunnel, and behind the repeater, where no file may list it
+    is_on: bool = True
+
+    def address(self, version=4):
+        return f"10.{self.link}.0.{self.number}" if version == 4 else f"fd00:{self.link}::{self.number:x}"
+
+
+@dataclass
+class Listing:
+    """A short file, or an Endpoint with the one long policy that selects it. `rules` may then be empty."""
+
+    clients: list[str]
+    rules: dict
+    is_endpoint: bool = False
+
+
+# -- the model
+
+
+def lists(listing, network):
+    networks = (ip_network(each) for each in listing.clients if "." in each)
+    return [each.prefixlen for each in networks if ip_network(network).subnet_of(each)]
+
+
+def endpoint_of(listings, network):
+    around = [each for each in listings if each.is_endpoint and lists(each, network)]
+    return sorted(around, key=lambda each: max(lists(each, network)))[-1:]
+
+
+def enforces(listing):
+    return "allow" in listing.rules and listing.rules["mode"] == "enforce"
+
+
+def policies_of(machine, listings):
+    """Return the listings that apply to a machine in full, and those that only restrict it."""
+    files = [each for each in listings if not each.is_endpoint]
+    if machine == "host":
+        return [each for each in files if "host" in each.clients], []
+    by_mac = [each for each in listings if machine.mac in each.clients]
+    has_endpoint = any(each.is_endpoint for each in by_mac)
+
+    def around(network):
+        found = by_mac + [each for each in files if lists(each, network)]
+        return found if has_endpoint else found + endpoint_of(listings, network)
+
+    if any(map(enforces, by_mac)):
+        return around(f"10.{machine.link}.0.0/24"), around(machine.address())
+    return around(machine.address()), []
+
+
+def may_resolve(machine, listings, name):
+    whole, restricting = policies_of(machine, listings)
+    enforced = [each for each in whole + restricting if each.rules.get("mode") == "enforce"]
+    if any(name in each.rules.get("deny", ()) for each in enforced):
+        return False
+    return not any(map(enforces, whole)) or any(name in each.rules.get("allow", ()) for each in whole)
+
+
+def is_restricted(machine, listings):
+    return any(map(enforces, policies_of(machine, listings)[0]))
+
+
+# -- the walk
+
+
+def endpoint_document(name, clients):
+    macs = [each for each in clients if each.startswith("02:")]
+    spec = {"macs": macs} if macs else {"addresses": clients}
+    metadata = {"name": name, "labels": {"app": name}}
+    return {"apiVersion": "dnsproxy/v1", "kind": "Endpoint", "metadata": metadata, "spec": spec}
+
+
+def policy_document(name, rules):
+    spec = {"endpointSelector": {"matchLabels": {"app": name}}, **rules}
+    return {"apiVersion": "dnsproxy/v1", "kind": "EgressPolicy", "metadata": {"name": name}, "spec": spec}
+
+
+@dataclass
+class Walk:
+    """Chooses steps, and takes them with a `router`, which is the real one or has the same methods."""
+
+    seed: int
+    machines: list[Machine] = field(init=False)
+    listings: dict[str, Listing] = field(init=False)
+
+    def __post_init__(self):
+        self.rolls = random.Random(self.seed)
+        self.machines = [
+            Machine("tv", 1, 5, "02:00:00:00:00:05"),
+            Machine("pc", 1, 20, "02:00:00:00:00:06"),
+            Machine("phone", 2, 6, "02:00:00:00:00:07", is_on=False),
+            Machine("left", 2, 7, None),
+            Machine("right", 2, 30, None),
+            Machine("peer", TUNNEL, 2, None),
+        ]
+        self.listings = {"everybody": Listing(["0.0.0.0/0", "::/0"], {}, is_endpoint=True)}
+        self.added = set()  # the names of the Endpoints that no file has
+        self.new_names = (f"n{number}.test" for number in range(1000))
+        self.saved = []  # the names that were saved
+        self.granted = []
+        self.steps = []
+
+    def files(self):
+        """Return the texts of the policy files by their names."""
+        texts = {}
+        for name, listing in self.listings.items():
+            if not listing.is_endpoint:
+                documents = [{"clients": listing.clients, **listing.rules}]
+            else:
+                documents = [] if name in self.added else [endpoint_document(name, listing.clients)]
+                documents += [policy_document(name, listing.rules)] if listing.rules else []
+            if documents:
+                texts[f"{name}.yaml"] = "\n---\n".join(map(json.dumps, documents))
+        return texts
+
+    def _clients(self):
+        machine, link = self.rolls.choice(self.machines), self.rolls.choice([*LINKS, TUNNEL])
+        network = f"10.{link}.0.0/24"
+        choices = [
+            [machine.address()],
+            [machine.address(), machine.address(6)],
+            [network],
+            [f"10.{link}.0.0/29"],
+        ]
+        choices.append([network, f"fd00:{link}::/64"])
+        return self.rolls.choice(choices + [[machine.mac]] * 3 * bool(machine.mac))
+
+    def _rules(self):
+        names = self.rolls.sample(NAMES, self.rolls.randint(1, 2))
+        mode = self.rolls.choice(["enforce"] * 4 + ["audit"])
+        return {self.rolls.choice(["allow", "allow", "deny"]): names, "mode": mode}
+
+    def write_file(self, router):
+        clients = [each for _ in range(self.rolls.choice([1, 1, 2, 3])) for each in self._clients()]
+        clients += ["host"] * (self.rolls.random() < 0.2)
+        self.listings[f"file{self.rolls.randrange(5)}"] = Listing(list(dict.fromkeys(clients)), self._rules())
+        self._edit(router)
+
+    def write_endpoint(self, router):
+        name, clients = f"device{self.rolls.randrange(3)}", self._clients()
+        taken = {
+            each for listing in self.listings.values() if listing.is_endpoint for each in listing.clients
+        }
+        if name in self.listings or taken.intersection(clients):
+            return
+        self.listings[name] = Listing(clients, self.rolls.choice([{}, self._rules()]), is_endpoint=True)
+        if self.rolls.random() < 0.4:
+            self.added.add(name)
+            router.add(name, clients)
+        self._edit(router)
+
+    def remove(self, router):
+        name = self.rolls.choice(sorted(self.listings))
+        if name != "everybody":
+            del self.listings[name]
+            self._edit(router)
+        if name in self.added:
+            self.added.remove(name)
+            router.remove(name)
+
+    def _edit(self, router):
+        """Write the files. The saved ones go, since they would outlast the policies of the model."""
+        for path in router.policies.glob("allowed_*"):
+            path.unlink()
+        router.edit(self.files())
+
+    def reorder(self, router):
+        router.edit(self.files())  # This takes out a name that was saved in one of them.
+        before = router.endpoints(), self._further_names(router, self.saved + self.granted)
+        for listing in self.listings.values():
+            self.rolls.shuffle(listing.clients)
+        router.edit(self.files())
+        assert (router.endpoints(), self._further_names(router, self.saved + self.granted)) == before
+
+    def restart(self, router):
+        before = router.endpoints(), self._further_names(router, self.saved + self.granted)
+        router.restart()
+        assert (router.endpoints(), self._further_names(router, self.saved + self.granted)) == before
+
+    def move(self, router):
+        machine = self.rolls.choice(self.machines[:3])
+        link, number = self.rolls.choice(LINKS), self.rolls.choice([3, 4, 5, 6, 20, 21])
+        if any((each.link, each.number) == (link, number) for each in self.machines):
+            return
+        before = self._further_names(router, self.saved, apart_from=machine)
+        machine.link, machine.number, machine.is_on = link, number, True
+        router.place(machine)
+        router.await_result(self.check)
+        assert self._further_names(router, self.saved, apart_from=machine) == before
+
+    def save(self, router):
+        self._allow(router, router.save, self.saved)
+
+    def grant(self, router):
+        self._allow(router, router.grant, self.granted)
+
+    def _allow(self, router, command, given):
+        restricted = [each for each in self._present() if is_restricted(each, self.listings.values())]
+        if restricted:
+            machine, name = self.rolls.choice(restricted), next(self.new_names)
+            command(machine, name)
+            assert router.resolves(machine, 4, name)
+            given.append(name)
+
+    def _present(self):
+        return [machine for machine in self.machines if machine.is_on]
+
+    def _further_names(self, router, names, apart_from=None):
+        machines = (each for each in self._present() if each is not apart_from)
+        return {(each.name, name) for each in machines for name in names if router.resolves(each, 4, name)}
+
+    def check(self, router):
+        """Compare each verdict with the model."""
+        listings, is_enforcing = list(self.listings.values()), router.is_enforcing()
+        for name in NAMES:
+            assert router.resolves("host", 4, name) == may_resolve("host", listings, name), name
+        for machine in self._present():
+            for name in NAMES:
+                expected, what = may_resolve(machine, listings, name), f"{machine} and {name}"
+                assert router.resolves(machine, 4, name) == expected, what
+                for version in (4, 6) if is_enforcing or machine.mac else (4,):
+                    assert expected or not router.resolves(machine, version, name), (
+                        f"{what} over IPv{version}"
+                    )
+                    if is_restricted(machine, listings) and not expected:
+                        assert not router.connects(machine, version, name), f"{what} over IPv{version}"
+                if expected and machine.mac and not self._may_keep_network(machine):
+                    assert router.resolves(machine, 6, name), f"{what} over IPv6"
+
+    def _may_keep_network(self, machine):
+        """A guess lifts no policy, so an Endpoint that refuses nothing has that of a wider one in IPv6."""
+        whole, _ = policies_of(machine, self.listings.values())
+        return not any(each.rules.get("mode") == "enforce" for each in whole) and any(
+            each.is_endpoint and each.rules for each in self.listings.values()
+        )
+
+    def take(self, router, steps):
+        """Take some steps, and check the result of each."""
+        choices = [self.write_file] * 4 + [self.move] * 3 + [self.write_endpoint] * 2
+        choices += [self.remove, self.reorder, self.restart, self.save, self.grant]
+        for _ in range(steps):
+            step = self.rolls.choice(choices)
+            self.steps.append(step.__name__)
+            try:
+                step(router)
+                router.await_result(self.check)
+            except AssertionError as error:
+                error.add_note("\n".join(map(str, [self.steps, *self.listings.items(), router.endpoints()])))
+                raise

@@ -1,0 +1,210 @@
+"""The rules of a router with two links and a tunnel, whose neighbour table and routes the test writes."""
+
+import asyncio
+from contextlib import contextmanager
+from ipaddress import ip_address, ip_network
+from itertools import count
+from math import inf
+from unittest.mock import patch
+
+from dnsproxy import config
+from dnsproxy.daemon import last_machines
+from dnsproxy.explain.entries import saving
+from dnsproxy.linux import neighbours, routes
+from dnsproxy.rules.whereabouts import Link
+from dnsproxy.sources import inputs, machines
+from dnsproxy.sources.files import load_documents
+from dnsproxy.sources.rulebook import Rulebook
+from dnsproxy.wire import names
+from helpers.policies.machine_walk import LINKS, TUNNEL, endpoint_document
+
+SETTINGS = (
+    "{listen: ['0.0.0.0:53'], policy: {directory: policies}, firewall: {inside: [x*]}, state: {directory: .}}"
+)
+PREFIXES = {
+    link: (ip_network(f"10.{link}.0.0/24"), ip_network(f"fd00:{link}::/64")) for link in (*LINKS, TUNNEL)
+}
+ROUTES = [
+    routes.InsideRoute(prefix, f"x{link}", None, has_neighbours=link != TUNNEL)
+    for link, prefixes in PREFIXES.items()
+    for prefix in prefixes
+]
+LOCAL = [prefix[1].packed for prefixes in PREFIXES.values() for prefix in prefixes]
+REPEATER = "02:00:00:00:00:99"
+
+
+def packed(mac):
+    return bytes.fromhex(mac.replace(":", ""))
+
+
+class PaperNeighbours:
+    """Stands for `Neighbours`. Every entry of the router's `table` is alive, and answers when it is asked."""
+
+    def __init__(self, router, macs, changed, answered):
+        self._router, self.macs, self._changed, self._answered = router, macs, changed, answered
+        self.arrivals = {}
+        router.followers.append(self)
+
+    def start(self):
+        self.catch_up()
+
+    def catch_up(self):
+        table = self._router.table
+        for address in [*self.macs.keys() - table.keys(), *table]:
+            mac, arrival = table.get(address, (None, None))
+            if (self.macs.get(address), self.arrivals.get(address)) != (mac, arrival):
+                self.macs.pop(address, None)
+                self.arrivals.pop(address, None)
+                if mac:
+                    self.macs[address], self.arrivals[address] = mac, arrival
+                self._changed(address)
+
+    def verify(self, address):
+        if address in self.macs:
+            self._answered(address, self.macs[address])
+
+    def search(self, address):
+        self._router.searches.append(address)
+
+
+class PaperRouter:
+    def __init__(self, folder, loop):
+        self.policies, self.run = folder / "policies", loop.run_until_complete
+        self.policies.mkdir()
+        self.settings = config.read(SETTINGS, str(folder / "settings"))
+        self.table, self.followers, self.searches, self.memo = {}, [], [], {}
+        self.rules, self.rebuilds = None, 0
+        self._addresses, self._clock, self._written = {}, count(), set()
+
+    # These two make it the rulebook's enforcer, and the third its keeper.
+    def apply(self, _force):
+        self.rebuilds += 1
+
+    async def applied(self, **_):
+        pass
+
+    async def remember(self, key, value):
+        self.memo = {name: each for name, each in (self.memo | {key: value}).items() if each is not None}
+
+    def restart(self):
+        state = self.settings.state.directory
+        if self.rules is not None:
+            self.run(self.rules.grants.store())
+        self.followers.clear()
+        known = machines.Machines(["x*"], last_machines.load(state).memory())
+        self.rules = Rulebook(self.settings.policy, load_documents(self.settings), LOCAL, machines=known)
+        self.rules.connect(self, self)
+        self.run(self._restore())
+        self.settle()
+
+    async def _restore(self):
+        self.rules.restore(self.memo)
+
+    def settle(self):
+        """Do what the daemon's task does after news."""
+        for _ in range(10):
+            if self.rules.machines.news.is_set():
+                self.rules.machines.news.clear()
+                self.run(self.rules.update_machines())
+        assert not self.rules.machines.news.is_set(), "the daemon never comes to rest"
+        known = last_machines.KnownMachines.of(self.rules.machines.memory(), self.rules.added.documents())
+        last_machines.store(self.settings.state.directory, known)
+
+    def edit(self, texts):
+        for name in self._written - texts.keys():
+            (self.policies / name).unlink()
+        for name, text in texts.items():
+            (self.policies / name).write_text(text)
+        self._written = set(texts)
+        if self.rules is None:
+            self.restart()
+        else:
+            self.rules.change(self.settings.policy, load_documents(self.settings))
+            self.settle()
+
+    def see(self, mac, link, *addresses):
+        """Give a machine these addresses in the neighbour table, and none that it had before."""
+        self.table = {address: entry for address, entry in self.table.items() if entry[0] != packed(mac)}
+        for address in addresses:
+            self.table[ip_address(address).packed] = packed(mac), neighbours.Arrival(link, next(self._clock))
+        for follower in self.followers:
+            follower.catch_up()
+        if self.rules is not None:
+            self.settle()
+
+    def place(self, machine):
+        if machine.link != TUNNEL:
+            self._addresses[machine.name] = machine.mac or REPEATER, machine.address(), machine.address(6)
+            mac = machine.mac or REPEATER
+            shared = (own for other, *own in self._addresses.values() if other == mac)
+            self.see(mac, machine.link, *(address for own in shared for address in own))
+
+    def add(self, name, clients):
+        self.run(self.rules.add(endpoint_document(name, clients), inf))
+        self.settle()
+
+    def remove(self, name):
+        self.run(self.rules.added.remove(f"default/{name}"))
+        self.settle()
+
+    def endpoint_at(self, address):
+        return self.rules.force.endpoints.find(ip_address(address).packed)
+
+    def grant(self, machine, name):
+        self.run(self.rules.grants.add(self.endpoint_at(machine.address()).key, name, None, 600, "test"))
+
+    def save(self, machine, name):
+        self.save_at(machine.address(), name)
+
+    def save_at(self, address, name):
+        """Take the steps of `allow --save`."""
+        texts = dict(inputs.policies(self.settings))
+        table = last_machines.as_in_daemon(*inputs.load(list(texts.items()), self.settings), self.settings)
+        endpoint = table.claims[self.endpoint_at(address).key]
+        policy = saving.load(self.settings, texts, table.endpoints)
+        change = saving.change_for([(saving.read_entry(name)[0], "")], texts, policy, endpoint, self.policies)
+        change.path.write_text(change.after)
+        self.rules.change(self.settings.policy, load_documents(self.settings))
+        self.settle()
+        return change
+
+    def endpoints(self):
+        return {each.key: set(each.written_clients) for each in self.rules.force.endpoints.endpoints}
+
+    def resolves_at(self, address, name):
+        verdict = self.rules.force.policy.view(self.endpoint_at(address)).verdict(names.from_text(name))
+        return verdict.allowed or verdict.audited
+
+    def resolves(self, machine, version, name):
+        return self.resolves_at("127.0.0.1" if machine == "host" else machine.address(version), name)
+
+    def connects(self, machine, version, name):
+        endpoint, policy = self.endpoint_at(machine.address(version)), self.rules.force.policy
+        return (
+            not policy.selection(endpoint).is_enforced
+            or policy.view(endpoint).grants(names.from_text(name)).grants
+        )
+
+    def is_enforcing(self):
+        return not self.rules.force.gaps
+
+    def await_result(self, check):
+        check(self)
+
+
+@contextmanager
+def paper_router(folder):
+    loop = asyncio.new_event_loop()
+    router = PaperRouter(folder, loop)
+    links = {number: Link(prefixes) for number, prefixes in PREFIXES.items()}
+    with (
+        patch.object(neighbours, "Neighbours", lambda *arguments: PaperNeighbours(router, *arguments)),
+        patch.object(machines, "read_links", lambda _: links),
+        patch.object(routes, "inside_routes", lambda _: ROUTES),
+        patch.object(last_machines, "request_saving_boot_rules"),
+    ):
+        try:
+            yield router
+        finally:
+            loop.run_until_complete(loop.shutdown_default_executor())
+            loop.close()

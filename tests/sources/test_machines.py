@@ -1,0 +1,400 @@
+"""A machine gets every file that lists it: the situations of docs/design/clients.md, one by one."""
+
+import json
+from ipaddress import ip_address
+from itertools import permutations
+from types import SimpleNamespace
+
+import pytest
+from helpers.policies.machine_walk import NAMES, Machine
+from helpers.policies.paper_router import REPEATER, paper_router
+from helpers.router.home import document, native
+
+from dnsproxy.daemon import last_machines
+from dnsproxy.explain.entries import homes
+from dnsproxy.rules.default_sets import default_sets
+from dnsproxy.rules.loading import load
+from dnsproxy.sources import machines, shared_macs
+
+TV, PC = "02:00:00:00:00:05", "02:00:00:00:00:06"
+EVERYBODY = {"everybody.yaml": document("Endpoint", "everybody", addresses=["0.0.0.0/0", "::/0"])}
+A, B, C = NAMES
+
+
+def short(*clients, **rules):
+    return json.dumps({"clients": clients, **rules})
+
+
+@pytest.fixture
+def router(tmp_path):
+    with paper_router(tmp_path) as made:
+        made.see(TV, 1, "10.1.0.5", "fd00:1::5")
+        made.see(PC, 1, "10.1.0.20", "fd00:1::20")
+        yield made
+
+
+def edit(router, **files):
+    router.edit(EVERYBODY | {f"{name}.yaml": text for name, text in files.items()})
+
+
+def names_of(router, *addresses, names=NAMES):
+    """Return the names that resolve, which must be the same at all addresses."""
+    (found,) = {tuple(name for name in names if router.resolves_at(each, name)) for each in addresses}
+    return list(found)
+
+
+def keys(router):
+    return {key.partition("/")[2] for key in router.endpoints()} - {"host", "everybody"}
+
+
+def test_a_device_with_an_endpoint_keeps_the_denials_of_its_network(router):
+    edit(router, ads=short("10.1.0.0/24", deny=[A]), tv=document("Endpoint", "tv", macs=[TV]))
+    assert names_of(router, "10.1.0.5", "fd00:1::5", "10.1.0.20", "fd00:1::20") == [B, C]
+
+
+def test_a_device_that_is_only_named_by_its_mac_address_keeps_the_file_of_its_address(router):
+    edit(router, strict=short("10.1.0.5", allow=[A]), tv=document("Endpoint", "tv", macs=[TV]))
+    assert router.endpoint_at("10.1.0.5").name == "tv"
+    assert names_of(router, "10.1.0.5", "fd00:1::5") == [A]
+
+
+def test_both_addresses_of_a_device_get_the_file_of_its_ipv4_network(router):
+    edit(router, ads=short("10.1.0.0/24", deny=[A]), tv=short("10.1.0.5", "fd00:1::5", allow=[A, B]))
+    assert keys(router) == {"ads", "tv"}
+    assert names_of(router, "10.1.0.5", "fd00:1::5") == [B]
+
+
+def test_an_audited_mac_address_stands_beside_a_restricted_address(router):
+    edit(router, camera=short("10.1.0.20", allow=[A]), tv=short(TV, allow=[], mode="audit"))
+    assert (names_of(router, "10.1.0.20"), names_of(router, "10.1.0.5")) == ([A], NAMES)
+
+
+@pytest.mark.parametrize("client", [TV, "10.1.0.5"])
+def test_a_device_with_its_own_file_keeps_the_written_and_the_saved_names_of_its_network(router, client):
+    lan = short("host", "10.1.0.0/24", allow=[A])
+    edit(router, lan=lan)
+    router.save_at("10.1.0.20", B)
+    edit(router, lan=lan, tv=short(client, allow=[C]))
+    assert names_of(router, "10.1.0.5") == NAMES
+    assert (names_of(router, "10.1.0.20"), names_of(router, "127.0.0.1")) == ([A, B], [A])
+
+
+def test_a_file_gets_only_the_network_of_an_endpoint_that_it_lists(router):
+    site = document("Endpoint", "site", addresses=["10.1.0.0/24", "10.2.0.0/24"])
+    site += document("EgressPolicy", "site", endpointSelector={"matchLabels": {"app": "site"}}, deny=[A])
+    edit(router, site=site, guests=short("10.2.0.0/24", allow=[A, B]))
+    assert keys(router) == {"site", "site-guests"}
+    assert (names_of(router, "10.1.0.5"), names_of(router, "10.2.0.5")) == ([B, C], [B])
+
+
+def test_an_endpoint_with_a_mac_address_gets_a_file_whole(router):
+    tv = document("Endpoint", "tv", addresses=["10.1.0.5", "10.2.0.5"], macs=[TV])
+    edit(router, tv=tv, guests=short("10.2.0.0/24", allow=[B]))
+    assert keys(router) == {"tv", "guests"}
+    assert names_of(router, "10.1.0.5") == [B]
+
+
+def test_a_machine_that_is_restricted_by_its_mac_address_gains_nothing_by_its_address(router):
+    office = short("10.1.0.0/29", allow=[A, B, C], deny=[C])
+    edit(router, office=office, tv=short(TV, allow=[A, C]))
+    assert names_of(router, "10.1.0.5") == [A]
+    (withheld,) = router.rules.force.policy.withheld(router.endpoint_at("10.1.0.5"))
+    assert withheld.name == "office"
+
+    router.see(TV, 1, "10.1.0.99")
+    assert names_of(router, "10.1.0.99") == [A, C]
+    edit(router, office=short("10.1.0.0/29", TV, allow=[B]), tv=short(TV, allow=[A]))
+    assert names_of(router, "10.1.0.99") == [A, B]
+
+
+def test_an_address_of_another_link_moves_no_machine(router):
+    edit(router, guests=short("10.2.0.0/24", allow=[B]), tv=short(TV, allow=[A]))
+    router.see(TV, 1, "10.2.0.5")
+    assert names_of(router, "10.2.0.5") == [A]
+    router.see(TV, 2, "10.2.0.5")
+    assert names_of(router, "10.2.0.5") == [A, B]
+
+
+def test_a_machine_that_was_never_seen_has_the_restrictions_of_every_link(router):
+    new = "02:00:00:00:00:77"
+    files = {"ads": short("10.1.0.0/24", deny=[A]), "guests": short("10.2.0.0/24", allow=[A, B])}
+    edit(router, **files, new=document("Endpoint", "new", macs=[new]))
+    endpoint = router.rules.force.endpoints.named("new")
+    assert {each.name for each in router.rules.force.policy.selecting(endpoint)} == {"ads", "guests"}
+    router.see(new, 1, "10.1.0.77")
+    assert names_of(router, "10.1.0.77") == [B, C]
+
+
+def test_a_machine_stays_on_its_link_while_it_sleeps_and_over_a_restart(router):
+    edit(
+        router,
+        guests=short("10.2.0.0/24", allow=[B]),
+        own=short("10.1.0.5", deny=[C]),
+        tv=short(TV, deny=[A]),
+    )
+    router.see(TV, 1)
+    router.restart()
+    selecting = router.rules.force.policy.selecting(router.rules.force.endpoints.named("tv"))
+    assert {each.name for each in selecting} == {"own", "tv"}
+
+
+def test_only_the_machine_that_joins_a_restricted_link_changes(router):
+    links = {"ads": short("10.1.0.0/24", deny=[C]), "visitors": short("10.2.0.0/24", allow=[A, B])}
+    edit(router, **links, phones=short(TV, PC, deny=[A]))
+    router.see(TV, 2, "10.2.0.5")
+    assert [router.endpoint_at(each).name for each in ("10.1.0.20", "10.2.0.5")] == [
+        "phones",
+        "phones-visitors",
+    ]
+    assert (names_of(router, "10.1.0.20"), names_of(router, "10.2.0.5")) == ([B], [B])
+
+    # What is saved for it there stays its own when it comes back.
+    router.save_at("10.2.0.5", "saved.test")
+    edit(router, **links | {"ads": short("10.1.0.0/24", allow=[])}, phones=short(TV, PC, deny=[A]))
+    router.see(TV, 1, "10.1.0.5")
+    assert [router.resolves_at(each, "saved.test") for each in ("10.1.0.5", "10.1.0.20")] == [True, False]
+    assert router.endpoint_at("10.1.0.20").name == "phones"
+
+
+@pytest.mark.parametrize("clients", ["10.1.0.5", "10.1.0.0/24"])
+def test_a_saved_name_cuts_nothing_off_from_a_machine_that_is_restricted_by_its_place(router, clients):
+    edit(router, strict=short(clients, allow=[A]), tv=document("Endpoint", "tv", macs=[TV]))
+    router.save_at("10.1.0.5", B)
+    assert names_of(router, "10.1.0.5") == [A, B]
+    router.see(TV, 2, "10.2.0.5")
+    assert names_of(router, "10.2.0.5") == NAMES
+
+
+def test_a_new_address_of_a_known_machine_rebuilds_no_rules(router):
+    edit(router, lan=short("10.1.0.0/24", "fd00:1::/64", allow=[A]), tv=short(TV, allow=[B]))
+    rebuilds = router.rebuilds
+    router.see(TV, 1, "10.1.0.6", "fd00:1::5", "fd00:1::abcd")
+    assert (names_of(router, "10.1.0.6", "fd00:1::abcd"), router.rebuilds) == ([A, B], rebuilds)
+
+
+def test_the_machines_of_an_added_endpoint_keep_their_files_when_it_goes(router):
+    lan = document("Endpoint", "lan", addresses=["10.1.0.0/24"]) + native("lan", A)
+    edit(router, lan=lan, tv=short(TV, "10.1.0.20", allow=[B]), job=native("job", C))
+    router.add("job", [TV])
+    assert names_of(router, "10.1.0.5") == [B, C]
+    router.remove("job")
+    assert names_of(router, "10.1.0.5", "10.1.0.20") == [A, B]
+
+
+def test_an_endpoint_inside_another_inherits_only_from_files(router):
+    lan = document("Endpoint", "lan", addresses=["10.1.0.0/24", "fd00:1::/64"]) + native("lan", A)
+    tv = document("Endpoint", "tv", addresses=["10.1.0.5"]) + native("tv", B)
+    edit(router, lan=lan, tv=tv, all=short("10.1.0.0/24", allow=[C]), more=short(TV, deny=["other.test"]))
+    assert names_of(router, "10.1.0.5", "fd00:1::5") == [B, C]
+
+
+def test_a_selector_with_not_in_still_exempts_a_client_of_a_file():
+    term = {"key": "app", "operator": "NotIn", "values": ["lan"]}
+    others = document("EgressPolicy", "others", endpointSelector={"matchExpressions": [term]}, allow=[])
+    lan = document("Endpoint", "lan", addresses=["10.1.0.0/24"])
+    table, policy = load([("long.yaml", lan + others), ("tv.yaml", short("10.1.0.5", "10.2.0.5", deny=[A]))])
+    found = (table.find(ip_address(each).packed) for each in ("10.1.0.5", "10.2.0.5"))
+    assert list(map(policy.restricts, found)) == [False, True]
+
+
+# -- names
+
+
+def test_no_name_depends_on_the_order_of_a_list_or_of_the_files():
+    results = set()
+    for clients in permutations(["10.1.0.5", "10.2.0.5", "10.3.0.5"]):
+        files = {"inventory.yaml": short(*clients, allow=[A])}
+        files |= {f"vlan{number}.yaml": short(f"10.{number}.0.0/24", deny=[B]) for number in (2, 3)}
+        for ordered in permutations(files.items()):
+            table, _ = load(ordered)
+            results.add(tuple(table.find(bytes([10, number, 0, 5])).name for number in (1, 2, 3)))
+    assert results == {("inventory", "inventory-vlan2", "inventory-vlan3")}
+
+
+def test_a_file_that_overlaps_with_no_other_is_one_endpoint(router):
+    edit(router, home=short("10.1.0.5", "fd00:1::/64", "10.2.0.0/24", PC, "02:00:00:00:00:77", allow=[A]))
+    assert keys(router) == {"home"}
+
+
+def test_a_file_for_one_device_of_an_inventory_restricts_no_other(router):
+    inventory = short("10.1.0.5", "fd00:1::5", "10.1.0.20", "fd00:1::20", allow=[A, B])
+    edit(router, inventory=inventory, tv=short("10.1.0.5", deny=[A]))
+    assert names_of(router, "10.1.0.5", "fd00:1::5") == [B]
+    assert names_of(router, "10.1.0.20", "fd00:1::20") == [A, B]
+
+
+def test_the_name_of_a_part_fits_into_that_of_a_set():
+    table, _ = load(
+        [
+            (f"{'a' * 100}.yaml", short("10.1.0.5", "10.2.0.5", allow=[])),
+            (f"{'b' * 100}.yaml", short("10.2.0.0/24", allow=[])),
+        ]
+    )
+    assert max(len(each.name) for each in table.endpoints) <= 128
+
+
+# -- what commands save
+
+
+@pytest.mark.parametrize(
+    ("name", "client"), [("television", "10.1.0.5"), ("tv", "10.1.0.20")], ids=["renamed", "other address"]
+)
+def test_a_file_keeps_its_learned_names(router, name, client):
+    edit(router, tv=short("10.1.0.5", allow=[], mode="audit"))
+    learned = homes.learned_head(router.endpoint_at("10.1.0.5")) + f"  - {A}\n"
+    edit(router, **{name: short(client, allow=[], mode="audit")}, learned=learned)
+    assert names_of(router, client) == [A]
+
+
+def test_a_learned_policy_follows_its_client_into_the_namespace_of_another_endpoint(router):
+    edit(router, tv=short(TV, allow=[], mode="audit"))
+    learned = homes.learned_head(router.endpoint_at("10.1.0.5")) + f"  - {A}\n"
+    lab = document("Endpoint", "lab", addresses=["10.2.0.0/24"]).replace(
+        "  name: lab", "  name: lab\n  namespace: lab"
+    )
+    edit(router, tv=short(TV, allow=[], mode="audit"), learned=learned, lab=lab)
+    router.see(TV, 2, "10.2.0.5")
+    assert (router.endpoint_at("10.2.0.5").key, names_of(router, "10.2.0.5")) == ("lab/tv", [A])
+
+
+def test_two_clients_that_have_the_name_of_a_part_in_turn_save_their_own_names(router):
+    vlan = short("10.2.0.0/24", deny=[C])
+    edit(router, vlan=vlan, inventory=short("10.1.0.5", "10.2.0.5", allow=[]))
+    router.save_at("10.2.0.5", A)
+    edit(router, vlan=vlan, inventory=short("10.1.0.5", "10.2.0.6", allow=[]))
+    router.save_at("10.2.0.6", B)
+    assert (names_of(router, "10.2.0.6"), names_of(router, "10.1.0.5")) == ([B], [])
+
+
+MINE, OTHER = "4#inet#mine#allowed", "4#inet#mine#other"
+
+
+@pytest.mark.parametrize(
+    ("files", "expected", "shared_with"),
+    [
+        ({}, (MINE,), ("default/host",)),
+        ({"tv": short("10.88.0.5", allow=[B], set=OTHER)}, (OTHER,), ()),
+        ({"tv": short("10.88.0.5", allow=[B])}, (MINE,), ("default/host", "default/all")),
+        ({"tv": short("10.88.0.5", deny=[B])}, (MINE,), ("default/host", "default/all")),
+        ({"tv": short("10.88.0.5", deny=[B]), "wide": short("10.0.0.0/8", allow=[C], set=OTHER)}, (), ()),
+        ({"vpn": short("host", allow=[B], set=MINE, mode="sets")}, (), ()),
+        ({"ssh": short("host", allow=[{"name": B, "set": MINE, "follow": True}])}, (), ()),
+    ],
+    ids=["shared", "own file", "own file without", "only denials", "no agreement", "mode: sets", "followed"],
+)
+def test_the_sets_of_a_new_name(files, expected, shared_with):
+    files = {"all": short("host", "10.88.0.0/24", allow=[A], set=MINE)} | files
+    table, policy = load((f"{name}.yaml", text) for name, text in files.items())
+    found = default_sets(policy, table.find(ip_address("10.88.0.5").packed))
+    assert (found.names, found.shared_with, bool(found.obstacle)) == (expected, shared_with, not expected)
+    assert all(key in found.remark for key in shared_with)
+
+
+# -- grants
+
+
+def grant(router, address):
+    router.grant(Machine("", int(address.split(".")[1]), int(address.split(".")[3]), None), "granted.test")
+
+
+def grantees(router, *addresses):
+    return [each for each in addresses if router.resolves_at(each, "granted.test")]
+
+
+def test_a_grant_stays_with_its_device_when_the_list_is_reordered(router):
+    clients, vlan = ["10.1.0.5", "10.2.0.5"], short("10.2.0.0/24", deny=[A])
+    edit(router, vlan=vlan, inventory=short(*clients, allow=[]))
+    grant(router, "10.2.0.5")
+    edit(router, vlan=vlan, inventory=short(*reversed(clients), allow=[]))
+    assert grantees(router, *clients) == ["10.2.0.5"]
+
+
+@pytest.mark.parametrize("is_stopped", [False, True], ids=["reload", "restart"])
+def test_a_grant_ends_when_all_its_clients_have_left(router, is_stopped):
+    edit(router, tv=short("10.1.0.5", "10.1.0.6", allow=[]))
+    grant(router, "10.1.0.5")
+    edit(router, tv=short("10.1.0.6", "10.1.0.7", allow=[]))
+    assert grantees(router, "10.1.0.6") == ["10.1.0.6"]
+    if is_stopped:
+        (router.policies / "tv.yaml").write_text(short("10.1.0.7", allow=[]))
+        router.restart()
+    else:
+        edit(router, tv=short("10.1.0.7", allow=[]))
+    assert (grantees(router, "10.1.0.7"), list(router.rules.grants)) == ([], [])
+
+
+def test_a_machine_that_parts_keeps_a_copy_of_the_grant_which_can_be_revoked(router):
+    edit(router, guests=short("10.2.0.0/24", allow=[B]), phones=short(TV, PC, allow=[A]))
+    grant(router, "10.1.0.5")
+    router.see(TV, 2, "10.2.0.5")
+    assert grantees(router, "10.1.0.20", "10.2.0.5", "10.2.0.9") == ["10.1.0.20", "10.2.0.5"]
+    _, copy = router.rules.grants
+    router.run(router.rules.grants.revoke(copy, "test"))
+    router.restart()
+    assert grantees(router, "10.1.0.20", "10.2.0.5") == ["10.1.0.20"]
+
+
+def test_an_endpoint_keeps_its_grant_with_another_address(router):
+    edit(router, tv=document("Endpoint", "tv", addresses=["10.1.0.5"]) + native("tv"))
+    grant(router, "10.1.0.5")
+    edit(router, tv=document("Endpoint", "tv", addresses=["10.1.0.6"]) + native("tv"))
+    assert grantees(router, "10.1.0.6") == ["10.1.0.6"]
+
+
+# -- the other IP version
+
+
+def gaps(router):
+    return router.rules.machines.found.gaps
+
+
+def test_a_mac_address_stays_shared_while_the_other_machine_sleeps_for_a_week(router, monkeypatch):
+    edit(router, strict=short("10.2.0.7", allow=[A]))
+    router.see(REPEATER, 2, "10.2.0.7", "10.2.0.30", "fd00:2::30")
+    router.see(REPEATER, 2, "10.2.0.7", "fd00:2::30")
+    router.restart()
+    assert (names_of(router, "fd00:2::30"), list(gaps(router))) == (NAMES, ["default/strict"])
+
+    later = machines.time.time() + shared_macs.KEPT + 1
+    monkeypatch.setattr(machines.time, "time", lambda: later)
+    router.see(REPEATER, 2, "10.2.0.7", "fd00:2::7")
+    assert (names_of(router, "fd00:2::7"), gaps(router)) == ([A], {})
+
+
+def test_a_machine_that_is_connected_directly_ends_the_gap(router):
+    edit(router, strict=short("10.2.0.7", allow=[A]))
+    router.see(REPEATER, 2, "10.2.0.7", "10.2.0.30")
+    router.see("02:00:00:00:00:77", 2, "10.2.0.7", "fd00:2::7")
+    assert (names_of(router, "fd00:2::7"), gaps(router)) == ([A], {})
+    assert not last_machines.load(router.settings.state.directory).shared
+
+
+@pytest.mark.parametrize(
+    ("clients", "has_gap"),
+    [
+        (["10.3.0.2"], True),
+        (["fd00:3::2"], True),
+        (["10.3.0.2", "fd00:3::2"], False),
+        (["10.3.0.2", "fd00:3::2", "10.3.0.3"], True),
+        (["10.3.0.2", "fd00:1::5", TV], True),
+        (["10.3.0.0/29", "fd00:3::/120"], False),
+        (["10.3.0.0/24"], False),
+    ],
+)
+def test_a_client_in_a_tunnel_needs_addresses_of_both_versions(router, clients, has_gap):
+    edit(router, peers=short(*clients, allow=[A]))
+    assert ["behind a tunnel on x3" in gap for gap in gaps(router).values()] == [True] * has_gap
+
+
+def test_a_new_machine_causes_a_search_for_the_missing_addresses_but_a_flood_only_one(router, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 100.0, time=lambda: 100.0)
+    monkeypatch.setattr(machines, "time", clock)
+    edit(router, strict=short("10.1.0.99", allow=[A]))
+    for number in range(100, 130):
+        router.see(f"02:00:00:00:01:{number:x}", 1, f"fd00:1::{number}")
+    assert router.searches == [ip_address("10.1.0.99").packed]
+
+    wait = router.rules.machines.seconds_until_search()
+    clock.monotonic = lambda: 100.0 + wait
+    router.run(router.rules.update_machines())
+    assert (len(router.searches), router.rules.machines.seconds_until_search()) == (2, None)
