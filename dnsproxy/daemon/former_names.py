@@ -50,7 +50,7 @@ class FormerNames:
         """Return the keys of the endpoints that have the clients of each former one."""
         return {key: [heir.key for heir in heirs] for key, heirs in self._heirs.items()}
 
-    def grantees(self, neighbours: Mapping[bytes, bytes]) -> dict[str, list[Endpoint]]:
+    def heirs_of_grants(self, neighbours: Mapping[bytes, bytes]) -> dict[str, list[Endpoint]]:
         """Return the endpoints that get the grants of each former one. None of them has other machines."""
         return {
             key: [heir for heir in heirs if _are_same_machines(self._clients[key], heir, neighbours)]

@@ -87,14 +87,12 @@ def as_in_daemon(table: EndpointTable, policy: Policy, config: Config) -> Endpoi
 
 
 def _read_whereabouts(stored: Mapping[str, Any]) -> Whereabouts:
-    def read_link(prefixes: list[str]) -> Link:
-        return Link(tuple(map(ip_network, prefixes)))
-
+    links = {name: Link(name, tuple(map(ip_network, prefixes))) for name, prefixes in stored["links"].items()}
     sightings = (
-        (bytes.fromhex(mac), Sighting(read_link(prefixes), frozenset(map(ip_network, addresses))))
-        for mac, prefixes, addresses in stored["sightings"]
+        (bytes.fromhex(mac), Sighting(links[name], frozenset(map(ip_network, addresses))))
+        for mac, name, addresses in stored["sightings"]
     )
-    return Whereabouts(tuple(map(read_link, stored["links"])), frozenset(sightings))
+    return Whereabouts(tuple(links.values()), frozenset(sightings))
 
 
 def _read_shared(stored: Mapping[str, Any]) -> dict[bytes, Proof]:
@@ -109,9 +107,9 @@ def store(directory: Path | None, known: KnownMachines) -> None:
     if directory is not None and known != load(directory):
         macs = [(str(ip_address(address)), mac.hex()) for address, mac in known.macs.items()]
         content = {"version": VERSION, "macs": macs, "added": known.added}
-        content["links"] = [list(map(str, link.prefixes)) for link in known.whereabouts.links]
+        content["links"] = {link.name: list(map(str, link.prefixes)) for link in known.whereabouts.links}
         content["sightings"] = [
-            (mac.hex(), list(map(str, link.prefixes)), sorted(map(as_text, addresses)))
+            (mac.hex(), link.name, sorted(map(as_text, addresses)))
             for mac, (link, addresses) in known.whereabouts.sightings
         ]
         content["shared"] = [

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.daemon import last_machines
 from dnsproxy.errors import DnsproxyError
 from dnsproxy.linux import routes
+from dnsproxy.sources.machines import RESTS
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from dnsproxy.sources.rulebook import Rulebook
 
-_RESTS: Final = 5  # the pause after an update, in times of that update
 _RECHECK: Final = 60.0  # seconds after which the routes are read, and doubtful addresses are asked for, again
 
 
@@ -36,7 +36,7 @@ async def follow_machines(rules: Rulebook, state_directory: Path | None) -> None
                 with suppress(OSError):  # `status` reports a full disk, and the next update tries again.
                     await asyncio.to_thread(last_machines.store, state_directory, known)
                     stored = known
-            await asyncio.sleep(_RESTS * (clock() - started))
+            await asyncio.sleep(RESTS * (clock() - started))
 
             wait = machines.seconds_until_search()
             if wait is None and machines.are_watched:

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final
 from dnsproxy.firewall.chains import ACCEPT, DROP, Chain, Hook, Lookup, Mark, Match, Rule
 from dnsproxy.firewall.endpoint import IP
 from dnsproxy.firewall.maps import (
+    FILE_MACS,
     HAIRPIN,
     LINKED,
     LINKS,
-    LISTED_MACS,
     MANAGED,
     OPEN_LINKS,
     PUBLISHED,
@@ -107,14 +107,14 @@ def newcomers(interfaces: Iterable[ManagedInterface], verdict: Verdict) -> Itera
     return ((Mark(_NEWCOMER), arrives(interface), verdict) for interface in holding)
 
 
-def before_listed_macs(interfaces: tuple[ManagedInterface, ...], maps: Mapping[int, str]) -> Iterator[Rule]:
-    """Yield the rules that find pods and containers by address, even if their MAC address is listed."""
+def before_file_macs(interfaces: tuple[ManagedInterface, ...], maps: Mapping[int, str]) -> Iterator[Rule]:
+    """Yield the rules that find pods and containers by address, even if a file has their MAC address."""
     if not interfaces:
         return
-    is_listed = Lookup(("ether saddr",), LISTED_MACS)
+    is_of_file = Lookup(("ether saddr",), FILE_MACS)
     for version, ip in IP.items():
         sender = (f"{ip} saddr",)
-        yield is_listed, Lookup(sender, MANAGED[version]), Lookup(sender, maps[version], verdicts=True)
+        yield is_of_file, Lookup(sender, MANAGED[version]), Lookup(sender, maps[version], verdicts=True)
 
 
 def taken_dns(interfaces: tuple[ManagedInterface, ...], keep: Verdict) -> Iterator[Rule]:
@@ -195,12 +195,12 @@ def link_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]
 
 
 @lru_cache(1)
-def listed_mac_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
+def file_mac_sets(endpoints: tuple[Endpoint, ...]) -> Mapping[str, Mapping[Key, str]]:
     """Return the MAC addresses of the endpoints for `clients`, and the addresses to which they yield."""
     sets: dict[str, dict[Key, str]] = {name: {} for name in MANAGED.values()}
-    listed = (endpoint for endpoint in endpoints if endpoint.short_file)
-    sets[LISTED_MACS] = {(mac, b""): "" for endpoint in listed for mac in endpoint.macs}
-    if not sets[LISTED_MACS]:  # No rule reads the addresses then, so a new pod need not write them.
+    of_files = (endpoint for endpoint in endpoints if endpoint.short_file)
+    sets[FILE_MACS] = {(mac, b""): "" for endpoint in of_files for mac in endpoint.macs}
+    if not sets[FILE_MACS]:  # No rule reads the addresses then, so a new pod need not write them.
         return sets
     for endpoint in endpoints:
         if endpoint.managed:

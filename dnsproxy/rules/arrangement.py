@@ -81,12 +81,13 @@ def directory_of(endpoints: Iterable[Endpoint], stated: Sequence[Statement]) -> 
     selectors = frozenset(selector for statement in stated for selector in statement.client_selectors)
     if not (files or selectors):
         return None
-    # Pods, containers and the parts of this host keep their endpoints. A file selects them directly.
-    documents = tuple(each for each in endpoints if not (each.managed or each.is_local or each.is_host))
-    return _directory(documents, files, selectors)
+    # Pods and containers keep their endpoints. A file selects them by their addresses.
+    return _directory(tuple(each for each in endpoints if not each.managed), files, selectors)
 
 
-_directory: Final = lru_cache(2)(ClientDirectory)  # Each new pod asks again, and a reload compares two.
+# Each new pod asks again, and a reload compares two versions.
+_directory: Final = lru_cache(2)(ClientDirectory)
+_relevant_part: Final = lru_cache(2)(ClientDirectory.relevant_part)
 
 
 def _arrange(
@@ -96,16 +97,17 @@ def _arrange(
     directory = directory_of(endpoints, stated)
     if directory is None:
         return tuple(endpoints), ()
-    replacements, made = _endpoints_of(directory, directory.relevant_part(whereabouts))
+    replacements, made = _endpoints_of(directory, _relevant_part(directory, whereabouts))
     return tuple(replacements.get(each, each) for each in endpoints), made
 
 
 class _PartKey(NamedTuple):
-    """What the clients of one part have in common. The last two differ from the first only for a `Choice`."""
+    """What the clients of one part have in common. All but the first field are those of a `Choice`."""
 
     certain: PolicySources
     by_mac: PolicySources
     present: PolicySources
+    was_seen: bool
 
 
 @dataclass
@@ -135,7 +137,8 @@ class _Part:
         choice = None
         if self.choices:
             by_mac = _merged([each.by_mac for each in self.choices], own_values)
-            choice = Choice(by_mac, present=_merged([each.present for each in self.choices], own_values))
+            present = _merged([each.present for each in self.choices], own_values)
+            choice = Choice(by_mac, present, self.key.was_seen)
         placed = replace(
             endpoint,
             prefixes=tuple(client for client in self.clients if not isinstance(client, bytes)),
@@ -164,6 +167,13 @@ def _endpoints_of(
         if isinstance(holder, ShortFile):
             is_whole = _stands_for_file(directory, holder, parts)
             made.append(_derived(holder, first, names.for_file(holder), is_whole=is_whole))
+        elif others and not holder.macs:
+            # The labels of the document select all its parts, so a policy for this one needs its addresses.
+            values = sorted(map(only_value, first.clients))
+            labels = {**holder.labels, CLIENT_LABEL: ",".join(values)}
+            replacements[holder] = first.placed(
+                replace(holder, labels=labels, document=holder), frozenset(values)
+            )
         elif others or first.choices or any(each.client_values for each in first.surroundings):
             replacements[holder] = first.placed(replace(holder, document=holder))
         for part in others:
@@ -189,8 +199,8 @@ def _parts(directory: ClientDirectory, holder: Endpoint | ShortFile, whereabouts
             surroundings, choice = around[client], None
         certain = by_mac = present = directory.sources_of(surroundings)
         if choice is not None:
-            by_mac, present = map(directory.sources_of, choice)
-        key = _PartKey(certain, by_mac, present)
+            by_mac, present = map(directory.sources_of, (choice.by_mac, choice.present))
+        key = _PartKey(certain, by_mac, present, was_seen=choice is None or choice.was_seen)
         part = parts.setdefault(key, _Part(key))
         part.clients.append(client)
         part.surroundings.append(surroundings)

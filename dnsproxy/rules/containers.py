@@ -53,7 +53,7 @@ def workload_key(endpoint: Endpoint) -> str:
 
 def lasting_labels(endpoint: Endpoint) -> dict[str, str]:
     """Return the labels for a selector of an endpoint: of a container, those that its successor has too."""
-    if endpoint.is_derived:  # Its other labels are those of the Endpoint around it.
+    if endpoint.selector_values:  # Its other labels are those of the Endpoint around it.
         return {CLIENT_LABEL: endpoint.labels[CLIENT_LABEL]}
     if endpoint.source != SOURCE:
         return dict(endpoint.labels)

@@ -12,7 +12,7 @@ now is only *chosen*:
     the machine has 192.168.1.5       office.yaml lists 192.168.1.0/28    chosen
 
 selection.py gives a machine both, unless it is restricted by its MAC address. Then the chosen policies only
-add their restrictions. A machine that was never seen may turn up anywhere, so it has chosen every link.
+add their restrictions. A machine that was never seen may turn up anywhere, so every link restricts it.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ class ClientDirectory:
         self, documents: Sequence[Endpoint], files: Sequence[ShortFile], selectors: frozenset[frozenset[str]]
     ) -> None:
         self.documents = documents
-        self._owners = {client: each for each in documents for client in (*each.prefixes, *each.macs)}
+        machines = (each for each in documents if not (each.is_local or each.is_host))
+        self._owners = {client: each for each in machines for client in (*each.prefixes, *each.macs)}
         self._files: dict[Client, list[ShortFile]] = {}  # those that list exactly this client
         for file in files:
             for client in dict.fromkeys(file.clients.machines):
@@ -137,7 +138,7 @@ class ClientDirectory:
 
     def around_machine(self, mac: bytes, whereabouts: Whereabouts) -> tuple[Surroundings, Choice | None]:
         """Return what is certainly around a MAC address, and what its addresses change about that."""
-        sighting = whereabouts.by_mac.get(mac)
+        sighting = whereabouts.by_mac.get(mac) or self._sighting_of_sibling(mac, whereabouts)
         links = [sighting.link] if sighting else whereabouts.links
         on_links = [network for link in links for network in link.networks]
         unavoidable = [*_EVERYBODY, *on_links] if len(links) == 1 else _EVERYBODY
@@ -154,7 +155,17 @@ class ClientDirectory:
 
         if self.sources_of(present) == self.sources_of(certain):
             return certain, None
-        return certain, Choice(by_mac=self._around_holder(mac, (), owners_of=()), present=present)
+        by_mac = self._around_holder(mac, (), owners_of=())
+        return certain, Choice(by_mac=by_mac, present=present, was_seen=sighting is not None)
+
+    def _sighting_of_sibling(self, mac: bytes, whereabouts: Whereabouts) -> Sighting | None:
+        """Return where another MAC address of the same document was seen.
+
+        A laptop may answer ARP on one of its links, and send on the other, which then is never seen.
+        """
+        siblings = self._owners[mac].macs if mac in self._owners else ()
+        seen = min(whereabouts.by_mac.keys() & siblings, default=None)
+        return whereabouts.by_mac[seen] if seen else None
 
     def relevant_part(self, whereabouts: Whereabouts) -> Whereabouts:
         """Return whereabouts that stay equal for as long as every machine has the same surroundings."""

@@ -12,8 +12,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Link:
-    """An interface of this host behind which clients can be, known by its prefixes."""
+    """An interface of this host behind which clients can be."""
 
+    name: str
     prefixes: tuple[Network, ...]
 
     def has(self, network: Network) -> bool:

@@ -7,7 +7,6 @@ from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING
 
 from dnsproxy.rules.clients import as_text
-from dnsproxy.rules.endpoints import LOOPBACK
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -26,12 +25,12 @@ def serves_only_host(config: Config) -> bool:
 
 def errors(config: Config, stated: Iterable[Statement], local: Collection[bytes]) -> Iterator[Problem]:
     """Yield an error for each short file that can apply to nobody. `local` are this host's addresses."""
-    of_host, is_alone = _networks_of_host(local), serves_only_host(config)
+    of_host, is_alone = set(map(ip_network, local)), serves_only_host(config)
     for statement, machines in _without_host(stated):
         others = [client for client in machines if client not in of_host]
         if not others:
             reason = f"{as_text(machines[0])} is this host, which no address selects"
-        elif is_alone and not any(map(_is_loopback, others)):
+        elif is_alone:
             reason = "no address selects this host, and `listen` lets no other client reach the proxy"
         else:
             continue
@@ -43,7 +42,7 @@ def errors(config: Config, stated: Iterable[Statement], local: Collection[bytes]
 
 def notes(stated: Iterable[Statement], local: Collection[bytes]) -> Iterator[Problem]:
     """Yield a note for each short file that has an address of this host among those of other machines."""
-    of_host = _networks_of_host(local)
+    of_host = set(map(ip_network, local))
     for statement, machines in _without_host(stated):
         own = [client for client in machines if client in of_host]
         if 0 < len(own) < len(machines):
@@ -53,12 +52,3 @@ def notes(stated: Iterable[Statement], local: Collection[bytes]) -> Iterator[Pro
 
 def _without_host(stated: Iterable[Statement]) -> Iterator[tuple[Statement, tuple[Client, ...]]]:
     return ((each, each.clients.machines) for each in stated if each.clients and not each.clients.has_host)
-
-
-def _networks_of_host(local: Collection[bytes]) -> set[Client]:
-    return {*LOOPBACK, *map(ip_network, local)}
-
-
-def _is_loopback(client: Client) -> bool:
-    """Tell whether a program of this host can send as a client, such as 127.0.0.2."""
-    return not isinstance(client, bytes) and client.is_loopback

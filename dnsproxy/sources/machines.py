@@ -18,21 +18,21 @@ from dnsproxy.linux import routes, rtnetlink
 from dnsproxy.rules.whereabouts import NOWHERE, Whereabouts
 from dnsproxy.sources.other_version import Exposure, FoundMachines, with_additions
 from dnsproxy.sources.shared_macs import SharedMacs
-from dnsproxy.sources.sightings import NeighbourEntry, possibly_outdated, read_links, updated_sightings
+from dnsproxy.sources.sightings import Locator, NeighbourEntry
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Mapping, Sequence
 
     from dnsproxy.linux.neighbours import Neighbours
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
-    from dnsproxy.rules.surroundings import ClientDirectory
-    from dnsproxy.rules.whereabouts import Link
     from dnsproxy.sources.shared_macs import Proof
 
 _REMEMBERED: Final = 1_024  # found addresses that the neighbour table has forgotten
-_SEARCH_PAUSE: Final = 1.0  # seconds between two searches for the same addresses
-_SEARCHES_PER_SECOND: Final = 50  # Each one is a broadcast, so many addresses make that pause longer.
+_SEARCH_PAUSES: Final = 1, 2, 4, 8, 16, 32, 1  # seconds after each of the searches that a new machine causes
+_SEARCHES_PER_SECOND: Final = 50  # Each one is a broadcast, so many addresses make those pauses longer.
+RESTS: Final = 5  # the pause after some work for the neighbour table, in times of that work
+_BURST: Final = 1.0  # seconds of such pauses that urgent work may skip after a quiet time
 
 
 class MachineMemory(NamedTuple):
@@ -59,18 +59,16 @@ class Machines:
         self.on_new_owner: Callable[[bytes], None] = lambda _address: None
         self.on_sighting: Callable[[], None] = lambda: None  # A machine of a file or Endpoint has shown up.
         self._neighbours: Neighbours | None = None
-        self._links: dict[int, Link] | None = None  # by number, once they are read
-        self._routes: list[routes.InsideRoute] | None = None  # the same
-
-        self._directory: ClientDirectory | None = None  # of the rules in force
-        self._located = NOWHERE  # as far as it matters to these rules
-        self._sightings = dict(memory.whereabouts.sightings)
+        self._routes: list[routes.InsideRoute] | None = None  # once they are read
+        self.locator = Locator(inside, memory.whereabouts, self.macs, self._entries_of)
+        self._next_urgent_call = 0.0  # of `on_sighting`, in monotonic seconds
 
         self._exposure: Exposure | None = None  # of the rules in force
         self.found = FoundMachines(bindings=memory.macs)
         self._completed: dict[Endpoint, Endpoint] = {}  # the endpoints in force that have `found.additions`
         self._shared = SharedMacs(memory.shared)
-        self._searched: set[bytes] = set()  # the addresses and the MAC addresses at the last search
+        self._searched: set[bytes] = set()  # the wanted addresses and the MAC addresses at the last look
+        self._search_pauses: list[int] = []  # one for each search that is still to come
         self._next_search = 0.0  # monotonic seconds
 
     # -- the neighbour table ----------------------------------------------------------------------------
@@ -93,9 +91,18 @@ class Machines:
         self.neighbours_changed.set()
         self.news.set()
         self.on_new_owner(address)
-        is_followed = self._neighbours is not None  # It is not while the table is read for the first time.
-        if is_followed and self._directory and self.macs.get(address) in self._directory.macs:
-            self.on_sighting()
+        # Nobody is told while the table is read for the first time, which is during a change of the rules.
+        if self.locator.note_change(address) and self._neighbours is not None:
+            self._report_sighting()
+
+    def _report_sighting(self) -> None:
+        """Call `on_sighting` at once, since a machine's first query comes right behind its ARP request."""
+        started = time.monotonic()
+        if started < self._next_urgent_call:  # This is a flood, and `news` leads to the same a little later.
+            return
+        self.on_sighting()
+        pause = RESTS * (time.monotonic() - started)
+        self._next_urgent_call = max(self._next_urgent_call, started - _BURST) + pause
 
     def _answered(self, address: bytes, mac: bytes) -> None:
         if self._shared.note_answer(address, mac):
@@ -122,20 +129,29 @@ class Machines:
         # `diff` calls this in a thread, so it needs the copy.
         return {address: mac for address, mac in self.macs.copy().items() if len(mac) == 6}
 
-    def _entries(self) -> list[NeighbourEntry]:
-        """Return the neighbours with their interfaces, the latest last."""
+    def _entries_of(self, macs: Container[bytes]) -> list[NeighbourEntry]:
+        """Return the entries of some MAC addresses, the latest last."""
         if self._neighbours is None:  # Rules that are not in force yet may be the first to need them.
-            oldest_first = sorted(rtnetlink.neighbours(), key=lambda entry: -entry.age)
-            return [NeighbourEntry(each.address, each.mac, each.link) for each in oldest_first if each.mac]
-        macs, arrivals = self.present(), self._neighbours.arrivals.copy()
-        known = sorted(macs.keys() & arrivals.keys(), key=lambda address: arrivals[address].time)
-        return [NeighbourEntry(address, macs[address], arrivals[address].interface) for address in known]
+            entries: list[rtnetlink.Neighbour] = []
+            with suppress(OSError):  # `follow` fails for the same reason, and reports it.
+                entries = sorted(rtnetlink.neighbours(), key=lambda entry: -entry.age)
+            return [
+                NeighbourEntry(each.address, each.mac, each.link)
+                for each in entries
+                if each.mac and each.mac in macs
+            ]
+        arrivals = self._neighbours.arrivals.copy()
+        wanted = {
+            address: mac for address, mac in self.macs.copy().items() if mac in macs and address in arrivals
+        }
+        in_order = sorted(wanted, key=lambda address: arrivals[address].time)
+        return [NeighbourEntry(address, wanted[address], arrivals[address].interface) for address in in_order]
 
     # -- links and routes -------------------------------------------------------------------------------
 
     def forget_links(self) -> None:
         """Note that this host has other addresses."""
-        self._links = None
+        self.locator.forget_links()
         self.forget_routes()
 
     def forget_routes(self) -> None:
@@ -143,44 +159,10 @@ class Machines:
         self._routes = None
         self.news.set()
 
-    def _read_links(self) -> dict[int, Link]:
-        if (links := self._links) is None:
-            links = {}
-            with suppress(OSError):  # The daemon reports that it cannot read the host's addresses.
-                links = self._links = read_links(self.inside)
-        return links
-
     def _read_routes(self) -> list[routes.InsideRoute]:
         if (found := self._routes) is None:
             found = self._routes = routes.inside_routes(self.inside)
         return found
-
-    # -- where the machines of files and Endpoints are --------------------------------------------------
-
-    def whereabouts(self, directory: ClientDirectory | None) -> Whereabouts:
-        """Return where the machines of a directory are now."""
-        if directory is None:
-            return NOWHERE
-        links, sightings = self._read_links(), self._sightings
-        if directory.macs:
-            with suppress(OSError):  # `follow` fails for the same reason, and reports it.
-                sightings = updated_sightings(self._sightings, self._entries(), links, directory.macs)
-        return Whereabouts(tuple(dict.fromkeys(links.values())), frozenset(sightings.items()))
-
-    def locate(self, directory: ClientDirectory | None) -> Whereabouts:
-        """Return the `whereabouts` for rules that come into force, and watch their machines from now on."""
-        self._directory = directory
-        self._located = self._look_around()
-        return self._located
-
-    def have_moved(self) -> bool:
-        """Tell whether a machine has come under other files or Endpoints since `locate`."""
-        return self._look_around() != self._located
-
-    def _look_around(self) -> Whereabouts:
-        whereabouts = self.whereabouts(self._directory)
-        self._sightings = self._sightings | whereabouts.by_mac  # A thread may be reading the former one.
-        return self._directory.relevant_part(whereabouts) if self._directory else NOWHERE
 
     # -- the machines of endpoints that have only IP addresses ------------------------------------------
 
@@ -204,7 +186,7 @@ class Machines:
             return None
         addresses = map(ip_address, local)
         versions = {each.version for each in addresses if not (each.is_link_local or each.is_loopback)}
-        exposure = Exposure(table, policy, versions, self._read_links().values())
+        exposure = Exposure(table, policy, versions, self.locator.links())
         return exposure if exposure.endpoints else None
 
     def _find(self, exposure: Exposure | None) -> FoundMachines:
@@ -234,7 +216,8 @@ class Machines:
             self._search(self._neighbours, self._exposure)
             self._shared.update(self.found.suspects, self.present(), self._exposure.owner_of, time.time())
         # The kernel keeps the address that a machine had before, for ever.
-        for address in self._doubtful_addresses():
+        suspected = (address for addresses in self.found.suspects.values() for address in addresses)
+        for address in (*suspected, *self.locator.possibly_outdated()):
             self._neighbours.verify(address)
 
         found = self._find(self._exposure)
@@ -245,32 +228,28 @@ class Machines:
         self.found = found
         return False
 
-    def _doubtful_addresses(self) -> list[bytes]:
-        """Return the addresses of the machines that seem to be in two places at once."""
-        doubtful = [address for addresses in self.found.suspects.values() for address in addresses]
-        if self._directory is None or not self._directory.macs:
-            return doubtful
-        watched = [entry for entry in self._entries() if entry.mac in self._directory.macs]
-        return doubtful + possibly_outdated(watched, self._located.by_mac)
-
     def _search(self, neighbours: Neighbours, exposure: Exposure) -> None:
         """Look for the addresses of the exposed endpoints, which may never send anything to this host."""
         present, now = self.present(), time.monotonic()
         wanted = {address for each in exposure.endpoints for address in each.single_addresses}
         wanted.update(route.gateway for route in self._read_routes() if route.gateway)
-        new_addresses, missing = wanted - self._searched, wanted - present.keys()
-        self._searched |= new_addresses
-        # A machine that has just come may have one of the missing addresses, and use only the other version.
-        if not self._searched.issuperset(present.values()) and now >= self._next_search:
-            new_addresses |= missing
-            self._searched = wanted.union(present.values())
-            self._next_search = now + max(_SEARCH_PAUSE, len(missing) / _SEARCHES_PER_SECOND)
-        for address in new_addresses:
+        due, missing = wanted - self._searched, wanted - present.keys()
+
+        # A machine that has just come may have a missing address, or get it by DHCP within a minute.
+        if not self._searched.issuperset(present.values()):
+            self._search_pauses = list(_SEARCH_PAUSES)
+        self._searched = wanted.union(present.values())
+        if not missing:
+            self._search_pauses = []
+        elif self._search_pauses and now >= self._next_search:
+            due |= missing
+            self._next_search = now + max(self._search_pauses.pop(0), len(missing) / _SEARCHES_PER_SECOND)
+        for address in due:
             neighbours.search(address)
 
     def seconds_until_search(self) -> float | None:
-        """Return when `investigate` can make a search that it had to put off, if there is one."""
-        if self._exposure is None or self._searched.issuperset(self.present().values()):
+        """Return when `investigate` will search again, if it will."""
+        if self._exposure is None or not self._search_pauses:
             return None
         return max(0.0, self._next_search - time.monotonic())
 
@@ -287,13 +266,13 @@ class Machines:
     @property
     def are_watched(self) -> bool:
         """Whether the rules depend on the links."""
-        return self._exposure is not None or bool(self._directory and self._directory.macs)
+        return self._exposure is not None or bool(self.locator.directory and self.locator.directory.macs)
 
     def memory(self) -> MachineMemory:
         """Return what the next daemon, the rules of a boot and the commands need."""
-        whereabouts = NOWHERE
-        if self._directory is not None or self._exposure is not None:
-            macs = self._directory.macs if self._directory else ()
-            sightings = frozenset(entry for entry in self._sightings.items() if entry[0] in macs)
-            whereabouts = Whereabouts(tuple(self._read_links().values()), sightings)
+        whereabouts = self.locator.in_force
+        if (
+            self.locator.directory is None and self.inside
+        ):  # The rules of a boot need the links to cover them.
+            whereabouts = Whereabouts(self.locator.links())
         return MachineMemory(self.found.bindings, whereabouts, dict(self._shared.proofs))

@@ -72,9 +72,9 @@ class Exposure:
     def __init__(
         self, table: EndpointTable, policy: Policy, versions: Collection[int], links: Iterable[Link]
     ) -> None:
-        self._table, self._policy = table, policy
+        self._table, self._rules_of = table, policy.selection
         self.owner_of = table.find
-        self._must_give_way = cache(_must_give_way)  # Many endpoints have the same policies.
+        self._escapes = cache(_would_escape)  # Many endpoints have the same policies.
         # These are the policies of the networks into which a machine can slip, by IP version.
         self._of_networks: dict[int, set[Selection]] = {version: set() for version in versions}
         for endpoint in table.endpoints:
@@ -84,8 +84,10 @@ class Exposure:
         self.endpoints = set(filter(self._is_exposed, machines))
 
         self._covering: dict[Network, Endpoint] = {}  # the endpoint that gets each IPv6 prefix of a link
+        self._on_covered_links: set[Endpoint] = set()
         for link in links:
             self._cover(link, machines)
+        self.endpoints |= self._on_covered_links
         self._gap_finder = GapFinder(table, policy, self.endpoints, self._covering)
 
     def _is_exposed(self, endpoint: Endpoint) -> bool:
@@ -94,24 +96,21 @@ class Exposure:
             versions.append(6)
         if 4 not in endpoint.versions:
             versions.append(4)
-        own = self._policy.selection(endpoint)
+        own = self._rules_of(endpoint)
         others = (other for version in versions for other in self._of_networks.get(version, ()))
-        return bool(endpoint.prefixes) and any(self._must_give_way(other, own) for other in others)
+        return bool(endpoint.prefixes) and any(self._escapes(other, own) for other in others)
 
     def _cover(self, link: Link, machines: Sequence[Endpoint]) -> None:
         """Give the IPv6 networks of a link to the exposed endpoint that has all of its IPv4."""
         owner = owner_of_network(self._table, link.ipv4) if link.ipv4 else None
-        everybody = self._table.claims.get(_ALL_OF_IPV6)
-        if owner not in self.endpoints or everybody is None or not self._gives_way(everybody, owner):
+        if owner is None or owner not in self.endpoints:
             return
-        unwritten = [prefix for prefix in link.ipv6 if owner_of_network(self._table, prefix) is everybody]
-        if unwritten:
-            self._covering |= dict.fromkeys(unwritten, owner)
-            # The other endpoints on the link must not lose their IPv6 to it, even if they are free.
-            self.endpoints.update(each for each in machines if any(map(link.has, each.prefixes)))
-
-    def _gives_way(self, network: Endpoint, endpoint: Endpoint) -> bool:
-        return _gives_way(self._policy.selection(network), self._policy.selection(endpoint))
+        for prefix in link.ipv6:
+            wider = None if prefix in self._table.claims else owner_of_network(self._table, prefix)
+            if wider and wider is not owner and _gives_way(self._rules_of(wider), self._rules_of(owner)):
+                self._covering[prefix] = owner
+                # The other endpoints on the link must not lose their IPv6 to it, even if they are free.
+                self._on_covered_links.update(each for each in machines if any(map(link.has, each.prefixes)))
 
     def machines(
         self,
@@ -136,10 +135,12 @@ class Exposure:
         macs: dict[Endpoint, list[bytes]] = defaultdict(list)
         bindings: dict[bytes, bytes] = {}
         suspects: dict[bytes, tuple[bytes, ...]] = {}
+        taken_from: set[tuple[Endpoint, Endpoint]] = set()
         for mac, owners in sorted(by_mac.items()):
             is_single = mac not in shared and gateways.isdisjoint(owners)
             if is_single and (endpoint := self._only_owner(owners)):
                 macs[endpoint].append(mac)
+                taken_from.update((endpoint, owner) for owner in owners.values() if owner)
                 bindings |= {address: mac for address, owner in owners.items() if owner is endpoint}
             elif self.endpoints.intersection(owners.values()):
                 suspects[mac] = tuple(address for address in owners if address in neighbours)
@@ -149,7 +150,7 @@ class Exposure:
             so_far = additions.get(owner, Additions())
             additions[owner] = so_far._replace(networks=(*so_far.networks, prefix))
 
-        gaps = self._gap_finder.gaps(suspects, routes, known)
+        gaps = self._gap_finder.lost_denials(taken_from) | self._gap_finder.gaps(suspects, routes, known)
         return FoundMachines(additions, gaps, bindings, suspects)
 
     def _only_owner(self, owners: _Owners) -> Endpoint | None:
@@ -174,10 +175,10 @@ class Exposure:
 
     def _may_take(self, endpoint: Endpoint, other: Endpoint) -> bool:
         """Tell whether an endpoint may take over the addresses that its machine has in another one."""
+        own, of_other = self._rules_of(endpoint), self._rules_of(other)
         if other.is_wide:
-            return self._gives_way(other, endpoint)
+            return endpoint in self._on_covered_links or _gives_way(of_other, own)
         # An inventory may have both addresses of a device, and a file for that device only one of them.
-        own, of_other = self._policy.selection(endpoint), self._policy.selection(other)
         return other.is_derived and _has_more(own, of_other) and not _has_more(of_other, own)
 
 
@@ -201,7 +202,7 @@ def _gives_way(network: Selection, own: Selection) -> bool:
     return not network.is_enforced and (own.restricted or not network.deciding)
 
 
-def _must_give_way(network: Selection, own: Selection) -> bool:
+def _would_escape(network: Selection, own: Selection) -> bool:
     """Tell whether a machine would miss its own policies in a network."""
     # An audit counts too, or its record would lack what the machine needs over the other IP version.
     return (_has_more(own, network) or allows_more(network, own)) and _gives_way(network, own)

@@ -1,17 +1,25 @@
-"""Reads from the neighbour table where each machine is (rules/whereabouts.py)."""
+"""Reads from the interfaces and the neighbour table where each machine is (rules/whereabouts.py).
+
+The kernel forgets an idle machine, and an interface has no addresses during a boot or a shutdown. Neither
+must change anybody's policies. So a sighting stays until its machine shows up elsewhere, and a link keeps its
+prefixes of an IP version until it gets others.
+"""
 
 from __future__ import annotations
 
+import socket
 from collections import Counter, defaultdict
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, NamedTuple
 
 from dnsproxy.linux import interfaces, rtnetlink
-from dnsproxy.rules.whereabouts import Link, Sighting
+from dnsproxy.rules.whereabouts import NOWHERE, Link, Sighting, Whereabouts
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 
+    from dnsproxy.rules.surroundings import ClientDirectory
     from dnsproxy.wire.addresses import Network
 
 
@@ -24,78 +32,167 @@ class NeighbourEntry(NamedTuple):
 
 
 def read_links(inside: Sequence[str]) -> dict[int, Link]:
-    """Return the interfaces of `firewall.inside` that have prefixes, by number. Without that setting, all."""
-    numbers = interfaces.matching(inside or ["*"])
+    """Return the interfaces of `firewall.inside` by their numbers. Without that setting, return all."""
     prefixes: dict[int, set[Network]] = defaultdict(set)
     for entry in rtnetlink.addresses():
         network = ip_network((entry.address, entry.prefix_length), strict=False)
-        if entry.link in numbers and entry.is_global and network.num_addresses > 1:
+        if entry.is_global and network.num_addresses > 1:
             prefixes[entry.link].add(network)
-    return {number: Link(tuple(sorted(found, key=str))) for number, found in prefixes.items()}
+    names = {
+        number: name for number, name in socket.if_nameindex() if interfaces.matches(name, inside or ["*"])
+    }
+    return {number: Link(name, tuple(sorted(prefixes[number], key=str))) for number, name in names.items()}
 
 
-def updated_sightings(
-    former: Mapping[bytes, Sighting],
-    entries: Iterable[NeighbourEntry],
-    links: Mapping[int, Link],
-    macs: Container[bytes],
-) -> dict[bytes, Sighting]:
-    """Return where some MAC addresses are now. The latest of the `entries` comes last.
+def with_remembered(
+    present: Iterable[Link], remembered: Iterable[Link], inside: Sequence[str]
+) -> dict[str, Link]:
+    """Return the links that have or had prefixes, by name. One of `firewall.inside` may not exist yet."""
+    links = {link.name: link for link in present}
+    in_use = {prefix for link in links.values() for prefix in link.prefixes}
+    for former in remembered:
+        if former.name in links or interfaces.matches(former.name, inside):
+            own = links[former.name].prefixes if former.name in links else ()
+            versions = {prefix.version for prefix in own}
+            kept = (each for each in former.prefixes if each.version not in versions and each not in in_use)
+            links[former.name] = Link(former.name, tuple(sorted((*own, *kept), key=str)))
+    return {name: link for name, link in sorted(links.items()) if link.prefixes}
 
-    The kernel forgets an idle machine, so a sighting stays until the machine shows up elsewhere.
+
+class Locator:
+    """Follows the MAC addresses that files and Endpoints have.
+
+    `neighbours` has the MAC address of each packed address. `entries_of` returns the entries of some MAC
+    addresses, the latest last.
     """
-    entries = list(entries)
-    addresses: dict[tuple[bytes, Link], set[Network]] = defaultdict(set)
-    last_links: dict[bytes, Link] = {}
-    for entry in entries:
-        if entry.mac in macs and (link := links.get(entry.interface)):
-            address = ip_network(entry.address)
-            if _is_plausible(address, link, links.values()):
-                addresses[entry.mac, link].add(address)
-                last_links[entry.mac] = link
 
-    present_macs = {entry.address: entry.mac for entry in entries}
-    sightings = {}
-    for mac in former.keys() | last_links.keys():
-        former_link = _present_link(former[mac].link, links.values()) if mac in former else None
-        link = last_links.get(mac) or former_link
-        assert link is not None
-        shown = addresses.get((mac, link), set())
-        # Its former addresses count until it shows another one of their IP version, or others have them.
+    def __init__(
+        self,
+        inside: Sequence[str],
+        remembered: Whereabouts,
+        neighbours: Mapping[bytes, bytes],
+        entries_of: Callable[[Container[bytes]], list[NeighbourEntry]],
+    ) -> None:
+        self._inside, self._neighbours, self._entries_of = inside, neighbours, entries_of
+        self._links = {link.name: link for link in remembered.links}
+        self._names: dict[int, str] | None = None  # of the interfaces by number; None if they have changed
+        self._sightings = dict(remembered.sightings)
+        self._changed_addresses: set[bytes] = set()  # since the sightings were brought up to date
+
+        self.directory: ClientDirectory | None = None  # of the rules in force
+        self.in_force = NOWHERE  # the whereabouts that those rules have, as far as they matter there
+        self._latest: Whereabouts | None = None  # the same as they are now; None if that is not known
+
+    def forget_links(self) -> None:
+        """Note that this host has other addresses."""
+        self._names = self._latest = None
+
+    def note_change(self, address: bytes) -> bool:
+        """Note that an address has another machine. Return whether that is one which is followed."""
+        if self.directory is None or not self.directory.macs:
+            return False
+        self._changed_addresses.add(address)
+        return self._neighbours.get(address) in self.directory.macs
+
+    def links(self) -> tuple[Link, ...]:
+        """Return the links behind which clients can be."""
+        if self._names is None:
+            with suppress(OSError):  # The daemon reports that it cannot read the host's addresses.
+                present = read_links(self._inside)
+                self._links = with_remembered(present.values(), self._links.values(), self._inside)
+                self._names = {number: link.name for number, link in present.items()}
+        return tuple(self._links.values())
+
+    def whereabouts(self, directory: ClientDirectory | None) -> Whereabouts:
+        """Return where the machines of a directory are now. A thread may ask this, for rules not in force."""
+        if directory is None:
+            return NOWHERE
+        return Whereabouts(self.links(), frozenset(self._sighted(directory.macs).items()))
+
+    def follow(self, directory: ClientDirectory | None) -> Whereabouts:
+        """Return the whereabouts for rules that come into force, and follow their machines from now on."""
+        if directory is not self.directory:
+            self.directory, self._latest = directory, None
+        self.in_force = self._look_around()
+        return self.in_force
+
+    def have_moved(self) -> bool:
+        """Tell whether a machine has come under other files or Endpoints than the rules in force assume."""
+        return self._look_around() != self.in_force
+
+    def _look_around(self) -> Whereabouts:
+        """Bring the sightings up to date, and return the part of them that matters."""
+        if self.directory is None:
+            return NOWHERE
+        changed, self._changed_addresses = self._changed_addresses, set()
+        if self._latest is not None and not changed:
+            return self._latest
+        links = self.links()
+        macs = self.directory.macs if self._latest is None else self._concerned(changed) & self.directory.macs
+        sighted = self._sighted(macs)
+        self._sightings = self._sightings | sighted  # A thread may be reading the former one.
+        relevant = self.directory.relevant_part(Whereabouts(links, frozenset(sighted.items())))
+        if self._latest is None:
+            self._latest = relevant
+        elif not relevant.sightings <= self._latest.sightings:
+            self._latest = Whereabouts(links, frozenset((self._latest.by_mac | relevant.by_mac).items()))
+        return self._latest
+
+    def _concerned(self, addresses: Collection[bytes]) -> set[bytes]:
+        """Return the MAC addresses that have some addresses, or had them."""
+        networks = set(map(ip_network, addresses))
+        former = {
+            mac for mac, sighting in self._sightings.items() if not networks.isdisjoint(sighting.addresses)
+        }
+        return former.union(filter(None, map(self._neighbours.get, addresses)))
+
+    def _sighted(self, macs: Collection[bytes]) -> dict[bytes, Sighting]:
+        """Return where some MAC addresses are now, unless they were never seen."""
+        links, names = self._links, self._names or {}
+        shown: dict[tuple[bytes, str], set[Network]] = defaultdict(set)
+        last_links = {mac: self._sightings[mac].link.name for mac in macs if mac in self._sightings}
+        for entry in self._entries_of(macs) if macs else ():
+            link, address = links.get(names.get(entry.interface, "")), ip_network(entry.address)
+            # An address that belongs to another link is forged.
+            if link and (link.has(address) or not any(other.has(address) for other in links.values())):
+                last_links[entry.mac] = link.name
+                if not address.is_link_local:
+                    shown[entry.mac, link.name].add(address)
+        return {
+            mac: Sighting(links[name], self._addresses(mac, name, shown[mac, name]))
+            for mac, name in last_links.items()
+            if name in links
+        }
+
+    def _addresses(self, mac: bytes, link_name: str, shown: set[Network]) -> frozenset[Network]:
+        """Return the addresses of a machine. Former ones count until it shows others of their IP version."""
+        former = self._sightings.get(mac)
+        if former is None or former.link.name != link_name:
+            return frozenset(shown)
         versions = {address.version for address in shown}
-        idle = (
-            (each for each in former[mac].addresses if each.version not in versions)
-            if link == former_link
-            else ()
-        )
-        kept = (each for each in idle if present_macs.get(each.network_address.packed, mac) == mac)
-        sightings[mac] = Sighting(link, frozenset(shown.union(kept)))
-    return sightings
+        idle = (address for address in former.addresses if address.version not in versions)
+        return frozenset(shown.union(address for address in idle if not self._is_taken(address, mac)))
+
+    def _is_taken(self, address: Network, mac: bytes) -> bool:
+        owner = self._neighbours.get(address.network_address.packed, b"")
+        return address.num_addresses == 1 and len(owner) == len(mac) and owner != mac
+
+    def possibly_outdated(self) -> list[bytes]:
+        """Return the addresses that a machine may have left, if that would change its policies."""
+        by_mac: dict[bytes, list[NeighbourEntry]] = defaultdict(list)
+        for entry in self._entries_of(self.directory.macs) if self.directory and self.directory.macs else ():
+            by_mac[entry.mac].append(entry)
+        doubtful = []
+        for mac, entries in by_mac.items():
+            sighting = self.in_force.by_mac.get(mac)
+            if len({entry.interface for entry in entries}) > 1:
+                doubtful += [entry.address for entry in entries]
+            elif sighting is not None and sighting.addresses:
+                by_size = Counter(len(entry.address) for entry in entries)
+                several = (entry.address for entry in entries if by_size[len(entry.address)] > 1)
+                doubtful += [each for each in several if _lies_in(each, sighting.addresses)]
+        return doubtful
 
 
-def possibly_outdated(entries: Iterable[NeighbourEntry], relevant: Mapping[bytes, Sighting]) -> list[bytes]:
-    """Return the addresses that a machine may have left, if that matters to its `relevant` sighting."""
-    by_mac: dict[bytes, list[NeighbourEntry]] = defaultdict(list)
-    for entry in entries:
-        by_mac[entry.mac].append(entry)
-    doubtful = []
-    for mac, own in by_mac.items():
-        has_two_links = len({entry.interface for entry in own}) > 1
-        chosen = relevant[mac].addresses if mac in relevant else ()
-        by_size = Counter(len(entry.address) for entry in own)
-        for entry in own:
-            has_successor = by_size[len(entry.address)] > 1
-            is_chosen = any(ip_address(entry.address) in network for network in chosen)
-            if has_two_links or (has_successor and is_chosen):
-                doubtful.append(entry.address)
-    return doubtful
-
-
-def _is_plausible(address: Network, link: Link, links: Iterable[Link]) -> bool:
-    """Tell whether an address says where its machine is. One that belongs to another link is forged."""
-    return link.has(address) or not (address.is_link_local or any(other.has(address) for other in links))
-
-
-def _present_link(former: Link, links: Iterable[Link]) -> Link:
-    """Return a link with its present prefixes. During a boot it may have none yet, and then keeps its own."""
-    return next((link for link in links if not set(former.prefixes).isdisjoint(link.prefixes)), former)
+def _lies_in(address: bytes, networks: Iterable[Network]) -> bool:
+    return any(ip_address(address) in network for network in networks)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
     from dnsproxy.linux.routes import InsideRoute
+    from dnsproxy.rules.clients import Clients
     from dnsproxy.rules.endpoints import Endpoint, EndpointTable
     from dnsproxy.rules.policy import Policy
     from dnsproxy.rules.selection import Selection
@@ -70,6 +71,26 @@ class GapFinder:
                 if gap := next(self._gaps_of(endpoint, clients, place, neighbours), None):
                     gaps[endpoint.key] = gap
         return gaps
+
+    def lost_denials(self, taken_from: Iterable[tuple[Endpoint, Endpoint]]) -> dict[str, str]:
+        """Return the gaps of endpoints whose MAC addresses have taken addresses out of other endpoints.
+
+        A short file may deny something to such an address, and have no address of the first endpoint.
+        """
+        gaps = {}
+        for endpoint, other in taken_from:
+            for statement in self._policy.selection(other).beyond(self._policy.selection(endpoint)):
+                denies = statement.refuses and (statement.denials or statement.denied_names)
+                # An endpoint with a network of the link gets such a file with that network.
+                if statement.clients and denies and not self._is_listed_by_link(statement.clients, endpoint):
+                    gaps[endpoint.key] = (
+                        f"{endpoint.key} lacks the denials of {statement.place.file}, which lists its "
+                        "machine in only one IP version: list its addresses of both versions there"
+                    )
+        return gaps
+
+    def _is_listed_by_link(self, clients: Clients, endpoint: Endpoint) -> bool:
+        return clients.include_any(prefix for prefix, owner in self._covering.items() if owner is endpoint)
 
     def _behind_mac(
         self,

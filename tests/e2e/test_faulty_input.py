@@ -173,7 +173,7 @@ def test_listing_its_mac_address_does_not_free_an_added_endpoint(site):
     start(site)
     assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
     write(site, {"screen.yaml": f"clients: ['{sites.mac_of(site.client)}']\ndeny: [ads.test]"})
-    assert "would lose the restrictions" in " ".join(command(site, "reload").stderr.split())
+    assert command(site, "reload").returncode == 0
     assert is_restricted(site)
     site.stop()
     site.start()
@@ -187,47 +187,26 @@ def test_a_later_client_of_a_file_keeps_the_learned_policy(site):
     write(site, {"endpoints.yaml": None, "policy.yaml": learned, "home.yaml": home})
     start(site)
     assert "choose another name" in command(site, "endpoints", "add", "home", "10.1.0.0/24").stderr
-    refusals = [command(site, "endpoints", "add", "guests", "10.1.0.0/24")]
+    assert command(site, "endpoints", "add", "guests", "10.1.0.0/24").returncode == 0
+    assert is_restricted(site)
     write(site, {"tv.yaml": "clients: [10.1.0.5]\ndeny: [ads.test]"})
-    refusals += command(site, "check"), command(site, "reload")
-    for refused in refusals:
+    for refused in command(site, "check"), command(site, "reload"):
         assert "10.1.0.5 would lose this policy" in " ".join(refused.stderr.split()), refused
     assert is_restricted(site)
 
 
-def test_an_endpoint_is_not_added_if_a_listed_mac_address_would_escape_it(site):
+def test_an_added_endpoint_restricts_a_machine_whose_mac_address_is_listed(site):
     screen = f"clients: ['{sites.mac_of(site.client)}']\ndeny: [ads.test]"
     write(site, {"endpoints.yaml": EVERYBODY, "screen.yaml": screen})
     start(site)
-    refused = command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv")
-    assert refused.returncode != 0
-    assert "screen would lose the restrictions" in " ".join(refused.stderr.split())
-    assert command(site, "endpoints", "add", "free", "10.1.0.6").returncode == 0
-    listing = command(site, "endpoints", "list").stdout
-    assert ("10.1.0.5" in listing, "10.1.0.6" in listing) == (False, True)
-
-
-def test_a_start_does_not_take_a_policy_that_a_listed_mac_address_would_escape(site):
-    screen = f"clients: ['{sites.mac_of(site.client)}']\ndeny: [ads.test]"
-    write(site, {"endpoints.yaml": EVERYBODY, "screen.yaml": screen, "policy.yaml": None})
-    start(site)
+    assert not is_restricted(site)
     assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
-    site.stop()
-    write(site, {"policy.yaml": policy()})
-    site.start()
-    assert "screen would lose the restrictions" in " ".join(command(site, "status").stdout.split())
-
-
-def test_a_start_without_the_copy_takes_the_files_beside_an_added_endpoint(site):
-    write(site, {"endpoints.yaml": EVERYBODY})
-    start(site)
-    assert command(site, "endpoints", "add", "tv", "10.1.0.5", "--label", "app=tv").returncode == 0
+    assert is_restricted(site)
     site.stop()
     (site.directory / "state/last-rules.jsonl").unlink()
-    write(site, {"screen.yaml": "clients: ['52:54:00:12:34:56']\ndeny: [ads.test]"})
     site.start()
     assert is_restricted(site)
-    assert "screen would lose the restrictions" in " ".join(command(site, "status").stdout.split())
+    assert command(site, "status").returncode == 0
 
 
 def test_a_start_does_not_let_an_address_fall_to_a_free_added_endpoint(site):

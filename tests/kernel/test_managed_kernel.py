@@ -115,9 +115,9 @@ def test_the_next_owner_of_an_address_is_unknown(bridged, hold):
 
 
 @pytest.mark.parametrize(("bridged", "has_link"), [(False, True), (True, True), (True, False)])
-@pytest.mark.parametrize(("is_listed", "result"), [(True, "refused"), (False, "passes")])
-def test_only_a_document_takes_a_pod_by_its_mac_address(bridged, has_link, is_listed, result):
-    machine = Endpoint("free", "machine", {}, (), macs=(bytes.fromhex("020000000002"),), is_listed=is_listed)
+@pytest.mark.parametrize(("file", "result"), [("machine", "refused"), ("", "passes")])
+def test_only_a_document_takes_a_pod_by_its_mac_address(bridged, has_link, file, result):
+    machine = Endpoint("free", "machine", {}, (), macs=(bytes.fromhex("020000000002"),), short_file=file)
     with network_namespace(), socket.create_server(("", 80)), socket.create_server(("", 81)):
         if bridged:
             ip("link add pods up type bridge", f"address add {NODE}/24 dev pods")

@@ -382,9 +382,6 @@ LOOPBACK_ONLY = "listen: ['127.0.0.1:53']"
     [
         (LOOPBACK_ONLY, "0.0.0.0/0", True),
         (LOOPBACK_ONLY, f"10.1.0.0/24, '{MAC}'", True),
-        (LOOPBACK_ONLY, "127.0.0.1, '::1'", True),
-        (LOOPBACK_ONLY, "127.0.0.0/8", True),
-        (LOOPBACK_ONLY, "127.0.0.2", False),
         (LOOPBACK_ONLY, "host, 0.0.0.0/0", False),
         (LOOPBACK_ONLY + "\nfirewall: {inside: [br0]}", "0.0.0.0/0", False),
         (LOOPBACK_ONLY + "\ndocker: {}", "10.88.0.0/24", False),

@@ -4,6 +4,7 @@ import json
 from ipaddress import ip_address
 from itertools import permutations
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 from helpers.policies.machine_walk import NAMES, Machine
@@ -12,9 +13,13 @@ from helpers.router.home import document, native
 
 from dnsproxy.daemon import last_machines
 from dnsproxy.explain.entries import homes
+from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.default_sets import default_sets
 from dnsproxy.rules.loading import load
+from dnsproxy.rules.whereabouts import Link
 from dnsproxy.sources import machines, shared_macs
+from dnsproxy.sources.files import load_documents, mistakes_of_edit
+from dnsproxy.wire import names
 
 TV, PC = "02:00:00:00:00:05", "02:00:00:00:00:06"
 EVERYBODY = {"everybody.yaml": document("Endpoint", "everybody", addresses=["0.0.0.0/0", "::/0"])}
@@ -197,7 +202,56 @@ def test_a_selector_with_not_in_still_exempts_a_client_of_a_file():
     assert list(map(policy.restricts, found)) == [False, True]
 
 
+def test_a_machine_that_was_never_seen_gets_no_names_of_a_link(router):
+    new = "02:00:00:00:00:77"
+    links = {"office": short("10.1.0.0/24", allow=[A]), "guests": short("10.2.0.0/24", allow=[B])}
+    edit(router, **links, new=document("Endpoint", "new", macs=[new]))
+    view = router.rules.force.policy.view(router.rules.force.endpoints.named("new"))
+    assert not any(view.verdict(names.from_text(name)).allowed for name in NAMES)
+    router.see(new, 2, "fe80::77")
+    assert names_of(router, "fe80::77") == [B]
+
+
+def test_the_unseen_second_link_of_a_laptop_stays_in_its_endpoint(router):
+    laptop = document("Endpoint", "laptop", macs=[TV, "02:00:00:00:00:77"])
+    edit(router, laptop=laptop, guests=short("10.2.0.0/24", allow=[B]))
+    assert keys(router) == {"laptop", "guests"}
+
+
+def test_a_start_before_the_interfaces_have_addresses_changes_no_endpoint(router):
+    edit(router, lan=short("10.1.0.0/24", allow=[A]), inventory=short("fd00:1::7", "fd00:2::7", TV, allow=[]))
+    before, stored = router.endpoints(), last_machines.load(router.settings.state.directory).whereabouts
+    router.links = {1: Link("x1", ())}
+    router.restart()
+    assert (router.endpoints(), last_machines.load(router.settings.state.directory).whereabouts) == (
+        before,
+        stored,
+    )
+
+
+def test_clients_that_part_because_of_an_added_endpoint_take_their_addresses_along(router):
+    edit(router, tv=short("10.1.0.5", "10.2.0.5", allow=[A]))
+    router.rules.keeping_addresses = keeping = MagicMock()
+    router.add("job", ["10.2.0.0/24"])
+    assert (router.endpoint_at("10.2.0.5").name, keeping.call_count) == ("tv-job", 1)
+
+
+def test_a_machine_with_only_the_denials_of_a_learned_policy_holds_up_no_reload(router):
+    selector = {"matchLabels": {"reserved:client": "file:office"}}
+    learned = document("EgressPolicy", "learned", endpointSelector=selector, allow=[A], deny=[C])
+    edit(router, office=short("10.1.0.0/29", allow=[]), learned=learned, tv=short(TV, allow=[B]))
+    in_force = router.rules.beside_others(load_documents(router.settings))
+    assert not mistakes_of_edit(router.settings, in_force, in_force)
+
+
 # -- names
+
+
+def test_a_file_does_not_take_the_name_of_a_service():
+    backup = document("Endpoint", "backup", units=["backup.service"])
+    table, policy = load([("long.yaml", backup), ("backup.yaml", short("10.1.0.5", allow=[]))])
+    endpoints = with_all_sources(table.endpoints, policy.statements).endpoints
+    assert [(each.name, each.is_local) for each in endpoints[1:]] == [("backup", True), ("backup-2", False)]
 
 
 def test_no_name_depends_on_the_order_of_a_list_or_of_the_files():
@@ -264,6 +318,19 @@ def test_two_clients_that_have_the_name_of_a_part_in_turn_save_their_own_names(r
     edit(router, vlan=vlan, inventory=short("10.1.0.5", "10.2.0.6", allow=[]))
     router.save_at("10.2.0.6", B)
     assert (names_of(router, "10.2.0.6"), names_of(router, "10.1.0.5")) == ([B], [])
+
+
+def test_a_name_for_the_first_part_of_an_endpoint_changes_no_other_part(router):
+    site = document("Endpoint", "site", addresses=["10.1.0.0/24", "10.2.0.0/24"])
+    edit(
+        router,
+        site=site,
+        one=short("host", "10.1.0.0/24", allow=[A]),
+        two=short("10.2.0.0/24", allow=[], mode="audit"),
+    )
+    router.save_at("10.1.0.5", B)
+    assert (router.endpoint_at("10.1.0.5").name, names_of(router, "10.1.0.5")) == ("site", [A, B])
+    assert names_of(router, "10.2.0.5") == NAMES
 
 
 MINE, OTHER = "4#inet#mine#allowed", "4#inet#mine#other"
@@ -334,6 +401,14 @@ def test_a_machine_that_parts_keeps_a_copy_of_the_grant_which_can_be_revoked(rou
     assert grantees(router, "10.1.0.20", "10.2.0.5") == ["10.1.0.20"]
 
 
+def test_a_grant_leaves_the_name_of_an_endpoint_together_with_its_client(router):
+    site = document("Endpoint", "site", addresses=["10.1.0.5", "10.2.0.5"]) + native("site")
+    edit(router, site=site, ads=short("10.2.0.0/24", deny=[A]))
+    grant(router, "10.1.0.5")
+    edit(router, site=site, ads=short("10.1.0.0/24", deny=[A]))
+    assert grantees(router, "10.1.0.5", "10.2.0.5") == ["10.1.0.5"]
+
+
 def test_an_endpoint_keeps_its_grant_with_another_address(router):
     edit(router, tv=document("Endpoint", "tv", addresses=["10.1.0.5"]) + native("tv"))
     grant(router, "10.1.0.5")
@@ -346,6 +421,34 @@ def test_an_endpoint_keeps_its_grant_with_another_address(router):
 
 def gaps(router):
     return router.rules.machines.found.gaps
+
+
+@pytest.mark.parametrize(
+    ("wider", "expected"),
+    [
+        (short("10.0.0.0/8", "fd00::/16", deny=[B]), [A]),
+        (document("Endpoint", "home", addresses=["10.0.0.0/8", "fd00::/16"]), [A, B]),
+    ],
+)
+def test_a_link_gets_its_ipv6_from_any_wider_network(router, wider, expected):
+    edit(router, guests=short("10.2.0.0/24", allow=[A, B]), wider=wider)
+    assert names_of(router, "fd00:2::9") == expected
+
+
+def test_a_free_endpoint_on_a_covered_link_stays_free_beside_a_policy_for_everybody(router):
+    guests = document("Endpoint", "guests", addresses=["10.1.0.0/24"]) + native("guests", A)
+    others = document(
+        "EgressPolicy", "others", endpointSelector={"matchLabels": {"app": "everybody"}}, deny=[C]
+    )
+    edit(router, guests=guests + others, pc=document("Endpoint", "pc", addresses=["10.1.0.20"]))
+    assert (names_of(router, "fd00:1::20"), names_of(router, "fd00:1::5")) == (NAMES, [A])
+
+
+def test_a_denial_that_a_guess_would_lose_is_a_gap(router):
+    edit(router, tv=short("10.1.0.5", allow=[A, C]), ads=short("fd00:1::/64", deny=[C]))
+    assert "lacks the denials of" in gaps(router)["default/tv"]
+    edit(router, tv=short("10.1.0.5", allow=[A, C]), ads=short("fd00:1::/64", "10.1.0.0/24", deny=[C]))
+    assert (gaps(router), names_of(router, "fd00:1::5")) == ({}, [A])
 
 
 def test_a_mac_address_stays_shared_while_the_other_machine_sleeps_for_a_week(router, monkeypatch):
@@ -394,7 +497,11 @@ def test_a_new_machine_causes_a_search_for_the_missing_addresses_but_a_flood_onl
         router.see(f"02:00:00:00:01:{number:x}", 1, f"fd00:1::{number}")
     assert router.searches == [ip_address("10.1.0.99").packed]
 
-    wait = router.rules.machines.seconds_until_search()
-    clock.monotonic = lambda: 100.0 + wait
-    router.run(router.rules.update_machines())
-    assert (len(router.searches), router.rules.machines.seconds_until_search()) == (2, None)
+    # The searches go on until a machine has had the time to get its address by DHCP, and then end.
+    now = 100.0
+    while wait := router.rules.machines.seconds_until_search():
+        now += wait
+        clock.monotonic = lambda now=now: now
+        router.run(router.rules.update_machines())
+    assert now - 100 >= 60
+    assert 2 < len(router.searches) < 10

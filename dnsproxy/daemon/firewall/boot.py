@@ -27,6 +27,7 @@ from dnsproxy.firewall.settings import Settings
 from dnsproxy.rules.arrangement import with_all_sources
 from dnsproxy.rules.endpoints import EndpointTable
 from dnsproxy.rules.units import SLICES, instance_name
+from dnsproxy.rules.whereabouts import Whereabouts
 from dnsproxy.sources import folder
 from dnsproxy.sources.files import no_documents, refuse_freeing
 from dnsproxy.sources.inputs import DEFAULT_CONFIG
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
     from dnsproxy.config import Config
     from dnsproxy.rules.endpoints import Endpoint
     from dnsproxy.rules.peers import Connections
-    from dnsproxy.rules.whereabouts import Whereabouts
     from dnsproxy.sources.files import Loaded
 
 FILE: Final = "boot.json"  # in `state.directory`; it has the form of the settings
@@ -106,7 +106,11 @@ def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Conne
     """Return all endpoints, and the rules of those that are enforced. DocumentError for faulty policies."""
     loaded = last_rules.load_files(config)
     known = last_machines.load(config.state.directory)
-    added, whereabouts = known.added_endpoints(), _with_present_links(known.whereabouts, config)
+    added, whereabouts = known.added_endpoints(), known.whereabouts
+    if not whereabouts.links:  # No daemon has stored them yet.
+        with suppress(OSError):
+            present = read_links(config.firewall.inside).values()
+            whereabouts = Whereabouts(tuple(link for link in present if link.prefixes))
     if loaded.fallback is not None:
         before, after = (_beside(each, added, whereabouts) for each in (loaded.fallback, loaded))
         refuse_freeing(config, before, after)
@@ -128,17 +132,6 @@ def _load_endpoints(config: Config) -> tuple[EndpointTable, dict[Endpoint, Conne
         if closed.is_enforced(loaded.policy, listed):
             enforced[endpoint] = loaded.policy.connections(listed)
     return EndpointTable(endpoints, table.host), enforced
-
-
-def _with_present_links(stored: Whereabouts, config: Config) -> Whereabouts:
-    """Return what the daemon has stored, with the links that it does not know, as before its first start."""
-    known = {prefix for link in stored.links for prefix in link.prefixes}
-    with suppress(OSError):
-        present = read_links(config.firewall.inside).values()
-        return replace(
-            stored, links=(*stored.links, *(each for each in present if known.isdisjoint(each.prefixes)))
-        )
-    return stored
 
 
 def _beside(loaded: Loaded, added: Iterable[Endpoint], whereabouts: Whereabouts) -> Loaded:

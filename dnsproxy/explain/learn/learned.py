@@ -331,9 +331,9 @@ class _Steps:
         """Yield who else gets the new `policy`, and which files stop allowing the endpoint anything."""
         endpoint = self.endpoint
         # Only the daemon knows which MAC addresses are in a network.
-        candidates = self.running() if endpoint.is_derived else self.table.endpoints
+        candidates = self.running() if endpoint.selector_values else self.table.endpoints
         others = [key for key in homes.alike(endpoint, candidates) if key != endpoint.key]
-        if others and endpoint.is_derived and not self.edits_policy:
+        if others and endpoint.selector_values and not self.edits_policy:
             yield f"These endpoints are among its clients, and get the same policy: {', '.join(others)}"
         elif others and not (self.edits_policy or self.review_path):
             yield f"Endpoints with the same labels get the same policy: {', '.join(others)}"

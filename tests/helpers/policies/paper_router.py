@@ -12,7 +12,7 @@ from dnsproxy.daemon import last_machines
 from dnsproxy.explain.entries import saving
 from dnsproxy.linux import neighbours, routes
 from dnsproxy.rules.whereabouts import Link
-from dnsproxy.sources import inputs, machines
+from dnsproxy.sources import inputs, machines, sightings
 from dnsproxy.sources.files import load_documents
 from dnsproxy.sources.rulebook import Rulebook
 from dnsproxy.wire import names
@@ -196,10 +196,10 @@ class PaperRouter:
 def paper_router(folder):
     loop = asyncio.new_event_loop()
     router = PaperRouter(folder, loop)
-    links = {number: Link(prefixes) for number, prefixes in PREFIXES.items()}
+    router.links = {number: Link(f"x{number}", prefixes) for number, prefixes in PREFIXES.items()}
     with (
         patch.object(neighbours, "Neighbours", lambda *arguments: PaperNeighbours(router, *arguments)),
-        patch.object(machines, "read_links", lambda _: links),
+        patch.object(sightings, "read_links", lambda _: router.links),
         patch.object(routes, "inside_routes", lambda _: ROUTES),
         patch.object(last_machines, "request_saving_boot_rules"),
     ):

@@ -194,7 +194,7 @@ class Home(Site):
     def advice_of_why(self, target, client="app"):
         """Return the command against another firewall."""
         explained = self.admin("GET", f"/v1/why?endpoint={client}&target={target}")
-        assert "another table drops" in explained["answer"]
+        assert "another table drops" in explained["answer"], explained
         return explained["advice"]
 
     def asked(self, server):
